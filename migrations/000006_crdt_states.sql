@@ -22,8 +22,28 @@ create function pgquorum.crdt_element(value jsonb) returns text
 comment on function pgquorum.crdt_element(jsonb) is
   'The text under which an or-set keeps an element. Null when the value cannot be an element.';
 
-create function pgquorum.crdt_plain(value jsonb) returns jsonb
+create function pgquorum.shortest_decimal(number double precision) returns numeric
   language plpgsql immutable parallel safe set search_path = pg_catalog, pg_temp set extra_float_digits = 1 as $$
+declare
+  written numeric := number::text::numeric;
+  step numeric;
+  shorter numeric;
+begin
+  if abs(written) <= 9007199254740991 then return written; end if;
+  -- Postgres never writes a decimal that lies halfway between two doubles, such as 1e23. JavaScript does.
+  step := trim_scale(sign(written) * 10::numeric ^ (length(substring(written::text from '0*$')) + 1));
+  foreach shorter in array array[written - written % step, written - written % step + step] loop
+    continue when abs(shorter) > 1.7976931348623157e308;
+    if shorter::double precision = number then return shorter; end if;
+  end loop;
+  return written;
+end
+$$;
+comment on function pgquorum.shortest_decimal(double precision) is
+  'The decimal with the fewest digits that is read as this double. JavaScript writes the same.';
+
+create function pgquorum.crdt_plain(value jsonb) returns jsonb
+  language plpgsql immutable parallel safe set search_path = pg_catalog, pg_temp as $$
 declare
   number numeric;
 begin
@@ -41,7 +61,7 @@ begin
       if number = trunc(number) and abs(number) <= 9007199254740991 then return to_jsonb(number); end if;
       -- Outside of this range the cast fails.
       if abs(number) between 4.95e-324 and 1.7976931348623157e308
-        and number::double precision::text::numeric = number then
+        and pgquorum.shortest_decimal(number::double precision) = number then
         return to_jsonb(number);
       end if;
       raise exception 'the value has a number with more digits than a double can store' using errcode = 'PQ005';

@@ -714,7 +714,6 @@ COMMENT ON FUNCTION pgquorum.crdt_get(collection text, key text) IS 'The values 
 CREATE FUNCTION pgquorum.crdt_plain(value jsonb) RETURNS jsonb
     LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    SET extra_float_digits TO '1'
     AS $_$
 declare
   number numeric;
@@ -733,7 +732,7 @@ begin
       if number = trunc(number) and abs(number) <= 9007199254740991 then return to_jsonb(number); end if;
       -- Outside of this range the cast fails.
       if abs(number) between 4.95e-324 and 1.7976931348623157e308
-        and number::double precision::text::numeric = number then
+        and pgquorum.shortest_decimal(number::double precision) = number then
         return to_jsonb(number);
       end if;
       raise exception 'the value has a number with more digits than a double can store' using errcode = 'PQ005';
@@ -1620,6 +1619,37 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.share_shard_lock(lock_key bigint) IS 'For writers: waits while a change of the shard map has this lock, or waits for it.';
+
+--
+-- Name: shortest_decimal(double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.shortest_decimal(number double precision) RETURNS numeric
+    LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET extra_float_digits TO '1'
+    AS $_$
+declare
+  written numeric := number::text::numeric;
+  step numeric;
+  shorter numeric;
+begin
+  if abs(written) <= 9007199254740991 then return written; end if;
+  -- Postgres never writes a decimal that lies halfway between two doubles, such as 1e23. JavaScript does.
+  step := trim_scale(sign(written) * 10::numeric ^ (length(substring(written::text from '0*$')) + 1));
+  foreach shorter in array array[written - written % step, written - written % step + step] loop
+    continue when abs(shorter) > 1.7976931348623157e308;
+    if shorter::double precision = number then return shorter; end if;
+  end loop;
+  return written;
+end
+$_$;
+
+--
+-- Name: FUNCTION shortest_decimal(number double precision); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.shortest_decimal(number double precision) IS 'The decimal with the fewest digits that is read as this double. JavaScript writes the same.';
 
 --
 -- Name: take_shard_lock(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -

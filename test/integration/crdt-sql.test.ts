@@ -238,9 +238,20 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       ['1e2', '100'],
       ['-0.0', '0'],
       ['"1.10"', '1.10'],
+      // Halfway between two doubles. Postgres itself writes these doubles with more digits.
+      ['38817093691107980', '38817093691107980'],
+      ['-1e23', `-1${'0'.repeat(23)}`],
+      ['1.7976931348623157e308', `17976931348623157${'0'.repeat(292)}`],
     ] as const)
       expect((await set(value)).rows[0]!.text).toBe(stored);
-    for (const value of ['12345678901234567890', '[0.1234567890123456789]', '{"a": 1e400}', '1e-400'])
+    for (const value of [
+      '12345678901234567890',
+      '38817093691107984',
+      '9.999999999999999e22',
+      '[0.1234567890123456789]',
+      '{"a": 1e400}',
+      '1e-400',
+    ])
       await expect(set(value)).rejects.toMatchObject({ code: 'PQ005' });
   });
 });
