@@ -3,7 +3,7 @@
  * Runs tests, after installing and building what is missing. The last line is the total.
  *
  *   npm test                 the daily run: under ten minutes on two cores
- *   npm run test:all         every test, once
+ *   npm run test:all         every test, once; searches are tested with 100,000 rows
  *   npm run test:rest        what the daily run leaves out
  *   npm run test:long        every test; random ones go on for hours and try all combinations
  *   npm run test:delayed     capture and apply, with random pauses before each statement
@@ -164,6 +164,7 @@ async function runJest({ name, isDelayed }, selection) {
     ...process.env,
     PGQUORUM_TEST_SKIP: [...missing.keys()].join(','),
     ...(isLong ? { PGQUORUM_TEST_LONG: '1' } : {}),
+    ...(isLong || options.includes('--all') ? { PGQUORUM_TEST_LARGE: '1' } : {}),
     ...(name === 'daily' ? { PGQUORUM_TEST_BRIEF: '1' } : {}),
     ...(isDelayed ? delays() : {}),
   };

@@ -1,7 +1,7 @@
 /**
  * Compares filtered searches with an exact calculation in the test. The recall must be high, however many rows pass the
  * filter, and whether or not these rows are close to the vector. Tests new rows, and the same table after all rows were
- * rewritten and vacuumed.
+ * rewritten and vacuumed. `npm run test:all` does this with 100,000 rows.
  */
 import pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
@@ -13,8 +13,10 @@ import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { freshGateway, settingsFor, type TestGateway } from '../integration/gateway-fixture.ts';
 
 const dimension = 24;
-const isLong = process.env['PGQUORUM_TEST_LONG'] !== undefined;
-const rowsMax = isLong ? 100_000 : 3000;
+const isLarge = process.env['PGQUORUM_TEST_LARGE'] === '1';
+const rowsMax = isLarge ? 100_000 : 3000;
+/** With many rows, each step takes minutes. */
+const withinMs = 3_600_000;
 const groups = 20;
 
 interface Row {
@@ -75,7 +77,7 @@ beforeAll(async () => {
   const { status } = await gateway.send('PUT', '/v1/collections/docs', { body: { dimension } });
   expect(status).toBe(201);
   await write();
-});
+}, withinMs);
 
 afterAll(async () => {
   await gateway[Symbol.asyncDispose]();
@@ -111,6 +113,21 @@ const cases: readonly Case[] = [
     filter: () => ({ n: { $lt: rowsMax / 100 } }),
     passes: ({ n }) => n < rowsMax / 100,
   },
+  {
+    name: 'one in a hundred, all in another group',
+    filter: (group) => ({ group: (group + 7) % groups, tenth: { $in: [0, 5] } }),
+    passes: (metadata, group) => metadata.group === (group + 7) % groups && metadata.tenth % 5 === 0,
+  },
+  {
+    name: 'one in a thousand',
+    filter: () => ({ n: { $lt: rowsMax / 1000 } }),
+    passes: ({ n }) => n < rowsMax / 1000,
+  },
+  {
+    name: 'one in a thousand, all in the same group',
+    filter: (group) => ({ group, n: { $lt: rowsMax / 50 } }),
+    passes: (metadata, group) => metadata.group === group && metadata.n < rowsMax / 50,
+  },
   { name: 'ten rows', filter: () => ({ n: { $gte: rowsMax - 10 } }), passes: ({ n }) => n >= rowsMax - 10 },
   { name: 'no row', filter: () => ({ n: -1 }), passes: () => false },
 ];
@@ -134,60 +151,90 @@ function exact(
     .map(({ id }) => id);
 }
 
-const searches = 10;
+const searches = isLarge ? 40 : 10;
+const promises = [
+  { k: 10, least: 0.95 },
+  { k: 100, least: 0.9 },
+] as const;
 
-/** The part of the nearest `k` rows that all searches found. No search may return fewer rows than exist. */
-async function recall({ filter, passes }: Case, k: number): Promise<number> {
-  let found = 0;
-  let wanted = 0;
+/** Repeats a search until each node has answered it. Returns the ids that each has found. */
+async function searchEachNode(body: object): Promise<Map<string, string[]>> {
+  const found = new Map<string, string[]>();
+  while (found.size < gateway.nodes.length) {
+    const answer = await gateway.send('POST', '/v1/collections/docs/search', {
+      body: { ...body, include: [], explain: true },
+    });
+    expect(answer.status).toBe(200);
+    const { matches, explain } = answer.body as { matches: { id: string }[]; explain: { node: string }[] };
+    found.set(
+      explain[0]!.node,
+      matches.map(({ id }) => id),
+    );
+  }
+  return found;
+}
+
+/** For each node and `k`, the part of the nearest rows that was found. No search may return fewer rows than exist. */
+async function recalls({ name, filter, passes }: Case) {
+  const sums = promises.flatMap((promise) =>
+    gateway.nodes.map((node) => ({ name, node: node.name, ...promise, found: 0, wanted: 0 })),
+  );
   for (let at = 0; at < searches; at += 1) {
     const group = (at * 7) % groups;
-    const vector = near(group);
-    const truth = exact(vector, (metadata) => passes(metadata, group), k);
-    const { status, body } = await gateway.send('POST', '/v1/collections/docs/search', {
-      body: { embedding: vector, k, filter: filter(group), include: [] },
-    });
-    expect(status).toBe(200);
-    const ids = (body as { matches: { id: string }[] }).matches.map(({ id }) => id);
-    expect(ids).toHaveLength(truth.length);
-    expect(ids.every((id) => passes(rows[Number(id)]!.metadata, group))).toBe(true);
-    const nearest = new Set(truth);
-    found += ids.filter((id) => nearest.has(id)).length;
-    wanted += truth.length;
+    const embedding = near(group);
+    const truth = exact(embedding, (metadata) => passes(metadata, group), 100);
+    for (const { k } of promises) {
+      const nearest = new Set(truth.slice(0, k));
+      for (const [node, ids] of await searchEachNode({ embedding, k, filter: filter(group) })) {
+        expect(ids).toHaveLength(nearest.size);
+        expect(ids.every((id) => passes(rows[Number(id)]!.metadata, group))).toBe(true);
+        const sum = sums.find((one) => one.node === node && one.k === k)!;
+        sum.found += ids.filter((id) => nearest.has(id)).length;
+        sum.wanted += nearest.size;
+      }
+    }
   }
-  return wanted === 0 ? 1 : found / wanted;
+  return sums.map(({ found, wanted, ...sum }) => ({ ...sum, recall: wanted === 0 ? 1 : found / wanted }));
 }
 
 async function expectRecall(of: readonly Case[]): Promise<void> {
-  const shares = [];
-  for (const one of of)
-    for (const [k, least] of [
-      [10, 0.95],
-      [100, 0.9],
-    ] as const)
-      shares.push({ name: one.name, k, least, recall: await recall(one, k) });
-  expect(shares.filter(({ least, recall: reached }) => reached < least)).toEqual([]);
+  const all = [];
+  for (const one of of) {
+    const found = await recalls(one);
+    const told = found.map(({ node, k, recall }) => `${node} k=${k} ${recall.toFixed(3)}`);
+    if (isLarge) process.stderr.write(`recall, ${one.name}: ${told.join(', ')}\n`);
+    all.push(...found);
+  }
+  expect(all.filter(({ least, recall }) => recall < least)).toEqual([]);
 }
 
-test('a search with a filter finds the nearest rows that pass it, few or many, near or far', async () => {
-  await expectRecall(cases);
-});
+test(
+  'a search with a filter finds the nearest rows that pass it, few or many, near or far',
+  () => expectRecall(cases),
+  withinMs,
+);
 
 test('without a filter nearly all are found too, with as many candidates as nobody asked for', async () => {
   await expectRecall([{ name: 'all rows', filter: () => undefined, passes: () => true }]);
 });
 
-test('a filtered search finds the rows on each node after all were rewritten, vacuumed and checked', async () => {
-  await write();
-  for (const node of [0, 1]) {
-    await gateway.sql(node, 'vacuum analyze docs');
-    // Replicators do this check. An index that it rebuilds is not used until the rebuild is complete.
-    await withConnection(gateway.nodes[node]!, { application: 'a test' }, async (client) => {
-      for (const index of await vectorIndexes(client)) await checkIndex(client, index);
-    });
-  }
-  await expectRecall(cases);
-});
+test(
+  'a filtered search finds the rows on each node after all were rewritten, vacuumed and checked',
+  async () => {
+    await write();
+    await Promise.all(
+      gateway.nodes.map((node) =>
+        withConnection(node, { application: 'a test' }, async (client) => {
+          await client.query('vacuum analyze docs');
+          // Replicators do this check. An index that it rebuilds is not used until the rebuild is complete.
+          for (const index of await vectorIndexes(client)) await checkIndex(client, index);
+        }),
+      ),
+    );
+    await expectRecall(cases);
+  },
+  withinMs,
+);
 
 const centresSql = `select n, array(select random_normal() from generate_series(1, 16) d where n = n) as centre
   from generate_series(0, 19) n`;
