@@ -6,16 +6,20 @@
  * - `plain`: the statement, sent by the driver to a table without versions on one node. Nothing replicates it.
  * - `direct`: the same statement, sent to the collection's table on one node. The replicators bring it to the others.
  * - `bare`: the plain statement through a minimal HTTP server.
+ * - `native`: the plain statement, with Postgres's own synchronous replication to one peer.
+ * - `weaviate`: a running cluster of three at QUORUM, if BENCH_WEAVIATE has its addresses, separated by commas.
  *
- * The processor time of each write is shown by part, since all parts share the processors.
+ * The processor time of each write is shown by part, since all parts share the processors. That of the last two is
+ * not measured.
  *
- *     npx node dist/bench/gateway-levels.bench.js [plain] [direct] [bare] [one] [keyed] [quorum] [all]
+ *     npx node dist/bench/gateway-levels.bench.js [plain] [direct] [bare] [one] [keyed] [quorum] [all] …
  */
-import { randomUUID } from 'node:crypto';
+import { randomBytes, randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { keyedRequestId } from '#core/model/versioning/request.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { partsBetween, processCpuMs, serverTimes, type ServerTimes } from './setup/cpu.ts';
 import {
@@ -32,7 +36,7 @@ import {
   whole,
 } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
-import { dimension, rowId, RowSource, upsertMany, upsertOne } from './setup/rows.ts';
+import { dimension, rowId, RowSource, upsertMany, upsertOne, vectorText } from './setup/rows.ts';
 import {
   addresses,
   clusterName,
@@ -42,14 +46,37 @@ import {
   startBenchServers,
 } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
+import { startNative, startWeaviate } from './setup/write-rivals.ts';
 
 const seconds = size('SECONDS', 4);
 const rows = size('ROWS', 100_000);
 const baseClients = 16;
 const clientCounts = [1, baseClients, 64];
-const pauseMs = 3000;
-const ways = chosen(['plain', 'direct', 'bare', 'one', 'keyed', 'quorum', 'all'] as const);
+const pauseMs = 1000;
+const weaviateUrls = process.env['BENCH_WEAVIATE']?.split(',');
+const ways = chosen([
+  'plain',
+  'direct',
+  'bare',
+  'one',
+  'keyed',
+  'quorum',
+  'all',
+  'native',
+  'weaviate',
+] as const).filter((way) => way !== 'weaviate' || weaviateUrls !== undefined);
 type Way = (typeof ways)[number];
+
+/** Ways that are measured only with some numbers of clients. */
+const clientsOf: Partial<Record<Way, readonly number[]>> = {
+  plain: [1, baseClients],
+  direct: [baseClients],
+  bare: [1],
+  keyed: [baseClients],
+  all: [baseClients],
+  native: [baseClients],
+  weaviate: [baseClients],
+};
 
 interface Measured {
   readonly rate: number;
@@ -60,7 +87,6 @@ interface Measured {
 }
 
 interface Reading {
-  readonly atMs: number;
   readonly processes: Readonly<Record<string, number>>;
   readonly servers: readonly ServerTimes[];
 }
@@ -75,11 +101,9 @@ function between(before: Reading, after: Reading): Record<string, number> {
   return parts;
 }
 
-/** What an idle cluster needs is not counted: `idle` is a time in which nobody wrote. */
 async function load(
   clients: number,
   write: (client: number, id: string) => Promise<void>,
-  { read, idle }: { readonly read: () => Promise<Reading>; readonly idle: readonly [Reading, Reading] },
 ): Promise<Measured> {
   const took: number[] = [];
   const before = await read();
@@ -97,12 +121,9 @@ async function load(
   const tookMs = performance.now() - began;
   // The replicators are still busy with these writes.
   await sleep(pauseMs);
-  const after = await read();
-  const idleMs = between(...idle);
-  const idlePart = (after.atMs - before.atMs) / (idle[1].atMs - idle[0].atMs);
-  const cpuUs = Object.entries(between(before, after)).map(([part, ms]) => [
+  const cpuUs = Object.entries(between(before, await read())).map(([part, ms]) => [
     part,
-    ((ms - idleMs[part]! * idlePart) * 1000) / took.length,
+    (ms * 1000) / took.length,
   ]);
   return {
     rate: rate(took.length, tookMs),
@@ -137,7 +158,9 @@ const direct = await Promise.all(
 await makePlainTable(direct[0]!, 'plain', noIndex);
 const source = await RowSource.of(direct[0]!);
 for (const batch of source.batches('row', rows, 500)) {
-  await direct[0]!.query(`select set_config('pgquorum.request', $1, false)`, [randomUUID()]);
+  await direct[0]!.query(`select set_config('pgquorum.request', $1, false)`, [
+    keyedRequestId(randomBytes(16)),
+  ]);
   await Promise.all([upsertMany(direct[0]!, 'docs', batch), upsertMany(direct[1]!, 'plain', batch)]);
 }
 await direct[0]!.query('reset pgquorum.request');
@@ -151,6 +174,8 @@ for (const { url, name } of servers.nodes) {
   await client.end();
 }
 await settle(servers.nodes);
+await using native = ways.includes('native') ? await startNative({ rows, clients: baseClients }) : null;
+await using weaviate = ways.includes('weaviate') ? await startWeaviate(weaviateUrls!) : null;
 
 async function count(client: pg.Client): Promise<number> {
   const found = await client.query<{ count: number }>(
@@ -165,15 +190,16 @@ const bodies = vectors.map((value) => {
   const base64 = Buffer.from(value.subarray(4)).swap32().toString('base64');
   return JSON.stringify({ vectors: [{ id: '', embedding: { base64 } }] });
 });
-const texts = vectors.map((value) => {
-  const floats = Array.from({ length: dimension }, (_, at) => value.readFloatBE(4 + 4 * at));
-  return `[${floats.join(',')}]`;
-});
+const texts = vectors.map(vectorText);
 const pick = <T>(from: readonly T[]): T => from[Math.floor(Math.random() * from.length)]!;
 
 async function write(way: Way, client: number, id: string): Promise<void> {
   if (way === 'direct' || way === 'plain') {
     await upsertOne(direct[client % baseClients]!, way === 'direct' ? 'docs' : 'plain', id, pick(vectors));
+    return;
+  }
+  if (way === 'native' || way === 'weaviate') {
+    await { native, weaviate }[way]!.upsert(client, id, pick(vectors));
     return;
   }
   if (way === 'bare') return bare.run('upsert', [id, pick(texts)]);
@@ -190,7 +216,6 @@ async function write(way: Way, client: number, id: string): Promise<void> {
 }
 
 const read = async (): Promise<Reading> => ({
-  atMs: performance.now(),
   processes: {
     gateway: processCpuMs(gateway.pid) + processCpuMs(bare.pid),
     replicator: processCpuMs(replicator.pid),
@@ -198,24 +223,20 @@ const read = async (): Promise<Reading> => ({
   },
   servers: await Promise.all(servers.nodes.map(serverTimes)),
 });
-const idleFrom = await read();
-await sleep(2 * pauseMs);
-const idle = [idleFrom, await read()] as const;
 
+const sumOf = (cpuUs: Measured['cpuUs']): number => Object.values(cpuUs).reduce((sum, us) => sum + us, 0);
 const found = new Map<string, Measured[]>();
 for (let round = 0; round <= rounds; round += 1)
   for (const clients of clientCounts)
     for (const way of ways) {
-      const isPlain = way === 'plain' || way === 'direct';
-      if ((isPlain && clients > baseClients) || (way === 'bare' && clients > 1)) continue;
-      const one = await load(clients, (client, id) => write(way, client, id), { read, idle });
+      if (!(clientsOf[way] ?? clientCounts).includes(clients)) continue;
+      const one = await load(clients, (client, id) => write(way, client, id));
       // The first round is only a warm-up.
       if (round === 0) continue;
       const cpu = Object.entries(one.cpuUs).map(([part, us]) => `${part} ${whole(us)}`);
-      const total = Object.values(one.cpuUs).reduce((sum, us) => sum + us, 0);
       say(
         `  round ${round}, ${clients} clients, ${way}: ${whole(one.rate)}/s, p50 ${one.p50.toFixed(1)} ms, ` +
-          `p99 ${one.p99.toFixed(1)} ms; us of processor a write: ${whole(total)} = ${cpu.join(', ')}`,
+          `p99 ${one.p99.toFixed(1)} ms; us of processor a write: ${whole(sumOf(one.cpuUs))} = ${cpu.join(', ')}`,
       );
       found.set(`${way} ${clients}`, [...(found.get(`${way} ${clients}`) ?? []), one]);
     }
@@ -240,7 +261,6 @@ const goals: readonly Goal[] = [
   { way: 'one', clients: baseClients, what: 'rate', against: plain, goal: 0.8 },
   { way: 'keyed', clients: baseClients, what: 'rate', against: plain },
   { way: 'one', clients: 64, what: 'rate', against: plain, goal: 1.2 },
-  { way: 'keyed', clients: 64, what: 'rate', against: plain },
   {
     way: 'quorum',
     clients: baseClients,
@@ -248,6 +268,14 @@ const goals: readonly Goal[] = [
     against: { way: 'one', clients: baseClients },
     goal: 0.7,
   },
+  {
+    way: 'quorum',
+    clients: baseClients,
+    what: 'rate',
+    against: { way: 'weaviate', clients: baseClients },
+    goal: 2,
+  },
+  { way: 'quorum', clients: baseClients, what: 'rate', against: { way: 'native', clients: baseClients } },
   { way: 'all', clients: baseClients, what: 'rate', against: { way: 'one', clients: baseClients } },
 ];
 for (const { way, clients, what, against, goal } of goals) {
@@ -268,6 +296,15 @@ for (const { way, clients, what, against, goal } of goals) {
             met: isLess ? ratio <= goal : ratio >= goal,
           },
         }),
+  });
+}
+const quorum = found.get(`quorum ${baseClients}`);
+if (quorum !== undefined) {
+  const ms = median(quorum.map(({ cpuUs }) => sumOf(cpuUs) - cpuUs['clients']!)) / 1000;
+  show({
+    name: `quorum, ${baseClients} clients, processor time`,
+    value: `${ms.toFixed(2)} ms a write`,
+    goal: { text: 'at most 3 ms', met: ms <= 3 },
   });
 }
 finish();

@@ -79,7 +79,7 @@ const texts = {
   searchPart: `select id, metadata, embedding <=> $1::public.vector as distance from public.docs order by 3 limit ${k}`,
   get: 'select id, embedding, metadata from public.plain where id = $1',
 };
-await using bare = await BareServer.start(servers, texts);
+await using bare = await BareServer.start(servers, texts, `-c hnsw.ef_search=${efSearchLeast}`);
 
 const ways = {
   'search, one database': () =>
@@ -124,13 +124,13 @@ for (const way of Object.keys(ways) as Way[])
       `processor: HTTP server, nodes ${used.get(way)!.map(whole).join(', ')}`,
   );
 for (const what of ['search', 'by id'] as const) {
-  const ratio = p50(`${what}, gateway`) / p50(`${what}, one database`);
+  const ratio = p50(`${what}, gateway`) / p50(`${what}, bare server`);
   show({
     name: `${what}, p50`,
     value: `${p50(`${what}, gateway`).toFixed(2)} ms`,
     ratio,
-    against: 'one database',
-    goal: { text: 'at most 1.5', met: ratio <= 1.5 },
+    against: 'a bare server',
+    goal: { text: 'at most 1.3', met: ratio <= 1.3 },
   });
   show({
     name: `${what}, a bare server's p50`,

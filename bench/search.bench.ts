@@ -1,8 +1,8 @@
 /**
  * Measures searches through the gateway against hand-written SQL in the same database and table. Filters keep different
  * parts of the rows, and the metadata has no index or an index. For each case, the SQL is the fastest of several
- * statements that reach at least the same recall. The gateway's search code is also measured inside the benchmark's
- * process, without HTTP.
+ * statements that reach at least the same recall. A bare server passes the same statement on: no gateway can be faster.
+ * The gateway is also measured with 100 matches instead of 10.
  *
  *     npx node dist/bench/search.bench.js [plain] [metadata-index]
  *
@@ -12,11 +12,8 @@
 import { createIndex, definedIndexes } from '#core/collections/indexes.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { NodeSearcher } from '#core/gateway/search/node-searcher.pg.ts';
-import { parseSearch } from '#core/gateway/search/request.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import { BareServer } from './setup/bare-server.ts';
 import { chosen, finish, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { HttpSender } from './setup/http-sender.ts';
@@ -24,7 +21,6 @@ import { addresses, clusterName, hnsw, settle, startBenchServers } from './setup
 import {
   cases,
   dimension,
-  k,
   recallOf,
   rowsOf,
   questionOf,
@@ -32,7 +28,7 @@ import {
   type Question,
   type Row,
 } from './setup/search-cases.ts';
-import { askBySql, connectHandWritten } from './setup/search-sql.ts';
+import { askBySql, connectHandWritten, statementOf } from './setup/search-sql.ts';
 import { Weaviate } from './setup/weaviate.ts';
 
 const rows = size('ROWS', 100_000);
@@ -45,9 +41,9 @@ const batch = 1000;
 const recallMargin = 0.01;
 const efOfWeaviate = [16, 32, 64, 100, 150, 250, 400];
 
-title(`searches of ${whole(rows)} rows of ${dimension} dimensions in groups, k = ${k}`);
+title(`searches of ${whole(rows)} rows of ${dimension} dimensions in groups`);
 await using servers = await startBenchServers(1);
-const nodes = await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
 await using gateway = await GatewayProcess.start(servers, { PGQUORUM_LOG_LEVEL: 'silent' });
 const database = await connect(servers.nodes[0]!, { application: 'bench' });
 const sender = new HttpSender(gateway.port);
@@ -82,7 +78,7 @@ async function load(): Promise<void> {
   await settle(servers.nodes);
 }
 
-const bodyOf = ({ vector, condition }: Question): object => ({
+const bodyOf = ({ vector, condition, k }: Question): object => ({
   embedding: vector,
   k,
   ...(condition === null
@@ -124,7 +120,10 @@ async function measure<W extends string>(
       const began = performance.now();
       const found = await ways[name](question);
       took.get(name)!.push(performance.now() - began);
-      recall.set(name, recall.get(name)! + recallOf(found, truth[at]!) / questions.length);
+      recall.set(
+        name,
+        recall.get(name)! + recallOf(found, truth[at]!.slice(0, question.k)) / questions.length,
+      );
     }
   return Object.fromEntries(
     names.map((name) => [
@@ -151,13 +150,11 @@ const line = (name: string, { recall, p10, p50 }: Measured): string =>
 await load();
 const byHand = await connectHandWritten(servers.nodes[0]!);
 const exact = byHand.find(({ isExact }) => isExact)!;
-const own = new Nodes(nodes, { poolMax: 2, application: 'bench' });
-const searcher = new NodeSearcher(own);
+const hundred = (question: Question): Question => ({ ...question, k: 100 });
 
 async function compare(name: string, questions: readonly Question[], isIndexed: boolean): Promise<void> {
-  const collection = await collectionOf();
   const truth: string[][] = [];
-  for (const question of questions) truth.push(await askBySql(exact, question, isIndexed));
+  for (const question of questions) truth.push(await askBySql(exact, hundred(question), isIndexed));
   const firstOnes = questions.slice(0, tried);
 
   const { gateway: ours } = await measure({ gateway: askGateway }, firstOnes, truth);
@@ -175,16 +172,13 @@ async function compare(name: string, questions: readonly Question[], isIndexed: 
   );
   const chosen = best(candidates, ours.recall);
   const hand = byHand.find((one) => one.name === chosen)!;
+  const { text } = statementOf(hand, questions[0]!, isIndexed);
+  await using bare = await BareServer.start(servers, { search: text }, hand.options);
   const ways: Record<string, Ask> = {
     sql: (question) => askBySql(hand, question, isIndexed),
-    'without HTTP': async (question) => {
-      const request = parseSearch(bodyOf(question), collection.definition);
-      const search = { request, near: JSON.stringify(question.vector) };
-      const found = await searcher.ask(own.all[0]!, collection, [search], {
-        shards: null,
-        deadline: deadlineIn(30_000),
-      });
-      return found.rows[0]!.map(({ id }) => id);
+    'bare server': async (question) => {
+      const found = await bare.rows<{ id: string }>('search', statementOf(hand, question, isIndexed).values);
+      return found.map(({ id }) => id);
     },
     gateway: askGateway,
   };
@@ -197,7 +191,10 @@ async function compare(name: string, questions: readonly Question[], isIndexed: 
     }
     ways['weaviate'] = (question) => weaviate.search(question);
   }
-  const found = await measure(ways, questions, truth);
+  const found = {
+    ...(await measure(ways, questions, truth)),
+    ...(await measure<string>({ 'k = 100': askGateway }, firstOnes.map(hundred), truth)),
+  };
   const ratio = found['gateway']!.p50 / found['sql']!.p50;
   say(
     `    ${Object.entries(found)
@@ -227,7 +224,6 @@ for (const variant of chosen(['plain', 'metadata-index'])) {
   }
 }
 for (const { client } of byHand) await client.end();
-await own.close();
 await database.end();
 weaviate?.[Symbol.dispose]();
 sender.close();

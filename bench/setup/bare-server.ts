@@ -29,13 +29,14 @@ export class BareServer implements AsyncDisposable {
     return this.#server.identity.pid;
   }
 
-  /** `statements` maps names to SQL statements. */
+  /** `statements` maps names to SQL statements. `options` has the settings of its connections. */
   static async start(
     servers: Servers,
     statements: Readonly<Record<string, string>> = {},
+    options = '',
   ): Promise<BareServer> {
     const [port, grpcPort] = (await freePorts(2)) as [number, number];
-    const told = { port, grpcPort, urls: servers.nodes.map(({ url }) => url), statements };
+    const told = { port, grpcPort, urls: servers.nodes.map(({ url }) => url), statements, options };
     const server = await startGuarded({
       folder: mkdtempSync(join(servers.folder, 'bare-')),
       command: process.execPath,
@@ -55,13 +56,23 @@ export class BareServer implements AsyncDisposable {
     return this.#post(`/${name}?nodes=${ofServers}`, JSON.stringify(values));
   }
 
+  /** Runs the statement on the first node, and returns its rows. */
+  async rows<R>(name: string, values: readonly unknown[]): Promise<R[]> {
+    const { status, text } = await this.#sender.ask('POST', `/${name}`, JSON.stringify(values));
+    this.#check(status);
+    return JSON.parse(text) as R[];
+  }
+
   /** Takes the same body as a gateway, with embeddings in base64. */
   writeBatch(body: string): Promise<void> {
     return this.#post('/batch', body);
   }
 
   async #post(path: string, body: string): Promise<void> {
-    const status = await this.#sender.send('POST', path, body);
+    this.#check(await this.#sender.send('POST', path, body));
+  }
+
+  #check(status: number): void {
     if (status !== 200) throw new Error(`the bare server answered ${status}:\n${this.#server.log()}`);
   }
 

@@ -9,19 +9,17 @@ import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import pg from 'pg';
-import { efSearchLeast } from '#core/gateway/search/statement.ts';
 import { projectRoot } from '#core/platform/config/project-root.files.ts';
 import { arrayOf, jsonbArray, textArray } from '#core/postgres/binary-array.ts';
 import { upsertMany, vectorValue } from './rows.ts';
 
-const { port, grpcPort, urls, statements } = JSON.parse(process.argv[2]!) as {
+const { port, grpcPort, urls, statements, options } = JSON.parse(process.argv[2]!) as {
   readonly port: number;
   readonly grpcPort: number;
   readonly urls: readonly string[];
   readonly statements: Readonly<Record<string, string>>;
+  readonly options: string;
 };
-// A search finds as much as one through a gateway, and so takes the same time in Postgres.
-const options = `-c hnsw.ef_search=${efSearchLeast}`;
 const pools = urls.map((connectionString) => new pg.Pool({ connectionString, max: 16, options }));
 const types = await pools[0]!.query<{ oid: string }>(`select 'public.vector'::regtype::oid::text as oid`);
 const vectorOid = Number(types.rows[0]!.oid);

@@ -7,10 +7,12 @@ import { makePlainTable, type Pair } from './servers.ts';
 export interface NativeReplication extends AsyncDisposable {
   /** Starts replication. Before this, all changes wait in the slot. */
   enable(): Promise<void>;
+  /** From now on, a commit with `synchronous_commit = remote_apply` waits until the peer has it on disk. */
+  synchronize(): Promise<void>;
 }
 
 export async function replicateNatively(
-  pair: Pair,
+  pair: Pick<Pair, 'origin' | 'peer' | 'atOrigin' | 'atPeer'>,
   table: string,
   index: CollectionDefinition['index'],
 ): Promise<NativeReplication> {
@@ -30,6 +32,19 @@ export async function replicateNatively(
   return {
     enable: async () => {
       await withClient(peer.superUrl, (client) => client.query(`alter subscription native_${table} enable`));
+    },
+    synchronize: async () => {
+      await withClient(peer.superUrl, (client) =>
+        client.query(`alter subscription native_${table} set (synchronous_commit = local)`),
+      );
+      await withClient(origin.superUrl, async (client) => {
+        await client.query(`alter system set synchronous_standby_names = 'native_${table}'`);
+        await client.query(`alter system set synchronous_commit = local`);
+        await client.query('select pg_reload_conf()');
+        const isSynchronous = `select from pg_stat_replication where sync_state = 'sync' and state = 'streaming'
+          and replay_lsn >= pg_current_wal_lsn()`;
+        while ((await client.query(isSynchronous)).rowCount === 0) await delay(200);
+      });
     },
     [Symbol.asyncDispose]: async () => {
       await withClient(peer.superUrl, async (client) => {

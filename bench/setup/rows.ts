@@ -59,6 +59,10 @@ export function vectorValue(floats: Buffer): Buffer {
   return value;
 }
 
+/** The text of a vector in Postgres's binary format, with the digits that single precision has. It is also JSON. */
+export const vectorText = (value: Buffer): string =>
+  `[${Array.from({ length: value.length / 4 - 1 }, (_, at) => value.readFloatBE(4 + 4 * at).toPrecision(7)).join()}]`;
+
 export class RowSource {
   readonly #floats: Floats;
   readonly #vectorOid: number;

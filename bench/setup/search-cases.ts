@@ -4,7 +4,6 @@
  */
 import type pg from 'pg';
 import { arrayOf, jsonbArray, textArray } from '#core/postgres/binary-array.ts';
-import { size } from './figures.ts';
 import { upsertMany, vectorValue } from './rows.ts';
 
 export const dimension = 128;
@@ -27,8 +26,10 @@ const vectorIn = (group: number): number[] =>
 
 /** Metadata fields. For example, each value of `by10` is in every tenth row. */
 const parts = { by2: 2, by10: 10, by100: 100, by1000: 1000 } as const;
-export const fields = ['by2', 'by10', 'by100', 'by1000', 'group', 'n'] as const;
+export const fields = ['by2', 'by10', 'by100', 'by1000', 'group', 'half', 'n'] as const;
 type Field = (typeof fields)[number];
+
+const halfOf = (group: number): number => group % 2;
 
 export interface Row {
   readonly id: string;
@@ -40,7 +41,8 @@ export function* rowsOf(count: number): Generator<Row> {
   for (let n = 0; n < count; n += 1) {
     const group = anyNumber(groups);
     const by = Object.fromEntries(Object.entries(parts).map(([name, part]) => [name, n % part]));
-    yield { id: String(n), vector: vectorIn(group), metadata: { ...by, group, n } as Row['metadata'] };
+    const metadata = { ...by, group, half: halfOf(group), n } as Row['metadata'];
+    yield { id: String(n), vector: vectorIn(group), metadata };
   }
 }
 
@@ -53,6 +55,7 @@ export interface Condition {
 export interface Question {
   readonly vector: readonly number[];
   readonly condition: Condition | null;
+  readonly k: number;
 }
 
 export interface Case {
@@ -63,9 +66,17 @@ export interface Case {
 
 const equal = (field: keyof typeof parts) => (): Condition => ({ field, values: [anyNumber(parts[field])] });
 
+const oneOf =
+  (count: number) =>
+  (rows: number): Condition => ({ field: 'n', values: Array.from({ length: count }, () => anyNumber(rows)) });
+
 export const cases: readonly Case[] = [
   { name: 'no filter', condition: () => null },
   { name: '50 %', condition: equal('by2') },
+  {
+    name: '50 %, all far from the vector',
+    condition: (_, group) => ({ field: 'half', values: [1 - halfOf(group)] }),
+  },
   { name: '10 %', condition: equal('by10') },
   { name: '5 %, all near the vector', condition: (_, group) => ({ field: 'group', values: [group] }) },
   {
@@ -74,19 +85,14 @@ export const cases: readonly Case[] = [
   },
   { name: '1 %', condition: equal('by100') },
   { name: '0.1 %', condition: equal('by1000') },
-  {
-    name: '$in of 100 values',
-    condition: (rows) => ({ field: 'n', values: Array.from({ length: 100 }, () => anyNumber(rows)) }),
-  },
+  { name: '$in of 100 values', condition: oneOf(100) },
+  { name: '$in of 10 values', condition: oneOf(10) },
 ];
 
 export function questionOf({ condition }: Case, rows: number): Question {
   const group = anyNumber(groups);
-  return { vector: vectorIn(group), condition: condition(rows, group) };
+  return { vector: vectorIn(group), condition: condition(rows, group), k: 10 };
 }
-
-/** The number of results. It is the same for all ways to search. */
-export const k = size('K', 10);
 
 export async function write(client: pg.Client, table: string, rows: readonly Row[]): Promise<void> {
   const { rows: types } = await client.query<{ oid: string }>(

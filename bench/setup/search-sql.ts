@@ -4,13 +4,15 @@
  */
 import pg from 'pg';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { k, type Question } from './search-cases.ts';
+import type { Question } from './search-cases.ts';
 
 /** One way to search, with its own connection and settings. */
 export interface HandWritten {
   readonly name: string;
   readonly client: pg.Client;
   readonly isExact: boolean;
+  /** The settings, as the option `options` of a connection. */
+  readonly options: string;
 }
 
 /** Values for hnsw.ef_search, the number of candidates that the index scan keeps. */
@@ -18,20 +20,20 @@ const efSearch = [40, 70, 100, 150, 200];
 
 export async function connectHandWritten(node: TestServer): Promise<HandWritten[]> {
   const open = async (name: string, settings: readonly string[]): Promise<HandWritten> => {
-    const client = new pg.Client({ connectionString: node.url });
+    const options = settings.map((setting) => `-c ${setting}`).join(' ');
+    const client = new pg.Client({ connectionString: node.url, options });
     await client.connect();
-    for (const setting of settings) await client.query(`set ${setting}`);
-    return { name, client, isExact: name === 'exact' };
+    return { name, client, isExact: name === 'exact', options };
   };
   return Promise.all([
     open('exact', []),
     ...efSearch.map((ef) =>
       open(`hnsw, ef_search ${ef}`, [
-        `hnsw.ef_search = ${ef}`,
-        'hnsw.iterative_scan = relaxed_order',
+        `hnsw.ef_search=${ef}`,
+        'hnsw.iterative_scan=relaxed_order',
         // Postgres assumes that every filter on jsonb matches few rows, and would not use the vector index.
-        'enable_bitmapscan = off',
-        'enable_sort = off',
+        'enable_bitmapscan=off',
+        'enable_sort=off',
       ]),
     ),
   ]);
@@ -51,19 +53,22 @@ function whereOf(
     : { text: `where metadata -> '${field}' = any($2::jsonb[])`, value: values.map(String) };
 }
 
-export async function askBySql(
-  { client, isExact }: HandWritten,
+export function statementOf(
+  { isExact }: HandWritten,
   question: Question,
   isIndexed: boolean,
-): Promise<string[]> {
+): { readonly name: string; readonly text: string; readonly values: unknown[] } {
   const { text, value } = whereOf(question, isIndexed);
   const order = isExact ? '(embedding <=> $1::public.vector) + 0' : 'embedding <=> $1::public.vector';
-  const sql = `with nearest as materialized (select id, metadata, embedding <=> $1::public.vector as distance
-    from public.docs ${text} order by ${order} limit ${k}) select * from nearest order by distance`;
-  const { rows } = await client.query<{ id: string }>({
-    name: `${text} ${isExact}`,
-    text: sql,
+  return {
+    name: `${question.k} ${text}`,
+    text: `with nearest as materialized (select id, metadata, embedding <=> $1::public.vector as distance
+      from public.docs ${text} order by ${order} limit ${question.k}) select * from nearest order by distance`,
     values: [JSON.stringify(question.vector), ...(value === undefined ? [] : [value])],
-  });
+  };
+}
+
+export async function askBySql(way: HandWritten, question: Question, isIndexed: boolean): Promise<string[]> {
+  const { rows } = await way.client.query<{ id: string }>(statementOf(way, question, isIndexed));
   return rows.map(({ id }) => id);
 }

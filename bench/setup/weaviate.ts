@@ -3,7 +3,7 @@
  * https://docs.weaviate.io/weaviate
  */
 import { HttpSender } from './http-sender.ts';
-import { dimension, fields, k, type Condition, type Question, type Row } from './search-cases.ts';
+import { dimension, fields, type Condition, type Question, type Row } from './search-cases.ts';
 
 const name = 'PgquorumBench';
 const distance = 'cosine';
@@ -54,7 +54,7 @@ export class Weaviate implements Disposable {
     });
   }
 
-  async search({ vector, condition }: Question): Promise<string[]> {
+  async search({ vector, condition, k }: Question): Promise<string[]> {
     if (vector.length !== dimension) throw new Error('this vector has another dimension');
     const where = condition === null ? '' : `, where: ${whereOf(condition)}`;
     const query =
