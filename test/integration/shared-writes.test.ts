@@ -78,10 +78,6 @@ function upsert(id: string, options: Options = {}): Promise<NodeOutcome> {
 
 const remove = (id: string): Promise<NodeOutcome> => send(deleting, keyItem(id), {});
 
-/** These take all sessions for groups. So the requests that are sent next wait, and then go together. */
-const takeSessions = (): Promise<unknown> =>
-  Promise.all(Array.from({ length: 2 }, () => upsert(randomUUID())));
-
 const transactionsOf = async (ids: readonly string[]): Promise<number> =>
   (
     await cluster.query<{ count: number }>(
@@ -94,12 +90,10 @@ const transactionsOf = async (ids: readonly string[]): Promise<number> =>
 const idsOf = (prefix: string, count: number): string[] =>
   Array.from({ length: count }, (_, at) => `${prefix} ${at}`);
 
-test('requests that wait at the same time share a transaction, and each key has its own request', async () => {
+test('requests that come at the same time share a transaction, and each key has its own request', async () => {
   const ids = idsOf('together', 20);
   const requests = ids.map((id): RequestIdentity => ({ id: keyedRequestId(randomBytes(16)), bodyHash: id }));
-  const taken = takeSessions();
   const outcomes = await Promise.all(ids.map((id, at) => upsert(id, { request: requests[at]! })));
-  await taken;
   for (const [at, id] of ids.entries())
     expect(outcomes[at]!.written.get(id)).toMatchObject({ id, own: true });
   expect(await transactionsOf(ids)).toBe(1);
@@ -112,12 +106,10 @@ test('requests that wait at the same time share a transaction, and each key has 
     new Map(ids.map((id, at) => [id, requests[at]!.id])),
   );
   // A repeat finds what it wrote, also among others.
-  const takenAgain = takeSessions();
   const [repeated, other] = await Promise.all([
     upsert(ids[3]!, { request: requests[3]! }),
     upsert('together too'),
   ]);
-  await takenAgain;
   expect(repeated.recorded.get(ids[3]!)).toMatchObject({
     counter: outcomes[3]!.written.get(ids[3]!)!.counter,
   });
@@ -163,11 +155,10 @@ test.each(Object.keys(failures))('a request that %s leaves its neighbours commit
     await holder.query('select from docs where id = $1 for update', [bad]);
   }
   const caller = new AbortController();
-  const taken = takeSessions();
   const neighbours = before.map((id) => upsert(id));
   const failing = upsert(bad, { ...options, signal: caller.signal });
   neighbours.push(...after.map((id) => upsert(id)));
-  if (isCancelled) void taken.then(() => caller.abort());
+  if (isCancelled) setImmediate(() => caller.abort()); // when the group has begun
   const failed = await failing.then(
     (outcome) => outcome.refused?.get(bad),
     (cause: unknown) => cause,
@@ -182,7 +173,6 @@ test.each(Object.keys(failures))('a request that %s leaves its neighbours commit
 });
 
 test('requests for one key keep their order, in transactions of their own', async () => {
-  const taken = takeSessions();
   const outcomes = await Promise.all([
     upsert('one', { metadata: { n: 1 } }),
     upsert('one', { metadata: { n: 2 } }),
@@ -190,7 +180,6 @@ test('requests for one key keep their order, in transactions of their own', asyn
     upsert('one', { metadata: { n: 3 } }),
     upsert('one', { metadata: { n: 4 } }),
   ]);
-  await taken;
   const counters = outcomes.flatMap(({ written }) => written.get('one')?.counter ?? []).map(Number);
   expect(counters).toHaveLength(5);
   expect(counters).toEqual(counters.toSorted((a, b) => a - b));
@@ -202,9 +191,7 @@ test('requests for one key keep their order, in transactions of their own', asyn
 test('a delete tells what it deleted, also if some of the keys have no row', async () => {
   const ids = idsOf('deleted', 4);
   await Promise.all(ids.map((id) => upsert(id)));
-  const taken = takeSessions();
   const outcomes = await Promise.all([...ids, 'never written'].map((id) => remove(id)));
-  await taken;
   for (const [at, id] of ids.entries())
     expect(outcomes[at]!.written.get(id)).toMatchObject({ deleted: true });
   expect(outcomes[4]!.written.has('never written')).toBe(false);

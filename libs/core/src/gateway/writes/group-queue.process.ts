@@ -1,7 +1,8 @@
 /**
  * Lets requests for the same node share transactions.
  *
- * A request goes at once if a session is free. Those that have to wait go together when one becomes free.
+ * If no group runs, a request goes at the end of this turn of the event loop, with all others that came in the same
+ * turn. Those that have to wait go together when the group has ended, or in another session if it takes long.
  *
  * - Requests with a common key go one after the other, in the order in which they came, and never together.
  * - If a group fails, its two halves run again, and so on. In the end, whoever is the reason fails alone.
@@ -25,6 +26,8 @@ export interface Grouped {
 export interface GroupQueueOptions<W extends Grouped, R> {
   /** How many groups may run at once. */
   readonly groupsMax: number;
+  /** A group begins beside others only when all of them have been running for so long. */
+  readonly apartMs: number;
   /** How many requests may run at once that are too large for a group, or that had to wait for a lock. */
   readonly aloneMax: number;
   readonly mayShare: (one: W, other: W) => boolean;
@@ -78,8 +81,11 @@ export class GroupQueue<W extends Grouped, R> {
   #alone: Entry<W, R>[] = [];
   /** Halves of groups that failed. */
   readonly #halves: Entry<W, R>[][] = [];
-  #groups = 0;
+  /** The groups that run, in the order in which they began. */
+  readonly #groups: { readonly beganMs: number }[] = [];
   #singles = 0;
+  #isStarting = false;
+  #apartTimer: NodeJS.Timeout | undefined;
 
   constructor(options: GroupQueueOptions<W, R>) {
     this.#options = options;
@@ -101,8 +107,8 @@ export class GroupQueue<W extends Grouped, R> {
         }
       }
       if (entry.blockedBy === 0) this.#admit(entry);
+      this.#watch(entry);
       this.#start();
-      if (entry.state === 'waiting') this.#watch(entry);
     });
   }
 
@@ -156,18 +162,27 @@ export class GroupQueue<W extends Grouped, R> {
     }
   }
 
+  /** Starts what may run, after the process has read all requests that have arrived. */
   #start(): void {
-    do {
+    if (this.#isStarting) return;
+    this.#isStarting = true;
+    setImmediate(() => {
+      this.#isStarting = false;
       this.#startGroups();
-      this.#startAlone(); // may admit requests to the groups
-    } while (this.#ready.length > 0 && this.#groups < this.#options.groupsMax);
+      this.#startAlone();
+    });
   }
 
   #startGroups(): void {
-    while (this.#groups < this.#options.groupsMax) {
-      const group =
-        this.#halves.shift()?.filter((entry) => this.#isLeft(entry) === false) ?? this.#nextGroup();
-      if (group === null) break;
+    const { groupsMax, apartMs } = this.#options;
+    clearTimeout(this.#apartTimer);
+    while (this.#groups.length < groupsMax && this.#halves.length + this.#ready.length > 0) {
+      const waitMs = (this.#groups.at(-1)?.beganMs ?? -Infinity) + apartMs - performance.now();
+      if (waitMs > 0) {
+        this.#apartTimer = setTimeout(() => this.#start(), waitMs);
+        return;
+      }
+      const group = this.#halves.shift()?.filter((entry) => !this.#isLeft(entry)) ?? this.#nextGroup();
       if (group.length > 0) void this.#runGroup(group);
     }
   }
@@ -185,11 +200,12 @@ export class GroupQueue<W extends Grouped, R> {
     if (entry.state !== 'left' && !isOver(entry.work.deadline)) return false;
     if (entry.state !== 'left') this.#leave(entry, timeOver(entry.work.deadline));
     this.#release(entry);
+    this.#start();
     return true;
   }
 
-  /** Returns the first request that is ready, and those that can go with it. Null if none is ready. */
-  #nextGroup(): Entry<W, R>[] | null {
+  /** Returns the first request that is ready, and those that can go with it. */
+  #nextGroup(): Entry<W, R>[] {
     const group: Entry<W, R>[] = [];
     const rest: Entry<W, R>[] = [];
     let keys = 0;
@@ -213,13 +229,14 @@ export class GroupQueue<W extends Grouped, R> {
       bytes += work.bytes;
     }
     this.#ready = rest;
-    return group.length === 0 ? null : group;
+    return group;
   }
 
   async #runGroup(group: readonly Entry<W, R>[]): Promise<void> {
     const { runGroup, judge } = this.#options;
     for (const entry of group) entry.state = group.length === 1 ? 'single' : 'shared';
-    this.#groups += 1;
+    const running = { beganMs: performance.now() };
+    this.#groups.push(running);
     try {
       const result = await runGroup(group.map(({ work }) => work));
       for (const entry of group) this.#end(entry, () => entry.done(result));
@@ -229,7 +246,7 @@ export class GroupQueue<W extends Grouped, R> {
         for (const entry of group) this.#end(entry, () => entry.failed(cause));
       else this.#again(group, meaning);
     } finally {
-      this.#groups -= 1;
+      this.#groups.splice(this.#groups.indexOf(running), 1);
       this.#start();
     }
   }

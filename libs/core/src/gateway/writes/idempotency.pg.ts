@@ -19,7 +19,7 @@ import { inOneAnswer } from '../../postgres/together.pg.ts';
 import { isNodeFailure, isOverloaded, type Node } from '../../cluster/topology/node.pg.ts';
 import { requestStatement, statement } from '../../collections/write-statements.ts';
 import { GroupQueue, lastDeadline, type Grouped } from './group-queue.process.ts';
-import { judgeFailure } from './shared-writes.pg.ts';
+import { groupsApartMs, judgeFailure } from './shared-writes.pg.ts';
 import { noteRequests, run, type RecordedKey, type RequestIdentity } from './transaction.pg.ts';
 
 export interface AskOptions<R> {
@@ -145,6 +145,7 @@ const groupLockMs = 100;
 const queueFor = (node: Node): GroupQueue<Question, Answers> =>
   new GroupQueue({
     groupsMax: sessionsMax,
+    apartMs: groupsApartMs,
     aloneMax: sessionsMax,
     mayShare: (one, other) => one.note === other.note,
     runGroup: (group) =>

@@ -67,8 +67,11 @@ const groupLockMs = 100;
 const groupStatementMs = 1000;
 /** A node that begins a group later than this was frozen, or its clock was set. */
 const groupBeginsWithinMs = 1000;
-/** Without a vector index, rows cost so little that more sessions would only mean smaller groups. */
-const groupsWithoutIndex = 2;
+/**
+ * Without a vector index, a transaction costs more than its rows, and more sessions would only mean smaller groups. They
+ * help only if a group takes long, because the node is far away or its disk is slow.
+ */
+export const groupsApartMs = 10;
 
 const transientTries = 5;
 
@@ -101,7 +104,8 @@ export class SharedWrites {
 function queueFor(node: Node, { definition }: CollectionRow): Queue {
   const half = Math.max(1, node.pool.options.max >> 1);
   return new GroupQueue({
-    groupsMax: definition.index.type === 'none' ? Math.min(groupsWithoutIndex, half) : half,
+    groupsMax: half,
+    apartMs: definition.index.type === 'none' ? groupsApartMs : 0,
     aloneMax: half,
     mayShare: (one, other) => one.verb === other.verb && one.collection === other.collection,
     runGroup: (group) => runGroup(node, group),
