@@ -106,7 +106,9 @@ describeWithKafka('while the broker is killed and comes back', () => {
     broker.loseSince(sizes);
     await broker.start();
 
-    await expect(put(writer, ['later'])).rejects.toThrow(/not_ready: the topic .* has lost its end/);
+    await expect(put(writer, ['later'])).rejects.toThrow(
+      /not_ready: the topic .* has lost messages at its end/,
+    );
     const next = await openWriter(log);
     expect([next.lacks(kept), next.lacks(lost)]).toEqual([false, true]);
     const after = [...keys('lost', 100), ...keys('later', 400)];

@@ -44,7 +44,8 @@ interface Operation {
 }
 
 const size = 5;
-const ms = 12_000;
+const faults = 25;
+const answersMin = 500;
 const never = Number.MAX_SAFE_INTEGER;
 const microseconds = (): number => Math.round(performance.now() * 1_000);
 
@@ -52,6 +53,8 @@ class Group {
   readonly #network = new MemoryNetwork();
   readonly #disks = Array.from({ length: size }, () => new MemoryRaftDisk());
   readonly nodes: RaftNode<Register>[] = [];
+  readonly enough = new AbortController();
+  answers = 0;
 
   async start(at: number): Promise<void> {
     const node = new RaftNode({
@@ -72,8 +75,10 @@ class Group {
     await node.start();
   }
 
-  async disturb(random: Prng, signal: AbortSignal): Promise<void> {
-    while (!signal.aborted) {
+  /** Goes on until there were enough faults and answers, however slow the machine is. */
+  async disturb(random: Prng): Promise<void> {
+    const { signal } = this.enough;
+    for (let fault = 0; fault < faults || this.answers < answersMin; fault += 1) {
       const at = random.below(size);
       if (random.chance(50)) {
         this.#network.cutOff(at + 1);
@@ -86,6 +91,7 @@ class Group {
       }
       await pause(random.below(400), signal);
     }
+    this.enough.abort();
   }
 }
 
@@ -104,6 +110,7 @@ async function operate(
       if (write === null) await node.readIndex();
       const found = write === null ? node.stateMachine.value : await node.propose(Buffer.from(String(write)));
       history.push({ client, write, found, call, return: microseconds() });
+      group.answers += 1;
     } catch (cause) {
       if (!isPgquorumError(cause)) throw cause;
       // With `timeout` it is certain that the value was not written, and never will be.
@@ -115,6 +122,18 @@ async function operate(
   return history;
 }
 
+/**
+ * A write whose answer got lost may take effect at any later time, and each such write doubles what the checker has to
+ * try. But each value is written once. If somebody found it, it was written before that answer. If nobody did, the
+ * history fits a register with this write exactly if it fits without.
+ */
+const withEnds = (history: readonly Operation[]): Operation[] =>
+  history.flatMap((one) => {
+    if (one.found !== null) return [one];
+    const ends = history.filter(({ found }) => found === one.write).map((finder) => finder.return);
+    return ends.length === 0 ? [] : [{ ...one, return: Math.max(one.call, Math.min(...ends)) }];
+  });
+
 /** Builds the checker, and returns what it says about each history. */
 function check(histories: readonly (readonly Operation[])[]): string[] {
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-porcupine-'));
@@ -124,7 +143,7 @@ function check(histories: readonly (readonly Operation[])[]): string[] {
     if (built.status !== 0) throw new Error(`Porcupine cannot be built: ${built.stderr}`);
     return histories.map((history) => {
       const { stdout } = spawnSync(join(folder, 'check'), {
-        input: JSON.stringify(history),
+        input: JSON.stringify(withEnds(history)),
         encoding: 'utf8',
       });
       return stdout.trim();
@@ -141,16 +160,18 @@ if (spawnSync('go', ['version']).error === undefined)
     const random = new Prng(4_711);
     const group = new Group();
     await Promise.all(Array.from({ length: size }, (_, at) => group.start(at)));
-    const signal = AbortSignal.timeout(ms);
+    const { signal } = group.enough;
     const clients = [1, 2, 3, 4, 5, 6].map((client) => operate(group, client, new Prng(client), signal));
-    const [histories] = await Promise.all([Promise.all(clients), group.disturb(random, signal)]);
+    const [histories] = await Promise.all([Promise.all(clients), group.disturb(random)]);
     for (const node of group.nodes) await node.stop();
     const history = histories.flat();
-    expect(history.filter(({ found }) => found !== null).length).toBeGreaterThan(100);
 
     // The checker must find a read that returns what was there before an earlier write.
     const written = { client: 1, write: 7, found: 0, call: 1, return: 2 };
     const stale = { client: 2, write: null, found: 0, call: 3, return: 4 };
-    expect(check([history, [written, stale]])).toEqual(['Ok', 'Illegal']);
+    // And a read of a value whose write began only later, and was never answered.
+    const early = { ...stale, found: 7 };
+    const lost = { ...written, found: null, call: 5, return: never };
+    expect(check([history, [written, stale], [early, lost]])).toEqual(['Ok', 'Illegal', 'Illegal']);
   });
 else test.skip(`${name}: Go is not available`, () => {});
