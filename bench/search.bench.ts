@@ -35,7 +35,7 @@ const rows = size('ROWS', 100_000);
 /** The number of searches for each case in each round. */
 const searches = size('SEARCHES', 50);
 /** How many of them are used to choose the fastest statement. */
-const tried = Math.min(searches, 30);
+const tried = Math.min(searches, 20);
 const batch = 1000;
 /** Two recalls count as equal if they differ by no more than this. */
 const recallMargin = 0.01;

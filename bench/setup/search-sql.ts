@@ -23,9 +23,11 @@ export async function connectHandWritten(node: TestServer): Promise<HandWritten[
     const options = settings.map((setting) => `-c ${setting}`).join(' ');
     const client = new pg.Client({ connectionString: node.url, options });
     await client.connect();
-    return { name, client, isExact: name === 'exact', options };
+    return { name, client, isExact: name.startsWith('exact'), options };
   };
   return Promise.all([
+    // Only a plan for the given values looks up a long list in a hash table.
+    open('exact, planned each time', ['plan_cache_mode=force_custom_plan']),
     open('exact', []),
     ...efSearch.map((ef) =>
       open(`hnsw, ef_search ${ef}`, [

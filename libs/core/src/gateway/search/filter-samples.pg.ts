@@ -1,6 +1,6 @@
 /**
  * Estimates how many rows of a node pass a filter, from a random sample of the table's pages. Applications use the same
- * filters again and again, so a result is kept for a moment. An outdated one can make a search slower, but not
+ * filters again and again, so a result is kept for some seconds. An outdated one can make a search slower, but not
  * incomplete.
  */
 import type pg from 'pg';
@@ -13,11 +13,13 @@ import type { SearchRequest } from './request.ts';
 import { sampleStatement, tableStatement, type Wanted } from './statement.ts';
 import type { Sample } from './way.ts';
 
-const keptMs = 1000;
+/** Searches must soon avoid an index that misses rows. How many rows pass a filter changes slowly. */
+const keptMs = { table: 1000, sample: 10_000 };
 const keptMax = 1000;
 /** In characters. Longer filters are not remembered, because they are hardly ever repeated. */
 const filterMax = 2000;
 
+type Counts = Pick<Sample, 'rows' | 'passing' | 'share'>;
 type Table = Omit<Sample, 'rows' | 'passing'> & {
   /** Also true if the index misses rows. */
   readonly hasVectorIndex: boolean;
@@ -25,6 +27,11 @@ type Table = Omit<Sample, 'rows' | 'passing'> & {
 
 class Remembered<T> {
   readonly #found = new Map<string, { readonly value: T; readonly untilMs: number }>();
+  readonly #keptMs: number;
+
+  constructor(keptMs: number) {
+    this.#keptMs = keptMs;
+  }
 
   get(key: string): T | undefined {
     const found = this.#found.get(key);
@@ -33,7 +40,7 @@ class Remembered<T> {
 
   set(key: string, value: T): T {
     if (this.#found.size >= keptMax) this.#found.clear();
-    this.#found.set(key, { value, untilMs: performance.now() + keptMs });
+    this.#found.set(key, { value, untilMs: performance.now() + this.#keptMs });
     return value;
   }
 }
@@ -50,8 +57,8 @@ export interface Sampled {
 export type TimedSample = Sample & { readonly ms: number };
 
 export class FilterSamples {
-  readonly #tables = new Remembered<Table>();
-  readonly #samples = new Remembered<Sample>();
+  readonly #tables = new Remembered<Table>(keptMs.table);
+  readonly #samples = new Remembered<Counts>(keptMs.sample);
 
   /** What is known of the table without a sample. */
   async tableOf(
@@ -73,17 +80,17 @@ export class FilterSamples {
   ): Promise<TimedSample> {
     const place = placeOf(node, collection);
     const table = await this.tableOf(client, { node, collection }, timeoutMs);
-    const { text, values } = sampleStatement(collection, request, { shards, share: table.share });
-    const key = JSON.stringify([place, text, values]);
+    // A sample counts until the table has about twice or half the size.
+    const key = JSON.stringify([place, request.filter, shards, Math.round(Math.log2(table.share))]);
     const known = this.#samples.get(key);
-    if (known !== undefined) return { ...known, ms: 0 };
+    if (known !== undefined) return { ...table, ...known, ms: 0 };
+    const { text, values } = sampleStatement(collection, request, { shards, share: table.share });
     const { rows } = await inTime(client, timeoutMs, () =>
       client.query<Pick<TimedSample, 'rows' | 'passing' | 'ms'>>(text, [...values]),
     );
     const { ms, ...counted } = rows[0]!;
-    const sample = { ...counted, ...table };
-    if (key.length <= filterMax) this.#samples.set(key, sample);
-    return { ...sample, ms };
+    if (key.length <= filterMax) this.#samples.set(key, { ...counted, share: table.share });
+    return { ...table, ...counted, ms };
   }
 }
 
