@@ -1,5 +1,5 @@
-# One image for the gateway and the replicators: they differ in their command. The base is an argument, so that a mirror, a hardened image
-# or one made without any registry can be used: docker build --build-arg NODE_IMAGE=… .
+# One image for the gateway and the replicators: they differ in their command. The base is an argument, so that a
+# mirror, a hardened image or one made without any registry can be used: docker build --build-arg NODE_IMAGE=… .
 ARG NODE_IMAGE=node:24-bookworm-slim
 
 FROM ${NODE_IMAGE} AS manifest

@@ -3,8 +3,10 @@
 #   for name in PGQUORUM_API_KEYS POSTGRES_PASSWORD ROLE_PASSWORD; do echo "$name=$(openssl rand -hex 24)"; done > .env
 #   docker compose up --build --wait
 #
-# Only the gateway is published, on this machine's loopback. For SQL on a node: docker compose exec n1 psql --username=pgquorum pgquorum
-# Images and passwords are variables, from the environment or from `.env`; ROLE_PASSWORD becomes part of URLs, so letters and digits only.
+# Only the gateway is published, on this machine's loopback. For SQL on a node:
+#   docker compose exec n1 psql --username=pgquorum pgquorum
+# Images and passwords are variables, from the environment or from `.env`. ROLE_PASSWORD becomes part of URLs, so it may
+# have only letters and digits.
 
 x-node: &node
   image: ${PGQUORUM_PG_IMAGE:-pgvector/pgvector:pg18}
@@ -22,14 +24,16 @@ x-node: &node
     - track_commit_timestamp=on
     - -c
     - max_connections=200
-    # Slots keep WAL while a peer is away. Beyond this the slot is lost and the peer resyncs, instead of the disk filling up.
+    # Slots keep WAL while a peer is away. Beyond this the slot is lost and the peer resyncs, instead of the disk
+    # filling up.
     - -c
     - max_slot_wal_keep_size=16GB
   environment:
     POSTGRES_USER: postgres
     POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it to a long random text}
     POSTGRES_DB: postgres
-    # Below the volume, whatever the image: those of Postgres 17 and older keep their data elsewhere, and it would go with the container.
+    # Below the volume, whatever the image: those of Postgres 17 and older keep their data elsewhere, and it would go
+    # with the container.
     PGDATA: /var/lib/postgresql/18/docker
     ROLE_PASSWORD: ${ROLE_PASSWORD:?set it to a long random text}
   healthcheck:
@@ -52,7 +56,7 @@ x-settings: &settings
   PGQUORUM_KAFKA_BROKERS: kafka:9092
   PGQUORUM_LOG_LEVEL: ${PGQUORUM_LOG_LEVEL:-info}
 
-# The same image for all, each under a name of its own: builds at the same time would get into each other's way under one.
+# All have the same image, but each under its own name: builds that run at the same time must not share a name.
 x-application: &application
   image: ${APP_IMAGE:-pgquorum:latest}
   build:
@@ -181,7 +185,9 @@ services:
         - CMD
         - bash
         - -c
-        - exec 3<>/dev/tcp/127.0.0.1/8080 && printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && head -n 1 <&3 | grep -q ' 200 '
+        - >-
+          exec 3<>/dev/tcp/127.0.0.1/8080 && printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 &&
+          head -n 1 <&3 | grep -q ' 200 '
       interval: 5s
       timeout: 3s
       retries: 12

@@ -55,7 +55,8 @@ for (let at = 0; at < rows; at += batch) {
   );
   if (status !== 200) throw new Error(`the gateway answered ${status}`);
   await database.query(
-    `insert into public.plain (id, embedding, metadata) select r.id, r.embedding::text::public.vector, '{}' from jsonb_to_recordset($1::jsonb) r(id text, embedding jsonb)`,
+    `insert into public.plain (id, embedding, metadata) select r.id, r.embedding::text::public.vector, '{}'
+      from jsonb_to_recordset($1::jsonb) r(id text, embedding jsonb)`,
     [JSON.stringify(part)],
   );
 }
@@ -72,7 +73,10 @@ const expecting = async (status: number, answer: Promise<number>): Promise<void>
 const searching = (of: GatewayProcess, embedding: readonly number[], status: number) =>
   expecting(status, of.send('POST', '/v1/collections/docs/search', JSON.stringify({ embedding, k })));
 const getting = (of: GatewayProcess, headers?: Readonly<Record<string, string>>) =>
-  expecting(200, of.send('GET', `/v1/collections/docs/vectors/${encodeURIComponent(idOf(anyRow()))}`, undefined, headers)); // prettier-ignore
+  expecting(
+    200,
+    of.send('GET', `/v1/collections/docs/vectors/${encodeURIComponent(idOf(anyRow()))}`, undefined, headers),
+  );
 
 const texts = {
   search: `select id, metadata, embedding <=> $1::public.vector as distance from public.plain order by 3 limit ${k}`,

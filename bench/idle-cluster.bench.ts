@@ -108,8 +108,9 @@ for (let round = 1; round <= rounds; round += 1) {
   const percent = parts.reduce((sum, part) => sum + part.percent, 0);
   const perSecond = 1000 / (after.atMs - before.atMs);
   say(
-    `  round ${round}: ${percent.toFixed(1)} % of a core; ${((after.commits - before.commits) * perSecond).toFixed(1)} ` +
-      `transactions/s, ${whole((after.walBytes - before.walBytes) * perSecond)} bytes/s of WAL`,
+    `  round ${round}: ${percent.toFixed(1)} % of a core; ` +
+      `${((after.commits - before.commits) * perSecond).toFixed(1)} transactions/s, ` +
+      `${whole((after.walBytes - before.walBytes) * perSecond)} bytes/s of WAL`,
   );
   tell(parts);
   say('  of that, in sessions of the servers');

@@ -1,7 +1,7 @@
 /**
  * Measures a large import into a collection with an HNSW index, until every node has all rows and its index. The
- * baseline is an attached table, whose index stays while the rows are imported, as its owner wants it. Both have the same
- * rows, and run in turns on the same two nodes.
+ * baseline is an attached table, whose index stays while the rows are imported, as its owner wants it. Both have the
+ * same rows, and run in turns on the same two nodes.
  *
  *     BENCH_ROWS=20000 npx node dist/bench/import-index.bench.js
  */

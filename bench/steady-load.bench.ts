@@ -1,8 +1,8 @@
 /**
- * Shows whether loading many rows slows down as it goes on. For each tenth of the rows it prints the rate, the processor
- * time per row of all processes, and the resident memory of the process that does the work. A tenth that costs more than
- * the first ones means that something grows faster than the rows. Unlike in other benchmarks autovacuum is on, because
- * a load may depend on it.
+ * Shows whether loading many rows slows down as it goes on. For each tenth of the rows it prints the rate, the
+ * processor time per row of all processes, and the resident memory of the process that does the work. A tenth that
+ * costs more than the first ones means that something grows faster than the rows. Unlike in other benchmarks autovacuum
+ * is on, because a load may depend on it.
  *
  * - `import`: small rows into an empty collection of two nodes.
  * - `drain`: what the second node still has to apply after the import.

@@ -194,7 +194,7 @@ create trigger horizon_floor after insert or update or delete on pgquorum.horizo
 -- ---------------------------------------------------------------------------------------------------------------------
 
 -- Users set sequences by hand: `select setval(…, max(id))` after an import, or back to 1 before a test.
-create function pgquorum.mend_sequences()
+create function pgquorum.correct_sequences()
   returns table (collection text, sequence text, stood_at bigint, goes_on_at bigint)
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
@@ -230,6 +230,6 @@ begin
   end loop;
 end
 $$;
-comment on function pgquorum.mend_sequences() is
+comment on function pgquorum.correct_sequences() is
   'Each node draws its keys from its own part of the numbers: every third one, for instance. This moves sequences that'
   ' were set to a number of another node on to a number of this one.';

@@ -24,7 +24,8 @@ comment on table pgquorum.raft is
   'What this node''s Raft member must not forget: its term, its vote, and the last snapshot of the state machine.';
 comment on column pgquorum.raft.epoch is
   'Grows when a process takes over the member. A process with an older epoch can write nothing any more.';
-comment on column pgquorum.raft.member is 'The number of the member. It is not used again after these tables were lost.';
+comment on column pgquorum.raft.member is
+  'The number of the member. It is not used again after these tables were lost.';
 comment on column pgquorum.raft.server_started is
   'The start of the server on which the member last took part. After another start, its last votes may be missing.';
 comment on column pgquorum.raft.base_index is 'Older entries are only in the snapshot.';

@@ -243,6 +243,54 @@ $$;
 COMMENT ON FUNCTION pgquorum.conflict_event() IS 'Makes an event for each new conflict record, and each state that it reaches.';
 
 --
+-- Name: correct_sequences(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.correct_sequences() RETURNS TABLE(collection text, sequence text, stood_at bigint, goes_on_at bigint)
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  -- So many numbers may be drawn between the look at a sequence and its change.
+  margin constant bigint := 1000;
+  one record;
+  at bigint;
+  off bigint;
+begin
+  -- This runs all the time, and the query below reads all dependencies of the database.
+  if not exists (select from pg_sequence s where s.seqincrement > 1 and not s.seqcycle) then
+    return;
+  end if;
+  for one in
+    select distinct on (s.seqrelid) c.name, s.seqrelid::regclass::text as sequence, s.seqstart, s.seqincrement
+    from pgquorum.collection c
+    join pg_attribute a on a.attrelid = c.relation and a.attname = any (c.key_columns)
+    left join pg_attrdef f on f.adrelid = a.attrelid and f.adnum = a.attnum
+    join pg_depend d on d.classid = 'pg_class'::regclass and d.refclassid = 'pg_class'::regclass
+        and d.refobjid = a.attrelid and d.refobjsubid = a.attnum
+      or d.classid = 'pg_attrdef'::regclass and d.objid = f.oid and d.refclassid = 'pg_class'::regclass
+    join pg_sequence s on s.seqrelid = case when d.classid = 'pg_class'::regclass then d.objid else d.refobjid end
+    where s.seqincrement > 1 and not s.seqcycle
+  loop
+    execute format('select last_value from %s', one.sequence) into at;
+    off := ((at - one.seqstart) % one.seqincrement + one.seqincrement) % one.seqincrement;
+    continue when off = 0;
+    collection := one.name;
+    sequence := one.sequence;
+    stood_at := at;
+    goes_on_at := setval(one.sequence::regclass, at - off + margin * one.seqincrement, false);
+    return next;
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION correct_sequences(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.correct_sequences() IS 'Each node draws its keys from its own part of the numbers: every third one, for instance. This moves sequences that were set to a number of another node on to a number of this one.';
+
+--
 -- Name: crdt_change(text, text, jsonb, uuid); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1142,54 +1190,6 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.lock_members() IS 'Makes a change of the members wait for the transactions that rely on them.';
-
---
--- Name: mend_sequences(); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.mend_sequences() RETURNS TABLE(collection text, sequence text, stood_at bigint, goes_on_at bigint)
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-  -- So many numbers may be drawn between the look at a sequence and its change.
-  margin constant bigint := 1000;
-  one record;
-  at bigint;
-  off bigint;
-begin
-  -- This runs all the time, and the query below reads all dependencies of the database.
-  if not exists (select from pg_sequence s where s.seqincrement > 1 and not s.seqcycle) then
-    return;
-  end if;
-  for one in
-    select distinct on (s.seqrelid) c.name, s.seqrelid::regclass::text as sequence, s.seqstart, s.seqincrement
-    from pgquorum.collection c
-    join pg_attribute a on a.attrelid = c.relation and a.attname = any (c.key_columns)
-    left join pg_attrdef f on f.adrelid = a.attrelid and f.adnum = a.attnum
-    join pg_depend d on d.classid = 'pg_class'::regclass and d.refclassid = 'pg_class'::regclass
-        and d.refobjid = a.attrelid and d.refobjsubid = a.attnum
-      or d.classid = 'pg_attrdef'::regclass and d.objid = f.oid and d.refclassid = 'pg_class'::regclass
-    join pg_sequence s on s.seqrelid = case when d.classid = 'pg_class'::regclass then d.objid else d.refobjid end
-    where s.seqincrement > 1 and not s.seqcycle
-  loop
-    execute format('select last_value from %s', one.sequence) into at;
-    off := ((at - one.seqstart) % one.seqincrement + one.seqincrement) % one.seqincrement;
-    continue when off = 0;
-    collection := one.name;
-    sequence := one.sequence;
-    stood_at := at;
-    goes_on_at := setval(one.sequence::regclass, at - off + margin * one.seqincrement, false);
-    return next;
-  end loop;
-end
-$$;
-
---
--- Name: FUNCTION mend_sequences(); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.mend_sequences() IS 'Each node draws its keys from its own part of the numbers: every third one, for instance. This moves sequences that were set to a number of another node on to a number of this one.';
 
 --
 -- Name: merge_patch(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -

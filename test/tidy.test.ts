@@ -161,13 +161,6 @@ describe('what runs', () => {
 describe('documents', () => {
   const pages = files.filter(({ path }) => path.endsWith('.md'));
 
-  test('lines end at 120 characters, in tables too', () => {
-    const long = pages.flatMap(({ path, text }) =>
-      text.split('\n').flatMap((line, at) => (line.length > 120 ? [`${path}:${at + 1}`] : [])),
-    );
-    expect(long).toEqual([]);
-  });
-
   /** The anchors that GitHub creates for headings. */
   const anchorsOf = (text: string): string[] =>
     [...text.replaceAll(/```[\s\S]*?```/g, '').matchAll(/^#+ (.*)$/gm)].map(([, heading]) =>

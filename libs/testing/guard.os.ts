@@ -26,7 +26,8 @@ while IFS= read -r line; do
   pid=\${line#?}; pid=\${pid%% *}
   case $line in
     +*) set -- "$@" "$pid" "\${line#* }" ;;
-    -*) n=$#; while [ $n -gt 0 ]; do p=$1; d=$2; shift 2; [ "$p" = "$pid" ] || set -- "$@" "$p" "$d"; n=$((n-2)); done ;;
+    -*) n=$#; while [ $n -gt 0 ]; do p=$1; d=$2; shift 2
+      [ "$p" = "$pid" ] || set -- "$@" "$p" "$d"; n=$((n-2)); done ;;
   esac
 done
 ${reap}`;

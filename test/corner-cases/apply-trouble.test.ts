@@ -67,7 +67,7 @@ test.each([
     'create rule meddle as on insert to docs do instead nothing',
     'drop rule meddle on docs',
   ],
-])('without the privilege to silence it, a %s is reported as drift', async (_what, meddle, mend) => {
+])('without the privilege to silence it, a %s is reported as drift', async (_what, meddle, repair) => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'others'] });
   cluster.edge(0, 1);
   await cluster.query(0, `insert into docs values ('old', '[1,2,3]', '{"n":0}')`);
@@ -85,7 +85,7 @@ test.each([
     },
   ]);
   expect(await ids(cluster, 1, 'others')).toEqual(['a']);
-  await cluster.query(1, mend);
+  await cluster.query(1, repair);
   await unpaused(cluster);
   await expectAlike(cluster, 'docs');
 });

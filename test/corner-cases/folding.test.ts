@@ -6,31 +6,33 @@ import { randomUUID } from 'node:crypto';
 import { expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
 import { installStatements } from '#core/collections/install.ts';
-import { Folder } from '#core/replication/folding/folder.pg.ts';
+import { CounterCompactor } from '#core/replication/folding/compactor.pg.ts';
 import { foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 
 const conflicts: ConflictRules = { strategy: 'crdt', crdt: { views: 'g-counter', stock: 'pn-counter' } };
 const places = [0, 1, 2];
 
-class Folders implements AsyncDisposable {
-  readonly #all: Folder[];
+class Compactors implements AsyncDisposable {
+  readonly #all: CounterCompactor[];
 
   constructor(cluster: TestCluster) {
-    this.#all = cluster.nodes.map((node) => new Folder({ node, nodes: cluster.nodes, pageKeys: 4 }));
+    this.#all = cluster.nodes.map(
+      (node) => new CounterCompactor({ node, nodes: cluster.nodes, pageKeys: 4 }),
+    );
   }
 
   /** Runs one pass on each node, and returns how many keys were folded. */
   async pass(): Promise<number> {
     let folded = 0;
-    for (const folder of this.#all) folded += (await folder.pass()).folded;
+    for (const compactor of this.#all) folded += (await compactor.pass()).folded;
     return folded;
   }
 
-  at = (place: number): Folder => this.#all[place]!;
+  at = (place: number): CounterCompactor => this.#all[place]!;
 
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const folder of this.#all) await folder.close();
+    for (const compactor of this.#all) await compactor.close();
   }
 }
 
@@ -84,9 +86,9 @@ const unfolded = async (cluster: TestCluster, place: number): Promise<number> =>
 const listed = async (cluster: TestCluster, place: number): Promise<number> =>
   (await cluster.query<{ n: number }>(place, 'select count(*)::int as n from pgquorum.unfolded'))[0]!.n;
 
-const foldAll = (cluster: TestCluster, folders: Folders) =>
+const foldAll = (cluster: TestCluster, compactors: Compactors) =>
   eventually('all is folded everywhere', async () => {
-    await folders.pass();
+    await compactors.pass();
     const left = await Promise.all(
       places.flatMap((place) => [unfolded(cluster, place), listed(cluster, place)]),
     );
@@ -101,7 +103,7 @@ const expectAlike = async (cluster: TestCluster) => {
 
 test('increments are folded while others are made and repeated, and each counts once at every look', async () => {
   await using cluster = await openCluster(6);
-  await using folders = new Folders(cluster);
+  await using compactors = new Compactors(cluster);
   const made: { key: string; stock: number; request: string }[] = [];
   const expected: Record<string, { stock: number; views: number }> = {};
   for (let at = 0; at < 6; at += 1) expected[`k${at}`] = { stock: 0, views: 0 };
@@ -122,7 +124,7 @@ test('increments are folded while others are made and repeated, and each counts 
     );
     const old = made[(round * 5) % made.length]!;
     await Promise.all(places.map((place) => count(cluster, place, old)));
-    folded += await folders.pass();
+    folded += await compactors.pass();
     if (round % 4 === 3) {
       await settled(cluster);
       for (const place of places) expect(await valuesOf(cluster, place)).toEqual(expected);
@@ -130,7 +132,7 @@ test('increments are folded while others are made and repeated, and each counts 
   }
   // Some were folded during the test, not only at the end.
   expect(folded).toBeGreaterThan(0);
-  await foldAll(cluster, folders);
+  await foldAll(cluster, compactors);
   for (const place of places) expect(await valuesOf(cluster, place)).toEqual(expected);
   for (const one of made)
     for (const place of places)
@@ -142,7 +144,7 @@ test('increments are folded while others are made and repeated, and each counts 
 
 test('nothing is folded while a node is away, and a request that it accepted meanwhile counts once', async () => {
   await using cluster = await openCluster(2);
-  await using folders = new Folders(cluster);
+  await using compactors = new Compactors(cluster);
   const both = { key: 'k0', stock: 5, request: randomUUID() };
   await cluster.stopEdges();
   await count(cluster, 0, both);
@@ -150,17 +152,17 @@ test('nothing is folded while a node is away, and a request that it accepted mea
   cluster.edge(0, 1);
   cluster.edge(1, 0);
   await settled(cluster);
-  for (let pass = 0; pass < 3; pass += 1) expect(await folders.pass()).toBe(0);
+  for (let pass = 0; pass < 3; pass += 1) expect(await compactors.pass()).toBe(0);
   expect(await count(cluster, 2, both)).toBe(false);
   // The third node receives the changes of the others, but they do not receive its changes.
   cluster.edge(0, 2);
   cluster.edge(1, 2);
   await settled(cluster);
-  for (let pass = 0; pass < 3; pass += 1) expect(await folders.pass()).toBe(0);
+  for (let pass = 0; pass < 3; pass += 1) expect(await compactors.pass()).toBe(0);
   expect(await unfolded(cluster, 0)).toBe(1);
   cluster.edge(2, 0);
   cluster.edge(2, 1);
-  await foldAll(cluster, folders);
+  await foldAll(cluster, compactors);
   for (const place of places) {
     expect(await count(cluster, place, both)).toBe(true);
     expect(await valuesOf(cluster, place)).toEqual({
@@ -173,7 +175,7 @@ test('nothing is folded while a node is away, and a request that it accepted mea
 
 test('what a node has parked it has not seen, whatever its progress says', async () => {
   await using cluster = await openCluster(2);
-  await using folders = new Folders(cluster);
+  await using compactors = new Compactors(cluster);
   const one = { key: 'k0', stock: 1, request: randomUUID() };
   // The second node can apply the change, the third one cannot.
   for (const place of [0, 1]) await cluster.query(place, 'alter table docs add lang text');
@@ -181,49 +183,49 @@ test('what a node has parked it has not seen, whatever its progress says', async
   await count(cluster, 0, one);
   await settled(cluster);
   expect(await cluster.query(2, 'select from pgquorum.parked')).not.toEqual([]);
-  for (let pass = 0; pass < 3; pass += 1) expect(await folders.pass()).toBe(0);
+  for (let pass = 0; pass < 3; pass += 1) expect(await compactors.pass()).toBe(0);
   expect(await count(cluster, 2, one)).toBe(false);
   await cluster.query(2, 'alter table docs add lang text');
-  await foldAll(cluster, folders);
+  await foldAll(cluster, compactors);
   await expectAlike(cluster);
   for (const place of places) expect((await valuesOf(cluster, place))['k0']).toEqual({ stock: 1, views: 1 });
 });
 
 test('a key that someone has locked is left alone, waited for shortly, and folded once it is free', async () => {
   await using cluster = await openCluster(2);
-  await using folders = new Folders(cluster);
+  await using compactors = new Compactors(cluster);
   for (const key of ['k0', 'k1']) await count(cluster, 0, { key, stock: 1, request: randomUUID() });
   await settled(cluster);
   const user = await cluster.client(0);
   await user.query('begin');
   await user.query(`select from docs where id = 'k0' for update`);
-  expect((await folders.at(0).pass()).folded).toBe(1);
+  expect((await compactors.at(0).pass()).folded).toBe(1);
   expect(await unfolded(cluster, 0)).toBe(1);
   await user.query('commit');
-  await foldAll(cluster, folders);
+  await foldAll(cluster, compactors);
 });
 
 test('a deleted row is left alone; restored, it is folded and counts what it counted', async () => {
   await using cluster = await openCluster(1);
-  await using folders = new Folders(cluster);
+  await using compactors = new Compactors(cluster);
   await count(cluster, 0, { key: 'k0', stock: 4, request: randomUUID() });
   await settled(cluster);
   await cluster.query(1, 'delete from docs');
   await settled(cluster);
-  for (let pass = 0; pass < 2; pass += 1) expect(await folders.pass()).toBe(0);
+  for (let pass = 0; pass < 2; pass += 1) expect(await compactors.pass()).toBe(0);
   const user = await cluster.client(2);
   await user.query('begin');
   await user.query(`set local pgquorum.revive = 'on'`);
   await user.query(`insert into docs values ('k0', '[1,2,3]')`);
   await user.query('commit');
   await settled(cluster);
-  await foldAll(cluster, folders);
+  await foldAll(cluster, compactors);
   for (const place of places) expect((await valuesOf(cluster, place))['k0']).toEqual({ stock: 4, views: 1 });
 });
 
 test('a sequence that has gone back gives folds a dot of their own all the same', async () => {
   await using cluster = await openCluster(1);
-  await using folders = new Folders(cluster);
+  await using compactors = new Compactors(cluster);
   await count(cluster, 0, { key: 'k0', stock: 4, request: randomUUID() });
   await settled(cluster);
   const number = cluster.nodes[0]!.number;
@@ -232,7 +234,7 @@ test('a sequence that has gone back gives folds a dot of their own all the same'
     `select (coalesce(seen, clock) ->> '${number}')::int as own from pgquorum.version_docs`,
   );
   await cluster.query(0, `select setval('pgquorum.dot', 1)`);
-  expect((await folders.at(0).pass()).folded).toBe(1);
+  expect((await compactors.at(0).pass()).folded).toBe(1);
   await settled(cluster);
   for (const place of places) {
     const rows = await cluster.query<{ own: number }>(
@@ -270,8 +272,8 @@ test('keys of several columns, of types other than text, are found', async () =>
       randomUUID(),
     ]);
   await settled(cluster);
-  await using folders = new Folders(cluster);
-  expect(await folders.pass()).toBe(3);
+  await using compactors = new Compactors(cluster);
+  expect(await compactors.pass()).toBe(3);
   await settled(cluster);
   const cells = `select v."Part" as part, l.value -> 'f' -> 'stock' -> 'p' -> '${cluster.nodes[0]!.number}' as cell
     from pgquorum.version_pairs v, jsonb_each(v.crdt) l order by 1`;

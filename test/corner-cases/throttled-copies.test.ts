@@ -103,7 +103,7 @@ test('what a verification copies keeps to the limit too', async () => {
   const paces = new Paces({ bytesPerSecond: limit, totalBytesPerSecond: null }, () => performance.now());
   const begun = performance.now();
   expect(await runVerify(cluster, { repair: 'merge' }, { paces })).toMatchObject({
-    byOutcome: { mended: rows },
+    byOutcome: { repaired: rows },
   });
   expect((performance.now() - begun) / 1000).toBeGreaterThan(leastSeconds);
   const [first, second] = cluster.nodes.map((node) => node.number) as [number, number];

@@ -76,7 +76,7 @@ if (skipped !== undefined) process.stderr.write(`skipped: verification in other 
     await insert(2, 501, 600);
     await pretendCaughtUp(cluster);
     const merged = await runVerify(cluster, { repair: 'merge' }, { pageKeys: 30 });
-    expect(merged).toMatchObject({ differences: 600, byOutcome: { mended: 600 } });
+    expect(merged).toMatchObject({ differences: 600, byOutcome: { repaired: 600 } });
     expect(await runVerify(cluster, { deep: true })).toMatchObject({ differences: 0, keys: 600 });
   },
 );

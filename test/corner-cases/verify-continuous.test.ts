@@ -96,7 +96,7 @@ test('the nodes share the shards, compare each once per interval, and merge and 
   expect(compared.toSorted(byNumber)).toEqual([2, 3, 3]);
   expect(found.map((one) => one.shard).toSorted(byNumber)).toEqual([0, 1, 2, 3, 4, 5, 6, 7]);
   expect(found.reduce((sum, one) => sum + one.differences, 0)).toBe(40);
-  expect(found.every((one) => one.mended === one.differences)).toBe(true);
+  expect(found.every((one) => one.repaired === one.differences)).toBe(true);
   expect(since.every((at) => at !== null)).toBe(true);
   await expectAlike(cluster);
   const events = [];
@@ -104,7 +104,7 @@ test('the nodes share the shards, compare each once per interval, and merge and 
     events.push(
       ...(await cluster.query<{ n: number }>(
         place,
-        `select (body ->> 'mended')::int as n from pgquorum.event where type = 'difference'`,
+        `select (body ->> 'repaired')::int as n from pgquorum.event where type = 'difference'`,
       )),
     );
   expect(events.reduce((sum, one) => sum + one.n, 0)).toBe(40);

@@ -81,7 +81,7 @@ async function run(servers: Servers, log: LogName): Promise<void> {
       `begin; set local pgquorum.apply = 'on'; delete from docs; delete from pgquorum.version_docs; commit`,
     );
     await everywhere('select count(*)::int as n from docs', left!.n);
-    for (const name of ['differences', 'mended'])
+    for (const name of ['differences', 'repaired'])
       await eventually(`${name} are counted`, async () => (await metric(`verify_${name}_total`)) === left!.n);
     for (const node of ['n1', 'n2', 'n3'])
       await eventually(

@@ -80,7 +80,7 @@ test('a dry run reports each difference with what every node has, and changes no
   });
 });
 
-test('merge mends lost writes, deletes and conflict records both ways, in pages', async () => {
+test('merge repairs lost writes, deletes and conflict records both ways, in pages', async () => {
   await using cluster = await founded();
   cluster.replicate();
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 300) i`);
@@ -93,7 +93,7 @@ test('merge mends lost writes, deletes and conflict records both ways, in pages'
   await pretendCaughtUp(cluster);
   const report = await runVerify(cluster, { repair: 'merge' }, { pageKeys: 40 });
   expect(report.differences).toBeGreaterThan(200);
-  expect(report.byOutcome).toEqual({ found: 0, mended: report.differences, refused: 0, left: 0 });
+  expect(report.byOutcome).toEqual({ found: 0, repaired: report.differences, refused: 0, left: 0 });
   await expectAlike(cluster);
   expect(
     await cluster.query(0, `select count(*)::int as n from pgquorum.conflict where state = 'open'`),
@@ -101,7 +101,7 @@ test('merge mends lost writes, deletes and conflict records both ways, in pages'
   expect(await runVerify(cluster, { deep: true })).toMatchObject({ differences: 0 });
   // A conflict record that is open on one node only is found and repaired too.
   await behindTriggers(cluster, 1, `delete from pgquorum.conflict where key = 'k19'`);
-  expect(kinds(await runVerify(cluster, { repair: 'merge' }))).toEqual([['k19', 'conflicts', 'mended']]);
+  expect(kinds(await runVerify(cluster, { repair: 'merge' }))).toEqual([['k19', 'conflicts', 'repaired']]);
   await expectAlike(cluster);
 });
 
@@ -138,8 +138,8 @@ test('deep finds what was changed behind the triggers, and only the operator dec
 
   const merged = await runVerify(cluster, { deep: true, repair: 'merge' });
   expect(kinds(merged)).toEqual([
-    ['alone', 'unversioned-row', 'mended'],
-    ['both', 'unversioned-row', 'mended'],
+    ['alone', 'unversioned-row', 'repaired'],
+    ['both', 'unversioned-row', 'repaired'],
     ['k1', 'row', 'left'],
     ['k2', 'row', 'left'],
     ['k3', 'missing-row', 'left'],
@@ -149,10 +149,10 @@ test('deep finds what was changed behind the triggers, and only the operator dec
 
   const preferred = await runVerify(cluster, { deep: true, repair: 'prefer:n2' });
   expect(kinds(preferred)).toEqual([
-    ['k1', 'row', 'mended'],
-    ['k2', 'row', 'mended'],
-    ['k3', 'missing-row', 'mended'],
-    ['k9', 'unexpected-row', 'mended'],
+    ['k1', 'row', 'repaired'],
+    ['k2', 'row', 'repaired'],
+    ['k3', 'missing-row', 'repaired'],
+    ['k9', 'unexpected-row', 'repaired'],
   ]);
   await cluster.caughtUp();
   await expectAlike(cluster);
@@ -184,7 +184,7 @@ test('if the preferred node has lost the row, the row is deleted on all nodes', 
   await cluster.caughtUp();
   await behindTriggers(cluster, 2, `delete from docs`);
   const report = await runVerify(cluster, { deep: true, repair: 'prefer:n3', collection: 'docs' });
-  expect(kinds(report)).toEqual([['k', 'missing-row', 'mended']]);
+  expect(kinds(report)).toEqual([['k', 'missing-row', 'repaired']]);
   await cluster.caughtUp();
   await expectAlike(cluster);
   expect(await cluster.query(0, 'select deleted from pgquorum.version_docs')).toEqual([{ deleted: true }]);

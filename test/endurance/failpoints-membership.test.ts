@@ -184,7 +184,7 @@ test('a node whose replicator dies at each step of joining has everything in the
   await scene.dies(third, 'join-collections-made');
   const others: AppProcess[] = [scene.replicator(0), scene.replicator(1)];
   for (const other of others) other.start();
-  await scene.dies(third, 'join-filled');
+  await scene.dies(third, 'join-copied');
   await scene.dies(third, 'join-index-built');
   await scene.dies(third, 'join-horizons-taken');
   third.start();

@@ -87,7 +87,7 @@ async function killWhileCopying(scene: Scene, target: number): Promise<void> {
   scene.replicators[target].start();
 }
 
-async function mended(scene: Scene): Promise<void> {
+async function repaired(scene: Scene): Promise<void> {
   for (const [at, server] of scene.servers.entries())
     await eventually(
       `all edges into node ${at + 1} are ready`,
@@ -100,7 +100,7 @@ async function loseAndRemake(scene: Scene): Promise<void> {
   // The slot is dropped while the reader is connected, and the reader dies while it copies.
   await dropSlot(scene, 0, 1);
   await killWhileCopying(scene, 1);
-  await mended(scene);
+  await repaired(scene);
   expect(await resyncs(scene, 1, 'finished')).toBe(1);
 
   // Someone recreates the slot: it has the same name, but no old changes.
@@ -112,19 +112,19 @@ async function loseAndRemake(scene: Scene): Promise<void> {
       expect(cause.message).toContain('already exists'),
   );
   await eventually('the loss is noticed', async () => (await resyncs(scene, 0, 'started')) > 0);
-  await mended(scene);
+  await repaired(scene);
 
   // All edges from the second node lose the publication, and one table is missing for a moment.
   await query(second, 'drop publication pgquorum');
   await query(second, `create publication pgquorum for table pgquorum.heartbeat with (publish = 'insert')`);
   await eventually('both readers notice', async () => (await resyncs(scene, 2, 'started')) > 0);
-  await mended(scene);
+  await repaired(scene);
   await query(first, `alter publication pgquorum drop table pgquorum.version_${collection}`);
   await eventually('what a missing table did not publish is copied', async () => {
     const ended = `select from pgquorum.event where type = 'pause' and body ->> 'happened' = 'ended'`;
     return (await query(second, ended)).length > 0;
   });
-  await mended(scene);
+  await repaired(scene);
 }
 
 async function invalidate(scene: Scene): Promise<void> {
@@ -150,7 +150,7 @@ async function invalidate(scene: Scene): Promise<void> {
   scene.replicators[2].start();
   await eventually('the loss is noticed', async () => (await resyncs(scene, 2, 'started')) > 1);
   await killWhileCopying(scene, 2);
-  await mended(scene);
+  await repaired(scene);
 }
 
 test('lost, recreated and invalidated slots and publications are repaired under writes and kills', async () => {

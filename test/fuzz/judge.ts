@@ -48,14 +48,14 @@ export async function judge(judged: Judged): Promise<void> {
 async function nothingMended({ cluster, tables, replaced }: Judged): Promise<void> {
   const names = tables.filter((table) => !replaced.has(table)).map(({ name }) => name);
   for (const node of cluster.nodes) {
-    const mended = await query<{ body: unknown }>(
+    const repaired = await query<{ body: unknown }>(
       node,
       `select body from pgquorum.event where type = 'difference' and body ->> 'collection' = any($1)
         order by at limit 5`,
       [names],
     );
-    if (mended.length > 0)
-      throw new Error(`verification on ${node.name} had to mend what differed: ${JSON.stringify(mended)}`);
+    if (repaired.length > 0)
+      throw new Error(`verification on ${node.name} had to repair differences: ${JSON.stringify(repaired)}`);
   }
 }
 

@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { detachCollection } from '#core/cluster/attach/detach.pg.ts';
-import { mendSequences } from '#core/cluster/attach/mend-sequences.pg.ts';
+import { correctSequences } from '#core/cluster/attach/correct-sequences.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attach/attaching.ts';
@@ -246,15 +246,15 @@ test('sequences that would generate equal keys are refused, with working stateme
   await cluster.caughtUp();
   // Simulates an import: both sequences are set to the greatest number, which only one node has drawn, and both would
   // continue from there.
-  const mended: string[] = [];
+  const repaired: string[] = [];
   for (const place of [0, 1]) {
     await cluster.query(place, `select setval('drawn_id_seq', max(id)) from drawn`);
-    mended.push(...(await mendSequences(await cluster.client(place))).map(({ sequence }) => sequence));
+    repaired.push(...(await correctSequences(await cluster.client(place))).map(({ sequence }) => sequence));
   }
-  expect(mended).toEqual(['public.drawn_id_seq']);
+  expect(repaired).toEqual(['public.drawn_id_seq']);
   const after: number[] = [];
   for (const place of [0, 1]) {
-    expect(await mendSequences(await cluster.client(place))).toEqual([]);
+    expect(await correctSequences(await cluster.client(place))).toEqual([]);
     const rows = await cluster.query<{ id: number }>(
       place,
       `insert into drawn (word) select 'd' from generate_series(1, 600) returning id`,
@@ -312,7 +312,8 @@ test('detach leaves the schema and the rows as they were, and the table can be a
   const id = await startAttachJob(cluster, 'kept');
   await cluster.query(
     0,
-    `update pgquorum.job set checkpoint = '{"of": "1 2", "phase": "verify", "node": 1, "after": ["20"], "left": 0, "done": 1000, "stamped": 1000, "agreed": 0}'
+    `update pgquorum.job set checkpoint = '{"of": "1 2", "phase": "verify", "node": 1, "after": ["20"],
+      "left": 0, "done": 1000, "stamped": 1000, "agreed": 0}'
       where id = $1`,
     [id],
   );

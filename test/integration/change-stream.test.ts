@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { tendAnchor } from '#core/changelog/streams/anchor.pg.ts';
+import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { ChangeListener, listen } from './change-listener.ts';
@@ -58,11 +58,11 @@ const fillWal = (node: number, bytes: number) =>
     [Math.ceil(bytes / 65_536)],
   );
 
-async function tend(node: number, options: { keptBytes: number; unusedMs: number }): Promise<string> {
+async function limit(node: number, options: { keptBytes: number; unusedMs: number }): Promise<string> {
   const client = new pg.Client(fresh.nodes[node]!.url);
   await client.connect();
   try {
-    return await tendAnchor(client, options);
+    return await limitAnchor(client, options);
   } finally {
     await client.end();
   }
@@ -184,7 +184,7 @@ test('a position that is no longer held is 410 position_expired, and one that is
   await before.until(1);
   await before.close();
   await fillWal(0, 3 * 1024 * 1024);
-  expect(await tend(0, { keptBytes: 1024 * 1024, unusedMs: 60_000 })).toBe('moved');
+  expect(await limit(0, { keptBytes: 1024 * 1024, unusedMs: 60_000 })).toBe('moved');
   expect(await ChangeListener.open(base(), { from: before.last, key })).toMatchObject({
     status: 410,
     code: 'position_expired',
@@ -209,8 +209,8 @@ test('a slot that nobody used for long is dropped, and what belonged to it has e
   await before.close();
   await eventually('its slots are gone', async () => (await followSlots(1)) === 0);
   await gateway.sql(1, `update pgquorum.change_anchor set used_at = clock_timestamp() - interval '2 hours'`);
-  expect(await tend(1, { keptBytes: 1024 ** 3, unusedMs: 3_600_000 })).toBe('dropped');
-  expect(await tend(1, { keptBytes: 1024 ** 3, unusedMs: 3_600_000 })).toBe('none');
+  expect(await limit(1, { keptBytes: 1024 ** 3, unusedMs: 3_600_000 })).toBe('dropped');
+  expect(await limit(1, { keptBytes: 1024 ** 3, unusedMs: 3_600_000 })).toBe('none');
   expect(
     await gateway.sql(
       1,

@@ -63,7 +63,7 @@ async function refused(id: string, n = 50): Promise<Letter> {
   return items[0]!;
 }
 /** Runs `work` without the constraint that causes the refusal. */
-async function mended<T>(work: () => Promise<T>): Promise<T> {
+async function repaired<T>(work: () => Promise<T>): Promise<T> {
   await cluster.query(1, 'alter table docs drop constraint small');
   try {
     return await work();
@@ -138,7 +138,7 @@ test('a refused change is kept with its position and all that it carries, shown 
 });
 
 test('a letter that is replayed too early is kept with the new reason; later its change is applied', async () => {
-  const { id } = await refused('mended');
+  const { id } = await refused('repaired');
   const failed = await call('POST', `/v1/dead-letters/${id}/replay`);
   expect(failed).toMatchObject({
     status: 409,
@@ -149,22 +149,22 @@ test('a letter that is replayed too early is kept with the new reason; later its
     triedAt: expect.any(String),
     sqlstate: '23514',
   });
-  await mended(async () => {
+  await repaired(async () => {
     expect(await call('POST', `/v1/dead-letters/${id}/replay`)).toMatchObject({
       status: 200,
-      body: { id, node: 'n2', collection: 'docs', key: 'mended', outcome: 'written' },
+      body: { id, node: 'n2', collection: 'docs', key: 'repaired', outcome: 'written' },
     });
   });
-  expect((await cluster.query(1, `select metadata from docs where id = 'mended'`))[0]).toEqual({
+  expect((await cluster.query(1, `select metadata from docs where id = 'repaired'`))[0]).toEqual({
     metadata: { n: 50 },
   });
-  expect((await list('?key=mended')).items).toEqual([]);
+  expect((await list('?key=repaired')).items).toEqual([]);
   for (const method of ['POST', 'DELETE'])
     expect(await call(method, `/v1/dead-letters/${id}${method === 'POST' ? '/replay' : ''}`)).toMatchObject({
       status: 404,
       body: { code: 'dead_letter_not_found' },
     });
-  expect(await happened('mended')).toMatchObject([
+  expect(await happened('repaired')).toMatchObject([
     { happened: 'buried' },
     { happened: 'replayed', by: expect.stringMatching(/^key:sha256:[0-9a-f]{16}$/) },
   ]);
@@ -182,7 +182,7 @@ test('a replayed change does nothing if later versions have seen it, and is a co
   const beside = await refused('beside');
   await cluster.query(1, `insert into docs values ('beside', '[3,2,1]', '{"n":2}')`);
   await cluster.caughtUp();
-  await mended(async () => {
+  await repaired(async () => {
     expect(await call('POST', `/v1/dead-letters/${beside.id}/replay`)).toMatchObject({
       status: 200,
       body: { outcome: 'conflict' },
@@ -214,7 +214,7 @@ test('a change that is delivered again is the letter that it was, and two replay
   await session.close();
   expect((await list('?key=again')).items.map((letter) => letter.id)).toEqual([id]);
   expect(await happened('again')).toMatchObject([{ happened: 'buried' }]);
-  await mended(async () => {
+  await repaired(async () => {
     const answers = await Promise.all([1, 2, 3].map(() => call('POST', `/v1/dead-letters/${id}/replay`)));
     expect(answers.map(({ status }) => status).toSorted((a, b) => a - b)).toEqual([200, 404, 404]);
   });
@@ -236,7 +236,7 @@ test('letters of rows that hand a unique value to one another are replayed toget
   await cluster.caughtUp();
   const letters = (await list()).items.filter(({ key }) => key.startsWith('swap'));
   expect(letters).toHaveLength(2);
-  await mended(async () => {
+  await repaired(async () => {
     expect(await call('POST', `/v1/dead-letters/${letters[0]!.id}/replay`)).toMatchObject({
       status: 200,
       body: { outcome: 'written' },
@@ -256,7 +256,7 @@ test('a replay waits for a user who holds the row, and says so when that takes l
     body: { code: 'replay_failed', failure: 'retry', sqlstate: '55P03' },
   });
   await user.query('rollback');
-  await mended(async () => {
+  await repaired(async () => {
     expect(await call('POST', `/v1/dead-letters/${id}/replay`)).toMatchObject({ status: 200 });
   });
 });
@@ -334,7 +334,7 @@ test('gRPC does the same', async () => {
   const found = (await client.call('Replication', 'GetDeadLetter', { id })) as { payloadJson: string };
   expect(JSON.parse(found.payloadJson)).toMatchObject({ key: ['by gRPC'] });
   await expect(client.call('Replication', 'ReplayDeadLetter', { id })).rejects.toMatchObject({ code: 9 });
-  await mended(async () => {
+  await repaired(async () => {
     expect(await client.call('Replication', 'ReplayDeadLetter', { id })).toMatchObject({
       outcome: 'written',
     });

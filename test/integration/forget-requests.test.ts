@@ -10,13 +10,16 @@ test('requests are forgotten after their time, and only those are read', async (
   const client = await cluster.client(0);
   await client.query(
     `insert into pgquorum.request (collection, request, key, origin, counter, hlc, at)
-     select 'docs', overlay(gen_random_uuid()::text placing '8' from 15 for 1)::uuid, i::text, 1, i, 1, clock_timestamp() - case when i <= 10 then interval '2 days' else interval '1 hour' end from generate_series(1, 20000) i`,
+     select 'docs', overlay(gen_random_uuid()::text placing '8' from 15 for 1)::uuid, i::text, 1, i, 1,
+       clock_timestamp() - case when i <= 10 then interval '2 days' else interval '1 hour' end
+     from generate_series(1, 20000) i`,
   );
   await client.query('vacuum analyze pgquorum.request');
   const read = async (): Promise<number> => {
     await client.query('select pg_stat_force_next_flush()');
     const { rows } = await client.query<{ read: number }>(
-      `select (seq_tup_read + idx_tup_fetch)::int as read from pg_stat_user_tables where schemaname = 'pgquorum' and relname = 'request'`,
+      `select (seq_tup_read + idx_tup_fetch)::int as read from pg_stat_user_tables
+        where schemaname = 'pgquorum' and relname = 'request'`,
     );
     return rows[0]!.read;
   };
@@ -31,7 +34,8 @@ test('requests without an idempotency key are forgotten when every log is applie
   const client = await cluster.client(0);
   await client.query(
     `insert into pgquorum.request (collection, request, key, origin, counter, hlc, at)
-     select 'docs', gen_random_uuid(), i::text, 1, i, 1, clock_timestamp() - i * interval '5 minutes' from generate_series(1, 10) i`,
+     select 'docs', gen_random_uuid(), i::text, 1, i, 1, clock_timestamp() - i * interval '5 minutes'
+     from generate_series(1, 10) i`,
   );
   await client.query(`update pgquorum.source set state = 'ready'`);
   // Nothing was applied from the other node yet. A repeat may still come from there.

@@ -121,7 +121,7 @@ test('a collection that a node lacks does not hold up the writes of others', () 
     }
   }));
 
-test('the first replica of a shard soon has what others have committed, although the log does not bring it', async () => {
+test('the first replica of a shard soon has the commits of others, also without the log', async () => {
   await using own = await foundTestCluster({ count: 3, collections: ['docs'] });
   await using gateway = await startGateway({
     cluster: own.cluster,

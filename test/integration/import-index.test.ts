@@ -104,7 +104,7 @@ test('an import that is small for its collection leaves the index', async () => 
   expect((await indexes('docs')).map(({ names }) => names)).toEqual([['docs_embedding'], ['docs_embedding']]);
 });
 
-test('the index of an attached table stays, and the owner is told that the import would be faster without', async () => {
+test('the index of an attached table stays, and the owner is told that it slows the import', async () => {
   for (const client of cluster.clients) {
     await client.query('create table papers (id text primary key, embedding vector(3))');
     await client.query('create index papers_hnsw on papers using hnsw (embedding vector_cosine_ops)');

@@ -3,8 +3,9 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 
+const logger = join(import.meta.dirname, '../../libs/core/src/platform/observability/logger.process.ts');
 const script = `
-  import { createLogger } from ${JSON.stringify(join(import.meta.dirname, '../../libs/core/src/platform/observability/logger.process.ts'))};
+  import { createLogger } from ${JSON.stringify(logger)};
   const log = createLogger({ app: 'replicator', level: 'info' });
   process.stdin.once('data', () => {
     for (let line = 0; line < 2000; line += 1) log.info({ line, filler: 'x'.repeat(200) }, 'still here');

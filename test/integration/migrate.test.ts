@@ -175,7 +175,7 @@ test('a migration that was edited after it ran is refused', async () => {
   });
 });
 
-test('a migration that fails leaves nothing, and can be run once it is mended', async () => {
+test('a migration that fails leaves nothing, and can be run once it is repaired', async () => {
   await using fresh = await freshNodes({ count: 1, bare: true });
   const known = await loadMigrations();
   const objects = (client: pg.Client) =>

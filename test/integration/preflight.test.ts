@@ -50,14 +50,14 @@ async function asSuper(node: TestNode, statements: readonly string[]): Promise<v
 /** Runs exactly the statements in the findings. */
 async function applyFixes(nodes: readonly TestServer[], findings: readonly Finding[]): Promise<void> {
   for (const node of nodes) {
-    const mends = findings.flatMap((found) =>
+    const repairs = findings.flatMap((found) =>
       found.node === node.name && found.fix !== null ? [found.fix] : [],
     );
     await asSuper(
       node,
-      mends.flatMap(({ statements }) => statements),
+      repairs.flatMap(({ statements }) => statements),
     );
-    if (mends.some(({ restart }) => restart)) await node.restart();
+    if (repairs.some(({ restart }) => restart)) await node.restart();
   }
 }
 

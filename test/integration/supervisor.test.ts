@@ -98,8 +98,9 @@ test('a log that grows too large begins anew, and the one before it is kept', ()
 });
 
 test('children do not outlive a supervisor that was killed', async () => {
+  const leftovers = join(import.meta.dirname, '../../dist/apps/cli/src/supervisor/leftovers.js');
   const script = `
-    const { ProcessRecord } = await import(${JSON.stringify(join(import.meta.dirname, '../../dist/apps/cli/src/supervisor/leftovers.js'))});
+    const { ProcessRecord } = await import(${JSON.stringify(leftovers)});
     const { spawn } = await import('node:child_process');
     const sleeper = spawn('sleep', ['300'], { detached: true, stdio: 'ignore' });
     const node = spawn('sleep', ['300'], { detached: true, stdio: 'ignore' });

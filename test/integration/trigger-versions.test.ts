@@ -305,13 +305,15 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     const client = await cluster.client(0);
     const request = '0190b2a4-0000-4000-8000-00000000abcd';
     await client.query(
-      `begin; set local pgquorum.request = '${request}'; insert into ${name} values ('a', '[1,2,3]'), ('b', '[1,2,3]'), ('c', '[1,2,3]'); commit`,
+      `begin; set local pgquorum.request = '${request}';
+        insert into ${name} values ('a', '[1,2,3]'), ('b', '[1,2,3]'), ('c', '[1,2,3]'); commit`,
     );
     const rows = await versions();
     expect(rows.map((row) => row.request)).toEqual([request, request, request]);
     const remembered = () =>
       sql(
-        'select key, request::text as request, counter::text as counter from pgquorum.request where collection = $1 order by key',
+        `select key, request::text as request, counter::text as counter from pgquorum.request
+          where collection = $1 order by key`,
         [name],
       );
     expect(await remembered()).toEqual([]);
@@ -340,7 +342,8 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     await client.query('begin');
     await client.query(`select set_config('pgquorum.request', $1, true)`, [JSON.stringify(requests)]);
     await client.query(
-      `insert into ${name} values ('a', '[1,2,3]'), ('b', '[1,2,3]'), ('c', '[1,2,3]') on conflict (id) do update set embedding = excluded.embedding`,
+      `insert into ${name} values ('a', '[1,2,3]'), ('b', '[1,2,3]'), ('c', '[1,2,3]')
+        on conflict (id) do update set embedding = excluded.embedding`,
     );
     await client.query('commit');
     expect((await versions()).map((row) => row.request)).toEqual([requests.a, requests.b, null]);

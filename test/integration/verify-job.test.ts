@@ -126,7 +126,7 @@ test('a node that is down is named in the report, and the others are compared', 
   };
   expect(await work(job, { home: n1!, nodes: [n1!, n2!, lost] })).toMatchObject({
     unreachable: ['n3'],
-    byOutcome: { mended: 1 },
+    byOutcome: { repaired: 1 },
   });
   expect(await cluster.query(1, 'select id from docs')).toHaveLength(1);
   await expect(work(job, { home: n1!, nodes: [n1!, lost] })).rejects.toThrow(

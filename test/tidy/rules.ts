@@ -243,6 +243,20 @@ const elsewhere: Rule = {
   broken: { path: 'scripts/x.mjs', text: `const folder = '${['', 'tmp', 'x'].join('/')}';` },
 };
 
+/** A regular expression cannot be continued on the next line. */
+const isPattern = (line: string): boolean => /^\s*\/[^/*].*\/[a-z]*(\.test\(|[,;])$/.test(line);
+
+const width: Rule = {
+  name: 'lines end at 120 characters, in the tables of documents too',
+  check: (file) =>
+    /^(package-lock\.json|test\/schema\.sql)$/.test(file.path)
+      ? []
+      : linesOf(file).flatMap((line, at) =>
+          line.length > 120 && !isPattern(line) ? [`${file.path}:${at + 1}`] : [],
+        ),
+  broken: { path: 'README.md', text: 'x'.repeat(121) },
+};
+
 export const rules: readonly Rule[] = [
   roomRule,
   pure,
@@ -255,5 +269,6 @@ export const rules: readonly Rule[] = [
   skipped,
   asides,
   elsewhere,
+  width,
   ...bannedRules,
 ];

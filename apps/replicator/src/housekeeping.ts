@@ -3,9 +3,9 @@
  * counts open conflicts.
  */
 import type pg from 'pg';
-import { tendAnchor } from '#core/changelog/streams/anchor.pg.ts';
+import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
 import { keepPublished } from '#core/changelog/wal/publication.pg.ts';
-import { mendSequences } from '#core/cluster/attach/mend-sequences.pg.ts';
+import { correctSequences } from '#core/cluster/attach/correct-sequences.pg.ts';
 import { forgetDdl } from '#core/cluster/ddl/work.pg.ts';
 import { completeRecords } from '#core/gateway/conflicts/complete-records.pg.ts';
 import { countOpenConflicts, forgetConflicts } from '#core/gateway/conflicts/forget.pg.ts';
@@ -36,13 +36,13 @@ export const keepHouse =
           forgotAt = performance.now();
         }
         await publish(client, logger);
-        await mend(client, logger);
+        await correct(client, logger);
         const records = await completeRecords(client);
         if (records > 0) logger.info({ records }, 'added new columns of the table to its conflict records');
         await count(r, client, name);
         // Limits the WAL that is kept for change streams.
         const { changesKeptBytes: keptBytes, changesUnusedMs: unusedMs } = r.settings;
-        if ((await tendAnchor(client, { keptBytes, unusedMs })) === 'dropped')
+        if ((await limitAnchor(client, { keptBytes, unusedMs })) === 'dropped')
           logger.info('dropped the slot for change streams, because no stream was open for a long time');
       });
     });
@@ -78,11 +78,11 @@ async function publish(client: pg.Client, logger: Logger): Promise<void> {
 }
 
 /** A sequence with another owner must not stop the rest of the maintenance. */
-async function mend(client: pg.Client, logger: Logger): Promise<void> {
+async function correct(client: pg.Client, logger: Logger): Promise<void> {
   try {
-    for (const mended of await mendSequences(client))
+    for (const corrected of await correctSequences(client))
       logger.warn(
-        { ...mended },
+        { ...corrected },
         'a key sequence had a number of another node, and was moved to a number of this node',
       );
   } catch (cause) {

@@ -8,7 +8,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/topology/clock-drift.pg.ts';
 import { watchReplication } from '#core/cluster/topology/watch.pg.ts';
-import { runFolding } from '#core/replication/folding/folder.pg.ts';
+import { runFolding } from '#core/replication/folding/compactor.pg.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { keepHouse } from './housekeeping.ts';

@@ -162,8 +162,8 @@ function verifyMetrics(registry: Registry) {
       labelNames,
       registers,
     }),
-    mended: new Counter({
-      name: 'pgquorum_verify_mended_total',
+    repaired: new Counter({
+      name: 'pgquorum_verify_repaired_total',
       help: 'Differences that verification has repaired.',
       labelNames,
       registers,

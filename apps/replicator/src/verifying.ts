@@ -33,9 +33,9 @@ export function verifyShards(r: Replication): (turns: Turns, me: ClusterNode) =>
             openedMs,
             paces,
             logger: logger.child({ verify: me.name }),
-            onShard: (collection, { differences, mended }) => {
+            onShard: (collection, { differences, repaired }) => {
               metrics.verify.differences.inc({ collection }, differences);
-              metrics.verify.mended.inc({ collection }, mended);
+              metrics.verify.repaired.inc({ collection }, repaired);
             },
             onVerified: (collection, since) =>
               metrics.verify.verifiedAt.set({ node: me.name, collection }, (since?.getTime() ?? 0) / 1000),

@@ -18,7 +18,10 @@ def setup(url: str) -> None:
     database = {"ENGINE": "django.db.backends.postgresql", "HOST": at.hostname, "PORT": at.port, "NAME": name}
     database |= {"USER": unquote(at.username), "PASSWORD": unquote(at.password), "TEST": {"NAME": name}}
     settings.configure(
-        DATABASES={"default": database}, INSTALLED_APPS=["shop"], DEFAULT_AUTO_FIELD="django.db.models.BigAutoField", USE_TZ=True
+        DATABASES={"default": database},
+        INSTALLED_APPS=["shop"],
+        DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
+        USE_TZ=True,
     )
     django.setup()
     pre_migrate.connect(lambda **_: connection.cursor().execute("create extension if not exists vector"), weak=False)

@@ -1,4 +1,7 @@
-"""Calls a gateway by the code that Python generates from the .proto files, and prints what comes of it as JSON. The collection docs has three dimensions."""
+"""Calls a gateway with the code that Python generates from the .proto files, and prints the results as JSON.
+
+The collection docs has three dimensions.
+"""
 
 import json
 import sys
@@ -28,7 +31,8 @@ def failure(call) -> list[str]:
         call()
     except grpc.RpcError as error:
         details = dict(error.trailing_metadata() or ()).get("grpc-status-details-bin", b"")
-        infos = [one.value for one in status.Status.FromString(details).details if one.type_url.endswith("/google.rpc.ErrorInfo")]
+        sent = status.Status.FromString(details).details
+        infos = [one.value for one in sent if one.type_url.endswith("/google.rpc.ErrorInfo")]
         return [error.code().name, *(status.ErrorInfo.FromString(one).reason for one in infos)]
     return []
 

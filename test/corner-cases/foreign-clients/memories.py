@@ -1,4 +1,4 @@
-"""An agent's memory: the store of mem0 in front of pgvector, with vectors that are given. It knows nothing of pgquorum."""
+"""An agent's memory: the pgvector store of mem0, with given vectors. It knows nothing of pgquorum."""
 
 import os
 import tempfile
@@ -34,7 +34,8 @@ def identity(turn: str, at: int) -> str:
 def remember(url: str, turn: str) -> list:
     store = opened(url)
     payloads = [{"data": f"{turn} {at}", "user_id": "alice" if at % 2 else "bob"} for at in range(20)]
-    store.insert([[float(at), float(len(turn)), 1.0] for at in range(20)], payloads, [identity(turn, at) for at in range(20)])
+    vectors = [[float(at), float(len(turn)), 1.0] for at in range(20)]
+    store.insert(vectors, payloads, [identity(turn, at) for at in range(20)])
     store.update(identity(turn, 3), vector=[3.0, 3.0, 3.0], payload={"data": "changed", "user_id": "alice"})
     store.delete(identity(turn, 4))
     return recall(url)

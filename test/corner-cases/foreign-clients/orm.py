@@ -100,6 +100,9 @@ def write(session: Session, turn: int) -> dict:
 def show(session: Session) -> dict:
     authors = session.scalars(select(Author).options(selectinload(Author.documents)).order_by(Author.id)).all()
     nearest = session.scalars(
-        select(Document.title).where(Document.embedding.is_not(None)).order_by(Document.embedding.l2_distance([3, 1, 1]), Document.id).limit(5)
+        select(Document.title)
+        .where(Document.embedding.is_not(None))
+        .order_by(Document.embedding.l2_distance([3, 1, 1]), Document.id)
+        .limit(5)
     ).all()
     return {"authors": [[one.name, len(one.documents)] for one in authors], "nearest": list(nearest)}

@@ -1,4 +1,7 @@
-"""Does what its argument lists, [[module, verb, url, argument…], …], and prints the answers as a list. What the modules print goes to stderr."""
+"""Does what its argument lists, [[module, verb, url, argument…], …], and prints the answers as a list.
+
+What the modules print goes to stderr.
+"""
 
 import json
 import sys

@@ -17,7 +17,8 @@ def make(url: str) -> dict:
 
 def opened(url: str) -> PGVectorStore:
     engine = PGEngine.from_connection_string(url=url)
-    return PGVectorStore.create_sync(engine=engine, table_name=table, embedding_service=DeterministicFakeEmbedding(size=size))
+    embeddings = DeterministicFakeEmbedding(size=size)
+    return PGVectorStore.create_sync(engine=engine, table_name=table, embedding_service=embeddings)
 
 
 def identity(turn: int, at: int) -> str:

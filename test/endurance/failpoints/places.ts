@@ -22,7 +22,7 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'resync-cursor-saved': 'wal',
   'resync-copied': 'wal',
   'join-collections-made': 'join',
-  'join-filled': 'join',
+  'join-copied': 'join',
   'join-index-built': 'join',
   'join-horizons-taken': 'join',
   'removal-marked': 'leave',

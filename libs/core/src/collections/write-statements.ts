@@ -113,8 +113,8 @@ const versionsSql = (table: CollectionTable): string =>
     v.xmin = pg_current_xact_id()::xid as own from ${versionTable(table)} v where ${hasAnyIdSql(table, 'v')}`;
 
 /**
- * Like versionsStatement, but fails with `unprovenSqlState` if this transaction wrote fewer versions than rows, or began
- * after the time $2, in ms. So the commit can be sent together with it.
+ * Like versionsStatement, but fails with `unprovenSqlState` if this transaction wrote fewer versions than rows, or
+ * began after the time $2, in ms. So the commit can be sent together with it.
  */
 const provenVersions = (table: CollectionTable, rows: string): NamedStatement =>
   statement(

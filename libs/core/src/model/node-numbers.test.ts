@@ -65,7 +65,7 @@ describe('who joins', () => {
     expect(joining([founded('a', 1), fresh('new')])).toEqual(['new']);
   });
 
-  test('a node whose filling has begun, until it is done', () => {
+  test('a node whose copying has begun, until it is done', () => {
     const identity = { ...founded('n', 14).identity!, joining: true };
     expect(joining([founded('a', 1), founded('n', 14, { identity })])).toEqual(['n']);
     expect(joining([founded('a', 1), founded('n', 14)])).toEqual([]);

@@ -1,7 +1,9 @@
-# Stands in for pgvector/pgvector where no registry can be reached: the same user, folders, environment and start-up files.
+# Stands in for pgvector/pgvector where no registry can be reached: the same user, folders, environment and start-up
+# files.
 ARG DEBIAN_IMAGE
 FROM ${DEBIAN_IMAGE}
-RUN groupadd --gid 999 postgres && useradd --uid 999 --gid 999 --home-dir /var/lib/postgresql --shell /bin/bash postgres \
+RUN groupadd --gid 999 postgres \
+  && useradd --uid 999 --gid 999 --home-dir /var/lib/postgresql --shell /bin/bash postgres \
  && install --directory --owner postgres --group postgres --mode 1777 /var/lib/postgresql \
  && install --directory --owner postgres --group postgres --mode 3777 /var/run/postgresql \
  && mkdir /docker-entrypoint-initdb.d

@@ -1,6 +1,7 @@
 #!/bin/bash
-# What the official image's entry point does, as far as our compose file uses it: a first start makes the data folder, the superuser and
-# the database that the environment names, and runs /docker-entrypoint-initdb.d while no network client can connect.
+# What the official image's entry point does, as far as our compose file uses it: a first start makes the data folder,
+# the superuser and the database that the environment names, and runs /docker-entrypoint-initdb.d while no network
+# client can connect.
 set -euo pipefail
 
 if [ "${1:-}" = postgres ] && [ "$(id -u)" = 0 ]; then
@@ -28,7 +29,8 @@ fi
 
 if [ "${1:-}" = postgres ]; then
   shift
-  # Both are defaults of the official image's configuration: reachable from other containers, and the socket where clients look for it.
+  # Both are defaults of the official image's configuration: reachable from other containers, and the socket where
+  # clients look for it.
   set -- postgres -c listen_addresses='*' -c unix_socket_directories=/var/run/postgresql "$@"
 fi
 exec "$@"

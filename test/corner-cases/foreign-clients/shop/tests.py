@@ -1,4 +1,7 @@
-"""Tests of the application, as Django runs them: those of a TestCase are rolled back, those of a TransactionTestCase end with a truncate."""
+"""Tests of the application, as Django runs them.
+
+Those of a TestCase are rolled back. Those of a TransactionTestCase end with a truncate.
+"""
 
 from django.db import IntegrityError, transaction
 from django.test import TestCase, TransactionTestCase
@@ -9,7 +12,9 @@ from shop.models import Product, Supplier
 
 def fill(name: str, count: int) -> Supplier:
     supplier = Supplier.objects.create(name=name)
-    Product.objects.bulk_create(Product(supplier=supplier, name=f"{name} {at}", embedding=[at, 1, 1]) for at in range(count))
+    Product.objects.bulk_create(
+        Product(supplier=supplier, name=f"{name} {at}", embedding=[at, 1, 1]) for at in range(count)
+    )
     return supplier
 
 

@@ -92,7 +92,7 @@ export async function touchAnchor(client: Client): Promise<void> {
 }
 
 /** Advances the anchor, or drops it if it is not used. */
-export async function tendAnchor(
+export async function limitAnchor(
   client: Client,
   { keptBytes, unusedMs }: { readonly keptBytes: number; readonly unusedMs: number },
 ): Promise<'none' | 'kept' | 'moved' | 'dropped'> {

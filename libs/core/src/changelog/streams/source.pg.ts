@@ -29,11 +29,11 @@ export interface WalSourceOptions {
   readonly transactionBytesMax: number;
   /** A reader that is further behind is ended, because it would keep an unlimited amount of WAL. */
   readonly behindBytesMax: number;
-  readonly tendMs?: number;
+  readonly limitEveryMs?: number;
 }
 
 const answerWithinMs = 10_000;
-const tendMsDefault = 15_000;
+const limitEveryMsDefault = 15_000;
 /** As much WAL as can be read in a fraction of a second. */
 const nearBytes = 8n * 1024n * 1024n;
 const readingsMax = 2;
@@ -104,7 +104,7 @@ export class WalSource implements ChangeSource {
 
   #watch(reading: Reading): void {
     this.#readings.add(reading);
-    this.#timer ??= setInterval(() => void this.#tend(), this.#options.tendMs ?? tendMsDefault);
+    this.#timer ??= setInterval(() => void this.#limit(), this.#options.limitEveryMs ?? limitEveryMsDefault);
     this.#timer.unref();
   }
 
@@ -116,7 +116,7 @@ export class WalSource implements ChangeSource {
   }
 
   /** Marks the anchor as used, and ends readers that keep too much WAL. */
-  async #tend(): Promise<void> {
+  async #limit(): Promise<void> {
     const { node, behindBytesMax } = this.#options;
     try {
       const anchor = await node.run(deadlineIn(answerWithinMs), async (client) => {

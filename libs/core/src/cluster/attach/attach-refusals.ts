@@ -293,8 +293,8 @@ function slowIndexes(holders: readonly { readonly node: string; readonly table: 
     return table.hasRows || names.length === 0
       ? []
       : [
-          `${node} has no rows yet, but ${names.join(', ')}: the rows come faster if you drop that now, and create it ` +
-            'again when the job is done',
+          `${node} has no rows yet, but ${names.join(', ')}: the rows come faster if you drop that now, ` +
+            'and create it again when the job is done',
         ];
   });
 }

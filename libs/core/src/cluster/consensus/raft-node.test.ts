@@ -167,7 +167,7 @@ test('nodes that start with old backups first learn what they have forgotten, on
   expect(await say(nodes[0]!, 'more')).toBe(32);
 });
 
-test('a node that may have forgotten votes waits for a majority of the others, and answers them meanwhile', async () => {
+test('a node that may have forgotten votes waits for a majority, and answers the others meanwhile', async () => {
   const group = new Group();
   const nodes = await group.startAll(3);
   await say(nodes[0]!, 'before');

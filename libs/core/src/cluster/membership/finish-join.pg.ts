@@ -50,7 +50,7 @@ export async function runFinishJoin(
       healthy?.();
       const isJoined = async (): Promise<boolean> => {
         const place = await readPlace(client);
-        if (place === 'filled') await finishAlone(options, client, signal);
+        if (place === 'copied') await finishAlone(options, client, signal);
         return place === 'joined';
       };
       await until(isJoined, { everyMs, signal });
@@ -72,17 +72,17 @@ const untilAborted = (signal: AbortSignal): Promise<void> =>
  * A condition on pgquorum.node n: the node is still copying data. While another node is being removed as lost, this
  * node must still copy what is left of it.
  */
-const fillingSql = `(exists (select from pgquorum.source s where s.log = n.log and s.state <> 'ready')
+const copyingSql = `(exists (select from pgquorum.source s where s.log = n.log and s.state <> 'ready')
   or exists (select from pgquorum.member m where not m.spare and not m.retired and m.number <> n.number
     and (m.change = 'lost' or not exists (
       select from pgquorum.source s where s.origin = m.number and s.log = n.log))))`;
 
-async function readPlace(client: pg.Client): Promise<'joined' | 'filling' | 'filled'> {
-  const { rows } = await client.query<{ joining: boolean; filling: boolean }>(
-    `select n.joining_since is not null as joining, ${fillingSql} as filling from pgquorum.node n`,
+async function readPlace(client: pg.Client): Promise<'joined' | 'copying' | 'copied'> {
+  const { rows } = await client.query<{ joining: boolean; copying: boolean }>(
+    `select n.joining_since is not null as joining, ${copyingSql} as copying from pgquorum.node n`,
   );
   if (!rows[0]!.joining) return 'joined';
-  return rows[0]!.filling ? 'filling' : 'filled';
+  return rows[0]!.copying ? 'copying' : 'copied';
 }
 
 async function finishAlone(
@@ -93,7 +93,7 @@ async function finishAlone(
   const lock = await NodeLock.take(node.address, 'finish join', signal);
   if (lock === null) return;
   try {
-    failpoint('join-filled');
+    failpoint('join-copied');
     for (const collection of await listCollections(client))
       for (const index of await indexesHere(client, collection)) {
         const { schema } = collection.table;
@@ -138,7 +138,7 @@ async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResu
     // the new copy.
     await client.query('select from pgquorum.node for update');
     const done = await client.query<{ number: number }>(
-      `update pgquorum.node n set joining_since = null where n.joining_since is not null and not ${fillingSql}
+      `update pgquorum.node n set joining_since = null where n.joining_since is not null and not ${copyingSql}
         returning n.number`,
     );
     const parts = await client.query('select from pgquorum.shard_map limit 1');

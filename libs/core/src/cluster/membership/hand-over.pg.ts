@@ -157,7 +157,7 @@ export async function compareAll(options: HandOverOptions): Promise<void> {
       report,
     );
     await pass.compare();
-    const left = report.differences - report.byOutcome.mended;
+    const left = report.differences - report.byOutcome.repaired;
     if (report.differences > 0)
       logger.warn(
         { collection, differences: report.differences, left, kinds: kindsText(report) },

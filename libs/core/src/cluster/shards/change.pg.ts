@@ -51,7 +51,7 @@ export interface ChangeEntryOptions {
   /** Names of nodes that must be reachable for this change. */
   readonly needed: readonly string[];
   /** A node that has copied the shard under `from`, and was verified. It becomes a replica. */
-  readonly filled?: string;
+  readonly newReplica?: string;
 }
 
 /** How long to wait for other changes. Only changes wait for this lock, so this blocks nobody else. */
@@ -110,9 +110,9 @@ async function tryChange(options: ChangeEntryOptions): Promise<ShardEntry> {
   };
   await settled(here.map((one) => putEntry(one.client, entry, roleOf(one, entry, options))));
   const place = ({ node }: Here): number =>
-    node.number === options.proposer ? 0 : node.name === options.filled ? 1 : 2;
-  const [own, filled, others] = [0, 1, 2].map((at) => here.filter((one) => place(one) === at));
-  for (const group of [own!, filled!, others!])
+    node.number === options.proposer ? 0 : node.name === options.newReplica ? 1 : 2;
+  const [own, newReplica, others] = [0, 1, 2].map((at) => here.filter((one) => place(one) === at));
+  for (const group of [own!, newReplica!, others!])
     await settled(group.map(({ client }) => client.query('commit')));
   return entry;
 }
@@ -189,9 +189,9 @@ async function refuseLeaving(
 function roleOf(
   { node, entry, role }: Here,
   to: ShardEntry,
-  { from, filled }: ChangeEntryOptions,
+  { from, newReplica }: ChangeEntryOptions,
 ): ShardRole {
-  if (node.name !== filled) return roleAfter(node.name, role, to);
+  if (node.name !== newReplica) return roleAfter(node.name, role, to);
   if (role !== 'joining' || entry.epoch !== from.epoch)
     throw new PgquorumError(
       'stale_shard_map',

@@ -195,7 +195,7 @@ export async function verifyShard(options: ShardCopyOptions): Promise<void> {
     await pass.compare([place.shard]);
     // Keys that are written all the time were merged in their current state. Their later changes arrive through the
     // logs.
-    if (report.differences === report.byOutcome.mended) return;
+    if (report.differences === report.byOutcome.repaired) return;
     if (passes === verifyPassesMax)
       throw new PgquorumError(
         'not_ready',

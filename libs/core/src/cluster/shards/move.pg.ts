@@ -64,7 +64,7 @@ export async function switchShard(options: MoveOptions): Promise<ShardEntry> {
   if (isSwitched(entry, move)) return entry;
   await onPhase('planned', options.copied);
   entry = await plan(options, place, entry);
-  if (move.to !== null) await fill(options, { place, entry, to: move.to });
+  if (move.to !== null) await copyTo(options, { place, entry, to: move.to });
   signal.throwIfAborted();
   await onPhase('switching', null);
   failpoint('shard-verified');
@@ -73,7 +73,7 @@ export async function switchShard(options: MoveOptions): Promise<ShardEntry> {
     place,
     from: entry,
     to: { replicas: entry.next!, next: null },
-    ...(move.to === null ? { needed: [] } : { needed: [move.to], filled: move.to }),
+    ...(move.to === null ? { needed: [] } : { needed: [move.to], newReplica: move.to }),
   });
 }
 
@@ -117,12 +117,12 @@ async function plan(options: MoveOptions, place: ShardPlace, entry: ShardEntry):
   return planned;
 }
 
-async function fill(
+async function copyTo(
   options: MoveOptions,
   { place, entry, to }: { readonly place: ShardPlace; readonly entry: ShardEntry; readonly to: string },
 ): Promise<void> {
   const { nodes, onPhase, copied } = options;
-  const filling = {
+  const copying = {
     ...options,
     place,
     epoch: entry.epoch,
@@ -131,10 +131,10 @@ async function fill(
   };
   await onPhase('copying', copied);
   // All replicas are lost forever. What other nodes still have of the shard is all that is left.
-  if (filling.sources.length === 0) return copyLeftovers(filling);
-  const all = await copyShard(filling, copied, (at) => onPhase('copying', at));
+  if (copying.sources.length === 0) return copyLeftovers(copying);
+  const all = await copyShard(copying, copied, (at) => onPhase('copying', at));
   await onPhase('verifying', all);
-  await verifyShard(filling);
+  await verifyShard(copying);
 }
 
 /**

@@ -52,7 +52,7 @@ interface Own {
 export class ReplicaKeeper {
   readonly #options: ReplicaKeeperOptions;
   readonly #resigning: Background;
-  readonly #filling: Background;
+  readonly #adding: Background;
   #lookedAt = -Infinity;
   /** When members became unreachable. */
   readonly #away = new Map<string, number>();
@@ -65,7 +65,7 @@ export class ReplicaKeeper {
       signal,
       trouble: 'could not remove this node from the replicas of a shard',
     });
-    this.#filling = new Background({ logger, signal, trouble: 'could not add a replica to a shard' });
+    this.#adding = new Background({ logger, signal, trouble: 'could not add a replica to a shard' });
   }
 
   /** Starts the work in the background. */
@@ -80,8 +80,8 @@ export class ReplicaKeeper {
     this.#resigning.begin(() =>
       Promise.resolve(named.filter((one) => !isSole(one)).map((entry) => this.#resign(entry))),
     );
-    this.#filling.begin(async () => [
-      ...named.filter(isSole).map((entry) => this.#fillSole(entry)),
+    this.#adding.begin(async () => [
+      ...named.filter(isSole).map((entry) => this.#addSole(entry)),
       ...(await this.#findFurther(collections, own)),
     ]);
   }
@@ -108,7 +108,7 @@ export class ReplicaKeeper {
       const added = next?.find((name) => !replicas.includes(name));
       const isNext = placed.nodesOf(collection, shard).find((name) => !replicas.includes(name)) === node.name;
       const isBegun = added === node.name && next?.join() === replaced(replicas, gone, added).join();
-      if (isBegun || (next === null && isNext)) return allUp ? [this.#fill(entry, gone)] : [];
+      if (isBegun || (next === null && isNext)) return allUp ? [this.#add(entry, gone)] : [];
       return isNext && added !== undefined && isAway(added) ? [this.#takeBack(entry)] : [];
     });
   }
@@ -157,7 +157,7 @@ export class ReplicaKeeper {
     return { entry, work };
   }
 
-  #fill(entry: ShardEntry, from: string | null): Task {
+  #add(entry: ShardEntry, from: string | null): Task {
     const { collection, shard } = entry;
     const { node, nodes } = this.#options;
     const work = async (signal: AbortSignal): Promise<void> => {
@@ -172,7 +172,7 @@ export class ReplicaKeeper {
   }
 
   /** No other node is a replica of the shard. What other nodes still have of it is all that is left. */
-  #fillSole(entry: ShardEntry): Task {
+  #addSole(entry: ShardEntry): Task {
     const { collection, shard, epoch, replicas } = entry;
     const { node } = this.#options;
     const work = async (signal: AbortSignal): Promise<void> => {
@@ -190,7 +190,7 @@ export class ReplicaKeeper {
   }
 
   async end(): Promise<void> {
-    await Promise.all([this.#resigning.end(), this.#filling.end()]);
+    await Promise.all([this.#resigning.end(), this.#adding.end()]);
   }
 }
 

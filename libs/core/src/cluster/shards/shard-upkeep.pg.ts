@@ -28,11 +28,11 @@ export async function runShardUpkeep(options: ShardUpkeepOptions, turns: Turns):
   const { address } = options.node;
   const connection = { application: 'pgquorum shards', answerWithinMs: 60_000 };
   await NodeLock.hold(address, 'shards', turns, (lock) =>
-    withConnection(address, connection, (client) => tend(options, { client, lock }, turns)),
+    withConnection(address, connection, (client) => keepUp(options, { client, lock }, turns)),
   );
 }
 
-async function tend(
+async function keepUp(
   options: ShardUpkeepOptions,
   { client, lock }: { readonly client: pg.Client; readonly lock: NodeLock },
   turns: Turns,

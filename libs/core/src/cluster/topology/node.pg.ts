@@ -257,8 +257,8 @@ export class Node {
   }
 
   /**
-   * The error for a request that waits in vain for a connection. If the node is silent, there is not too much work: then
-   * another node can do it.
+   * The error for a request that waits in vain for a connection. If the node is silent, there is not too much work:
+   * then another node can do it.
    */
   allBusy(): PgquorumError {
     return this.silentMs > silentMsMin

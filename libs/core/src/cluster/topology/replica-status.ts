@@ -48,6 +48,6 @@ export function replicaStatuses(
 function statusOf({ facts }: NodeReport, counted: readonly Edge[]): ReplicaStatus {
   if (facts === null) return 'down';
   if (facts.goes === true || facts.leaving > 0) return 'leaving';
-  if (facts.filling || facts.joining > 0) return 'joining';
+  if (facts.copying || facts.joining > 0) return 'joining';
   return worstFirst.find((state) => counted.some((one) => one.state === state)) ?? 'active';
 }

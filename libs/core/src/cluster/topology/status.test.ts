@@ -24,7 +24,7 @@ const report = (number: number, facts: Partial<NodeFacts> | null): NodeReport =>
       ? null
       : {
           nowMs,
-          filling: false,
+          copying: false,
           writable: true,
           flushPosition: '1000',
           heartbeatMs: nowMs,
@@ -141,8 +141,8 @@ test('without a node that can be written nothing is ready', () => {
 test.each([
   [null, 'down'],
   [{ heartbeatMs: nowMs - 4999 }, 'alive'],
-  [{ filling: true }, 'joining'],
-  [{ filling: true, heartbeatMs: nowMs - 60_000 }, 'suspect'],
+  [{ copying: true }, 'joining'],
+  [{ copying: true, heartbeatMs: nowMs - 60_000 }, 'suspect'],
   [{ heartbeatMs: nowMs - 5001 }, 'suspect'],
   [{ heartbeatMs: nowMs + 3_600_000 }, 'suspect'],
   [{ heartbeatMs: null }, 'alive'],

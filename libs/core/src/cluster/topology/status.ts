@@ -16,7 +16,7 @@ export interface NodeFacts {
   readonly identity: string | null;
   readonly nowMs: number;
   /** The node is joining: it is still copying its data, and serves no requests yet. */
-  readonly filling: boolean;
+  readonly copying: boolean;
   /** The node is being removed from the cluster. */
   readonly goes?: boolean;
   readonly writable: boolean;
@@ -156,7 +156,7 @@ export function nodeStatus({ facts, clockOffsetMs }: NodeReport, limits: StatusL
   if (facts.heartbeatMs !== null && Math.abs(facts.nowMs - facts.heartbeatMs) > limits.failureTimeoutMs)
     return 'suspect';
   if (facts.goes === true) return 'leaving';
-  if (facts.filling) return 'joining';
+  if (facts.copying) return 'joining';
   return drifts(clockOffsetMs, limits.clockDriftMaxMs) ? 'degraded' : 'alive';
 }
 
@@ -339,7 +339,7 @@ export function notReadyReasons(reports: readonly NodeReport[], allEdges: readon
  */
 export function stuckEdges(reports: readonly NodeReport[], allEdges: readonly Edge[]): string[] {
   const aside = new Set(
-    reports.filter(({ facts }) => facts?.filling === true || facts?.goes === true).map(({ name }) => name),
+    reports.filter(({ facts }) => facts?.copying === true || facts?.goes === true).map(({ name }) => name),
   );
   const edges = allEdges.filter(({ from, to }) => !aside.has(from) && !aside.has(to));
   return describeEdges(reports, edges, (state) => state !== 'active' && state !== 'paused');
@@ -381,7 +381,7 @@ export function health(
     if (status !== 'suspect') return [];
     const silent = `node ${report.name} has had no heartbeat for ${limits.failureTimeoutMs} ms`;
     return [
-      report.facts?.filling === true ? `${silent}: it is joining, but no replicator serves it` : silent,
+      report.facts?.copying === true ? `${silent}: it is joining, but no replicator serves it` : silent,
     ];
   });
   const paused = describeEdges(reports, allEdges, (state) => state === 'paused');

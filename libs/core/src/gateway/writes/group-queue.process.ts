@@ -10,7 +10,7 @@
  *   in sessions for such requests, for as long as it has time. So a locked row holds up only its own requests.
  * - A caller who leaves does not disturb the group.
  */
-import { PgquorumError } from '../../platform/errors/error.ts';
+import type { PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver, remainingMs } from '../../postgres/session.pg.ts';
 

@@ -99,8 +99,8 @@ export class ReplicaStates {
 
   /**
    * Resolves with true when the change log has brought the node a write of `source`, and the node has it on disk.
-   * Resolves with false if the write has to be sent. This proves something only if the identity of `source` is confirmed
-   * (`confirmedNumber`): otherwise the node may know another write by the same name.
+   * Resolves with false if the write has to be sent. This proves something only if the identity of `source` is
+   * confirmed (`confirmedNumber`): otherwise the node may know another write by the same name.
    */
   arrived(node: Node, source: Node, write: AwaitedWrite): Promise<boolean> {
     return this.#linkTo(node).arrivals.wait(write, this.#paceOf(source, node));

@@ -68,8 +68,8 @@ const groupStatementMs = 1000;
 /** A node that begins a group later than this was frozen, or its clock was set. */
 const groupBeginsWithinMs = 1000;
 /**
- * Without a vector index, a transaction costs more than its rows, and more sessions would only mean smaller groups. They
- * help only if a group takes long, because the node is far away or its disk is slow.
+ * Without a vector index, a transaction costs more than its rows, and more sessions would only mean smaller groups.
+ * They help only if a group takes long, because the node is far away or its disk is slow.
  */
 export const groupsApartMs = 10;
 

@@ -21,7 +21,7 @@ export const failpoints = [
   'resync-cursor-saved', // the cursor is stored too
   'resync-copied', // all keys are copied, the edge is not ready yet
   'join-collections-made', // a joining node has its tables, in an open transaction
-  'join-filled', // a joining node has all rows and no index
+  'join-copied', // a joining node has all rows and no index
   'join-index-built', // it has an index
   'join-horizons-taken', // it has all rows, but does not accept requests yet
   'removal-marked', // a leaving node is marked on one node

@@ -17,7 +17,14 @@ it('writes what JSON.stringify writes, whatever strings and texts contain', () =
   const tricky = fc.constantFrom('A', '"', '\\', '\\u0041', '"\\u0041"', '\\"\\u0041\\"', '$&', '\u0000');
   const string = fc.array(fc.oneof(tricky, fc.string()), { maxLength: 4 }).map((parts) => parts.join(''));
   const json = fc.letrec((tie) => ({
-    value: fc.oneof({ maxDepth: 4 }, string, fc.integer(), tie('text'), fc.array(tie('value')), fc.dictionary(string, tie('value'))), // prettier-ignore
+    value: fc.oneof(
+      { maxDepth: 4 },
+      string,
+      fc.integer(),
+      tie('text'),
+      fc.array(tie('value')),
+      fc.dictionary(string, tie('value')),
+    ),
     text: string.map((one) => new JsonText(JSON.stringify({ one }))),
   })).value;
   fc.assert(fc.property(json, (value) => expect(writeJson(value)).toBe(JSON.stringify(value))));

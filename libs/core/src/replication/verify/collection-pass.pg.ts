@@ -165,7 +165,7 @@ export class CollectionPass implements AsyncDisposable {
 
   async #unversioned(shards: ReadonlySet<number>): Promise<void> {
     const limit = this.#pageKeys;
-    const mends = this.#options.repair.kind !== 'none';
+    const repairs = this.#options.repair.kind !== 'none';
     // Several holders may have such a row for the same key, and they are all checked together. After a repair none of
     // them reports the key again.
     const looked = new Set<string>();
@@ -183,7 +183,7 @@ export class CollectionPass implements AsyncDisposable {
             node.holds(shard) ? [] : [node],
           );
         // Without a repair, or if it fails, the same rows would be returned again.
-        if (page.length < limit || found.length === 0 || !mends) break;
+        if (page.length < limit || found.length === 0 || !repairs) break;
       }
     }
   }
@@ -272,7 +272,7 @@ export class CollectionPass implements AsyncDisposable {
     }
     const even = !this.#uneven.has(shard);
     const options = { cluster, collection, repair, holders, guests, horizon, even, paces, logger, signal };
-    const mended = await repairKeys(options, found);
+    const repaired = await repairKeys(options, found);
     for (const [at, { key, kind, views }] of found.entries())
       addDifference(this.#report, {
         collection,
@@ -280,7 +280,7 @@ export class CollectionPass implements AsyncDisposable {
         shard,
         kind,
         nodes: reportedViews(views),
-        ...mended[at]!,
+        ...repaired[at]!,
       });
     this.#report.inFlight += open.length + late.length;
     // These keys lack only writes of an unreachable node. It may be away for long, and other nodes have its writes.

@@ -46,7 +46,7 @@ export interface ContinuousOptions {
 export interface ShardFound {
   readonly shard: number;
   readonly differences: number;
-  readonly mended: number;
+  readonly repaired: number;
 }
 
 const unreachable: PurgingWaits = { waits: 'membership', detail: 'a node cannot be reached' };
@@ -145,14 +145,14 @@ async function compareShard(
   await pass.digest([shard]);
   const keys = await pass.shard(shard);
   const differences = report.differences - before.differences;
-  const mended = report.byOutcome.mended - before.byOutcome.mended;
-  const complete = pass.isWhole(shard) && differences === mended && report.inFlight === before.inFlight;
+  const repaired = report.byOutcome.repaired - before.byOutcome.repaired;
+  const complete = pass.isWhole(shard) && differences === repaired && report.inFlight === before.inFlight;
   await noteVerified(client, { collection, shard, complete, differences });
-  options.onShard?.(collection, { shard, differences, mended });
+  options.onShard?.(collection, { shard, differences, repaired });
   if (differences > 0) {
-    await tellEvent(client, 'difference', { collection, shard, differences, mended });
+    await tellEvent(client, 'difference', { collection, shard, differences, repaired });
     logger.warn(
-      { collection, shard, differences, mended, kinds: kindsText(report) },
+      { collection, shard, differences, repaired, kinds: kindsText(report) },
       'found differences between nodes',
     );
     // Keys may reveal data, so they are only in the debug log.

@@ -32,7 +32,7 @@ export interface FoundDifference {
   readonly views: KeyViews;
 }
 
-export interface Mended {
+export interface Repaired {
   readonly outcome: Outcome;
   readonly reason?: string;
 }
@@ -78,10 +78,10 @@ export async function lookAt(
 export async function repairKeys(
   options: RepairOptions,
   differences: readonly FoundDifference[],
-): Promise<Mended[]> {
+): Promise<Repaired[]> {
   if (options.repair.kind === 'none' || differences.length === 0)
     return differences.map(() => ({ outcome: 'found' }));
-  const refused = new Map<string, Mended>();
+  const refused = new Map<string, Repaired>();
   await stamp(options, differences);
   const mergeable = differences.filter((one) => !isBehindTriggers(one.kind));
   await mergeAll(options, mergeable, refused);
@@ -106,7 +106,7 @@ async function stamp(
 async function mergeAll(
   options: RepairOptions,
   found: readonly FoundDifference[],
-  refused: Map<string, Mended>,
+  refused: Map<string, Repaired>,
 ): Promise<void> {
   const { holders, guests, repair, even } = options;
   const hub = holders.find((node) => repair.kind === 'prefer' && node.name === repair.node) ?? holders[0]!;
@@ -136,7 +136,7 @@ async function copy(
     lost,
   }: { readonly source: VerifyNode; readonly target: VerifyNode; readonly lost: boolean },
   keys: readonly KeyTexts[],
-  refused: Map<string, Mended>,
+  refused: Map<string, Repaired>,
 ): Promise<void> {
   await using copying = await NodeCopy.open({
     cluster,
@@ -169,7 +169,7 @@ async function prefer(
   options: RepairOptions,
   keys: readonly KeyTexts[],
   views: ReadonlyMap<string, KeyViews>,
-  refused: Map<string, Mended>,
+  refused: Map<string, Repaired>,
 ): Promise<boolean> {
   const { repair, holders } = options;
   if (repair.kind !== 'prefer') return false;
@@ -193,11 +193,11 @@ async function prefer(
 function outcomeOf(
   found: FoundDifference,
   now: KeyViews,
-  refused: ReadonlyMap<string, Mended>,
+  refused: ReadonlyMap<string, Repaired>,
   { horizon, repair }: RepairOptions,
-): Mended {
+): Repaired {
   const kind = differenceOf(now);
-  if (kind === null) return { outcome: 'mended' };
+  if (kind === null) return { outcome: 'repaired' };
   const left = refused.get(keyText(found.key));
   if (left !== undefined) return left;
   if (isBehindTriggers(kind)) {
@@ -211,6 +211,6 @@ function outcomeOf(
   // The key was written again meanwhile, and what was missing has arrived.
   const changed = [...found.views].some(([node, view]) => view.versionHash !== now.get(node)?.versionHash);
   return changed && hasAll(found.views, now, horizon)
-    ? { outcome: 'mended' }
+    ? { outcome: 'repaired' }
     : { outcome: 'left', reason: 'the nodes still differ' };
 }

@@ -5,7 +5,7 @@
 import { differenceKinds, type DifferenceKind, type KeyViews } from './compare.ts';
 
 /** What happened to a difference. `found`: no repair was requested. */
-export type Outcome = 'found' | 'mended' | 'refused' | 'left';
+export type Outcome = 'found' | 'repaired' | 'refused' | 'left';
 
 export interface ReportedView {
   /** The dot of the version. Null if there is none. */
@@ -54,7 +54,7 @@ export const emptyReport = (): Report => ({
   keys: 0,
   differences: 0,
   byKind: {},
-  byOutcome: { found: 0, mended: 0, refused: 0, left: 0 },
+  byOutcome: { found: 0, repaired: 0, refused: 0, left: 0 },
   inFlight: 0,
   unreachable: [],
   behind: [],

@@ -24,4 +24,10 @@ def upgrade():
         sa.Column("small", HALFVEC(2)),
         sa.Column("updated_at", sa.DateTime, server_default=sa.func.now(), nullable=False),
     )
-    op.create_index("documents_nearest", "documents", ["embedding"], postgresql_using="hnsw", postgresql_ops={"embedding": "vector_l2_ops"})
+    op.create_index(
+        "documents_nearest",
+        "documents",
+        ["embedding"],
+        postgresql_using="hnsw",
+        postgresql_ops={"embedding": "vector_l2_ops"},
+    )

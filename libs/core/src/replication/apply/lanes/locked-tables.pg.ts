@@ -6,7 +6,7 @@
 import type { ApplySession } from '../target/session.pg.ts';
 
 /** After this time the next change tries the table again. */
-const believedMs = 1000;
+const validMs = 1000;
 
 /** Also finds sessions that still wait for the lock, because later lock requests queue behind theirs. */
 const lockedSql = `select c.name from pgquorum.collection c where c.name = any($1::text[]) and exists (
@@ -29,6 +29,6 @@ export class LockedTables {
   async look(session: ApplySession | null, collections: ReadonlySet<string>): Promise<void> {
     if (session === null) return;
     const { rows } = await session.client.query<{ name: string }>(lockedSql, [[...collections]]);
-    for (const { name } of rows) this.#until.set(name, performance.now() + believedMs);
+    for (const { name } of rows) this.#until.set(name, performance.now() + validMs);
   }
 }

@@ -160,8 +160,8 @@ export class CollectionWork {
         })),
         requests: write.requests,
       }));
-      const filled = this.copied || (this.whole && this.local.roles.get(work.shard) === 'joining');
-      const horizon = filled ? noHorizon : (this.local.horizons.get(work.shard) ?? noHorizon);
+      const copied = this.copied || (this.whole && this.local.roles.get(work.shard) === 'joining');
+      const horizon = copied ? noHorizon : (this.local.horizons.get(work.shard) ?? noHorizon);
       const plan = planKey(state, incoming, this.local.requests.get(text) ?? noRequests, horizon);
       if (!isNothing(plan)) planned.push({ work, local, plan, horizon });
     }

@@ -34,8 +34,8 @@ export class RowWrites {
   }
 
   /**
-   * A rule can make a statement do nothing. Its plan then depends on no table, and would still do nothing after the rule
-   * was dropped. So a statement has another name while there are rules or triggers of users.
+   * A rule can make a statement do nothing. Its plan then depends on no table, and would still do nothing after the
+   * rule was dropped. So a statement has another name while there are rules or triggers of users.
    */
   private named(statement: string): string {
     return this.userTriggers ? `${statement}!` : statement;

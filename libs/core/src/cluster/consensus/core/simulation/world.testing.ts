@@ -135,8 +135,8 @@ export class World {
   }
 
   /**
-   * A node that started again waits for an entry that it may have confirmed, and the only voter with this entry has lost
-   * it. Perhaps it was committed, so nobody may go on without it.
+   * A node that started again waits for an entry that it may have confirmed, and the only voter with this entry has
+   * lost it. Perhaps it was committed, so nobody may go on without it.
    */
   #waitsForLost(): boolean {
     const voters = this.#nodes.filter(({ id, running }) => isVoter(running!.raft.membership, id));

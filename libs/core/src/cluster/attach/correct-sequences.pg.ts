@@ -5,17 +5,17 @@
  */
 import type pg from 'pg';
 
-export interface MendedSequence {
+export interface CorrectedSequence {
   readonly collection: string;
   readonly sequence: string;
   readonly stoodAt: string;
   readonly goesOnAt: string;
 }
 
-export async function mendSequences(client: pg.ClientBase): Promise<MendedSequence[]> {
-  const { rows } = await client.query<MendedSequence>(
+export async function correctSequences(client: pg.ClientBase): Promise<CorrectedSequence[]> {
+  const { rows } = await client.query<CorrectedSequence>(
     `select collection, sequence, stood_at::text as "stoodAt", goes_on_at::text as "goesOnAt"
-      from pgquorum.mend_sequences()`,
+      from pgquorum.correct_sequences()`,
   );
   return rows;
 }

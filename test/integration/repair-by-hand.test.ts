@@ -28,7 +28,7 @@ test('a change that was put aside as a dead letter is published again', async ()
   expect(await cluster.query(1, 'select from pgquorum.dead_letter')).toEqual([]);
 });
 
-test('rows that lack an exchange of unique values are mended by a replay, and by verify', async () => {
+test('rows that lack an exchange of unique values are repaired by a replay, and by verify', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
   // Rows cannot be deleted for a moment, because the rows that refer to them would be deleted too.
   await cluster.everywhere(

@@ -1,11 +1,11 @@
 /**
  * Folds increments that came with a request id into the counters of one node, one page of listed keys per pass. The
- * rule is in stability.ts. The folder takes the looks, keeps them until they are heard, and makes all members remember
- * a request before it is folded.
+ * rule is in stability.ts. The compactor takes the looks, keeps them until they are heard, and makes all members
+ * remember a request before it is folded.
  *
  * Until the fold an increment is stored under its request's id, after it in the node's cell. From then on only
- * pgquorum.request knows the id, on every member, for as long as requests are remembered. Two folders of one node do no
- * harm, because they lock the states.
+ * pgquorum.request knows the id, on every member, for as long as requests are remembered. Two compactors of one node do
+ * no harm, because they lock the states.
  */
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
@@ -28,7 +28,7 @@ import { Members, type Remembered, type SeenRow } from './members.pg.ts';
 import { hasUnfolded, isHeard, isSeenByAll, type Looks } from './stability.ts';
 import { keyArrays, listedSql, placeSql, seenSql, statesSql } from './statements.ts';
 
-export interface FolderOptions {
+export interface CompactorOptions {
   readonly node: ClusterNode;
   readonly nodes: readonly ClusterNode[];
   readonly pageKeys?: number;
@@ -56,22 +56,22 @@ const looksMax = 20_000;
 const patientKeys = 20;
 
 /** Runs until the signal aborts or a member cannot be asked. */
-export async function runFolding(options: FolderOptions, turns: Turns): Promise<void> {
-  const folder = new Folder(options);
+export async function runFolding(options: CompactorOptions, turns: Turns): Promise<void> {
+  const compactor = new CounterCompactor(options);
   await using checks = WorkChecks.on(options.node.address);
   try {
     await every(turns, async () => {
-      if (!(await checks.isAny('exists (select from pgquorum.unfolded)'))) return folder.forget();
-      const { folded, more } = await folder.pass();
+      if (!(await checks.isAny('exists (select from pgquorum.unfolded)'))) return compactor.forget();
+      const { folded, more } = await compactor.pass();
       return more && folded > 0 ? busyMs : turns.everyMs;
     });
   } finally {
-    await folder.close();
+    await compactor.close();
   }
 }
 
-export class Folder {
-  readonly #options: FolderOptions;
+export class CounterCompactor {
+  readonly #options: CompactorOptions;
   #client: pg.Client | null = null;
   #members: Members | null = null;
   #after: readonly [collection: string, key: string] = ['', ''];
@@ -80,13 +80,13 @@ export class Folder {
   /** How often the whole list was processed. */
   #round = 0;
 
-  constructor(options: FolderOptions) {
+  constructor(options: CompactorOptions) {
     this.#options = options;
   }
 
   /**
-   * Rejects if a member cannot be asked. Then close this folder and create a new one: looks are valid only as long as
-   * the connections that they were taken on.
+   * Rejects if a member cannot be asked. Then close this compactor and create a new one: looks are valid only as long
+   * as the connections that they were taken on.
    */
   async pass(): Promise<FoldPass> {
     const { node, nodes, pageKeys = 500 } = this.#options;
