@@ -10,6 +10,8 @@ import { foundOn } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.process.ts';
+import { FaultProxy } from './fault-proxy.ts';
 import { copyFolder, promote } from './identity/scene.ts';
 
 class Words implements StateMachine {
@@ -70,6 +72,64 @@ test('members agree through their databases, also without their leader, and star
   } finally {
     for (const node of nodes) await node.stop();
   }
+});
+
+test('a leader that is cut off answers nothing, and what it was asked is done once when it is back', async () => {
+  await using fresh = await freshNodes({ count: 3 });
+  await using stack = new AsyncDisposableStack();
+  const ids = [1, 2, 3];
+  const lines: { readonly ends: readonly number[]; readonly proxy: FaultProxy }[] = [];
+  const nodes: RaftNode<Words>[] = [];
+  for (const from of ids) {
+    const addresses: Address[] = [];
+    for (const [at, { url }] of fresh.nodes.entries()) {
+      const proxy = stack.use(await FaultProxy.beforeUrl(url));
+      if (from !== at + 1) lines.push({ ends: [from, at + 1], proxy });
+      addresses.push({ url: proxy.through(url) });
+    }
+    nodes.push(stack.use(await startNode(from, addresses, ids)));
+  }
+  await say(nodes[0]!, 'before');
+  const leader = nodes[(await nodes[0]!.waitForLeader()) - 1]!;
+  const cut = lines.filter(({ ends }) => ends.includes(leader.id)).map(({ proxy }) => proxy);
+  for (const proxy of cut) proxy.blackHole();
+  const written = say(leader, 'late');
+  const read = leader.readIndex().then(() => leader.stateMachine.list.slice(0, 2));
+  expect(
+    await say(
+      nodes.find((node) => node !== leader)!,
+      'meanwhile',
+    ),
+  ).toBe(2);
+  expect(leader.stateMachine.list).not.toContain('late');
+
+  for (const proxy of cut) proxy.heal();
+  expect(await written).toBe(3);
+  expect(await read).toEqual(['before', 'meanwhile']);
+  for (const node of nodes) {
+    await node.readIndex();
+    expect(node.stateMachine.list).toEqual(['before', 'meanwhile', 'late']);
+  }
+});
+
+test('without a majority nothing is decided, and the group goes on when one more member is back', async () => {
+  await using fresh = await freshNodes({ count: 3 });
+  await using stack = new AsyncDisposableStack();
+  const nodes = await Promise.all(
+    [1, 2, 3].map(async (id) => stack.use(await startNode(id, fresh.nodes, [1, 2, 3]))),
+  );
+  await say(nodes[0]!, 'before');
+  const leader = nodes[(await nodes[0]!.waitForLeader()) - 1]!;
+  const others = nodes.filter((node) => node !== leader);
+  for (const node of others) await node.stop();
+  const written = say(leader, 'alone');
+  await eventually('the leader steps down', () => !leader.isLeader);
+  expect(leader.stateMachine.list).not.toContain('alone');
+
+  const back = stack.use(await startNode(others[0]!.id, fresh.nodes));
+  expect(await written).toBe(2);
+  await back.readIndex();
+  expect(back.stateMachine.list).toEqual(['before', 'alone']);
 });
 
 test('a process that was frozen cannot vote or confirm entries when another one has its member', async () => {

@@ -12,6 +12,8 @@
 import type pg from 'pg';
 import { pause } from '../../platform/turns.process.ts';
 import { closeClient, connect, type Server } from '../../postgres/connect.pg.ts';
+import { runPrepared } from '../../postgres/prepared.pg.ts';
+import { settled } from '../../postgres/settled.ts';
 import type { NodeId } from './core/message.ts';
 import type { Letter } from './core/recovery.ts';
 import type { RaftTransport } from './transport.ts';
@@ -26,7 +28,7 @@ export interface MailboxOptions {
 }
 
 const channel = 'pgquorum_raft';
-const answerWithinMs = 5_000;
+const connection = { application: 'pgquorum raft mail', answerWithinMs: 5_000, byKey: true };
 /** A node that does not answer is left alone for this time. Its messages are dropped. */
 const restMs = 1_000;
 const waitingMax = 10_000;
@@ -36,6 +38,7 @@ const deleteEveryMs = 10_000;
 const lastSql = 'select coalesce(max(m.number), 0) as last from pgquorum.raft_message m where m.sender = $1';
 const insertSql = `insert into pgquorum.raft_message (sender, number, body)
   select $1, $2::bigint + b.place, b.body from unnest($3::text[]) with ordinality as b (body, place)`;
+const hintSql = `select pg_notify('${channel}', '')`;
 const readSql = `select m.sender, m.number, m.body
   from unnest($1::integer[], $2::bigint[]) as k (sender, after)
     cross join lateral (
@@ -97,19 +100,21 @@ class Outbox {
   async #write(batch: readonly Letter[]): Promise<void> {
     const client = (this.#client ??= await this.#connect());
     if (client === undefined) return;
-    await client.query({
-      name: 'raft send',
-      text: insertSql,
-      values: [this.#sender, this.#last, batch.map(encode)],
-    });
+    const values = [this.#sender, this.#last, batch.map(encode)];
+    // Two transactions, but one round trip.
+    await settled([
+      runPrepared(client, { name: 'raft send', text: insertSql, values }),
+      batch.some(isUrgent)
+        ? runPrepared(client, { name: 'raft hint', text: hintSql, values: [] })
+        : undefined,
+    ]);
     this.#last += batch.length;
-    if (batch.some(isUrgent)) await client.query(`select pg_notify('${channel}', '')`);
   }
 
   async #connect(): Promise<pg.Client | undefined> {
     const server = this.#serverOf();
     if (server === undefined) return undefined;
-    const client = await connect(server, { application: 'pgquorum raft mail', answerWithinMs, byKey: true });
+    const client = await connect(server, { ...connection, pipeline: true });
     const { rows } = await client.query<{ last: string }>(lastSql, [this.#sender]);
     this.#last = Number(rows[0]!.last);
     return client;
@@ -174,11 +179,7 @@ export class PostgresMailbox implements RaftTransport {
   async #receiveOnce(receive: (letter: Letter) => void): Promise<void> {
     const { member, members, everyMs } = this.#options;
     const { signal } = this.#stopping;
-    const client = await connect(members().get(member)!, {
-      application: 'pgquorum raft mail',
-      answerWithinMs,
-      byKey: true,
-    });
+    const client = await connect(members().get(member)!, connection);
     try {
       let hint = new AbortController();
       client.on('notification', () => hint.abort());
