@@ -161,6 +161,15 @@ describe('what runs', () => {
 describe('documents', () => {
   const pages = files.filter(({ path }) => path.endsWith('.md'));
 
+  test('a link that shows the name of a file leads to this file', () => {
+    const wrong = pages.flatMap(({ path, text }) =>
+      [...text.matchAll(/\[([\w./-]+\.ts)\]\(([^)#]+)\)/g)]
+        .filter(([, name, target]) => !`/${target}`.endsWith(`/${name}`))
+        .map(([link]) => `${path}: ${link}`),
+    );
+    expect(wrong).toEqual([]);
+  });
+
   /** The anchors that GitHub creates for headings. */
   const anchorsOf = (text: string): string[] =>
     [...text.replaceAll(/```[\s\S]*?```/g, '').matchAll(/^#+ (.*)$/gm)].map(([, heading]) =>

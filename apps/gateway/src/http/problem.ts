@@ -61,8 +61,6 @@ export function toPgquorumError(error: unknown): PgquorumError {
   return new PgquorumError('internal', 'see the log of the gateway for details', { cause: error });
 }
 
-export type LogProblem = (entry: { error: PgquorumError; request: FastifyRequest }) => void;
-
 export function sendProblem(reply: FastifyReply, request: FastifyRequest, error: PgquorumError): void {
   const problem = problemOf(error);
   const retryAfterMs = retryAfterMsOf(error);

@@ -2,10 +2,6 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Clock } from '../../model/versioning/clock.ts';
 
-/** Converts a binary timestamp with time zone to Unix milliseconds. */
-export const readTimestampMs = (value: Buffer): number =>
-  946_684_800_000 + Number(value.readBigInt64BE(0)) / 1000;
-
 export const readUuid = (value: Buffer): string => {
   const hex = value.toString('hex');
   return `${hex.slice(0, 8)}-${hex.slice(8, 12)}-${hex.slice(12, 16)}-${hex.slice(16, 20)}-${hex.slice(20, 32)}`;

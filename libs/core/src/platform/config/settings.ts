@@ -19,7 +19,6 @@ import { levels } from './levels.ts';
 import { commaList, integer, MIB, setting, text, type Setting } from './setting.ts';
 
 export const nodeNamePattern = /^[a-z][a-z0-9_-]{0,31}$/;
-export const collectionNamePattern = /^[a-z][a-z0-9_]{0,47}$/;
 
 export const nodeAddress = z.strictObject({
   name: z.string().regex(nodeNamePattern, 'a node name must match ^[a-z][a-z0-9_-]{0,31}$'),
