@@ -316,3 +316,16 @@ test('a collection that is dropped and made anew with another dimension is notic
     bytes: expect.any(Number),
   });
 });
+
+test('a request with an idempotency key is told that its collection is gone, as one without a key is', async () => {
+  const path = '/v1/collections/going';
+  expect((await gateway.send('PUT', path, { body: { dimension: 3 } })).status).toBe(201);
+  const body = { vectors: [{ id: 'a', embedding: [1, 2, 3] }] };
+  expect((await gateway.send('POST', `${path}/vectors`, { body })).status).toBe(200);
+  // As in the moment after a drop, when the gateway still knows the collection.
+  for (const node of gateway.nodes.keys())
+    await gateway.sql(node, 'alter table pgquorum.version_going rename to gone');
+  const headers = { 'idempotency-key': 'too late' };
+  const answer = await gateway.send('POST', `${path}/vectors`, { body, headers });
+  expect(answer).toMatchObject({ status: 404, body: { code: 'collection_not_found' } });
+});

@@ -14,6 +14,7 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import { keyedRequestId } from '#core/model/versioning/request.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.process.ts';
 
 let cluster: TestCluster;
 let node: Node;
@@ -32,6 +33,10 @@ beforeAll(async () => {
     `create function act() returns trigger language plpgsql as $$ begin
       if new.metadata ->> 'do' = 'raise' then raise exception 'no'; end if;
       if new.metadata ->> 'do' = 'sleep' then perform pg_sleep(60); end if;
+      if new.metadata ->> 'do' = 'overflow' then raise exception 'no' using errcode = '53200'; end if;
+      if new.metadata ->> 'do' = 'refuse to wait' then raise exception 'no' using errcode = '55P03'; end if;
+      if new.metadata ->> 'do' = 'skip' then return null; end if;
+      if new.metadata ->> 'do' = 'rename' then new.id := upper(new.id); end if;
       return new;
     end $$`,
   );
@@ -54,6 +59,7 @@ interface Options {
   readonly signal?: AbortSignal;
   readonly expected?: CommitChecks['expected'];
   readonly request?: RequestIdentity;
+  readonly collection?: CollectionRow;
 }
 
 const keyItem = (id: string): KeyItem => ({ id, shard: shardOf(id, docs.definition) });
@@ -61,7 +67,7 @@ const keyItem = (id: string): KeyItem => ({ id, shard: shardOf(id, docs.definiti
 function send<T extends KeyItem>(verb: Verb<T>, item: T, options: Options): Promise<NodeOutcome> {
   return shared.write(node, {
     verb,
-    collection: docs,
+    collection: options.collection ?? docs,
     part: { request: options.request ?? { id: randomUUID(), bodyHash: null }, items: [item] },
     expected: options.expected ?? null,
     deadline: deadlineIn(options.timeoutMs ?? 30_000, options.signal),
@@ -122,6 +128,19 @@ const failures: Readonly<
   'violates a constraint': { options: { metadata: { do: 'violate' } }, reason: { code: '23514' } },
   'has another dimension than the table': { options: { embedding: [1, 2] }, reason: { code: '22000' } },
   'makes a trigger raise an error': { options: { metadata: { do: 'raise' } }, reason: { code: 'P0001' } },
+  'needs too much memory': { options: { metadata: { do: 'overflow' } }, reason: { code: '53200' } },
+  'has a trigger that does not wait for locks': {
+    options: { metadata: { do: 'refuse to wait' } },
+    reason: { code: '55P03' },
+  },
+  'is skipped by a trigger': {
+    options: { metadata: { do: 'skip' } },
+    reason: { code: 'constraint_violated' },
+  },
+  'gets another key from a trigger': {
+    options: { metadata: { do: 'rename' } },
+    reason: { code: 'constraint_violated' },
+  },
   'waits for a locked row': { options: { timeoutMs: 1000 }, reason: { code: 'timeout' } },
   'has too little time': {
     options: { metadata: { do: 'sleep' }, timeoutMs: 500 },
@@ -170,6 +189,46 @@ test.each(Object.keys(failures))('a request that %s leaves its neighbours commit
   expect(await cluster.query(0, 'select from docs where id = any($1)', [[...before, ...after]])).toHaveLength(
     6,
   );
+});
+
+const waitingForLocks = (count: number) =>
+  eventually('writes wait for locks', async () => {
+    const waiting = `select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`;
+    return (await cluster.query(0, waiting)).length >= count;
+  });
+
+test('more locked rows than there are sessions hold up only their own requests', async () => {
+  const ids = idsOf('locked', 13);
+  await Promise.all(ids.map((id) => upsert(id)));
+  const holder = await cluster.client(0);
+  await holder.query('begin');
+  await holder.query('select from docs where id = any($1) for update', [ids]);
+  const waiting = ids.slice(1).map((id) => upsert(id, { timeoutMs: 120_000 }));
+  await waitingForLocks(3);
+  // These share a transaction with one more that is locked.
+  waiting.push(upsert(ids[0]!, { timeoutMs: 120_000 }));
+  const free = await Promise.allSettled(idsOf('free', 3).map((id) => upsert(id)));
+  await holder.query('rollback');
+  const all = [...free, ...(await Promise.allSettled(waiting))];
+  expect(all.filter(({ status }) => status === 'rejected')).toEqual([]);
+});
+
+test('locked tables do not keep the sessions that another collection needs', async () => {
+  const holder = await cluster.client(0);
+  const locked: CollectionRow[] = [];
+  for (const name of ['first', 'second', 'third']) {
+    await cluster.create(name);
+    locked.push((await readCollection(holder, name))!);
+  }
+  await holder.query('begin; lock table first, second, third');
+  const waiting = locked.flatMap((collection) =>
+    idsOf('waits', 6).map((id) => upsert(id, { collection, timeoutMs: 120_000 })),
+  );
+  await waitingForLocks(9);
+  const [free] = await Promise.allSettled([upsert('beside locked tables')]);
+  await holder.query('rollback');
+  const all = [free, ...(await Promise.allSettled(waiting))];
+  expect(all.filter(({ status }) => status === 'rejected')).toEqual([]);
 });
 
 test('requests for one key keep their order, in transactions of their own', async () => {

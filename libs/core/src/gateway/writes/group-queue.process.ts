@@ -6,8 +6,9 @@
  *
  * - Requests with a common key go one after the other, in the order in which they came, and never together.
  * - If a group fails, its two halves run again, and so on. In the end, whoever is the reason fails alone.
- * - Groups are short: they must give up soon if they wait for a lock. Then each of their requests runs again by itself,
- *   in sessions for such requests, for as long as it has time. So a locked row holds up only its own requests.
+ * - No transaction waits long for a lock. If a group gives up, each of its requests runs again alone. One that meets the
+ *   lock again takes turns with others like it, in sessions for such requests, for as long as it has time. So a locked
+ *   row holds up only its own requests, and locked tables do not keep the sessions that other collections need.
  * - A caller who leaves does not disturb the group.
  */
 import type { PgquorumError } from '../../platform/errors/error.ts';
@@ -23,22 +24,24 @@ export interface Grouped {
   readonly inDoubt: () => void;
 }
 
+/**
+ * What a failure means. `all`: it does not depend on who is in the group. `own`: one of them is the reason. `locked`: a
+ * lock was not granted. `again`: the group took too long, or met other transactions.
+ */
+export type Failure = 'all' | 'own' | 'locked' | 'again';
+
 export interface GroupQueueOptions<W extends Grouped, R> {
   /** How many groups may run at once. */
   readonly groupsMax: number;
   /** A group begins beside others only when all of them have been running for so long. */
   readonly apartMs: number;
-  /** How many requests may run at once that are too large for a group, or that had to wait for a lock. */
+  /** How many requests may run at once that are too large for a group, or whose group has given up. */
   readonly aloneMax: number;
   readonly mayShare: (one: W, other: W) => boolean;
   /** Runs them in one transaction. All of them get its result. If it rejects, nothing was committed, or all of it. */
-  readonly runGroup: (group: readonly W[]) => Promise<R>;
-  readonly runAlone: (one: W) => Promise<R>;
-  /**
-   * What a failure means. `all`: it does not depend on who is in the group. `again`: the group took too long, or met
-   * other transactions; its requests should run again without the limits of a group. `own`: one of them is the reason.
-   */
-  readonly judge: (cause: unknown) => 'all' | 'again' | 'own';
+  readonly runGroup: (group: readonly W[], lockTimeoutMs: number) => Promise<R>;
+  readonly runAlone: (one: W, lockTimeoutMs: number) => Promise<R>;
+  readonly judge: (cause: unknown) => Failure;
   /** The error for a request that finds no free session for two seconds. */
   readonly allBusy: () => PgquorumError;
 }
@@ -69,6 +72,19 @@ const groupMax = { keys: 1000, bytes: 8 * 1024 * 1024 };
 /** Requests beyond these limits run alone. Sharing would gain them little, and delay the others. */
 const sharedMax = { keys: 100, bytes: 1024 * 1024 };
 
+/** The longer time is for requests that are known to wait, and for large ones, which are expensive to repeat. */
+const lockTimeoutMs = { short: 100, long: 500 };
+
+const isLarge = ({ keys, bytes }: Grouped): boolean =>
+  keys.length > sharedMax.keys || bytes > sharedMax.bytes;
+
+/** Requests that run alone, in the order of their turns. */
+interface Line<W, R> {
+  readonly waiting: Entry<W, R>[];
+  readonly runningMax: number;
+  running: number;
+}
+
 /** As long as a request without this queue would wait for a connection. */
 const sessionWaitMs = 2000;
 
@@ -78,17 +94,20 @@ export class GroupQueue<W extends Grouped, R> {
   readonly #chains = new Map<string, Entry<W, R>[]>();
   /** Requests that may run, in the order in which they became so. */
   #ready: Entry<W, R>[] = [];
-  #alone: Entry<W, R>[] = [];
+  readonly #alone: Line<W, R>;
+  /** Requests that have waited in vain for a lock. */
+  readonly #locked: Line<W, R>;
   /** Halves of groups that failed. */
   readonly #halves: Entry<W, R>[][] = [];
   /** The groups that run, in the order in which they began. */
   readonly #groups: { readonly beganMs: number }[] = [];
-  #singles = 0;
   #isStarting = false;
   #apartTimer: NodeJS.Timeout | undefined;
 
   constructor(options: GroupQueueOptions<W, R>) {
     this.#options = options;
+    this.#alone = { waiting: [], running: 0, runningMax: options.aloneMax };
+    this.#locked = { waiting: [], running: 0, runningMax: Math.ceil(options.aloneMax / 2) };
   }
 
   get isIdle(): boolean {
@@ -113,14 +132,12 @@ export class GroupQueue<W extends Grouped, R> {
   }
 
   #admit(entry: Entry<W, R>): void {
-    const { keys, bytes } = entry.work;
-    const isLarge = keys.length > sharedMax.keys || bytes > sharedMax.bytes;
-    (isLarge ? this.#alone : this.#ready).push(entry);
+    (isLarge(entry.work) ? this.#alone.waiting : this.#ready).push(entry);
   }
 
   /**
    * From now on the request ends with its deadline, or when its caller leaves. It also ends if no session becomes free
-   * soon. It may wait longer for earlier requests with its keys.
+   * soon. It may wait longer for earlier requests with its keys, and for a lock.
    */
   #watch(entry: Entry<W, R>): void {
     const { deadline, inDoubt } = entry.work;
@@ -133,7 +150,8 @@ export class GroupQueue<W extends Grouped, R> {
     };
     const timer = setTimeout(leave, remainingMs(deadline));
     const giveUp = (): void => {
-      if (entry.state === 'waiting' && entry.blockedBy === 0) this.#leaveNow(entry, this.#options.allBusy());
+      if (entry.state === 'waiting' && entry.blockedBy === 0 && !this.#locked.waiting.includes(entry))
+        this.#leaveNow(entry, this.#options.allBusy());
     };
     const patience = setTimeout(giveUp, sessionWaitMs);
     deadline.signal?.addEventListener('abort', leave, { once: true });
@@ -153,7 +171,7 @@ export class GroupQueue<W extends Grouped, R> {
   /** Leaves outside of the loops over the lists. What waits is forgotten at once, because it may be large. */
   #leaveNow(entry: Entry<W, R>, reason: PgquorumError): void {
     this.#leave(entry, reason);
-    for (const list of [this.#ready, this.#alone]) {
+    for (const list of [this.#ready, this.#alone.waiting, this.#locked.waiting]) {
       const at = list.indexOf(entry);
       if (at === -1) continue;
       list.splice(at, 1);
@@ -169,7 +187,8 @@ export class GroupQueue<W extends Grouped, R> {
     setImmediate(() => {
       this.#isStarting = false;
       this.#startGroups();
-      this.#startAlone();
+      this.#startAlone(this.#alone);
+      this.#startAlone(this.#locked);
     });
   }
 
@@ -187,11 +206,11 @@ export class GroupQueue<W extends Grouped, R> {
     }
   }
 
-  #startAlone(): void {
-    while (this.#singles < this.#options.aloneMax) {
-      const entry = this.#alone.shift();
+  #startAlone(line: Line<W, R>): void {
+    while (line.running < line.runningMax) {
+      const entry = line.waiting.shift();
       if (entry === undefined) break;
-      if (!this.#isLeft(entry)) void this.#runAlone(entry);
+      if (!this.#isLeft(entry)) void this.#runAlone(entry, line);
     }
   }
 
@@ -238,40 +257,51 @@ export class GroupQueue<W extends Grouped, R> {
     const running = { beganMs: performance.now() };
     this.#groups.push(running);
     try {
-      const result = await runGroup(group.map(({ work }) => work));
+      const result = await runGroup(
+        group.map(({ work }) => work),
+        lockTimeoutMs.short,
+      );
       for (const entry of group) this.#end(entry, () => entry.done(result));
     } catch (cause) {
       const meaning = judge(cause);
       if (meaning === 'all' || (meaning === 'own' && group.length === 1))
         for (const entry of group) this.#end(entry, () => entry.failed(cause));
-      else this.#again(group, meaning);
+      else if (meaning !== 'own') this.#alone.waiting.push(...this.#waitAgain(group));
+      else {
+        const middle = Math.ceil(group.length / 2);
+        this.#halves.push(this.#waitAgain(group.slice(0, middle)), this.#waitAgain(group.slice(middle)));
+      }
     } finally {
       this.#groups.splice(this.#groups.indexOf(running), 1);
       this.#start();
     }
   }
 
-  #again(group: readonly Entry<W, R>[], meaning: 'again' | 'own'): void {
-    for (const entry of group) {
+  #waitAgain(entries: readonly Entry<W, R>[]): Entry<W, R>[] {
+    for (const entry of entries) {
       if (entry.state === 'left') continue;
       entry.state = 'waiting';
       this.#watch(entry);
     }
-    const middle = Math.ceil(group.length / 2);
-    if (meaning === 'again') this.#alone.push(...group);
-    else this.#halves.push(group.slice(0, middle), group.slice(middle));
+    return [...entries];
   }
 
-  async #runAlone(entry: Entry<W, R>): Promise<void> {
+  async #runAlone(entry: Entry<W, R>, line: Line<W, R>): Promise<void> {
+    const { runAlone, judge } = this.#options;
+    const waitMs = line === this.#locked || isLarge(entry.work) ? lockTimeoutMs.long : lockTimeoutMs.short;
+    const beganMs = performance.now();
     entry.state = 'single';
-    this.#singles += 1;
+    line.running += 1;
     try {
-      const result = await this.#options.runAlone(entry.work);
+      const result = await runAlone(entry.work, waitMs);
       this.#end(entry, () => entry.done(result));
     } catch (cause) {
-      this.#end(entry, () => entry.failed(cause));
+      // A user's trigger that does not want to wait (`nowait`) fails earlier.
+      if (judge(cause) === 'locked' && performance.now() - beganMs >= waitMs)
+        this.#locked.waiting.push(...this.#waitAgain([entry]));
+      else this.#end(entry, () => entry.failed(cause));
     } finally {
-      this.#singles -= 1;
+      line.running -= 1;
       this.#start();
     }
   }

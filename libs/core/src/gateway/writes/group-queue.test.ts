@@ -42,7 +42,7 @@ test('a request goes on when the one before it was cancelled while it waited to 
   const first = queue.run(work('a', { lock: lock.promise }));
   const cancelled = queue.run(work('b', { lock: lock.promise, signal: caller.signal }));
   const next = queue.run(work('b'));
-  await new Promise(setImmediate); // both have met the lock
+  for (let turn = 0; turn < 3; turn += 1) await new Promise(setImmediate); // both have met the lock
   caller.abort();
   await expect(cancelled).rejects.toMatchObject({ code: 'timeout' });
   expect(await next).toBe('written');

@@ -14,6 +14,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { uuidArray } from '../../postgres/binary-array.ts';
 import { runPrepared } from '../../postgres/prepared.pg.ts';
+import { requestError } from '../../postgres/request-error.ts';
 import { settled } from '../../postgres/settled.ts';
 import { inOneAnswer } from '../../postgres/together.pg.ts';
 import { isNodeFailure, isOverloaded, type Node } from '../../cluster/topology/node.pg.ts';
@@ -25,6 +26,7 @@ import { noteRequests, run, type RecordedKey, type RequestIdentity } from './tra
 export interface AskOptions<R> {
   /** The home node first. */
   readonly nodes: readonly Node[];
+  readonly table: CollectionTable;
   readonly request: RequestIdentity;
   readonly deadline: Deadline;
   /** Reads what a node has recorded of the request. */
@@ -41,20 +43,16 @@ interface Answer<R> {
 }
 
 export interface RecallOptions extends Omit<AskOptions<RecordedKey>, 'read' | 'isAll'> {
-  readonly table: CollectionTable;
   readonly keys: readonly string[];
 }
 
 /** Returns what this request has written before, by key. */
-export async function recallRequest({
-  table,
-  keys,
-  ...options
-}: RecallOptions): Promise<Map<string, RecordedKey>> {
+export async function recallRequest({ keys, ...options }: RecallOptions): Promise<Map<string, RecordedKey>> {
   const rows = await askAboutRequest<RecordedKey>({
     ...options,
     read: async (client) =>
-      (await runPrepared<RecordedKey>(client, requestStatement(table, options.request.id, keys))).rows,
+      (await runPrepared<RecordedKey>(client, requestStatement(options.table, options.request.id, keys)))
+        .rows,
     isAll: (recorded) => keys.every((key) => recorded.some(({ id, hlc }) => id === key && hlc !== null)),
   });
   const found = new Map<string, RecordedKey>();
@@ -107,7 +105,7 @@ async function noteAtHome<R>(options: AskOptions<R>): Promise<Answer<R>> {
  * be on other nodes.
  */
 async function ask<R>(
-  { request, deadline, read }: AskOptions<R>,
+  { table, request, deadline, read }: AskOptions<R>,
   node: Node,
   note: boolean,
 ): Promise<Answer<R> | null> {
@@ -126,7 +124,7 @@ async function ask<R>(
     return (await queue.run(question)).get(request.id) as Answer<R>;
   } catch (cause) {
     if (isNodeFailure(cause) || isOverloaded(cause)) return null;
-    throw cause;
+    throw requestError(cause, table.collection);
   }
 }
 
@@ -139,18 +137,17 @@ type Answers = ReadonlyMap<string, Answer<unknown>>;
 const queues = new WeakMap<Node, GroupQueue<Question, Answers>>();
 const sessionsMax = 2;
 
-/** A repeat waits here while the first request is being written. */
-const groupLockMs = 100;
-
+/** A repeat waits here for a lock while the first request is being written. */
 const queueFor = (node: Node): GroupQueue<Question, Answers> =>
   new GroupQueue({
     groupsMax: sessionsMax,
     apartMs: groupsApartMs,
     aloneMax: sessionsMax,
     mayShare: (one, other) => one.note === other.note,
-    runGroup: (group) =>
-      node.run(lastDeadline(group), (client) => answer(client, group, { lockTimeoutMs: groupLockMs })),
-    runAlone: (one) => node.run(one.deadline, (client) => answer(client, [one], { lockTimeoutMs: 0 })),
+    runGroup: (group, lockTimeoutMs) =>
+      node.run(lastDeadline(group), (client) => answer(client, group, lockTimeoutMs)),
+    runAlone: (one, lockTimeoutMs) =>
+      node.run(one.deadline, (client) => answer(client, [one], lockTimeoutMs)),
     judge: judgeFailure,
     allBusy: () => node.allBusy(),
   });
@@ -163,7 +160,7 @@ const bodiesStatement = statement(
 async function answer(
   client: pg.PoolClient,
   group: readonly Question[],
-  { lockTimeoutMs }: { readonly lockTimeoutMs: number },
+  lockTimeoutMs: number,
 ): Promise<Answers> {
   const requests = group.map(({ request }) => request);
   const [, noted, bodies, ...recorded] = await inOneAnswer(client, () =>

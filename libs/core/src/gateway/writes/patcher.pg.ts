@@ -77,6 +77,7 @@ export class Patcher {
       const { collection, deadline } = context;
       const records = await askAboutRequest({
         nodes: homesOf(this.#router, collection, request),
+        table: collection.table,
         request,
         deadline,
         read: (client) => patchRecords(client, collection.table, { request: request.id, key: item.id }),

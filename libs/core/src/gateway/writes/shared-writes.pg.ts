@@ -2,8 +2,8 @@
  * Writes on one node. Those that wait for it at the same time share transactions (group-queue.process.ts),
  * if they do the same in the same collection.
  *
- * Each collection has sessions of its own, at most half of the node's for groups and half for requests that run alone.
- * So a locked table does not hold up the others for long.
+ * Each collection has its own queue. It takes at most half of the node's sessions for groups, and half for requests that
+ * run alone.
  */
 import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -16,7 +16,7 @@ import { remainingMs } from '../../postgres/session.pg.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { expectAll } from '../routing/expected-topology.pg.ts';
-import { GroupQueue, lastDeadline, type Grouped } from './group-queue.process.ts';
+import { GroupQueue, lastDeadline, type Failure, type Grouped } from './group-queue.process.ts';
 import type { KeyItem, WriteItem } from './item.ts';
 import {
   deleteOn,
@@ -62,8 +62,7 @@ export interface NodeWrite<T extends KeyItem, R = NodeOutcome> {
 type Queued = NodeWrite<KeyItem, unknown> & Grouped;
 type Queue = GroupQueue<Queued, unknown>;
 
-/** Limits for a group, so that nobody waits long for the locks or the slow triggers of others. */
-const groupLockMs = 100;
+/** A limit for groups, so that nobody waits long for the slow triggers of others. */
 const groupStatementMs = 1000;
 /** A node that begins a group later than this was frozen, or its clock was set. */
 const groupBeginsWithinMs = 1000;
@@ -108,8 +107,9 @@ function queueFor(node: Node, { definition }: CollectionRow): Queue {
     apartMs: definition.index.type === 'none' ? groupsApartMs : 0,
     aloneMax: half,
     mayShare: (one, other) => one.verb === other.verb && one.collection === other.collection,
-    runGroup: (group) => runGroup(node, group),
-    runAlone: (one) => retryTransient(() => runOn(node, [one], one)),
+    runGroup: (group, lockTimeoutMs) => runGroup(node, group, lockTimeoutMs),
+    runAlone: (one, lockTimeoutMs) =>
+      retryTransient(() => runOn(node, [one], { ...one, lockTimeoutMs, isGroup: false })),
     judge: judgeFailure,
     allBusy: () => node.allBusy(),
   });
@@ -118,20 +118,23 @@ function queueFor(node: Node, { definition }: CollectionRow): Queue {
 /** Errors of the session, not of a write. */
 const sessionCodes: readonly ErrorCode[] = ['node_unreachable', 'overloaded', 'timeout'];
 
-/** A lock or the statement took too long. */
-const gaveUp = ['55P03', '57014'];
+const lockNotAvailable = '55P03';
+const statementTimeout = '57014';
+/** Disk, memory or a configured limit did not suffice. One of the requests may have needed too much. */
+const outOfResources = ['53100', '53200', '53400'];
 
 /** For a GroupQueue whose groups run on a node. */
-export function judgeFailure(cause: unknown): 'all' | 'again' | 'own' {
+export function judgeFailure(cause: unknown): Failure {
   // Thrown before the commit, for what one request would have written.
   if (isPgquorumError(cause) && !sessionCodes.includes(cause.code)) return 'own';
   const sqlstate = sqlStateOf(cause);
-  if (sqlstate === null || isNodeFailure(cause)) return 'all';
-  return isTransient(cause) || isLaterModel(cause) || gaveUp.includes(sqlstate) ? 'again' : 'own';
+  if (sqlstate === null || (isNodeFailure(cause) && !outOfResources.includes(sqlstate))) return 'all';
+  if (sqlstate === lockNotAvailable) return 'locked';
+  return isTransient(cause) || isLaterModel(cause) || sqlstate === statementTimeout ? 'again' : 'own';
 }
 
-async function runGroup(node: Node, group: readonly Queued[]): Promise<unknown> {
-  const limits = { lockTimeoutMs: groupLockMs, statementMs: groupStatementMs };
+async function runGroup(node: Node, group: readonly Queued[], lockTimeoutMs: number): Promise<unknown> {
+  const limits = { lockTimeoutMs, isGroup: true };
   const [first, ...others] = group;
   if (others.length === 0) return runOn(node, group, { ...first!, ...limits });
   const progress: CommitProgress = { ...first!.progress, commitSent: false };
@@ -148,14 +151,15 @@ async function runGroup(node: Node, group: readonly Queued[]): Promise<unknown> 
 }
 
 interface RunOptions extends Pick<Queued, 'deadline' | 'progress'> {
-  readonly lockTimeoutMs?: number;
-  readonly statementMs?: number;
+  readonly lockTimeoutMs: number;
+  /** It must be short, also if it has only one request. Only then may its commit leave with the writes. */
+  readonly isGroup: boolean;
 }
 
 function runOn(
   node: Node,
   group: readonly Queued[],
-  { deadline, progress, lockTimeoutMs, statementMs = Infinity }: RunOptions,
+  { deadline, progress, lockTimeoutMs, isGroup }: RunOptions,
 ): Promise<unknown> {
   const { verb, collection } = group[0]!;
   return node.run(deadline, (client) =>
@@ -163,9 +167,10 @@ function runOn(
       client,
       parts: group.map(({ part }) => part),
       expected: expectAll(group.map(({ expected }) => expected)),
-      timeoutMs: Math.min(remainingMs(deadline), statementMs),
+      timeoutMs: Math.min(remainingMs(deadline), isGroup ? groupStatementMs : Infinity),
       progress,
-      ...(lockTimeoutMs === undefined ? {} : { lockTimeoutMs, ...beginsSoon(node) }),
+      lockTimeoutMs,
+      ...(isGroup ? beginsSoon(node) : {}),
     }),
   );
 }

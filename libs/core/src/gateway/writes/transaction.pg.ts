@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import { findChange } from '../../cluster/attach/changed-table.pg.ts';
 import type { CollectionTable, VectorType } from '../../collections/definition.ts';
-import type { PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { int8Array, jsonbArray, textArray, uuidArray } from '../../postgres/binary-array.ts';
 import { runBulk } from '../../postgres/bulk-statement.pg.ts';
 import { runPrepared } from '../../postgres/prepared.pg.ts';
@@ -54,6 +54,7 @@ export interface WrittenKey extends VersionColumns, AlongWithRow {
   readonly id: string;
   /** Whether this transaction wrote the version. */
   readonly own: boolean;
+  readonly deleted: boolean;
 }
 
 /**
@@ -321,13 +322,11 @@ export interface UpsertOptions extends WriteOptions<WriteItem> {
 
 /**
  * Until when the transaction must begin if its commit leaves with the writes. Null if it must not: somebody reads the
- * rows along with it, or a statement may wait long for a lock. Then a caller whose time is over would not know whether
+ * rows along with it, or the transaction may take long. Then a caller whose time is over would not know whether
  * the write was done.
  */
-const atOnceUntil = ({ parts, lockTimeoutMs, beginsBeforeMs }: WriteOptions<KeyItem>): string | null =>
-  lockTimeoutMs === undefined ||
-  beginsBeforeMs === undefined ||
-  parts.some((part) => part.readBack !== undefined)
+const atOnceUntil = ({ parts, beginsBeforeMs }: WriteOptions<KeyItem>): string | null =>
+  beginsBeforeMs === undefined || parts.some((part) => part.readBack !== undefined)
     ? null
     : String(beginsBeforeMs);
 
@@ -358,6 +357,12 @@ export async function upsertOn(options: UpsertOptions): Promise<NodeOutcome> {
       writable.map(({ id }) => id),
       written,
     );
+    // A trigger that only skips an update without effect leaves the row, and its version.
+    if (written.filter(({ own, deleted }) => own || !deleted).length < writable.length)
+      throw new PgquorumError(
+        'constraint_violated',
+        'a trigger of the table prevents the write of the row, or changes its key',
+      );
     return written;
   });
   return { ...outcome, refused };
