@@ -1,6 +1,7 @@
 /** Large imports: the vector index is removed meanwhile, and built again afterwards on every node. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { JobView } from '#core/jobs/job.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { importLines, linesOf, openImport, type Report } from './line-client.ts';
 import { shardedCluster, type ShardedCluster } from './shards/cluster.ts';
@@ -13,12 +14,13 @@ beforeAll(async () => {
 });
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
+/** The vectors point in all directions, so that the index finds the nearest. Only `a0` is [1, 0, 1]. */
 const lines = (prefix: string, count: number): string =>
-  Array.from(
-    { length: count },
-    (_, at) =>
-      `${JSON.stringify({ id: `${prefix}${at}`, embedding: [at + 1, Math.sqrt(at), prefix === 'a' ? 1 : 2] })}\n`,
-  ).join('');
+  Array.from({ length: count }, (_, at) => {
+    const id = `${prefix}${at}`;
+    const embedding = id === 'a0' ? [1, 0, 1] : Array.from({ length: 3 }, () => Math.random() - 0.5);
+    return `${JSON.stringify({ id, embedding })}\n`;
+  }).join('');
 
 async function* unending(signal: AbortSignal): AsyncGenerator<string> {
   yield lines('a', 2000);
@@ -95,6 +97,30 @@ test('if the job is cancelled, the index comes back although the import goes on'
   );
   expect(await names()).toEqual(['more_embedding', 'more_embedding']);
   stop.abort();
+});
+
+test('a node with a long transaction keeps its index, and does not hold up the index of the other', async () => {
+  const body = { dimension: 3, index: { type: 'hnsw' } };
+  expect((await cluster.gateway.send('PUT', '/v1/collections/dumped', { body })).status).toBe(201);
+  const names = async () => (await indexes('dumped')).map((one) => one.names.join()).join();
+  await withConnection(cluster.gateway.nodes[1]!, { application: 'a dump' }, async (reader) => {
+    await reader.query('begin; select from dumped');
+    const stop = new AbortController();
+    await openImport(cluster.gateway, 'dumped', unending(stop.signal), { signal: stop.signal });
+    await eventually('only n1 lacks the index', async () => (await names()) === ',dumped_embedding');
+    stop.abort();
+    await eventually('both have it', async () => (await names()) === 'dumped_embedding,dumped_embedding');
+  });
+});
+
+test('lines that were refused do not make an import large', async () => {
+  const reports = await importLines(
+    cluster.gateway,
+    'docs',
+    `${'{"id": ""}\n'.repeat(20_000)}${lines('d', 1)}`,
+  );
+  expect(reports.at(-1)).toMatchObject({ written: 1, done: true });
+  expect(reports.some((report) => 'indexJob' in report)).toBe(false);
 });
 
 test('an import that is small for its collection leaves the index', async () => {

@@ -182,7 +182,7 @@ export class ImportOperations implements OnModuleDestroy {
   #count(collection: WriteContext['collection'], outcome: BlockOutcome): BlockOutcome {
     const { metrics } = this.#parts;
     const { name } = collection;
-    this.#loads.wrote(collection, outcome);
+    this.#loads.wrote(collection, outcome.written);
     for (let left = outcome.written; left > 0; left -= 1) metrics.countWrite(name, 'ok');
     for (const { error } of outcome.failures) metrics.countWrite(name, error.code);
     return outcome;

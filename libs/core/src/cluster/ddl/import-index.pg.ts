@@ -10,6 +10,9 @@
  * Invariant: a node is in the stored list `lacking` before its index is removed, until it has the index again. So no
  * crash leaves a node without its index. A joining node builds its own (membership/finish-join.pg.ts). If the job is
  * cancelled, it builds the index at once.
+ *
+ * Postgres removes and builds an index only when older transactions have ended, which takes hours during a pg_dump. So
+ * a node with a long transaction keeps its index, or gets it after the other nodes.
  */
 import { buildIndex } from '../../collections/build-index.pg.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
@@ -17,11 +20,12 @@ import { indexesHere } from '../../collections/indexes-here.pg.ts';
 import { createIndex, indexName } from '../../collections/indexes.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { every } from '../../platform/turns.process.ts';
+import { every, until } from '../../platform/turns.process.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { fullName } from './check.pg.ts';
 import { isAlone } from './defined-index.pg.ts';
@@ -36,14 +40,17 @@ export interface ImportIndexArguments {
 interface Checkpoint {
   /** Names of the nodes whose index was removed. */
   readonly lacking: readonly string[];
-  /** How many times the job has looked for rows that were still on their way. */
+  /** How many times the job has waited for rows that were still on their way, or for a long transaction. */
   readonly looks: number;
 }
 
 const arriveWithinMs = 5000;
-/** After about ten minutes the index is built all the same. Rows that come later are added one by one. */
+/** After about ten minutes the build begins all the same. Rows that come later are added one by one. */
 const looksMax = 60;
 const progressEveryMs = 1000;
+/** A transaction that does not end within this time counts as long. */
+const longMs = 5000;
+const lockNotAvailable = '55P03';
 
 export const importIndexWork: JobWork = (job, { home, nodes }) =>
   withNodes(nodes, job.signal, ({ open }) => new ImportIndex(job, { home, nodes, open }).run(), 'live');
@@ -83,13 +90,23 @@ class ImportIndex {
     await this.#waitForRows(here);
     for (const node of here) {
       await this.#waitForImports();
+      if (this.#looks < looksMax && (await this.#hasLongTransaction(node))) {
+        this.#looks += 1;
+        await this.#report(0, true);
+        continue;
+      }
       await this.#build(node);
       this.#lacking.delete(node.name);
       this.#built += 1;
       await this.#report(0, true);
     }
-    const away = nodes.filter(({ name }) => this.#lacking.has(name)).map(({ name }) => name);
-    if (away.length > 0) throw waits(`the index is built on ${away.join(', ')} when it can be reached`);
+    const left = nodes.find(({ name }) => this.#lacking.has(name))?.name;
+    if (left !== undefined) {
+      const when = here.some(({ name }) => name === left)
+        ? 'a long transaction there has ended'
+        : 'it can be reached';
+      throw waits(`the index is built on ${left} when ${when}`);
+    }
     return { collection: this.#collection };
   }
 
@@ -114,7 +131,7 @@ class ImportIndex {
     for (const node of this.#place.open) {
       if (this.#lacking.has(node.name) || !(await isAlone(node.client, this.#collection))) continue;
       const joined = await node.client.query('select from pgquorum.node where joining_since is null');
-      if (joined.rows.length > 0) having.push(node);
+      if (joined.rows.length > 0 && !(await this.#hasLongTransaction(node))) having.push(node);
     }
     if (having.length === 0) return;
     for (const { name } of having) this.#lacking.add(name);
@@ -126,9 +143,31 @@ class ImportIndex {
         if (collection === null || collection.definition.attached !== undefined) return;
         const { schema } = collection.table;
         const index = quoteTable({ schema, name: indexName(collection.table) });
-        await client.query(`drop index concurrently if exists ${index}`);
+        await client.query(`set lock_timeout = ${2 * longMs}`);
+        await client.query(`drop index concurrently if exists ${index}`).catch((cause: unknown) => {
+          // A long transaction has begun meanwhile. The index may be invalid now, and the build replaces it.
+          if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+        });
       }),
     );
+  }
+
+  /** Looks at transactions that have a snapshot, or a lock on the table. Autovacuum has no user, and gives way. */
+  async #hasLongTransaction({ client }: OpenNode): Promise<boolean> {
+    let running: readonly string[] | null = null;
+    const haveEnded = async (): Promise<boolean> => {
+      const { rows } = await client.query<{ id: string }>(
+        `select distinct l.virtualtransaction as id from pg_locks l join pg_stat_activity a on a.pid = l.pid
+         where a.datname = current_database() and a.usesysid is not null and a.pid <> pg_backend_pid()
+           and (l.locktype = 'virtualxid' and a.backend_xmin is not null
+             or l.relation = (select c.relation from pgquorum.collection c where c.name = $1))
+           and ($2::text[] is null or l.virtualtransaction = any($2))`,
+        [this.#collection, running],
+      );
+      running = rows.map(({ id }) => id);
+      return rows.length === 0;
+    };
+    return !(await until(haveEnded, { everyMs: 50, withinMs: longMs, signal: this.#job.signal }));
   }
 
   /** Rows that arrive after the build are added one by one, so most of them should be there before. */

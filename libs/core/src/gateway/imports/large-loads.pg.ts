@@ -20,8 +20,8 @@ import { deadlineIn } from '../../postgres/session.pg.ts';
 
 /** Fewer rows are added to the index quickly. */
 const rowsMin = 1000;
-/** An index over more rows than this is never removed. */
-const rowsBeforeMax = 100_000;
+/** The index of a table that has more rows than this, with those of the imports, is never removed. */
+const rowsMax = 200_000;
 /** A load is over when it brings fewer than `rowsPerTurnMin` rows in this time. */
 const turnMs = 5000;
 const rowsPerTurnMin = 500;
@@ -37,7 +37,7 @@ export interface LoadView {
 }
 
 interface Load {
-  /** How many rows these imports have brought, with those that earlier tries of the same bodies have brought. */
+  /** How many rows these imports have written. */
   rows: number;
   rowsThisTurn: number;
   /** The next number of rows at which the size of the collection is looked at. */
@@ -59,13 +59,13 @@ export class LargeLoads {
     this.#logger = logger;
   }
 
-  /** Called when a block is written. `before`: the number of lines of the body before the block. */
-  wrote(collection: CollectionRow, { before, written }: { before: number; written: number }): void {
+  /** Called when a block is written. */
+  wrote(collection: CollectionRow, written: number): void {
     const load = this.#loads.get(collection.name) ?? this.#begin(collection.name);
-    load.rows = Math.max(load.rows, before) + written;
+    load.rows += written;
     load.rowsThisTurn += written;
     if (load.rows < load.lookAt) return;
-    load.lookAt = load.rows >= rowsBeforeMax ? Infinity : 2 * load.rows;
+    load.lookAt = load.rows >= rowsMax / 2 ? Infinity : Math.min(2 * load.rows, rowsMax / 2);
     load.looking = load.looking
       .then(() => this.#look(collection, load))
       .catch((cause: unknown) =>
@@ -145,10 +145,10 @@ export class LargeLoads {
 
 const tableOf = ({ table: { schema, table } }: CollectionRow): string => quoteTable({ schema, name: table });
 
-/** Whether at least half of the collection's rows have come by these imports. */
+/** Whether at least half of the collection's rows have come by these imports, and it is not too large. */
 async function isMostlyNew(node: Node, collection: CollectionRow, imported: number): Promise<boolean> {
   const { rows } = await node.run(deadlineIn(answerWithinMs), (client) =>
-    client.query(`select from ${tableOf(collection)} offset $1 limit 1`, [2 * imported]),
+    client.query(`select from ${tableOf(collection)} offset $1 limit 1`, [Math.min(2 * imported, rowsMax)]),
   );
   return rows.length === 0;
 }
