@@ -24,7 +24,7 @@ const warmUpSeconds = 2;
 const variants = {
   wal: { log: 'wal', writesPerSecond: 200, goal: { what: 'p50', belowMs: 5 } },
   kafka: { log: 'kafka', writesPerSecond: 200, goal: null },
-  'wal-1000': { log: 'wal', writesPerSecond: 1000, goal: { what: 'p99', belowMs: 100 } },
+  'wal-1000': { log: 'wal', writesPerSecond: 1000, goal: { what: 'p99', belowMs: 50 } },
   'kafka-1000': { log: 'kafka', writesPerSecond: 1000, goal: null },
 } as const;
 type Variant = (typeof variants)[keyof typeof variants];
