@@ -239,9 +239,7 @@ describe('a gateway with a secret', () => {
 
   test('gives the live page what it shows, by the header that the page sends', async () => {
     const page = await fetch(`http://127.0.0.1:${gateway.gateway.httpPort}/`);
-    const [, header, value] = /fetch\('v1\/overview', \{ headers: .*? : \{ (\S+): `(.*?)` \}/.exec(
-      await page.text(),
-    )!;
+    const [, header, value] = /const headers = .*? : \{ (\S+): `(.*?)` \}/.exec(await page.text())!;
     const sent = value!.replace('${key}', await bearing(['cluster:read', 'topology:read']));
     const answer = await gateway.send('GET', '/v1/overview', { headers: { [header!]: sent } });
     expect(answer.status).toBe(200);

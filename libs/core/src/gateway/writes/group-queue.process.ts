@@ -6,9 +6,9 @@
  *
  * - Requests with a common key go one after the other, in the order in which they came, and never together.
  * - If a group fails, its two halves run again, and so on. In the end, whoever is the reason fails alone.
- * - No transaction waits long for a lock. If a group gives up, each of its requests runs again alone. One that meets the
- *   lock again takes turns with others like it, in sessions for such requests, for as long as it has time. So a locked
- *   row holds up only its own requests, and locked tables do not keep the sessions that other collections need.
+ * - No transaction waits long for a lock. If a group gives up, each of its requests runs again alone. Those that meet
+ *   the lock again take turns in sessions of their own, for as long as they have time. So a locked row holds up only
+ *   its own requests, and locked tables do not keep the sessions that other collections need.
  * - A caller who leaves does not disturb the group.
  */
 import type { PgquorumError } from '../../platform/errors/error.ts';

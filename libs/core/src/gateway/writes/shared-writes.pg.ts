@@ -2,8 +2,8 @@
  * Writes on one node. Those that wait for it at the same time share transactions (group-queue.process.ts),
  * if they do the same in the same collection.
  *
- * Each collection has its own queue. It takes at most half of the node's sessions for groups, and half for requests that
- * run alone.
+ * Each collection has its own queue. It takes at most half of the node's sessions for groups, half for requests that
+ * run alone, and a quarter for those that wait for locks.
  */
 import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
