@@ -24,6 +24,15 @@ beforeAll(async () => {
     env: { PGQUORUM_CONNECTIONS_PER_NODE: String(most), PGQUORUM_FAN_OUT_SESSIONS: '100' },
   });
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1 } });
+  for (const place of fresh.nodes.keys())
+    await gateway.sql(
+      place,
+      `create function stall() returns trigger language plpgsql as $$ begin
+         while not pg_try_advisory_xact_lock_shared(1) loop perform pg_sleep(0.02); end loop;
+         return null;
+       end $$;
+       create trigger stall before insert on docs execute function stall()`,
+    );
 });
 afterAll(async () => {
   await gateway[Symbol.asyncDispose]();
@@ -82,11 +91,14 @@ async function atOnce<T>(count: number, width: number, work: (at: number) => Pro
   return results;
 }
 
-/** Blocks all writes to docs on the node until the end of the block. */
+/**
+ * Makes all writes to docs on the node slow until the end of the block. They keep their connections meanwhile, which
+ * writes that wait for a lock do not.
+ */
 async function blockWrites(place: number): Promise<AsyncDisposable> {
   const client = new pg.Client(fresh.nodes[place]!.url);
   await client.connect();
-  await client.query('begin; lock table docs in access exclusive mode');
+  await client.query('select pg_advisory_lock(1)');
   return { [Symbol.asyncDispose]: () => client.end() };
 }
 

@@ -90,10 +90,12 @@ describe.each(logs)('through %s', (log) => {
         return told.includes('began') && told.at(-1) === 'ended';
       });
       expect(await happened(gateway)).toEqual(['limit-set', 'began', 'ended']);
-      await eventually('it is counted', async () => {
-        const held = (await replicator.metric('edge_throttled_seconds_total', edge))!;
-        return held > 1 && held < seconds + 1;
+      const held = await eventually('it is counted', async () => {
+        const counted = (await replicator.metric('edge_throttled_seconds_total', edge))!;
+        return counted > 1 && counted;
       });
+      // The edge also waits for its last batch, after the rows have arrived.
+      expect(held).toBeLessThan((performance.now() - started) / 1000);
       // The limit survives a restart. When it is removed, a reader that waits continues immediately.
       await replicator.app.close();
       replicator = await start();
