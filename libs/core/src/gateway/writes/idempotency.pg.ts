@@ -20,7 +20,7 @@ import { inOneAnswer } from '../../postgres/together.pg.ts';
 import { isNodeFailure, isOverloaded, type Node } from '../../cluster/topology/node.pg.ts';
 import { requestStatement, statement } from '../../collections/write-statements.ts';
 import { GroupQueue, lastDeadline, type Grouped } from './group-queue.process.ts';
-import { groupsApartMs, judgeFailure } from './shared-writes.pg.ts';
+import { cheapGroups, judgeFailure } from './shared-writes.pg.ts';
 import { noteRequests, run, type RecordedKey, type RequestIdentity } from './transaction.pg.ts';
 
 export interface AskOptions<R> {
@@ -135,14 +135,12 @@ interface Question extends Grouped, Pick<AskOptions<unknown>, 'request' | 'read'
 type Answers = ReadonlyMap<string, Answer<unknown>>;
 
 const queues = new WeakMap<Node, GroupQueue<Question, Answers>>();
-const sessionsMax = 2;
 
 /** A repeat waits here for a lock while the first request is being written. */
 const queueFor = (node: Node): GroupQueue<Question, Answers> =>
   new GroupQueue({
-    groupsMax: sessionsMax,
-    apartMs: groupsApartMs,
-    aloneMax: sessionsMax,
+    ...cheapGroups,
+    aloneMax: cheapGroups.groupsMax,
     mayShare: (one, other) => one.note === other.note,
     runGroup: (group, lockTimeoutMs) =>
       node.run(lastDeadline(group), (client) => answer(client, group, lockTimeoutMs)),

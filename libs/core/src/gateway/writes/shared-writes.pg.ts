@@ -67,10 +67,10 @@ const groupStatementMs = 1000;
 /** A node that begins a group later than this was frozen, or its clock was set. */
 const groupBeginsWithinMs = 1000;
 /**
- * Without a vector index, a transaction costs more than its rows, and more sessions would only mean smaller groups.
- * They help only if a group takes long, because the node is far away or its disk is slow.
+ * Without a vector index, a transaction costs more than its rows, and more sessions would only mean smaller groups. A
+ * second one helps only if a group takes long, because the node is far away or its disk is slow.
  */
-export const groupsApartMs = 10;
+export const cheapGroups = { groupsMax: 2, apartMs: 10 };
 
 const transientTries = 5;
 
@@ -103,8 +103,7 @@ export class SharedWrites {
 function queueFor(node: Node, { definition }: CollectionRow): Queue {
   const half = Math.max(1, node.pool.options.max >> 1);
   return new GroupQueue({
-    groupsMax: half,
-    apartMs: definition.index.type === 'none' ? groupsApartMs : 0,
+    ...(definition.index.type === 'none' && half > 1 ? cheapGroups : { groupsMax: half, apartMs: 0 }),
     aloneMax: half,
     mayShare: (one, other) => one.verb === other.verb && one.collection === other.collection,
     runGroup: (group, lockTimeoutMs) => runGroup(node, group, lockTimeoutMs),
