@@ -39,7 +39,7 @@ const tried = Math.min(searches, 20);
 const batch = 1000;
 /** Two recalls count as equal if they differ by no more than this. */
 const recallMargin = 0.01;
-const efOfWeaviate = [16, 32, 64, 100, 150, 250, 400];
+const efOfWeaviate = [32, 64, 100, 150, 250, 400, 800];
 
 title(`searches of ${whole(rows)} rows of ${dimension} dimensions in groups`);
 await using servers = await startBenchServers(1);

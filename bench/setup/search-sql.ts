@@ -16,7 +16,7 @@ export interface HandWritten {
 }
 
 /** Values for hnsw.ef_search, the number of candidates that the index scan keeps. */
-const efSearch = [40, 70, 100, 150, 200];
+const efSearch = [40, 100, 150, 200, 300, 400];
 
 export async function connectHandWritten(node: TestServer): Promise<HandWritten[]> {
   const open = async (name: string, settings: readonly string[]): Promise<HandWritten> => {
