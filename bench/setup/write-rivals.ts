@@ -1,4 +1,4 @@
-/** What a user would take instead of pgquorum for a write that two of three servers must have. */
+/** Starts the baselines for writes at QUORUM: Postgres's own synchronous replication, and Weaviate. */
 import { connect } from '#core/postgres/connect.pg.ts';
 import { HttpSender } from './http-sender.ts';
 import { replicateNatively } from './native.ts';

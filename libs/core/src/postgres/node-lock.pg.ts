@@ -22,7 +22,7 @@ import { closeClient, withConnection, type ConnectOptions } from './connect.pg.t
 import { keepAliveSql, LockSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';
 import { holdsLockSql, holdsSql, SilentHolder } from './silent-holder.pg.ts';
-import { sqlStateOf } from './sqlstate.ts';
+import { lockNotAvailable, sqlStateOf } from './sqlstate.ts';
 import { transactionBegunBy } from './transaction.pg.ts';
 
 /** How long one attempt waits for the lock. If the lock is released meanwhile, the attempt gets it at once. */
@@ -31,8 +31,6 @@ const silentLooksMax = 10;
 const pauseMs = 20;
 /** Also ends a member that stops in the middle of a transaction and keeps users' rows locked. */
 const memberSql = `${keepAliveSql}; set idle_in_transaction_session_timeout = 8000`;
-
-const lockNotAvailable = '55P03';
 
 export interface NodeLockOptions {
   /** Called if another process already has the lock. */

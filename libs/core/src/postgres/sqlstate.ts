@@ -117,3 +117,6 @@ export function isConnectionError(error: unknown): boolean {
 /** Like `isConnectionError`, but also recognizes `node_unreachable`, which `connect` and others throw. */
 export const isUnreachable = (error: unknown): boolean =>
   isPgquorumError(error) ? error.code === 'node_unreachable' : isConnectionError(error);
+
+/** A statement has waited for a lock until `lock_timeout`, or did not want to wait. */
+export const lockNotAvailable = '55P03';

@@ -25,7 +25,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { fullName } from './check.pg.ts';
 import { isAlone } from './defined-index.pg.ts';
@@ -50,7 +50,6 @@ const looksMax = 60;
 const progressEveryMs = 1000;
 /** A transaction that does not end within this time counts as long. */
 const longMs = 5000;
-const lockNotAvailable = '55P03';
 
 export const importIndexWork: JobWork = (job, { home, nodes }) =>
   withNodes(nodes, job.signal, ({ open }) => new ImportIndex(job, { home, nodes, open }).run(), 'live');

@@ -8,11 +8,10 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import type { VectorIndex } from './index-check.pg.ts';
 
 const lookEveryMs = 500;
-const lockNotAvailable = '55P03';
 const queryCanceled = '57014';
 
 /** Returns false if the rebuild was cancelled, or if it must wait for another index build of the table. */

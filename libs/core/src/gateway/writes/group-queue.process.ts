@@ -25,8 +25,11 @@ export interface Grouped {
 }
 
 /**
- * What a failure means. `all`: it does not depend on who is in the group. `own`: one of them is the reason. `locked`: a
- * lock was not granted. `again`: the group took too long, or met other transactions.
+ * The reason why a group has failed:
+ * - `all`: any other group would have failed too.
+ * - `own`: one of its requests has caused the error.
+ * - `locked`: it did not get a lock in time.
+ * - `again`: it took too long, or had a conflict with another transaction.
  */
 export type Failure = 'all' | 'own' | 'locked' | 'again';
 

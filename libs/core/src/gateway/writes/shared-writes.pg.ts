@@ -13,7 +13,7 @@ import { isPgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isLaterModel, isTransient } from '../../postgres/request-error.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { expectAll } from '../routing/expected-topology.pg.ts';
 import { GroupQueue, lastDeadline, type Failure, type Grouped } from './group-queue.process.ts';
@@ -117,7 +117,6 @@ function queueFor(node: Node, { definition }: CollectionRow): Queue {
 /** Errors of the session, not of a write. */
 const sessionCodes: readonly ErrorCode[] = ['node_unreachable', 'overloaded', 'timeout'];
 
-const lockNotAvailable = '55P03';
 const statementTimeout = '57014';
 /** Disk, memory or a configured limit did not suffice. One of the requests may have needed too much. */
 const outOfResources = ['53100', '53200', '53400'];

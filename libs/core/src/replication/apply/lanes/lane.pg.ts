@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.process.ts';
 import type { Logger } from '../../../platform/observability/logger.process.ts';
-import { isStalePlan, sqlStateOf } from '../../../postgres/sqlstate.ts';
+import { isStalePlan, lockNotAvailable, sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { applyInParts, type Obstacle } from '../parking/apply-in-parts.pg.ts';
 import { failureOf } from '../parking/failure-of.pg.ts';
 import { deadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
@@ -41,7 +41,6 @@ export interface LaneOptions {
 }
 
 const lockTimeoutMs = 300;
-const lockNotAvailable = '55P03';
 /** With this many changes the fixed cost of a transaction no longer matters: waiting for more gains little. */
 const worthOne = 64;
 const redos = 4;
