@@ -11,6 +11,7 @@
 --   8 replication   how far the changes of other nodes are applied here, and what could not be applied
 --   9 jobs          long work, and the events that people subscribe to
 --   10 consensus    what this node's member of the Raft group must not forget
+--   11 topology     what the cluster has decided, and how far this node has carried it out
 --
 -- Each collection also has a table of versions, version_<collection>, and trigger functions of its own. They are made
 -- together with the collection (libs/core/src/collections/install.ts).
@@ -44,6 +45,7 @@ create table pgquorum.node (
   identity_problem text collate "C",
   joining_since timestamptz,
   floors jsonb not null default '{}',
+  members_index bigint not null default 0,
   founded_at timestamptz not null default clock_timestamp(),
   constraint node_pkey primary key (only_row),
   constraint node_only_row check (only_row),
@@ -64,6 +66,7 @@ comment on column pgquorum.node.identity_problem is
   'Why a replicator cannot tell whether this is the database that the other nodes remember.';
 comment on column pgquorum.node.joining_since is
   'Set while the node copies the rows of the other nodes: it has no vector indexes yet, and gateways do not ask it.';
+comment on column pgquorum.node.members_index is 'The last decision about nodes that pgquorum.member follows.';
 comment on column pgquorum.node.floors is
   'Collection name to the highest purge horizon of its shards, an hlc. New writes get a later time.';
 
@@ -96,20 +99,17 @@ create table pgquorum.member (
   spare boolean not null default false,
   retired boolean not null default false,
   change text collate "C",
-  change_job uuid,
   constraint member_pkey primary key (number),
   constraint member_change check (change in ('leaving', 'lost'))
 );
 comment on table pgquorum.member is
   'The numbers of all nodes of the cluster, as this node knows them. A number is never given to another node.';
 comment on column pgquorum.member.url is
-  'How to connect to a node that was added while the cluster ran. Its password is encrypted.';
+  'How to connect to the node. Its password is encrypted.';
 comment on column pgquorum.member.spare is 'The node does not use this number yet.';
 comment on column pgquorum.member.retired is 'The node does not use this number any more.';
 comment on column pgquorum.member.change is
   'leaving: the node is being removed. lost: an operator has declared that it will not come back.';
-comment on column pgquorum.member.change_job is
-  'The job that removes the node: the latest one. Earlier jobs neither continue nor undo anything.';
 
 -- Not an advisory lock: every role that may connect could take it.
 create table pgquorum.member_lock (

@@ -86,17 +86,6 @@ comment on view pgquorum.changed_table is
   'Collections whose table was dropped, renamed or replaced, or lacks a key column or triggers. Writes to such a table'
   ' are not replicated.';
 
-create table pgquorum.ddl (
-  job uuid not null,
-  collection text collate "C" not null,
-  statement text collate "C" not null,
-  at timestamptz not null default clock_timestamp(),
-  constraint ddl_pkey primary key (job)
-);
-comment on table pgquorum.ddl is
-  'Statements that altered the table of a collection on all nodes. Each row is written in the transaction of its'
-  ' statement, so that a job that is repeated knows which nodes have it.';
-
 -- Vector indexes
 -- ---------------------------------------------------------------------------------------------------------------------
 

@@ -234,21 +234,3 @@ comment on table pgquorum.change_anchor is
   'Without Kafka: the slot that keeps the changes of this node for programs that follow them. Each stream reads a copy'
   ' of it. The first stream makes the slot; it is dropped when no stream was open for long.';
 comment on column pgquorum.change_anchor.generation is 'Positions are valid only for the slot with this generation.';
-
--- How fast edges may read
--- ---------------------------------------------------------------------------------------------------------------------
-
-create table pgquorum.throttle (
-  only_row boolean not null default true,
-  bytes_per_second bigint,
-  total_bytes_per_second bigint,
-  revision bigint not null,
-  setter uuid not null,
-  set_by text collate "C" not null,
-  set_at timestamptz not null default clock_timestamp(),
-  constraint throttle_pkey primary key (only_row),
-  constraint throttle_only_row check (only_row)
-);
-comment on table pgquorum.throttle is
-  'The limits that were set while the cluster ran; null = no limit. Without a row the settings apply. When nodes'
-  ' differ, the row with the highest (revision, setter) counts.';

@@ -1676,6 +1676,27 @@ $$;
 COMMENT ON FUNCTION pgquorum.take_shard_lock(lock_key bigint) IS 'For a change of the shard map: waits for the writers that have the lock, and makes later ones wait. Continues without it when a session of another role holds it.';
 
 --
+-- Name: throttle_event(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.throttle_event() RETURNS trigger
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  insert into pgquorum.event (type, body) values ('throttled', (new.value -> 'value')
+    || jsonb_build_object('happened', 'limit-set', 'revision', new.value ->> 'revision', 'by', new.value ->> 'by'));
+  return null;
+end
+$$;
+
+--
+-- Name: FUNCTION throttle_event(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.throttle_event() IS 'Makes an event when this node learns of new bandwidth limits.';
+
+--
 -- Name: unconfirmed_number(smallint, smallint, text, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1717,6 +1738,43 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.unconfirmed_number(number smallint, spare smallint, timeline text, confirmed timestamp with time zone) IS 'The number for a write while the start of the server is not confirmed. Notes where such writes began.';
+
+--
+-- Name: carried_out; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.carried_out (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    epoch bigint DEFAULT 0 NOT NULL,
+    revision integer DEFAULT 0 NOT NULL,
+    statements integer DEFAULT 0 NOT NULL,
+    problem text COLLATE pg_catalog."C",
+    problem_since timestamp with time zone
+);
+
+--
+-- Name: TABLE carried_out; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.carried_out IS 'How far each collection on this node follows the topology. The row stays after a drop.';
+
+--
+-- Name: COLUMN carried_out.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.carried_out.epoch IS 'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
+
+--
+-- Name: COLUMN carried_out.statements; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.carried_out.statements IS 'How many of its "alter table" statements have run here.';
+
+--
+-- Name: COLUMN carried_out.problem; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.carried_out.problem IS 'Why the next revision cannot be carried out.';
 
 --
 -- Name: change_anchor; Type: TABLE; Schema: pgquorum; Owner: -
@@ -1952,23 +2010,6 @@ COMMENT ON COLUMN pgquorum.conflict.attempt IS 'The last time that a resolver fa
 COMMENT ON COLUMN pgquorum.conflict.applied IS 'This state of the record came from another node, so it is not published again.';
 
 --
--- Name: ddl; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.ddl (
-    job uuid NOT NULL,
-    collection text NOT NULL COLLATE pg_catalog."C",
-    statement text NOT NULL COLLATE pg_catalog."C",
-    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
-);
-
---
--- Name: TABLE ddl; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.ddl IS 'Statements that altered the table of a collection on all nodes. Each row is written in the transaction of its statement, so that a job that is repeated knows which nodes have it.';
-
---
 -- Name: dead_letter; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -2201,6 +2242,7 @@ CREATE TABLE pgquorum.node (
     identity_problem text COLLATE pg_catalog."C",
     joining_since timestamp with time zone,
     floors jsonb DEFAULT '{}'::jsonb NOT NULL,
+    members_index bigint DEFAULT 0 NOT NULL,
     founded_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     CONSTRAINT node_log CHECK ((log = ANY (ARRAY['wal'::text, 'kafka'::text]))),
     CONSTRAINT node_number CHECK (((number > 0) AND ((spare IS NULL) OR ((spare > 0) AND (number <> spare))))),
@@ -2260,6 +2302,12 @@ COMMENT ON COLUMN pgquorum.node.joining_since IS 'Set while the node copies the 
 --
 
 COMMENT ON COLUMN pgquorum.node.floors IS 'Collection name to the highest purge horizon of its shards, an hlc. New writes get a later time.';
+
+--
+-- Name: COLUMN node.members_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.node.members_index IS 'The last decision about nodes that pgquorum.member follows.';
 
 --
 -- Name: number_cache; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -2456,7 +2504,6 @@ CREATE TABLE pgquorum.member (
     spare boolean DEFAULT false NOT NULL,
     retired boolean DEFAULT false NOT NULL,
     change text COLLATE pg_catalog."C",
-    change_job uuid,
     CONSTRAINT member_change CHECK ((change = ANY (ARRAY['leaving'::text, 'lost'::text])))
 );
 
@@ -2470,7 +2517,7 @@ COMMENT ON TABLE pgquorum.member IS 'The numbers of all nodes of the cluster, as
 -- Name: COLUMN member.url; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.member.url IS 'How to connect to a node that was added while the cluster ran. Its password is encrypted.';
+COMMENT ON COLUMN pgquorum.member.url IS 'How to connect to the node. Its password is encrypted.';
 
 --
 -- Name: COLUMN member.spare; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -2489,12 +2536,6 @@ COMMENT ON COLUMN pgquorum.member.retired IS 'The node does not use this number 
 --
 
 COMMENT ON COLUMN pgquorum.member.change IS 'leaving: the node is being removed. lost: an operator has declared that it will not come back.';
-
---
--- Name: COLUMN member.change_job; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.member.change_job IS 'The job that removes the node: the latest one. Earlier jobs neither continue nor undo anything.';
 
 --
 -- Name: member_lock; Type: TABLE; Schema: pgquorum; Owner: -
@@ -2632,6 +2673,22 @@ COMMENT ON COLUMN pgquorum.progress.commit_lsn IS 'The last commit of the origin
 --
 
 COMMENT ON COLUMN pgquorum.progress.commit_time IS 'The time of that commit, by the clock of the origin.';
+
+--
+-- Name: proposal; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.proposal (
+    id uuid NOT NULL,
+    body jsonb NOT NULL,
+    expires_at timestamp with time zone NOT NULL
+);
+
+--
+-- Name: TABLE proposal; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.proposal IS 'Commands that processes want decided. The Raft member of this node takes them. They may get lost: the proposer asks again.';
 
 --
 -- Name: published; Type: TABLE; Schema: pgquorum; Owner: -
@@ -2942,7 +2999,7 @@ COMMENT ON TABLE pgquorum.shard_map IS 'Which nodes hold each shard, for collect
 -- Name: COLUMN shard_map.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.shard_map.epoch IS 'The round of the entry times 65536, plus the number of the node that proposed the change: two changes never have the same epoch.';
+COMMENT ON COLUMN pgquorum.shard_map.epoch IS 'The place in the Raft log of the command that made the entry.';
 
 --
 -- Name: COLUMN shard_map.replicas; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -3013,27 +3070,6 @@ COMMENT ON COLUMN pgquorum.source.fed IS 'With Kafka, the generation of the slot
 COMMENT ON COLUMN pgquorum.source.problem IS 'Why nothing is applied from this log now. Null when there is no problem.';
 
 --
--- Name: throttle; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.throttle (
-    only_row boolean DEFAULT true NOT NULL,
-    bytes_per_second bigint,
-    total_bytes_per_second bigint,
-    revision bigint NOT NULL,
-    setter uuid NOT NULL,
-    set_by text NOT NULL COLLATE pg_catalog."C",
-    set_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    CONSTRAINT throttle_only_row CHECK (only_row)
-);
-
---
--- Name: TABLE throttle; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.throttle IS 'The limits that were set while the cluster ran; null = no limit. Without a row the settings apply. When nodes differ, the row with the highest (revision, setter) counts.';
-
---
 -- Name: token; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -3047,6 +3083,207 @@ CREATE TABLE pgquorum.token (
 --
 
 COMMENT ON TABLE pgquorum.token IS 'Random values that this node gave to the others. A database that lacks the latest one is an older copy of the node.';
+
+--
+-- Name: topology; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.topology (
+    only_row boolean DEFAULT true NOT NULL,
+    cluster text NOT NULL COLLATE pg_catalog."C",
+    name text NOT NULL COLLATE pg_catalog."C",
+    member integer NOT NULL,
+    index bigint DEFAULT 0 NOT NULL,
+    carried_out bigint DEFAULT 0 NOT NULL,
+    term bigint DEFAULT 0 NOT NULL,
+    applied bigint DEFAULT 0 NOT NULL,
+    leader integer,
+    leader_since timestamp with time zone,
+    voters integer[] DEFAULT '{}'::integer[] NOT NULL,
+    learners integer[] DEFAULT '{}'::integer[] NOT NULL,
+    CONSTRAINT topology_only_row CHECK (only_row)
+)
+WITH (fillfactor='50');
+
+--
+-- Name: TABLE topology; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.topology IS 'The part of this database in the decisions of the cluster, in one row.';
+
+--
+-- Name: COLUMN topology.member; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.member IS 'Its number in the Raft group.';
+
+--
+-- Name: COLUMN topology.index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.index IS 'The place in the log of the last command in pgquorum.topology_part.';
+
+--
+-- Name: COLUMN topology.carried_out; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.carried_out IS 'A replicator has found everything up to this index done here.';
+
+--
+-- Name: COLUMN topology.applied; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.applied IS 'How far the member was when it last reported the leader and voters.';
+
+--
+-- Name: COLUMN topology.leader; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.leader IS 'Out of date while no process runs the member of this node.';
+
+--
+-- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.topology_part (
+    kind text NOT NULL COLLATE pg_catalog."C",
+    name text NOT NULL COLLATE pg_catalog."C",
+    value jsonb NOT NULL
+);
+
+--
+-- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/control/topology.ts).';
+
+--
+-- Name: topology_collection; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.topology_collection AS
+ SELECT name,
+    ((value ->> 'epoch'::text))::bigint AS epoch,
+    ((value ->> 'revision'::text))::integer AS revision,
+    ((value -> 'live'::text) -> 'definition'::text) AS definition,
+    ((value -> 'live'::text) -> 'statements'::text) AS statements
+   FROM pgquorum.topology_part p
+  WHERE (kind = 'collections'::text);
+
+--
+-- Name: VIEW topology_collection; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.topology_collection IS 'The collections as they should be on every node. A dropped one has no definition.';
+
+--
+-- Name: topology_history; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.topology_history AS
+ SELECT ((value ->> 'index'::text))::bigint AS index,
+    ((value ->> 'at'::text))::timestamp with time zone AS at,
+    (value ->> 'by'::text) AS who,
+    (value ->> 'what'::text) AS what,
+    ((value -> 'refusal'::text) ->> 'detail'::text) AS refused
+   FROM pgquorum.topology_part p
+  WHERE (kind = 'history'::text);
+
+--
+-- Name: VIEW topology_history; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.topology_history IS 'The last 1,000 decisions: who asked for what, and when.';
+
+--
+-- Name: topology_horizon; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.topology_horizon AS
+ SELECT p.name AS collection,
+    (h.key)::integer AS shard,
+    ((h.value ->> 'hlc'::text))::bigint AS hlc,
+    (h.value -> 'clock'::text) AS clock
+   FROM pgquorum.topology_part p,
+    LATERAL jsonb_each(
+        CASE
+            WHEN (p.kind = 'horizons'::text) THEN p.value
+            ELSE NULL::jsonb
+        END) h(key, value)
+  WHERE (p.kind = 'horizons'::text);
+
+--
+-- Name: VIEW topology_horizon; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.topology_horizon IS 'The purge horizons that all nodes have.';
+
+--
+-- Name: topology_node; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.topology_node AS
+ SELECT n.name,
+    n.member,
+    n.number,
+    n.zone,
+    n.weight,
+    n.role,
+        CASE
+            WHEN n.removed THEN 'removed'::text
+            WHEN (n.change IS NOT NULL) THEN n.change
+            WHEN (n.joining IS NOT NULL) THEN 'joining'::text
+            ELSE 'active'::text
+        END AS state,
+    (n.member = ANY (t.voters)) AS votes
+   FROM pgquorum.topology t,
+    pgquorum.topology_part p,
+    LATERAL jsonb_to_record(p.value) n(name text, member integer, number smallint, zone text, weight double precision, role text, removed boolean, change text, joining text)
+  WHERE (p.kind = 'nodes'::text);
+
+--
+-- Name: VIEW topology_node; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.topology_node IS 'All nodes and witnesses that the cluster ever had.';
+
+--
+-- Name: topology_setting; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.topology_setting AS
+ SELECT name,
+    (value -> 'value'::text) AS value,
+    ((value ->> 'revision'::text))::integer AS revision,
+    (value ->> 'by'::text) AS set_by
+   FROM pgquorum.topology_part p
+  WHERE (kind = 'settings'::text);
+
+--
+-- Name: VIEW topology_setting; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.topology_setting IS 'What was set while the cluster ran. It overrides the settings of processes.';
+
+--
+-- Name: topology_shard; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.topology_shard AS
+ SELECT p.name AS collection,
+    s.shard,
+    s.epoch,
+    s.replicas,
+    s.next
+   FROM pgquorum.topology_part p,
+    LATERAL jsonb_to_recordset(((p.value -> 'live'::text) -> 'map'::text)) s(shard integer, epoch bigint, replicas text[], next text[])
+  WHERE (p.kind = 'collections'::text);
+
+--
+-- Name: VIEW topology_shard; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.topology_shard IS 'Which nodes should hold each shard, and where it is moving.';
 
 --
 -- Name: unconfirmed_dot; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -3171,6 +3408,13 @@ CREATE TABLE pgquorum.watched (
 COMMENT ON TABLE pgquorum.watched IS 'The state of each node (origin = target) and edge in the last event about it. So each change of state makes one event, whichever process notices it.';
 
 --
+-- Name: carried_out carried_out_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.carried_out
+    ADD CONSTRAINT carried_out_pkey PRIMARY KEY (collection);
+
+--
 -- Name: change_anchor change_anchor_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -3204,13 +3448,6 @@ ALTER TABLE ONLY pgquorum.collection
 
 ALTER TABLE ONLY pgquorum.conflict
     ADD CONSTRAINT conflict_pkey PRIMARY KEY (id);
-
---
--- Name: ddl ddl_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.ddl
-    ADD CONSTRAINT ddl_pkey PRIMARY KEY (job);
 
 --
 -- Name: dead_letter dead_letter_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -3339,6 +3576,13 @@ ALTER TABLE ONLY pgquorum.progress
     ADD CONSTRAINT progress_pkey PRIMARY KEY (origin, log, stream, lane);
 
 --
+-- Name: proposal proposal_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.proposal
+    ADD CONSTRAINT proposal_pkey PRIMARY KEY (id);
+
+--
 -- Name: published published_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -3430,18 +3674,25 @@ ALTER TABLE ONLY pgquorum.source
     ADD CONSTRAINT source_pkey PRIMARY KEY (origin, log);
 
 --
--- Name: throttle throttle_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.throttle
-    ADD CONSTRAINT throttle_pkey PRIMARY KEY (only_row);
-
---
 -- Name: token token_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
 ALTER TABLE ONLY pgquorum.token
     ADD CONSTRAINT token_pkey PRIMARY KEY (token);
+
+--
+-- Name: topology_part topology_part_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.topology_part
+    ADD CONSTRAINT topology_part_pkey PRIMARY KEY (kind, name);
+
+--
+-- Name: topology topology_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.topology
+    ADD CONSTRAINT topology_pkey PRIMARY KEY (only_row);
 
 --
 -- Name: unfolded unfolded_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -3641,6 +3892,12 @@ ALTER TABLE pgquorum.pause ENABLE ALWAYS TRIGGER pause_changed;
 CREATE TRIGGER pause_explained AFTER UPDATE ON pgquorum.pause FOR EACH ROW WHEN ((new.code <> old.code)) EXECUTE FUNCTION pgquorum.pause_event();
 
 ALTER TABLE pgquorum.pause ENABLE ALWAYS TRIGGER pause_explained;
+
+--
+-- Name: topology_part throttle_set; Type: TRIGGER; Schema: pgquorum; Owner: -
+--
+
+CREATE TRIGGER throttle_set AFTER INSERT OR UPDATE ON pgquorum.topology_part FOR EACH ROW WHEN (((new.kind = 'settings'::text) AND (new.name = 'throttle'::text))) EXECUTE FUNCTION pgquorum.throttle_event();
 
 --
 -- Name: index_check index_check_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

@@ -3,11 +3,11 @@
  * gRPC call as etcd and proposes its bytes, so that one client measures both. raft-groups.ts starts it.
  */
 import grpc from '@grpc/grpc-js';
-import { PostgresMailbox } from '#core/cluster/consensus/mailbox.pg.ts';
 import { raftNodeDefaults } from '#core/cluster/consensus/raft-node-settings.ts';
 import { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
 import { PostgresRaftStorage } from '#core/cluster/consensus/storage.pg.ts';
 import { methods } from './raft-groups.ts';
+import { mailboxOn } from '#testing/mailbox.pg.ts';
 
 const { member, port, urls } = JSON.parse(process.argv[2]!) as {
   readonly member: number;
@@ -26,11 +26,7 @@ const node = new RaftNode({
     restore: (snapshot: Uint8Array) => void (last = snapshot),
   },
   storage: new PostgresRaftStorage(members.get(member)!, member),
-  transport: new PostgresMailbox({
-    member,
-    members: () => members,
-    everyMs: raftNodeDefaults.heartbeatIntervalMs,
-  }),
+  transport: mailboxOn(member, members, raftNodeDefaults.heartbeatIntervalMs),
   onFailure: (cause) => console.error(cause),
 });
 await node.start();

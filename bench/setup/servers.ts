@@ -3,7 +3,6 @@
  * would affect the results.
  */
 import pg from 'pg';
-import { createCollection, dropCollection } from '#core/collections/catalog.pg.ts';
 import { ownTable, type CollectionDefinition } from '#core/collections/definition.ts';
 import { createTableStatements } from '#core/collections/install.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
@@ -12,6 +11,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
 import { dimension } from './rows.ts';
+import { createCollection, dropCollection } from '#core/cluster/collections/change.pg.ts';
 
 const settings = {
   shared_buffers: '512MB',

@@ -14,7 +14,6 @@ import type { ApplyCounts } from '#core/replication/apply/transaction/outcomes.t
 import { drainParked, type ParkedDrainOptions } from '#core/replication/apply/parking/parked-drain.pg.ts';
 import type { EdgeStart } from '#core/changelog/progress.pg.ts';
 import { WalChangeLog, type WalOptions } from '#core/changelog/wal/log.pg.ts';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { createLogger, type Logger } from '#core/platform/observability/logger.process.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -23,6 +22,7 @@ import { runUnlimitedCopier } from './copier.pg.ts';
 import { freshNodes, type FreshNodesOptions } from './fresh-nodes.pg.ts';
 import type { TestNode } from './servers.pg.ts';
 import { eventually, type WaitOptions } from './wait.process.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 export const testDefinition: CollectionDefinition = {
   dimension: 3,

@@ -14,6 +14,8 @@ import {
   pauses,
   unpaused,
 } from '../integration/apply-trouble/set-aside.ts';
+import { nodeNamed } from '#core/cluster/control/topology.ts';
+import { newestTopology } from '#core/cluster/control/store.pg.ts';
 
 test('a change that waits for a locked row is applied once the row is free, even if its origin is away', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
@@ -75,7 +77,10 @@ test('what a removed node has left is a dead letter where a table differs: nothi
   await cluster.caughtUp();
   expect(await pauses(cluster)).toHaveLength(1);
   await edge.stop();
-  await retireNumbers(await cluster.client(1), { name: 'n1', lost: true });
+  await retireNumbers(await cluster.client(1), {
+    ...nodeNamed(await newestTopology(cluster.nodes), 'n1')!,
+    change: 'lost',
+  });
   await unpaused(cluster);
   expect(await deadLetters(cluster)).toMatchObject([{ key: 'a' }, { key: 'b' }]);
 });

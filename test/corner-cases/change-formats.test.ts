@@ -11,7 +11,6 @@ import { text } from 'node:stream/consumers';
 import type { INestApplicationContext } from '@nestjs/common';
 import { Kafka, logLevel } from 'kafkajs';
 import pg from 'pg';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { freePorts } from '#embedded/ports.os.ts';
 import { createLogger } from '#core/platform/observability/logger.process.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
@@ -25,6 +24,7 @@ import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { REPLICATION, type Replication } from '../../apps/replicator/src/tokens.ts';
 import { settingsFor } from '../integration/gateway-fixture.ts';
 import { metricIn } from '../integration/metric-lines.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const kafka = await kafkaAvailable();
 const connect = await connectAvailable();

@@ -13,6 +13,10 @@ import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
 import { whileWriting } from '../integration/ddl/users.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
+import { decideOn } from '#core/cluster/control/store.pg.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { carryOutCollection } from '#core/cluster/collections/carry-out.pg.ts';
+import { collectionNamed } from '#core/cluster/control/topology.ts';
 
 let fresh: FreshNodes;
 let gateways: readonly TestGateway[];
@@ -140,11 +144,11 @@ test('a statement waits for one that stands on some nodes only, so both come in 
     statement: `alter table half alter metadata set default '{"by": 1}'`,
   });
   // The state after a runner died between its first and second commit. The job must continue after the other one.
-  await query(fresh.nodes[0]!, `alter table half alter metadata set default '{"by": 1}'`);
-  await query(
-    fresh.nodes[0]!,
-    `insert into pgquorum.ddl (job, collection, statement) values ($1, 'half', 'x')`,
-    [first],
+  const statement = { job: first, sql: `alter table public.half alter metadata set default '{"by": 1}'` };
+  const addresses = fresh.nodes.map((node) => ({ ...node, weight: 1 }));
+  const topology = await decideOn(addresses, { kind: 'alter-table', name: 'half', revision: 1, statement });
+  await withConnection(addresses[0]!, { application: 'a runner' }, (client) =>
+    carryOutCollection(client, collectionNamed(topology, 'half'), { node: 'n1', when: 'late' }),
   );
   for (const node of fresh.nodes)
     await query(
@@ -158,5 +162,14 @@ test('a statement waits for one that stands on some nodes only, so both come in 
   });
   await replicate();
   for (const id of [first, second]) expect(await ends(id)).toMatchObject({ state: 'done' });
+  const isEverywhere = async () =>
+    (
+      await Promise.all(
+        fresh.nodes.map((node) =>
+          query(node, `select from pgquorum.carried_out where collection = 'half' and statements = 2`),
+        ),
+      )
+    ).flat().length === fresh.nodes.length;
+  await eventually('all nodes have run both', isEverywhere);
   expect(await shape('half')).toContain(`{"by": 2}`);
 });

@@ -12,6 +12,10 @@ import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { whileWriting } from '../integration/ddl/users.ts';
+import { decideOn } from '#core/cluster/control/store.pg.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { carryOutCollection } from '#core/cluster/collections/carry-out.pg.ts';
+import { collectionNamed } from '#core/cluster/control/topology.ts';
 
 const places = [0, 1, 2];
 let servers: Servers;
@@ -129,11 +133,9 @@ test('columns are added, filled, retyped, renamed and dropped while users write,
   await whileWriting(servers.nodes, 'busy', () => run('busy', 'alter table busy drop lang, drop m'));
   for (const row of await settles('busy'))
     expect(Object.keys(row).toSorted()).toEqual(['embedding', 'id', 'metadata']);
-  expect(await everywhere('select count(*)::int as n from pgquorum.ddl')).toEqual([
-    [{ n: 5 }],
-    [{ n: 5 }],
-    [{ n: 5 }],
-  ]);
+  expect(
+    await everywhere("select statements as n from pgquorum.carried_out where collection = 'busy'"),
+  ).toEqual([[{ n: 5 }], [{ n: 5 }], [{ n: 5 }]]);
 });
 
 test('a table that is locked on one node is altered on no node until it is free; cancel changes nothing', async () => {
@@ -233,7 +235,7 @@ test('a node that is done waits in its transaction longer than its server allows
         reportLast: report,
       },
       collection: 'uneven',
-      asked: statement,
+      nodes: nodes as unknown as JobNode[],
       statement,
       table: 'public.uneven',
       additive: true,
@@ -248,10 +250,12 @@ test('a statement that was committed on one node only is finished on the others 
   await stopReplicator();
   const id = await start('half', 'alter table half add n integer default 3');
   // The state after the first commit.
-  await gateway.sql(0, 'alter table half add n integer default 3');
-  await gateway.sql(0, `insert into pgquorum.ddl (job, collection, statement) values ($1, 'half', 'x')`, [
-    id,
-  ]);
+  const statement = { job: id, sql: 'alter table public.half add n integer default 3' };
+  const addresses = servers.nodes.map((node) => ({ ...node, weight: 1 }));
+  const topology = await decideOn(addresses, { kind: 'alter-table', name: 'half', revision: 1, statement });
+  await withConnection(addresses[0]!, { application: 'a runner' }, (client) =>
+    carryOutCollection(client, collectionNamed(topology, 'half'), { node: 'n1', when: 'late' }),
+  );
   await gateway.sql(0, `insert into half (id, n) values ('a', 4)`);
   await gateway.sql(1, `insert into half (id) values ('b')`);
   await replicate();
@@ -262,26 +266,26 @@ test('a statement that was committed on one node only is finished on the others 
   ]);
 });
 
-test('while a node is down nothing is altered anywhere; the job says so, and goes on when it is back', async () => {
+test('a table is altered while a node is down, and the node follows in the same order when it is back', async () => {
   await create('down');
+  await gateway.sql(2, `insert into down (id) values ('before')`);
+  await settles('down');
   await servers.nodes[2]!.kill9();
-  const id = await start('down', 'alter table down add n integer');
-  const waiting = await eventually('it waits', async () => {
-    const found = await job(id);
-    return found.error === undefined ? null : found;
-  });
-  expect(waiting).toMatchObject({
-    error: { code: 'replicas_unavailable', detail: expect.stringContaining('n3') },
-  });
-  for (const place of [0, 1])
-    expect(
-      await gateway.sql(
-        place,
-        `select from pg_attribute where attrelid = 'down'::regclass and attname = 'n'`,
-      ),
-    ).toEqual([]);
+  await run('down', 'alter table down add n integer default 1');
+  await run('down', 'alter table down alter n set default 2');
+  await gateway.sql(0, `insert into down (id) values ('meanwhile')`);
+  const id = await start('down', 'create index down_by_n on down (n)');
+  const waiting = await eventually('it waits', async () => (await job(id)).error);
+  expect(waiting).toMatchObject({ code: 'not_ready', detail: expect.stringContaining('n3') });
+  const index = `select from pg_indexes where indexname = 'down_by_n'`;
+  expect(await gateway.sql(0, index)).toHaveLength(1);
   await servers.nodes[2]!.start();
   expect((await ends(id)).state).toBe('done');
-  await gateway.sql(2, `insert into down (id, n) values ('a', 1)`);
-  expect(await settles('down')).toMatchObject([{ id: 'a', n: 1 }]);
+  expect(await gateway.sql(2, index)).toHaveLength(1);
+  await gateway.sql(2, `insert into down (id) values ('since')`);
+  expect(await settles('down')).toMatchObject([
+    { id: 'before', n: 1 },
+    { id: 'meanwhile', n: 2 },
+    { id: 'since', n: 2 },
+  ]);
 });

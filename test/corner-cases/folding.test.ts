@@ -259,7 +259,7 @@ test('keys of several columns, of types other than text, are found', async () =>
   await cluster.everywhere(
     `create table public.pairs (day date, raw bytea, "Part" int, embedding vector(3), primary key (day, raw, "Part"))`,
   );
-  for (const statement of installStatements(table, { ...testDefinition, conflicts }, 'pgquorum'))
+  for (const statement of installStatements(table, { ...testDefinition, conflicts }, 'pgquorum', 0))
     await cluster.everywhere(statement);
   await cluster.query(
     0,

@@ -14,9 +14,10 @@ import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { Replicator } from '../../apps/replicator/src/replicator.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { settingsFor, startGateway } from '../integration/gateway-fixture.ts';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { edgeSlot } from '#core/model/names.ts';
 
 const logger = createLogger({ app: 'test', level: 'silent' });
 
@@ -150,8 +151,7 @@ test('a new node that can not join holds up no start, and joins when it can', as
   await query(joiner, 'create table docs (id text primary key)');
   proxy.refuse = true;
   const settings = settingsFor(nodes, cluster.cluster);
-  const replicator = new Replicator(settings, logger);
-  await replicator.start();
+  const replicator = await startReplicator(settings, logger);
   try {
     await using gateway = await startGateway({ nodes, cluster: cluster.cluster });
     const names = (problem: string) =>
@@ -178,29 +178,31 @@ test('a new node that can not join holds up no start, and joins when it can', as
     expect(await query(joiner, 'select id from docs')).toEqual([{ id: 'k' }]);
     expect((await gateway.send('GET', '/v1/cluster/health')).body).toMatchObject({ problems: [] });
   } finally {
-    await replicator.stop();
+    await replicator.close();
   }
 });
 
 test('a node that was declared lost is told when it is back, also where no settings list it', async () => {
   await using cluster = await foundTestCluster({ collections: ['docs'] });
-  const [first, second] = cluster.servers;
+  await using fresh = await freshNodes({ count: 1 });
+  const [first, second] = cluster.nodes.map(({ address }) => address);
   const insert = `insert into docs (id, embedding) values ('late', '[1,2,3]')`;
-  await cluster.query(
-    0,
-    `update pgquorum.member set retired = true, change = 'lost', url = $1 where name = 'n2'`,
-    [second!.url],
-  );
-  // A new node may have this name now. If a list still has the old address, the removed node must not become a member
-  // again.
-  await cluster.query(0, `insert into pgquorum.member (number, name, zone) values (9, 'n2', 'z')`);
-  const nodes = cluster.servers.map((node) => ({ ...node, weight: 1 }));
-  expect(await openCluster({ nodes, cluster: cluster.cluster, log: 'wal' })).toMatchObject({
-    nodes: [{ number: 1 }, { number: 9 }],
-    unreachable: [{ name: 'n2', problem: expect.stringContaining('a removed node') }],
+  {
+    await using store = new TopologyStore([first!]);
+    await store.decide({ kind: 'begin-removal', name: 'n2', lost: false, job: 'a job' });
+    await store.untilNoVoter(2);
+    await store.decide({ kind: 'begin-removal', name: 'n2', lost: true, job: 'a job' });
+    await store.decide({ kind: 'remove-node', name: 'n2', job: 'a job' });
+  }
+  const opening = { cluster: cluster.cluster, log: 'wal' } as const;
+  expect(await openCluster({ ...opening, nodes: [first!, second!] })).toMatchObject({
+    nodes: [{ number: 1 }],
+    removed: [{ name: 'n2' }],
   });
-  await cluster.query(0, 'delete from pgquorum.member where number = 9');
-
+  const again = { ...second!, url: fresh.nodes[0]!.url };
+  await expect(foundCluster({ ...opening, nodes: [first!, again], adding: 'n2' })).rejects.toMatchObject({
+    code: 'node_exists',
+  });
   const end = new AbortController();
   const watching = watchReturned(
     {
@@ -214,7 +216,10 @@ test('a node that was declared lost is told when it is back, also where no setti
   );
   try {
     await eventually('its address is forgotten', async () => {
-      const { length } = await cluster.query(0, 'select from pgquorum.member where url is not null');
+      const { length } = await cluster.query(
+        0,
+        'select from pgquorum.member where retired and url is not null',
+      );
       return length === 0;
     });
     await expect(cluster.query(1, insert)).rejects.toMatchObject({ code: 'PQ013' });
@@ -222,4 +227,33 @@ test('a node that was declared lost is told when it is back, also where no setti
     end.abort();
     await watching;
   }
+});
+
+test('the old database of a node that has left does not take the place of a new node with its name', async () => {
+  await using cluster = await foundTestCluster({ collections: ['docs'] });
+  await using fresh = await freshNodes({ count: 1 });
+  const [first, second] = cluster.nodes.map(({ address }) => address);
+  {
+    await using store = new TopologyStore([first!]);
+    await store.decide({ kind: 'begin-removal', name: 'n2', lost: false, job: 'a job' });
+    await store.untilNoVoter(2);
+    await store.decide({ kind: 'remove-node', name: 'n2', job: 'a job' });
+  }
+  const opening = { cluster: cluster.cluster, log: 'wal' } as const;
+  await cluster.dropSlot(1, edgeSlot(cluster.cluster, cluster.nodes[1]!.number, cluster.nodes[0]!.number));
+  await foundCluster({ ...opening, nodes: [first!, { ...second!, url: fresh.nodes[0]!.url }], adding: 'n2' });
+  expect(await openCluster({ ...opening, nodes: [first!, second!] })).toMatchObject({
+    nodes: [{ number: 1 }, { number: 5 }],
+    unreachable: [{ name: 'n2', problem: expect.stringContaining('a removed node') }],
+  });
+});
+
+test('a process that lists one node finds all others', async () => {
+  await using cluster = await foundTestCluster({ count: 3 });
+  const opened = await openCluster({
+    nodes: [cluster.nodes[1]!.address],
+    cluster: cluster.cluster,
+    log: 'wal',
+  });
+  expect(opened.nodes.toSorted((a, b) => a.number - b.number)).toEqual(cluster.nodes);
 });

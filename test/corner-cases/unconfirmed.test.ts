@@ -8,7 +8,6 @@ import { expect, test } from '@jest/globals';
 import { readStart } from '#core/changelog/progress.pg.ts';
 import type { LogBatch } from '#core/model/changes/change.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.process.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { noteSlot } from '#core/replication/resync/note.pg.ts';
@@ -21,6 +20,7 @@ import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { copying } from '#testing/copier.pg.ts';
 import { confirming } from '../integration/identity/confirming.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const collection = 'docs';
 const cluster = `unconfirmed-${Math.random().toString(36).slice(2, 8)}`;

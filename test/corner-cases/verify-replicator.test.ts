@@ -4,7 +4,6 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { describe, expect, test } from '@jest/globals';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
@@ -14,6 +13,7 @@ import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { metricIn, metricsAt, metricsPortIn } from '../integration/metric-lines.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const logs = await changeLogs(['wal']);
 

@@ -11,7 +11,6 @@
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { describe, expect, test } from '@jest/globals';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
@@ -21,6 +20,7 @@ import { Ledger } from '../integration/convergence/ledger.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { readFinal } from '../integration/convergence/states.ts';
 import { RandomWriter, type WriterOptions } from '../integration/convergence/writer.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 interface Combination {
   readonly log: 'wal' | 'kafka';

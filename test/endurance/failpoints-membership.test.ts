@@ -3,7 +3,6 @@
  * Nothing may be lost, done twice or left behind.
  */
 import { expect, test } from '@jest/globals';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { attachCollection } from '#core/cluster/attach/attach.pg.ts';
 import { attachJob } from '#core/cluster/attach/attach-job.pg.ts';
 import { parseAttach } from '#core/cluster/attach/attach-request.ts';
@@ -16,6 +15,7 @@ import { convergedServers } from '../integration/convergence/compare.ts';
 import { withClient } from '../integration/convergence/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
 import { definition, Scene } from './failpoints/scene.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const start = (scene: Scene, kind: string, given: object): Promise<Job> =>
   withClient(scene.servers[0]!, (client) => startJob(client, { kind, arguments: given }));

@@ -4,7 +4,6 @@
  * acknowledged write is accounted for.
  */
 import { describe, expect, test } from '@jest/globals';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
 import { eventually } from '#testing/wait.process.ts';
@@ -13,6 +12,7 @@ import type { AppProcess } from '../integration/convergence/processes.ts';
 import { withClient } from '../integration/convergence/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
 import { definition, Scene } from './failpoints/scene.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const kafka = await kafkaAvailable();
 if (kafka.kind === 'unavailable') process.stderr.write(`skipped: Kafka (${kafka.reason})\n`);

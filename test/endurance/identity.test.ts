@@ -7,7 +7,6 @@
 import { expect, test } from '@jest/globals';
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
@@ -26,6 +25,7 @@ import {
   Writer,
   type Scene,
 } from '../integration/identity/scene.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const collection = 'docs';
 const cluster = `identity-${Math.random().toString(36).slice(2, 8)}`;

@@ -6,7 +6,6 @@
 import { describe, expect, test } from '@jest/globals';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
@@ -21,6 +20,7 @@ import { AppProcess } from '../integration/convergence/processes.ts';
 import { readFinal } from '../integration/convergence/states.ts';
 import { RandomWriter } from '../integration/convergence/writer.ts';
 import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const collection = 'docs';
 /** Nobody writes to this collection, and it is copied last. */

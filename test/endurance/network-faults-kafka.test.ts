@@ -1,6 +1,5 @@
 /** Like network-faults.test.ts, but for connections between replicators and the broker. Only in the long form. */
 import { describe, test } from '@jest/globals';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { freePorts } from '#embedded/ports.os.ts';
 import { startKafka } from '#testing/broker.kafka.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
@@ -10,6 +9,7 @@ import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { definition } from './failpoints/scene.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { collection, Network, silenceNoticedMs } from './network-faults/network.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const availability = await kafkaAvailable();
 if (availability.kind === 'unavailable')

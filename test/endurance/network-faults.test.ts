@@ -5,13 +5,13 @@
  * connection that stops answering must be noticed within a limited time, and the number of connections must not grow.
  */
 import { expect, test } from '@jest/globals';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { definition } from './failpoints/scene.ts';
 import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { collection, lagReadyMaxMs, Network, silenceNoticedMs } from './network-faults/network.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 interface Lag {
   readonly edges: readonly { readonly state: string; readonly ms: number | null }[];

@@ -6,7 +6,6 @@
 import { expect, test } from '@jest/globals';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
@@ -19,6 +18,7 @@ import { Ledger } from '../integration/convergence/ledger.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { readFinal, withClient } from '../integration/convergence/states.ts';
 import { RandomWriter } from '../integration/convergence/writer.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const collection = 'docs';
 const cluster = `resync-${Math.random().toString(36).slice(2, 8)}`;

@@ -3,9 +3,7 @@
  * continue from there, and nothing may be lost or left behind.
  */
 import { expect, test } from '@jest/globals';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { firstEpoch, planMap } from '#core/model/shards/entry.ts';
 import { moveJob } from '#core/cluster/shards/move-request.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
@@ -14,6 +12,7 @@ import { failpointsOf } from './failpoints/places.ts';
 import { definition, Scene } from './failpoints/scene.ts';
 import { placedExactly } from '../integration/shards/placed.ts';
 import { ShardUsers } from '../integration/shards/users.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 test('a move whose replicator dies at each step is finished by the next one', async () => {
   await using scene = await Scene.open(3);
@@ -21,10 +20,8 @@ test('a move whose replicator dies at each step is finished by the next one', as
   await foundCluster({ nodes, cluster: scene.cluster, log: 'wal' });
   const parts = { ...definition, shards: 2, replicationFactor: 2 };
   const names = nodes.map(({ name }) => name);
-  const map = planMap('docs', { ...parts, epoch: firstEpoch(Date.now()) }, (shard) =>
-    shard === 0 ? [names[0]!, names[1]!] : [names[1]!, names[2]!],
-  );
-  await createCollection({ nodes, name: 'docs', definition: parts, map });
+  const replicas = [names.slice(0, 2), names.slice(1, 3)];
+  await createCollection({ nodes, name: 'docs', definition: parts, replicas });
   const [first, ...others] = [0, 1, 2].map((place) => scene.replicator(place));
   for (const other of others) other.start();
   await scene.query(

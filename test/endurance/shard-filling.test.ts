@@ -6,13 +6,13 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { askCounter, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
 import { changeEntry, newestEntry } from '#core/cluster/shards/change.pg.ts';
-import { adoptEntries } from '#core/collections/shard-map.pg.ts';
 import { moveShard, type MovePhase } from '#core/cluster/shards/move.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import type { Clock } from '#core/model/versioning/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { shardedCluster, type ShardedCluster } from '../integration/shards/cluster.ts';
 import { moveOnce, movingOptions } from '../integration/shards/moving.ts';
+import { readMap } from '#core/collections/shard-map.pg.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
@@ -60,7 +60,7 @@ test('a repeated request is acknowledged by the replicas, even if the gateway ha
   const from = await newestEntry(nodes, place);
   await send();
   const to = { replicas: from.replicas, next: null };
-  await changeEntry({ nodes, place, from, to, proposer: nodes[0]!.number, needed: [] });
+  await changeEntry({ nodes, from, to });
   expect(await send()).toMatchObject(acknowledged);
 });
 
@@ -117,11 +117,9 @@ test('a replica that the map names and that has nothing stops nobody, and the sh
   const place = first('docs');
   const now = await newestEntry(nodes, place);
   expect(now.replicas).toEqual(['n1', 'n2']);
-  // Simulates a switch from n1 to n3 whose coordinator (n4) died after its own commit. The other nodes get the entry
-  // from n4.
-  const entry = { ...now, epoch: now.epoch + 65_536 + nodes[3]!.number, replicas: ['n3', 'n2'], next: null };
-  await adoptEntries(clients[3]!, 'n4', [entry]);
-  const isKnown = async () => (await newestEntry([nodes[2]!], place)).epoch >= entry.epoch;
+  // As if n3 had copied the shard and was then restored from a backup.
+  const entry = await changeEntry({ nodes, from: now, to: { replicas: ['n3', 'n2'], next: null } });
+  const isKnown = async () => (await readMap(clients[2]!, 'docs'))[0]!.epoch >= entry.epoch;
   await eventually('n3 has the entry', isKnown, { everyMs: 20 });
   const read = async (id: string) => (await gateway.send('GET', `/v1/collections/docs/vectors/${id}`)).status;
   const body = { embedding: [1, 2, 3], k: 1 };
@@ -168,7 +166,7 @@ test('a replica that is no member any more makes room for one that is', async ()
   const place = first('orphaned');
   const from = await newestEntry(nodes, place);
   const to = { replicas: [from.replicas[0]!, 'n9'], next: null };
-  await changeEntry({ nodes, place, from, to, proposer: nodes[0]!.number, needed: [] });
+  await changeEntry({ nodes, from, to });
   await eventually('another one has its place', async () => {
     const { replicas, next } = await newestEntry(nodes, place);
     return next === null && replicas.length === 2 && !replicas.includes('n9');
@@ -184,11 +182,8 @@ test('a shard of which one replica is being filled can be moved from the other o
   const to = { replicas: ['n3', 'n2'], next: null };
   await changeEntry({
     nodes,
-    place: first('moved'),
     from,
     to,
-    proposer: nodes[0]!.number,
-    needed: [],
   });
   const move = { ...first('moved'), from: 'n2', to: 'n4' };
   let last: unknown;
@@ -228,7 +223,7 @@ test('a replica that missed a change of the map learns of it even while it copie
   await fill('big', 30_000);
   const big = await newestEntry(nodes, first('big'));
   const less = { replicas: big.replicas.slice(0, 1), next: null };
-  await changeEntry({ nodes, place: big, from: big, to: less, proposer: nodes[0]!.number, needed: [] });
+  await changeEntry({ nodes, from: big, to: less });
   const busy = await eventually('another node is being filled with it', async () => {
     const joining = await Promise.all(nodes.map((_, at) => isJoining(at, big)));
     return nodes.find((_, at) => joining[at]) ?? null;
@@ -245,8 +240,11 @@ test('a replica that missed a change of the map learns of it even while it copie
       : node,
   );
   const to = { replicas: from.replicas, next: null };
-  const proposer = nodes.find((node) => node !== busy)!.number;
-  const { epoch } = await changeEntry({ nodes: cut, place, from, to, proposer, needed: [] });
-  await eventually('it has the new entry', async () => (await newestEntry([busy], place)).epoch === epoch);
+
+  const { epoch } = await changeEntry({ nodes: cut, from, to });
+  await eventually(
+    'it has the new entry',
+    async () => (await readMap(cluster.clients[at]!, 'small'))[at]!.epoch === epoch,
+  );
   expect(await isJoining(at, big)).toBe(true);
 });

@@ -7,7 +7,6 @@ import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { changeEntry, newestEntry } from '#core/cluster/shards/change.pg.ts';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
-import { adoptEntries } from '#core/collections/shard-map.pg.ts';
 import type { MoveArguments } from '#core/cluster/shards/move-request.ts';
 import { cancelMove, moveShard, type MovePhase } from '#core/cluster/shards/move.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
@@ -15,6 +14,8 @@ import { eventually } from '#testing/wait.process.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { shardedCluster, type ShardedCluster } from '../integration/shards/cluster.ts';
 import { movingOptions } from '../integration/shards/moving.ts';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { entryOf } from '#core/cluster/control/collection-commands.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
@@ -206,7 +207,7 @@ test('a move that is cancelled leaves the map as it was, and nothing on the node
     },
   });
   await expect(ending).rejects.toBe(killed);
-  await cancelMove({ nodes: cluster.nodes, move: args, proposer: cluster.nodes[0]!.number });
+  await cancelMove({ nodes: cluster.nodes, move: args });
   await cluster.settled('cancelled');
   const [after] = await cluster.map('cancelled');
   expect(after).toMatchObject({ replicas: entry!.replicas, next: null });
@@ -217,24 +218,21 @@ test('of two changes of one entry one is done, and a node that was left out take
   await cluster.create('raced', { shards: 1 });
   const place = { collection: 'raced', shard: 0 as ShardNumber };
   const from = await newestEntry(cluster.nodes, place);
-  const change = (proposer: number) =>
+  const change = () =>
     changeEntry({
       nodes: cluster.nodes,
-      place,
       from,
       to: { replicas: from.replicas, next: null },
-      proposer: cluster.nodes[proposer]!.number,
-      needed: [],
     });
-  const done = await Promise.allSettled([change(0), change(1)]);
+  const done = await Promise.allSettled([change(), change()]);
   expect(done.map(({ status }) => status).toSorted()).toEqual(['fulfilled', 'rejected']);
   expect(done.find(({ status }) => status === 'rejected')).toMatchObject({
     reason: { code: 'stale_shard_map' },
   });
   const newest = await newestEntry(cluster.nodes, place);
-  // Only one node has an even newer entry, because a coordinator died between two commits.
-  const alone = { ...newest, epoch: newest.epoch + 65_536 };
-  await adoptEntries(cluster.clients[2]!, cluster.nodes[2]!.name, [alone]);
+  // The proposer of an even newer entry died before it had told any node.
+  await using store = new TopologyStore(cluster.nodes);
+  const alone = entryOf(await store.propose({ ...newest, kind: 'change-shard' }), place);
   await eventually('all nodes have it', async () => {
     const epochs = await Promise.all(
       cluster.clients.map(

@@ -7,7 +7,6 @@ import { expect, test } from '@jest/globals';
 import { join } from 'node:path';
 import { attachCollection } from '#core/cluster/attach/attach.pg.ts';
 import { parseAttach } from '#core/cluster/attach/attach-request.ts';
-import { createCollection, dropCollection } from '#core/collections/catalog.pg.ts';
 import { detachCollection } from '#core/cluster/attach/detach.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
@@ -18,6 +17,7 @@ import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { copyFolder, identityOf } from '../integration/identity/scene.ts';
+import { createCollection, dropCollection } from '#core/cluster/collections/change.pg.ts';
 
 const logs = await changeLogs(['wal']);
 

@@ -1,6 +1,5 @@
 /** Runs three nodes, with replicators and a gateway as real processes, and creates the tables of a scenario on them. */
 import { join } from 'node:path';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import type { Servers, TestServer } from '#testing/servers.pg.ts';
@@ -11,6 +10,7 @@ import { AppProcess } from '../integration/convergence/processes.ts';
 import { supportSql } from './column-types.ts';
 import type { Scenario } from './scenario.ts';
 import type { Table } from './tables.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 /** A collection whose writes must never wait for those of other collections. */
 export const controlCollection = 'control';

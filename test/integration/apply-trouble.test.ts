@@ -2,9 +2,9 @@
 import { expect, test } from '@jest/globals';
 import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
-import { dropCollection } from '#core/collections/catalog.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './apply-trouble/set-aside.ts';
+import { dropCollection } from '#core/cluster/collections/change.pg.ts';
 
 test('a column that the target lacks pauses only that collection, which resumes without loss', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['drifting', 'steady'] });

@@ -8,7 +8,6 @@ import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import pg from 'pg';
 import { expect, test } from '@jest/globals';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { projectRoot } from '#core/platform/config/project-root.files.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
@@ -18,6 +17,7 @@ import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { AppProcess } from './convergence/processes.ts';
 import { GrpcClient } from './grpc-client.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const health = loadSync('health/v1/health.proto', {
   includeDirs: [join(projectRoot, 'node_modules/grpc-health-check/proto')],

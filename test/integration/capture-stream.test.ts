@@ -4,12 +4,12 @@ import { randomBytes } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
 import { lsnFromText } from '#core/changelog/wal/lsn.ts';
 import type { WriteChange } from '#core/model/changes/change.ts';
-import { dropCollection } from '#core/collections/catalog.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { columnOf, SlotReading, startOf } from '#testing/slot-reading.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
+import { dropCollection } from '#core/cluster/collections/change.pg.ts';
 
 const codeOf = (cause: unknown): string => (isPgquorumError(cause) ? cause.code : String(cause));
 

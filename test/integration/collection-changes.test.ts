@@ -1,12 +1,12 @@
 /** Allowed changes to a collection are made on all nodes at once. Other changes are made on none. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { changeCollection } from '#core/collections/catalog.pg.ts';
 import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
 import { locks } from '#core/postgres/locks.ts';
 import { parseChange } from '#core/gateway/collections/definition-request.ts';
 import { addRecord } from './conflict-records.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
+import { changeCollection } from '#core/cluster/collections/change.pg.ts';
 
 let gateway: TestGateway;
 const all = [0, 1, 2];

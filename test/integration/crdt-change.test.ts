@@ -371,6 +371,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       },
       testDefinition,
       'pgquorum',
+      0,
     ))
       await cluster.query(0, statement);
     await declare(name);

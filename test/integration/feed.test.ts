@@ -8,12 +8,12 @@ import { runRepublish } from '#core/changelog/kafka/republish.pg.ts';
 import { MemoryLog } from '#core/changelog/memory.ts';
 import type { ChangeLogWriter } from '#core/changelog/port.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 interface Fed {
   readonly log: MemoryLog;

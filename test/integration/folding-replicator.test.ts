@@ -3,7 +3,6 @@ import { randomUUID } from 'node:crypto';
 import { join } from 'node:path';
 import pg from 'pg';
 import { describe, expect, test } from '@jest/globals';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
@@ -11,6 +10,7 @@ import { withServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { AppProcess } from './convergence/processes.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const logs = await changeLogs(['kafka']);
 const keys = 30;

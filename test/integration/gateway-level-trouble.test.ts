@@ -239,7 +239,7 @@ test('a node that went back is not counted by a read until it has everything aga
   await startRenumbering(
     client,
     { name: node.name, number: node.number, spare: node.spare, zone: node.address.zone },
-    { peers: [], all: true, reason: 'a test' },
+    { number: node.spare!, former: [], reason: 'a test' },
   );
   await finishRenumbering(client, AbortSignal.timeout(5000), () => Promise.resolve());
   expect(await cluster.query(2, 'select went_back from pgquorum.resync')).toContainEqual({ went_back: true });

@@ -2,7 +2,6 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { PostgresMailbox } from '#core/cluster/consensus/mailbox.pg.ts';
 import { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
 import type { StateMachine } from '#core/cluster/consensus/state-machine.ts';
 import { PostgresRaftStorage } from '#core/cluster/consensus/storage.pg.ts';
@@ -13,6 +12,7 @@ import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { FaultProxy } from './fault-proxy.ts';
 import { copyFolder, promote } from './identity/scene.ts';
+import { mailboxOn } from '#testing/mailbox.pg.ts';
 
 class Words implements StateMachine {
   list: string[] = [];
@@ -42,7 +42,7 @@ async function startNode(
     id: member,
     stateMachine: new Words(),
     storage: new PostgresRaftStorage(members.get(member)!, member),
-    transport: new PostgresMailbox({ member, members: () => members, everyMs: 100 }),
+    transport: mailboxOn(member, members, 100),
     settings: { snapshotThreshold: 10, requestTimeoutMs: 120_000 },
     ...(voters === undefined ? {} : { voters }),
   });

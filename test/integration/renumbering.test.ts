@@ -7,7 +7,6 @@ import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, jest, test } from '@jest/globals';
 import { WalBudget } from '#core/changelog/wal/wal-budget.pg.ts';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.process.ts';
 import { foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { startServers, withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
@@ -21,6 +20,7 @@ import type { NodeNumber } from '#core/model/versioning/version.ts';
 import { copying } from '#testing/copier.pg.ts';
 import { confirming } from './identity/confirming.ts';
 import { baseBackup, copyFolder, identityOf, promote } from './identity/scene.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const cluster = `renumbering-${Math.random().toString(36).slice(2, 8)}`;
 const logger = createLogger({ app: 'test', level: 'silent' });
@@ -75,7 +75,7 @@ async function renumber(
   const { name, number, spare, address } = cluster.nodes[place]!;
   const client = await cluster.client(place);
   const own = { name, number, spare, zone: address.zone };
-  await startRenumbering(client, own, { peers: [], all: true, reason: 'a test' });
+  await startRenumbering(client, own, { number: spare!, former: [], reason: 'a test' });
   await meanwhile();
   await finishRenumbering(client, AbortSignal.timeout(20_000), () => Promise.resolve());
 }

@@ -6,7 +6,6 @@ import { goldenRangeShards, goldenSplitPoints } from '#core/model/placement/gold
 import { requestError } from '#core/postgres/request-error.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { changeEntry } from '#core/cluster/shards/change.pg.ts';
-import { nextEpoch } from '#core/model/shards/entry.ts';
 import { adoptEntries } from '#core/collections/shard-map.pg.ts';
 import { listeningLogger, testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
@@ -266,10 +265,7 @@ test('a gateway whose map is old is refused by the node, takes the new map and g
   await write('stale', [{ id: 'a', embedding: [1, 2, 3] }]);
   const entry = map[shardOf('a', testDefinition)]!;
   const at = cluster.nodes.findIndex(({ name }) => name === entry.replicas[0]);
-  const epoch = nextEpoch(entry.epoch, cluster.nodes[0]!.number);
-  const newer = { ...entry, epoch };
-  for (const [place, node] of cluster.nodes.entries())
-    await adoptEntries(cluster.clients[place]!, node.name, [newer]);
+  await changeEntry({ nodes: cluster.nodes, from: entry, to: entry });
   const refused = cluster.clients[at]!.query('select pgquorum.check_shards($1, $2, $3)', [
     'stale',
     [entry.shard],
@@ -330,11 +326,8 @@ test('an entry is changed while there is always somebody who writes the shard', 
   const { replicas, next } = from;
   const changed = await changeEntry({
     nodes: cluster.nodes,
-    place: from,
     from,
     to: { replicas, next },
-    proposer: cluster.nodes[0]!.number,
-    needed: [],
   }).finally(() => (isOver = true));
   expect(changed.epoch).toBeGreaterThan(from.epoch);
   await writing;

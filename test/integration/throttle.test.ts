@@ -1,9 +1,6 @@
 /** How the speed limit of edges is set and stored. For tests that edges keep it, see corner-cases/throttle.test.ts. */
 import { expect, test } from '@jest/globals';
-import { listeningLogger } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { freshGateway, settingsFor, type TestGateway } from './gateway-fixture.ts';
+import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 import { GrpcClient } from './grpc-client.ts';
 
 const path = '/v1/replication/throttle';
@@ -31,25 +28,9 @@ test('limits are set by compare-and-set, kept on all nodes, and brought to a nod
   expect(racing.map(({ status }) => status).toSorted((a, b) => a - b)).toEqual([200, 412, 412, 412]);
   expect(await get()).toEqual(racing.find(({ status }) => status === 200)!.body);
   const rows = (node: number) =>
-    gateway.sql<{ revision: string }>(
-      node,
-      'select to_jsonb(t) - $1 as t, t.revision::text from pgquorum.throttle t',
-      ['set_at'],
-    );
-  expect(await rows(0)).toEqual(await rows(1));
-  // The node was away or was restored. The limits on the other nodes are valid, and replicators copy them.
-  await gateway.sql(1, 'delete from pgquorum.throttle');
-  expect(await get()).toMatchObject({ revision: '2' });
-  const [{ cluster }] = (await gateway.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node')) as [
-    { cluster: string },
-  ];
-  const replicator = await startReplicator(settingsFor(gateway.nodes, cluster), listeningLogger().logger);
-  try {
-    await eventually('it has them again', async () => (await rows(1)).length === 1);
-    expect(await rows(1)).toEqual(await rows(0));
-  } finally {
-    await replicator.close();
-  }
+    gateway.sql(node, 'select name, value, revision from pgquorum.topology_setting');
+  const { revision: _, ...value } = (await get()) as { revision: string };
+  for (const node of [0, 1]) expect(await rows(node)).toEqual([{ name: 'throttle', value, revision: 2 }]);
   using client = new GrpcClient(gateway.gateway.grpcPort);
   expect(await client.call('Replication', 'GetThrottle', {})).toMatchObject({
     bytesPerSecond: '1000000',

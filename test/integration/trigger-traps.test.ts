@@ -330,7 +330,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     );
     const attached = { embedding: null, metadata: null, updatedAt: null };
     const table = { collection: name, schema: 'public', table: name, key, shards: 8, attached };
-    for (const statement of installStatements(table, testDefinition, 'pgquorum'))
+    for (const statement of installStatements(table, testDefinition, 'pgquorum', 0))
       await cluster.query(0, statement);
     await cluster.query(0, `insert into ${name} values ('a', 1)`);
     await cluster.query(
@@ -368,6 +368,7 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
       },
       { ...testDefinition, shards: 64 },
       'pgquorum',
+      0,
     ))
       await cluster.query(0, statement);
     const client = await cluster.client(0);

@@ -25,6 +25,8 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
   for (const { name, problem } of [...unreachable, ...waiting])
     logger.warn({ node: name, problem }, `started without node ${name}: ${problem}`);
   const nodes = new Nodes(members, { ...connectionShares(settings), zone: settings.zone, waiting });
+  // Before the first request, it must be known which nodes lack a change of a collection.
+  await nodes.lookSoon();
   const end = new AbortController();
   const onWaiting = (now: typeof waiting): void => {
     nodes.waiting = now;

@@ -18,42 +18,43 @@ import type { Logger } from '#core/platform/observability/logger.process.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.files.ts';
 import { Paces } from '#core/platform/bandwidth/pace.ts';
-import { removedAmong } from '#core/cluster/membership/members.pg.ts';
 import { createRegistry } from '#core/platform/observability/metrics.process.ts';
 import type { FoundOptions } from '#core/cluster/topology/found.pg.ts';
 import { openCluster, type OpenedCluster } from '#core/cluster/topology/open-cluster.pg.ts';
 import { ClusterView } from './cluster-view.ts';
-import type { Loop } from './loop.ts';
-import { startLoops } from './loops.ts';
 import { ReplicationMetrics } from './metrics.ts';
 import { StatusServer } from './status.server.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
+import { Following, servedOf } from './following.ts';
 
 @Injectable()
 class Loops implements OnApplicationBootstrap, BeforeApplicationShutdown {
-  readonly #replication: Replication;
-  #loops: readonly Loop[] = [];
+  readonly #following: Following;
 
-  constructor(@Inject(REPLICATION) replication: Replication) {
-    this.#replication = replication;
+  constructor(@Inject(Following) following: Following) {
+    this.#following = following;
   }
 
   onApplicationBootstrap(): void {
-    this.#loops = startLoops(this.#replication);
+    this.#following.start();
   }
 
-  async beforeApplicationShutdown(): Promise<void> {
-    await Promise.all(this.#loops.map((loop) => loop.stop()));
-    await this.#replication.view.close();
+  beforeApplicationShutdown(): Promise<void> {
+    return this.#following.stop();
   }
 }
 
 @Module({})
 class ReplicatorModule {
-  static with(replication: Replication): DynamicModule {
+  static with(replication: Replication, following: Following): DynamicModule {
     return {
       module: ReplicatorModule,
-      providers: [{ provide: REPLICATION, useValue: replication }, Loops, StatusServer],
+      providers: [
+        { provide: REPLICATION, useValue: replication },
+        { provide: Following, useValue: following },
+        Loops,
+        StatusServer,
+      ],
     };
   }
 }
@@ -62,14 +63,9 @@ class ReplicatorModule {
  * Checks the names of the nodes that this process should serve. A removed node is allowed: the process then has nothing
  * to do for it, and waits in case the node returns.
  */
-async function checkServed(
-  names: readonly string[],
-  { nodes, unreachable, waiting }: OpenedCluster,
-): Promise<void> {
-  const unknown = names.filter((name) => ![...nodes, ...waiting].some((node) => node.name === name));
-  const asked = nodes.find((node) => !unreachable.some(({ name }) => name === node.name));
-  const gone = unknown.length === 0 || asked === undefined ? [] : await removedAmong(asked.address, unknown);
-  const wrong = unknown.filter((name) => !gone.includes(name));
+function checkServed(names: readonly string[], { topology, nodes, waiting }: OpenedCluster): void {
+  const known = [...topology.nodes.values(), ...nodes, ...waiting];
+  const wrong = names.filter((name) => !known.some((node) => node.name === name));
   if (wrong.length > 0)
     throw new PgquorumError(
       'settings_invalid',
@@ -89,13 +85,7 @@ function tellMissing({ unreachable, waiting, removed }: OpenedCluster, logger: L
 }
 
 /** Starts all loops. `close` stops them after they have finished their work. */
-export async function startReplicator(
-  settings: Settings,
-  logger: Logger,
-  { moved }: Pick<Replication, 'moved'> = {
-    moved: () => logger.error('the nodes of the cluster have changed: restart this process'),
-  },
-): Promise<INestApplicationContext> {
+export async function startReplicator(settings: Settings, logger: Logger): Promise<INestApplicationContext> {
   if (settings.nodes === undefined)
     throw new PgquorumError(
       'settings_invalid',
@@ -116,28 +106,30 @@ export async function startReplicator(
   };
   const opened = await openCluster(opening);
   const { nodes, waiting, removed } = opened;
-  const names = settings.replicatorNodes ?? nodes.map((node) => node.name);
-  await checkServed(names, opened);
+  checkServed(settings.replicatorNodes ?? [], opened);
   tellMissing(opened, logger);
-  const served = nodes.filter((node) => names.includes(node.name));
+  const served = servedOf(nodes, settings);
   const metrics = new ReplicationMetrics(createRegistry({ app: 'replicator', cluster: settings.cluster }));
   const paces = new Paces(limitsOf(settings), () => performance.now());
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
-  return NestFactory.createApplicationContext(
-    ReplicatorModule.with({
-      settings,
-      log,
-      nodes,
-      served,
-      removed,
-      waiting,
-      opening,
-      logger,
-      metrics,
-      paces,
-      moved,
-      view: new ClusterView({ nodes, served, settings, moved }),
-    }),
-    { logger: false },
-  );
+  const moved = (): void => following.moved();
+  const view = new ClusterView({ nodes, served, settings, moved });
+  const replication: Replication = {
+    settings,
+    log,
+    nodes,
+    served,
+    removed,
+    waiting,
+    opening,
+    logger,
+    metrics,
+    paces,
+    moved,
+    view,
+  };
+  const following = new Following(replication);
+  return NestFactory.createApplicationContext(ReplicatorModule.with(replication, following), {
+    logger: false,
+  });
 }

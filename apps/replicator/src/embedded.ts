@@ -2,14 +2,8 @@
 import 'reflect-metadata';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.process.ts';
-import { Replicator } from './replicator.ts';
+import { startReplicator as startApplication } from './app.module.ts';
 
 /** Starts all loops. `close` stops them after they have finished their work. */
-export async function startReplicator(
-  settings: Settings,
-  logger: Logger,
-): Promise<{ close(): Promise<void> }> {
-  const replicator = new Replicator(settings, logger);
-  await replicator.start();
-  return { close: () => replicator.stop() };
-}
+export const startReplicator = (settings: Settings, logger: Logger): Promise<{ close(): Promise<void> }> =>
+  startApplication(settings, logger);

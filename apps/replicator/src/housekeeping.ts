@@ -6,7 +6,6 @@ import type pg from 'pg';
 import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
 import { keepPublished } from '#core/changelog/wal/publication.pg.ts';
 import { correctSequences } from '#core/cluster/attach/correct-sequences.pg.ts';
-import { forgetDdl } from '#core/cluster/ddl/work.pg.ts';
 import { completeRecords } from '#core/gateway/conflicts/complete-records.pg.ts';
 import { countOpenConflicts, forgetConflicts } from '#core/gateway/conflicts/forget.pg.ts';
 import { forgetRequests } from '#core/gateway/writes/forget-requests.pg.ts';
@@ -54,7 +53,7 @@ async function forget({ settings }: Replication, client: pg.Client, logger: Logg
     keptMs: settings.conflictsKeptMs,
   });
   const events = await forgetEvents(client, settings.eventsKeptMs);
-  const jobs = (await forgetJobs(client, jobsKept)) + (await forgetDdl(client));
+  const jobs = await forgetJobs(client, jobsKept);
   if (requests + conflicts + events + jobs > 0)
     logger.debug(
       { requests, conflicts, events, jobs },

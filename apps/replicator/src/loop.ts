@@ -60,7 +60,7 @@ export class Loop {
         pauseMs = Math.min(pauseMaxMs, pauseMs * 2);
       }
     }
-    metrics.running.set({ loop: name }, 0);
+    metrics.running.remove({ loop: name });
   }
 
   async stop(): Promise<void> {

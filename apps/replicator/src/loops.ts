@@ -13,7 +13,6 @@ import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { keepHouse } from './housekeeping.ts';
 import { checkIndexes } from './indexes.ts';
-import { Loop } from './loop.ts';
 import {
   admitNodes,
   checkIdentity,
@@ -21,17 +20,22 @@ import {
   runNodeJobs,
   tellReturned,
   keepShards,
+  takePart,
+  followTopology,
 } from './membership.ts';
 import { resolveConflicts } from './resolving.ts';
 import { keepThrottle } from './throttle.ts';
 import type { Replication } from './tokens.ts';
 import { verifyShards } from './verifying.ts';
+import type { LoopOptions } from './loop.ts';
 
 /** A kind of loop. `On` is what each loop of this kind works for: nothing, a node, or an edge. */
 interface Kind<On extends readonly ClusterNode[]> {
   readonly name: string;
   readonly everyMs: number | ((settings: Settings) => number);
   readonly does: string;
+  /** Set if the loop does not work with all nodes. It then goes on when other nodes come or go. */
+  readonly alone?: true;
   /** The kind is not started if this returns false. */
   readonly when?: (r: Replication) => boolean;
   readonly run: (r: Replication) => (turns: Turns, ...on: On) => Promise<void>;
@@ -69,6 +73,19 @@ const ofProcess: readonly Kind<[]>[] = [
 /** One loop per served node. */
 const ofNode: readonly Kind<[ClusterNode]>[] = [
   {
+    name: 'control',
+    alone: true,
+    everyMs: 0,
+    does: 'takes part in the decisions of the cluster',
+    run: takePart,
+  },
+  {
+    name: 'topology',
+    everyMs: 500,
+    does: 'carries out what the cluster has decided',
+    run: followTopology,
+  },
+  {
     name: 'identity',
     // The identity of a node rarely changes. But peers consider a node dead if it does not report for the failure
     // timeout, so report at least three times within it.
@@ -79,6 +96,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   },
   {
     name: 'heartbeat',
+    alone: true,
     everyMs: (settings) => settings.heartbeatIntervalMs,
     does: 'writes a heartbeat, by which its peers measure their lag',
     run:
@@ -123,7 +141,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   {
     name: 'shards',
     everyMs: 500,
-    does: 'takes new shard maps, deletes shards that it does not hold, and keeps enough replicas',
+    does: 'deletes shards that it does not hold, and keeps enough replicas',
     run: keepShards,
   },
   {
@@ -154,6 +172,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   },
   {
     name: 'housekeeping',
+    alone: true,
     everyMs: 5000,
     does: 'deletes expired records, and counts those that need attention',
     run: keepHouse,
@@ -176,12 +195,15 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
 
 /** One loop per origin and served node. */
 const ofEdge: readonly Kind<[origin: ClusterNode, target: ClusterNode]>[] = [
-  { name: 'edge', everyMs: 0, does: "applies the origin's change log", run: applyChanges },
-  { name: 'resync', everyMs: 1000, does: 'copies what the edge has missed', run: copyMissed },
+  { name: 'edge', alone: true, everyMs: 0, does: "applies the origin's change log", run: applyChanges },
+  { name: 'resync', alone: true, everyMs: 1000, does: 'copies what the edge has missed', run: copyMissed },
 ];
 
-/** Starts all loops. */
-export function startLoops(r: Replication): Loop[] {
+/** A node with another number is another origin. */
+export const keyOf = ({ name, number }: ClusterNode): string => `${name}=${number}`;
+
+/** The loops that should run now. A loop that is running continues as long as its key is among them. */
+export function wantedLoops(r: Replication): Map<string, LoopOptions> {
   const { nodes, served } = r;
   const edges = served.flatMap((target) =>
     nodes.flatMap((origin): [ClusterNode, ClusterNode][] =>
@@ -189,24 +211,29 @@ export function startLoops(r: Replication): Loop[] {
     ),
   );
   const ownNodes = served.map((node): [ClusterNode] => [node]);
-  return [...start(r, ofProcess, [[]]), ...start(r, ofNode, ownNodes), ...start(r, ofEdge, edges)];
+  return new Map([
+    ...loopsOf(r, ofProcess, [[]]),
+    ...loopsOf(r, ofNode, ownNodes),
+    ...loopsOf(r, ofEdge, edges),
+  ]);
 }
 
-const start = <On extends readonly ClusterNode[]>(
+const loopsOf = <On extends readonly ClusterNode[]>(
   r: Replication,
   kinds: readonly Kind<On>[],
   places: readonly On[],
-): Loop[] =>
-  kinds.flatMap(({ name, everyMs, does, when, run }) => {
+): [string, LoopOptions][] =>
+  kinds.flatMap(({ name, everyMs, does, alone, when, run }) => {
     if (when?.(r) === false) return [];
     const running = run(r);
-    return places.map(
-      (on) =>
-        new Loop(r, {
-          name: [name, ...on.map((node) => node.name)].join(' '),
-          everyMs: typeof everyMs === 'number' ? everyMs : everyMs(r.settings),
-          does,
-          run: (turns) => running(turns, ...on),
-        }),
-    );
+    const all = alone ? [] : [...r.nodes.map(keyOf), ...r.waiting.map((node) => node.name)].toSorted();
+    return places.map((on): [string, LoopOptions] => [
+      JSON.stringify([name, on.map(keyOf), all]),
+      {
+        name: [name, ...on.map((node) => node.name)].join(' '),
+        everyMs: typeof everyMs === 'number' ? everyMs : everyMs(r.settings),
+        does,
+        run: (turns) => running(turns, ...on),
+      },
+    ]);
   });

@@ -11,6 +11,8 @@ import type { Turns } from '#core/platform/turns.process.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks } from './job-works.ts';
 import type { Replication } from './tokens.ts';
+import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
+import { runTopologyUpkeep } from '#core/cluster/control/upkeep.pg.ts';
 
 type ProcessLoop = (r: Replication) => (turns: Turns) => Promise<void>;
 type NodeLoop = (r: Replication) => (turns: Turns, node: ClusterNode) => Promise<void>;
@@ -34,6 +36,32 @@ export const admitNodes: ProcessLoop =
 
 const othersOf = (nodes: readonly ClusterNode[], { name }: ClusterNode): ClusterNode[] =>
   nodes.filter((other) => other.name !== name);
+
+export const takePart: NodeLoop =
+  ({ opening, settings, logger }) =>
+  (turns, { name, address }) =>
+    runControlMember(
+      {
+        node: address,
+        listed: opening.nodes,
+        settings: controlSettings(settings),
+        logger: logger.child({ node: name }),
+      },
+      turns,
+    );
+
+export const followTopology: NodeLoop =
+  ({ nodes, view, logger }) =>
+  (turns, node) =>
+    runTopologyUpkeep(
+      {
+        node,
+        nodes,
+        isBehind: () => view.nodes.missesDecisions(node.name),
+        logger: logger.child({ node: node.name }),
+      },
+      turns,
+    );
 
 export const checkIdentity: NodeLoop =
   ({ nodes, settings, logger, moved }) =>

@@ -7,7 +7,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { armFaults } from '#core/platform/faults/arm.process.ts';
 import { createLogger } from '#core/platform/observability/logger.process.ts';
-import { Replicator } from './replicator.ts';
+import { startReplicator } from './app.module.ts';
 
 /**
  * After this time the process ends, even if loops still run. Lanes take at most 10 s to finish their changes. The next
@@ -21,8 +21,7 @@ async function main(): Promise<void> {
   const logger = createLogger({ app: 'replicator', level: settings.logLevel });
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');
-  const replicator = new Replicator(settings, logger);
-  await replicator.start();
+  const replicator = await startReplicator(settings, logger);
   let stopping = false;
   const stop = (signal: string): void => {
     if (stopping) return;
@@ -32,7 +31,7 @@ async function main(): Promise<void> {
       logger.error('a loop did not stop in time: exiting without it');
       process.exit(1);
     }, stopWithinMs).unref();
-    replicator.stop().then(
+    replicator.close().then(
       () => {
         logger.info('stopped');
         process.exit(0);

@@ -1,13 +1,9 @@
-/**
- * Applies the latest bandwidth limits to edges, copies them to served nodes that do not have them yet, and reports when
- * an edge is slowed down.
- */
+/** Applies the latest bandwidth limits to edges, and reports when an edge is slowed down. */
 import type pg from 'pg';
-import { limitsOf, isNewer, newest } from '#core/platform/bandwidth/limits.ts';
+import { limitsOf, newest } from '#core/platform/bandwidth/limits.ts';
 import type { EdgePace } from '#core/platform/bandwidth/pace.ts';
 import { PaceWatch } from '#core/platform/bandwidth/pace-watch.pg.ts';
 import { every, type Turns } from '#core/platform/turns.process.ts';
-import { keepLimits } from '#core/cluster/throttle/throttle-store.pg.ts';
 import { isNodeFailure, type Node } from '#core/cluster/topology/node.pg.ts';
 import type { ClusterStatus } from '#core/cluster/topology/status.pg.ts';
 import type { Replication } from './tokens.ts';
@@ -17,7 +13,7 @@ export function keepThrottle(r: Replication): (turns: Turns) => Promise<void> {
   return (turns) => {
     const watch = new PaceWatch(r.paces);
     return every(turns, async () => {
-      await follow(r, await r.view.board.read());
+      follow(r, await r.view.board.read());
       measure();
       for (const node of servedNow(r)) await onNode(node, (client) => watch.tell(client, node.number));
     });
@@ -27,7 +23,7 @@ export function keepThrottle(r: Replication): (turns: Turns) => Promise<void> {
 const servedNow = ({ view, served }: Replication): Node[] =>
   view.nodes.live.filter(({ name }) => served.some((node) => node.name === name));
 
-async function follow(r: Replication, { reports }: ClusterStatus): Promise<void> {
+function follow(r: Replication, { reports }: ClusterStatus): void {
   const { settings, paces, logger } = r;
   const known = reports.flatMap(({ facts }) => (facts === null ? [] : [facts.limits]));
   if (known.length === 0) return; // no node is reachable: keep the current limits
@@ -38,18 +34,12 @@ async function follow(r: Replication, { reports }: ClusterStatus): Promise<void>
     paces.limit({ bytesPerSecond, totalBytesPerSecond });
     logger.info({ bytesPerSecond, totalBytesPerSecond }, 'the bandwidth limits of edges have changed');
   }
-  if (stored === null) return;
-  for (const node of servedNow(r)) {
-    const facts = reports.find(({ name }) => name === node.name)?.facts;
-    if (facts != null && isNewer(stored, facts.limits))
-      await onNode(node, (client) => keepLimits(client, stored));
-  }
 }
 
 /** Adds to the metrics what edges have read, and how long they were held back, since the last call. */
-function measuring({ nodes, paces, metrics }: Replication): () => void {
+function measuring({ view, paces, metrics }: Replication): () => void {
   const measured = new Map<EdgePace, { readonly spent: number; readonly heldMs: number }>();
-  const nameOf = (number: number): string => nodes.find((node) => node.number === number)!.name;
+  const nameOf = (number: number): string => view.nodes.nameOf(number);
   return () => {
     for (const { origin, target, pace } of paces.all) {
       const labels = { origin: nameOf(origin), target: nameOf(target) };
@@ -64,7 +54,7 @@ function measuring({ nodes, paces, metrics }: Replication): () => void {
   };
 }
 
-/** An unreachable node must not stop the others from getting the limits. */
+/** An unreachable node must not keep the others from getting their events. */
 async function onNode(node: Node, work: (client: Pick<pg.Pool, 'query'>) => Promise<void>): Promise<void> {
   try {
     await work(node.statusPool);

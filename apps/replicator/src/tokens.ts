@@ -14,20 +14,22 @@ export const REPLICATION = Symbol('replication');
 export interface Replication {
   readonly settings: Settings;
   readonly log: LogKind;
-  readonly nodes: readonly ClusterNode[];
-  /** The nodes that this process serves. */
-  readonly served: readonly ClusterNode[];
   readonly logger: Logger;
   readonly metrics: ReplicationMetrics;
   /** The bandwidth limits of this process's edges. */
   readonly paces: Paces;
-  /** Nodes that the settings list, but that were removed from the cluster. */
-  readonly removed: readonly NodeAddress[];
-  /** Nodes that the settings list, but that cannot join yet. */
-  readonly waiting: readonly WaitingNode[];
   /** The options with which this process found its cluster. */
   readonly opening: FoundOptions;
-  /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. Everything is restarted. */
+  /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. */
   readonly moved: () => void;
-  readonly view: ClusterView;
+
+  // These are replaced when the nodes of the cluster change (following.ts).
+  nodes: readonly ClusterNode[];
+  /** The nodes that this process serves. */
+  served: readonly ClusterNode[];
+  /** Nodes that the settings list, but that were removed from the cluster. */
+  removed: readonly NodeAddress[];
+  /** Nodes that the settings list, but that cannot join yet. */
+  waiting: readonly WaitingNode[];
+  view: ClusterView;
 }

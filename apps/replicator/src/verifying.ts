@@ -10,6 +10,7 @@ import { verifyDue } from '#core/replication/verify/continuous.pg.ts';
 import type { PurgingWaits } from '#core/replication/verify/purge.pg.ts';
 import { anyDueSql } from '#core/replication/verify/verified.pg.ts';
 import type { Replication } from './tokens.ts';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 
 export function verifyShards(r: Replication): (turns: Turns, me: ClusterNode) => Promise<void> {
   const { nodes, settings, paces, logger, metrics } = r;
@@ -40,6 +41,10 @@ export function verifyShards(r: Replication): (turns: Turns, me: ClusterNode) =>
             onVerified: (collection, since) =>
               metrics.verify.verifiedAt.set({ node: me.name, collection }, (since?.getTime() ?? 0) / 1000),
             onPurging: (collection, waits) => tellPurging(me.name, collection, waits),
+            onRaised: async (raised) => {
+              await using store = new TopologyStore(nodes);
+              await store.propose({ kind: 'raise-horizons', ...raised });
+            },
             onPurged: (collection, tombstones) => metrics.verify.purged.inc({ collection }, tombstones),
           },
           turns.signal,

@@ -1,7 +1,6 @@
 /** Two nodes with a real replicator, and users who write to another collection all the time. */
 import type { INestApplicationContext } from '@nestjs/common';
 import pg from 'pg';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.process.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
@@ -10,6 +9,7 @@ import { eventually } from '#testing/wait.process.ts';
 import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
 import { startReplicator } from '../../../apps/replicator/src/app.module.ts';
 import { settingsFor } from '../../integration/gateway-fixture.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 const steady = 'steady';
 

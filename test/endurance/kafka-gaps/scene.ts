@@ -8,7 +8,6 @@ import { Kafka, logLevel, type Admin } from 'kafkajs';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
@@ -18,6 +17,7 @@ import { topicName } from '#core/model/names.ts';
 import { AppProcess } from '../../integration/convergence/processes.ts';
 import { startGateway, type TestGateway } from '../../integration/gateway-fixture.ts';
 import { audit, settled, Writer, type Scene } from '../../integration/identity/scene.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 /** Wait options for a machine that is busy with other tests. */
 export const patient = {};

@@ -3,7 +3,6 @@
  * through a separate proxy. The cluster is created on three of the nodes, and the fourth joins later.
  */
 import { join } from 'node:path';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { KafkaBroker } from '#testing/broker.kafka.ts';
@@ -14,6 +13,7 @@ import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { freePorts } from '#embedded/ports.os.ts';
 import { AppProcess } from '../convergence/processes.ts';
 import { Line } from './cut.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 export const dimension = 64;
 export const mixedCollections = {

@@ -2,11 +2,10 @@
  * Four nodes, with a gateway and a replicator in the test's process. Each shard of a collection is on two of the nodes.
  */
 import pg from 'pg';
-import { createCollection } from '#core/collections/catalog.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger } from '#core/platform/observability/logger.process.ts';
-import { firstEpoch, planMap, type ShardMap } from '#core/model/shards/entry.ts';
+import { type ShardMap } from '#core/model/shards/entry.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodesOptions } from '#testing/fresh-nodes.pg.ts';
@@ -15,6 +14,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { startReplicator } from '../../../apps/replicator/src/embedded.ts';
 import { settingsFor, startGateway, type TestGateway } from '../gateway-fixture.ts';
+import { createCollection } from '#core/cluster/collections/change.pg.ts';
 
 export interface ShardedCluster extends AsyncDisposable {
   readonly gateway: TestGateway;
@@ -60,8 +60,8 @@ export async function shardedCluster(
     create: async (name, definition) => {
       const whole = { ...testDefinition, replicationFactor: 2, ...definition };
       const names = nodes.map((node) => node.name);
-      const map = planMap(name, { ...whole, epoch: firstEpoch(Date.now()) }, (shard) =>
-        names.map((_, at) => names[(shard + at) % names.length]!),
+      const replicas = Array.from({ length: whole.shards }, (_, shard) =>
+        names.map((_, at) => names[(shard + at) % names.length]!).slice(0, whole.replicationFactor),
       );
       const addresses = nodes.map((node) => node.address);
       // On a busy machine, connecting may take longer than the timeout for changes to collections. The request can be
@@ -69,7 +69,7 @@ export async function shardedCluster(
       await eventually(
         `collection ${name} is made`,
         () =>
-          createCollection({ nodes: addresses, name, definition: whole, map }).then(
+          createCollection({ nodes: addresses, name, definition: whole, replicas }).then(
             () => true,
             (cause: unknown) => {
               if (isPgquorumError(cause) && cause.code === 'replicas_unavailable') return false;
@@ -78,7 +78,7 @@ export async function shardedCluster(
           ),
         { everyMs: 500 },
       );
-      return map;
+      return readMap(clients[0]!, name);
     },
     map: (name) => readMap(clients[0]!, name),
     places: (name) => placesOf(sharded, name),

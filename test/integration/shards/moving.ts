@@ -14,7 +14,7 @@ export const movingOptions = (
   cluster,
   nodes,
   move,
-  proposer: nodes[0]!.number,
+
   logger: silent,
   signal: new AbortController().signal,
   copied: null,

@@ -19,11 +19,11 @@ import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { indexJob, type IndexArguments } from '#core/cluster/ddl/defined-index.pg.ts';
 import { ddlRequest } from '#core/cluster/ddl/request.ts';
 import { ddlJob } from '#core/cluster/ddl/work.pg.ts';
-import { firstEpoch, planMap, type ShardMap } from '#core/model/shards/entry.ts';
 import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import { checkCollectionName, parseWith } from '#core/platform/requests/fields.ts';
 import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
 
 export interface CollectionView {
   readonly name: string;
@@ -74,7 +74,10 @@ export class CollectionOperations {
   async put(name: string, body: unknown): Promise<{ created: boolean; collection: CollectionView }> {
     checkCollectionName(name);
     const definition = parseDefinition(body, await this.#defaults(name));
-    const { created } = await this.#directory.create(name, definition, this.#mapFor(name, definition));
+    const { created } = await this.#directory.create(name, {
+      definition,
+      replicas: this.#replicasFor(name, definition),
+    });
     return { created, collection: view(await this.#directory.get(name, deadlineIn(defaultTimeoutMs))) };
   }
 
@@ -100,11 +103,11 @@ export class CollectionOperations {
   }
 
   /** Places the shards on nodes that are not joining. A joining node takes shards when it is active. */
-  #mapFor(name: string, { shards, replicationFactor }: CollectionDefinition): ShardMap | undefined {
-    if (replicationFactor === undefined) return undefined;
+  #replicasFor(name: string, { shards, replicationFactor }: CollectionDefinition): (readonly string[])[] {
+    if (replicationFactor === undefined) return [];
     const placement = new ShardPlacement(this.#nodes.settled, this.#settings);
-    return planMap(name, { shards, replicationFactor, epoch: firstEpoch(Date.now()) }, (shard) =>
-      placement.nodesOf(name, shard),
+    return Array.from({ length: shards }, (_, shard) =>
+      placement.nodesOf(name, shard as ShardNumber).slice(0, replicationFactor),
     );
   }
 

@@ -1,8 +1,6 @@
 /** The operations on bandwidth limits. */
 import { readLimits, type LimitsView } from '#core/platform/bandwidth/limits.ts';
 import type { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
-import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
 
 export class ThrottleOperations {
   readonly #store: ThrottleStore;
@@ -12,13 +10,10 @@ export class ThrottleOperations {
   }
 
   get(): Promise<LimitsView> {
-    return this.#store.get(deadlineIn(defaultTimeoutMs));
+    return this.#store.get();
   }
 
   set(body: unknown, ifMatch: string | null, principal: string): Promise<LimitsView> {
-    return this.#store.set(
-      { change: readLimits(body), ifMatch, by: principal },
-      deadlineIn(defaultTimeoutMs),
-    );
+    return this.#store.set({ change: readLimits(body), ifMatch, by: principal });
   }
 }

@@ -1,6 +1,6 @@
 /**
  * The SQL statements that make a table a collection on one node, in order. All of them run in one transaction.
- * catalog.pg.ts runs them for a new table, cluster/attach/attach.pg.ts for an existing one. Pure.
+ * cluster/collections/ runs them for a new table, cluster/attach/attach.pg.ts for an existing one. Pure.
  */
 import { typeSql, type CollectionDefinition, type CollectionTable, type KeyColumn } from './definition.ts';
 import { createIndex, definedIndexes } from './indexes.ts';
@@ -48,8 +48,9 @@ export const installStatements = (
   table: CollectionTable,
   definition: CollectionDefinition,
   ownRole: string,
+  epoch: number,
 ): string[] => [
-  ...watchStatements(table, definition, ownRole),
+  ...watchStatements(table, definition, ownRole, epoch),
   `insert into pgquorum.collection (name, table_schema, table_name, key_columns, definition, shards, relation)
     values (${quoteText(table.collection)}, ${quoteText(table.schema)}, ${quoteText(table.table)}, array[${table.key
       .map((column) => quoteText(column.name))
@@ -74,12 +75,13 @@ export const reinstallStatements = (
   table: CollectionTable,
   definition: CollectionDefinition,
   ownRole: string,
+  epoch: number,
 ): string[] => [
   // The new versions cover the versions that this node wrote before, so their hlc must be greater.
   `update pgquorum.collection set lowest_hlc = (select coalesce(max(v.hlc), 0) + 1 from ${versionTable(table)} v)
     where name = ${quoteText(table.collection)}`,
   ...unwatchStatements(table),
-  ...watchStatements(table, definition, ownRole),
+  ...watchStatements(table, definition, ownRole, epoch),
   `update pgquorum.collection set relation = ${relationSql(table)}, refill = true
     where name = ${quoteText(table.collection)}`,
   notePublished(table),
@@ -89,6 +91,7 @@ function watchStatements(
   table: CollectionTable,
   definition: CollectionDefinition,
   ownRole: string,
+  epoch: number,
 ): string[] {
   const version = versionTable(table);
   const keys = table.key.map((column) => quoteName(column.name)).join(', ');
@@ -100,7 +103,7 @@ function watchStatements(
     `create table ${version} (
   ${table.key.map((column) => `${quoteName(column.name)} ${column.type}${collationOf(column)} not null`).join(',\n  ')},
   rank smallint not null,
-  epoch bigint not null,
+  epoch bigint not null default ${epoch},
   hlc bigint not null,
   origin smallint not null,
   counter bigint not null,

@@ -1,9 +1,6 @@
 /** A node's copy of the shard map, and the node's own role for each shard. */
 import type pg from 'pg';
-import type { NodeAddress } from '../platform/config/settings.ts';
-import { closeClient, connect } from '../postgres/connect.pg.ts';
 import { locks } from '../postgres/locks.ts';
-import { isConnectionError } from '../postgres/sqlstate.ts';
 import { transactionBegunBy } from '../postgres/transaction.pg.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import { roleAfter, type ShardEntry, type ShardMap, type ShardRole } from '../model/shards/entry.ts';
@@ -105,7 +102,7 @@ export async function putMap(client: Client, me: string, map: ShardMap): Promise
   for (const entry of map) await putEntry(client, entry, entry.replicas.includes(me) ? 'replica' : 'none');
 }
 
-const begin = `begin isolation level read committed; set local lock_timeout = '5s'`;
+const begin = `begin isolation level read committed; set local lock_timeout = '2s'`;
 
 /**
  * Stores those entries that are newer than the ones on this node, and returns them. Each entry has its own transaction,
@@ -119,31 +116,12 @@ export async function adoptEntries(client: Client, me: string, entries: ShardMap
     await transactionBegunBy(client, begin, async () => {
       const here = await lockEntry(client, entry);
       if (here !== null && here.entry.epoch < entry.epoch) {
-        await putEntry(client, entry, roleAfter(me, here.role, entry));
+        await putEntry(client, entry, roleAfter(me, { role: here.role, epoch: here.entry.epoch }, entry));
         taken.push(entry);
       }
     });
   }
   return taken;
-}
-
-/**
- * Takes over newer entries from a peer. Call this before anything from that peer is applied here: if this node was
- * down, its role may have changed. If the peer cannot be reached, nothing happens.
- */
-export async function adoptFrom(
-  client: Client,
-  { me, peer }: { readonly me: string; readonly peer: NodeAddress },
-): Promise<void> {
-  let other: pg.Client | null = null;
-  try {
-    other = await connect(peer, shardConnection);
-    await adoptEntries(client, me, await readMaps(other));
-  } catch (cause) {
-    if (other !== null && !isConnectionError(cause)) throw cause;
-  } finally {
-    if (other !== null) await closeClient(other);
-  }
 }
 
 const placeOf = ({ collection, shard }: ShardEntry): string => `${collection} ${shard}`;

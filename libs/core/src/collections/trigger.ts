@@ -109,8 +109,8 @@ const identityStatements = (
   end if;
 `;
 
-const versionColumns =
-  'rank, epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt';
+/** Without the epoch. That is the one of the collection, and the default of its column. */
+const versionColumns = 'rank, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt';
 
 /**
  * SQL: whether a key has no row now. The functions run as the owner of the table. If the owner does not see a row that
@@ -212,7 +212,7 @@ function oneKeyStatement(
     const insert = (
       clock: string,
     ): string => `insert into ${version} (${keyList(table, '')}, ${versionColumns})
-    select ${oneNames(table).join(', ')}, ${rules.models === undefined ? 0 : 'coalesce(__rank, 0)'}, 0, __floor, __me,
+    select ${oneNames(table).join(', ')}, ${rules.models === undefined ? 0 : 'coalesce(__rank, 0)'}, __floor, __me,
     __drawn, ${clock}, null, false, false, ${hash}, __request,
       ${lives ? newLifeSql('__me', '__drawn') : 'null'}
     from ${keys} t where ${oneMatch(table, 't.')} and ${others}
@@ -307,7 +307,7 @@ function bulkStatements(
     : ownClock('k.counter');
   const seenOwn = `coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)`;
   return `  insert into ${version} as v (${keys}, ${versionColumns})
-  select ${keyList(table, 'k.')}, ${ranked ? 'coalesce(__rank, 0)' : 0}, 0, __floor, __me, k.counter, ${clock}, null,
+  select ${keyList(table, 'k.')}, ${ranked ? 'coalesce(__rank, 0)' : 0}, __floor, __me, k.counter, ${clock}, null,
   ${deleted}, false,
     ${shardSql(table, 'k.')}, ${requestOfSql(table, 'k.')}, ${lives ? newLifeSql('__me', 'k.counter') : 'null'}
   from (select ${keys}, nextval('pgquorum.dot') as counter from (${distinctKeys} order by ${keys}) distinct_keys) k

@@ -10,6 +10,7 @@
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable } from './definition.ts';
 import { shardSql, versionTable } from './trigger.ts';
+import { epochSql } from './epoch.ts';
 
 export interface StampedTable extends CollectionTable {
   /** The column with the time of a row's last write. */
@@ -32,6 +33,8 @@ export function unversionedHlcSql({ collection, updatedAt }: StampedTable, alias
 const versionColumns =
   'rank, epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt';
 
+const epochOf = ({ collection }: CollectionTable): string => epochSql(quoteText(collection));
+
 const keys = (table: CollectionTable, prefix: string): string =>
   table.key.map(({ name }) => `${prefix}${quoteName(name)}`).join(', ');
 export const sameKey = (table: CollectionTable, a: string, b: string): string =>
@@ -50,7 +53,7 @@ export const stampCtes = (table: StampedTable, source: string, more = ''): strin
      where not exists (select from ${versionTable(table)} v where ${sameKey(table, 'v.', 't.')})
    ), inserted as (
      insert into ${versionTable(table)} (${keys(table, '')}, ${versionColumns})
-     select ${keys(table, 'f.')}, 0, 0, f.pgquorum_hlc, f.pgquorum_origin, f.pgquorum_counter,
+     select ${keys(table, 'f.')}, 0, ${epochOf(table)}, f.pgquorum_hlc, f.pgquorum_origin, f.pgquorum_counter,
      jsonb_build_object(f.pgquorum_origin, f.pgquorum_counter), null, false, false, ${shardSql(table, 'f.')}, null, null
      from fresh f order by ${keys(table, 'f.')} on conflict do nothing returning ${keys(table, '')}
    )`;
@@ -111,7 +114,8 @@ const hasVersionKey = (table: CollectionTable): string =>
  */
 export const agreeSql = (table: CollectionTable, columns: readonly string[]): string =>
   `insert into ${versionTable(table)} (${keys(table, '')}, ${versionColumns})
-   select ${keys(table, 't.')}, 0, 0, (u.version ->> 'hlc')::bigint, (u.version ->> 'origin')::smallint,
+   select ${keys(table, 't.')}, 0, ${epochOf(table)}, (u.version ->> 'hlc')::bigint,
+   (u.version ->> 'origin')::smallint,
    (u.version ->> 'counter')::bigint,
    jsonb_build_object(u.version ->> 'origin', (u.version ->> 'counter')::bigint), null, false, true,
    ${shardSql(table, 't.')}, null, null
@@ -194,7 +198,8 @@ export const adoptSql = (table: StampedTable, columns: readonly string[]): strin
        nullif(g.version -> 'crdt', 'null')
      from given g where g.pgquorum_same and not g.pgquorum_deleted
      union all
-     select ${keys(table, 'd.')}, case when d.pgquorum_deleted then (d.version ->> 'rank')::smallint else 0 end, 0,
+     select ${keys(table, 'd.')}, case when d.pgquorum_deleted then (d.version ->> 'rank')::smallint else 0 end,
+     ${epochOf(table)},
      case when d.pgquorum_deleted then d.pgquorum_hlc + 1 else d.pgquorum_own_hlc end,
        d.pgquorum_origin, d.pgquorum_counter,
        d.pgquorum_seen || jsonb_build_object(d.pgquorum_origin, d.pgquorum_counter), null, false, false,

@@ -14,6 +14,8 @@
  * number of its origin.
  */
 export type NodeLockName =
+  /** Runs the node's member of the Raft group. */
+  | 'control'
   /** Applies the changes of an origin. */
   | `edge ${string} ${number}`
   /** Records a new position in an origin's log after the old position was lost. */
@@ -41,7 +43,7 @@ export type NodeLockName =
   | 'index rebuild'
   /** Runs custom resolvers. */
   | 'resolvers'
-  /** Updates the node's copy of the shard map, removes shards that it does not hold, and replaces lost replicas. */
+  /** Removes shards that the node does not hold, and replaces lost replicas. */
   | 'shards'
   /** Publishes events when nodes and edges change. */
   | 'watch';
@@ -69,12 +71,10 @@ export const locks = {
   anchor: keyOf('anchor'),
   /** For migrating the schema. */
   migration: keyOf('migration'),
-  /** For founding the cluster, and adding or removing a node. Taken on all nodes. */
+  /** For setting up nodes and their slots, and for beginning a Raft group. Taken on all nodes. */
   membership: keyOf('membership'),
   /** For creating, changing or dropping collections, and for changing the publication. */
   collections: keyOf('collections'),
-  /** For changing an entry of the shard map. */
-  shardMap: keyOf('shard map'),
   /** Writers of a shard share this lock. A change of the shard's entry takes it exclusively. */
   shard: (collection: string, shard: string): string => `pgquorum.shard_lock_key(${collection}, ${shard})`,
   /** For a write that records where unconfirmed writes began (pgquorum.unconfirmed_number). */

@@ -93,6 +93,12 @@ export class NodeLock {
     return NodeLock.#takeAlone(node, resource, signal, options);
   }
 
+  /** Takes the lock on a connection of the caller if it is free. It ends with that connection. */
+  static async tryOn(client: pg.Client, resource: NodeLockName): Promise<boolean> {
+    const key = await keyOf(client, resource);
+    return (await lock(client, key, true)) && counts(client, resource, key);
+  }
+
   /** Returns null if another process has the lock. */
   static async #takeBeside(node: NodeAddress, resource: string): Promise<NodeLock | null> {
     const holder = await LockSession.on(node);

@@ -1,9 +1,9 @@
 /**
  * Makes an existing table a collection on every node, or refuses with all reasons. One transaction per node creates the
  * version table and the triggers, and adds the table to the publication. It holds a `share row exclusive` lock, so
- * running writes end before, and later writes get versions. The transactions of all nodes are open before the first one
- * commits. If a crash comes in between, repeating the call finishes the work. Rows that already exist get their
- * versions afterwards (backfill.pg.ts).
+ * running writes end before, and later writes get versions. The transactions commit when the collection is decided. If a
+ * crash comes between the commits, repeating the call finishes the work. Rows that already exist get their versions
+ * afterwards (backfill.pg.ts).
  *
  * If several nodes have rows that differ, nothing is changed until the caller says what to do with them.
  *
@@ -17,20 +17,17 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
+import { type CollectionRequest, changing, OpenChange } from '../collections/change.pg.ts';
+import { dropEarlier, sessionRole, noteCarriedOut } from '../collections/carry-out.pg.ts';
 import { judge, type Refusal } from './attach-refusals.ts';
 import type { AttachRequest, Merge } from './attach-request.ts';
 import { attachedDefinition, attachedTable } from './attached-definition.ts';
-import {
-  checkFollows,
-  onAllNodes,
-  readCollection,
-  type CollectionRow,
-} from '../../collections/catalog.pg.ts';
+import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { describeChange, type ChangedTable } from './changed-table.ts';
 import { compareRows, type ComparedNode } from './compare-rows.pg.ts';
 import { sameDefinition, type CollectionDefinition } from '../../collections/definition.ts';
 import type { ExistingTable, NodeTable, TableName } from './existing-table.ts';
-import { beginAnew, markEarlier } from '../../collections/forget.pg.ts';
+import { beginAnew } from '../../collections/forget.pg.ts';
 import { inspectTable, missingHere } from './inspect-table.pg.ts';
 import {
   createTableStatements,
@@ -43,9 +40,7 @@ import { putOffIndexes } from './later-indexes.pg.ts';
 import { isSame, rowsDiffer, type RowReport } from './row-report.ts';
 import { createLikeStatements, isVectorIndex, notCreatable, type SequenceStart } from './table-ddl.ts';
 
-export interface AttachOptions {
-  readonly nodes: readonly NodeAddress[];
-  readonly name: string;
+export interface AttachOptions extends CollectionRequest {
   readonly request: AttachRequest;
 }
 
@@ -79,7 +74,7 @@ interface Found {
 const lockTimeoutMs = 3000;
 
 export async function attachCollection(options: AttachOptions): Promise<AttachOutcome> {
-  const { nodes, name, request } = options;
+  const { name, request } = options;
   const { plan, rows } = await examine(options);
   if (request.merge === null && rows !== null && !isSame(rows))
     throw rowsDiffer(name, plan.definition.attached?.updatedAt ?? null, rows);
@@ -87,20 +82,13 @@ export async function attachCollection(options: AttachOptions): Promise<AttachOu
   // with readers that are about to write.
   const takesAway = plan.way !== 'begin' || request.merge?.kind === 'only';
   const mode = takesAway ? 'access exclusive' : 'share row exclusive';
-  let outcome: AttachOutcome | undefined;
-  await onAllNodes(
-    nodes,
-    `pgquorum attach ${name}`,
-    async (client, node) => {
-      await lockTable(client, { table: request.table, mode }, node);
-      return look(client, node, options);
-    },
-    async (_, found) => {
-      outcome = await install(options, found);
-    },
-  );
-  return outcome!;
+  return changing({ ...options, needsAll }, async (change) => {
+    for (const { client, node } of change.open) await lockTable(client, { table: request.table, mode }, node);
+    return install(options, change, await lookAtAll(change, options));
+  });
 }
+
+const needsAll = 'a table can be attached only while all nodes can be reached, because each may have rows';
 
 /** Returns what an attach would do. Changes nothing. */
 export async function previewAttach(options: AttachOptions): Promise<AttachPreview> {
@@ -110,9 +98,7 @@ export async function previewAttach(options: AttachOptions): Promise<AttachPrevi
 
 /** Takes no locks, because a request that is refused must not block anybody. */
 async function examine(options: AttachOptions): Promise<{ plan: Plan; rows: RowReport | null }> {
-  const found = await onAllNodes(options.nodes, `pgquorum attach ${options.name}`, (client, node) =>
-    look(client, node, options),
-  );
+  const found = await changing({ ...options, needsAll }, (change) => lookAtAll(change, options));
   const plan = check(options, found);
   const compared = comparedNodes(found);
   if (compared.length < 2 || (options.request.merge !== null && !options.request.dryRun))
@@ -143,9 +129,21 @@ function comparedNodes(found: readonly Found[]): ComparedNode[] {
     .map(({ one, versioned }) => ({ node: one.node, versioned }));
 }
 
+/** In the order of the request's nodes. A node that still has a dropped collection of this name drops it first. */
+async function lookAtAll(change: OpenChange, options: AttachOptions): Promise<Found[]> {
+  const { decided } = change;
+  const found: Found[] = [];
+  for (const { name } of options.nodes) {
+    const { client, node } = change.open.find((one) => one.name === name)!;
+    await dropEarlier(client, decided);
+    found.push(await look(client, node, options));
+  }
+  return found;
+}
+
 async function look(client: pg.Client, node: NodeAddress, { name, request }: AttachOptions): Promise<Found> {
   const existing = await readCollection(client, name);
-  await checkFollows(client, node);
+
   const { rows } = await client.query<ChangedTable>(
     'select t.* from pgquorum.changed_table t where t.collection = $1',
     [name],
@@ -291,10 +289,16 @@ function refuse(refusals: readonly Refusal[]): PgquorumError {
   );
 }
 
-async function install(options: AttachOptions, found: readonly Found[]): Promise<AttachOutcome> {
+async function install(
+  options: AttachOptions,
+  change: OpenChange,
+  found: readonly Found[],
+): Promise<AttachOutcome> {
   const plan = check(options, found);
   const { way, definition, like, warnings } = plan;
   const { merge } = options.request;
+  const table = attachedTable(options.name, like, definition);
+  const epoch = way === 'anew' ? change.nextEpoch : change.decided.epoch;
   const created: string[] = [];
   const notes = [...warnings];
   let attached = false;
@@ -313,21 +317,19 @@ async function install(options: AttachOptions, found: readonly Found[]): Promise
     // Definitions from the catalog contain qualified names. Nothing must be found through the search path of this
     // session.
     await client.query('set local search_path = pg_catalog');
-    const role = (await client.query<{ role: string }>('select session_user::text as role')).rows[0]!.role;
-    const table = attachedTable(options.name, like, definition);
+    const role = await sessionRole(client);
     const statements =
       existing !== null && way === 'refill'
         ? // if the table was gone, its node did not know the types of the key
-          reinstallStatements({ ...existing.table, key: table.key }, definition, role)
-        : installStatements(table, definition, role);
+          reinstallStatements({ ...existing.table, key: table.key }, definition, role, epoch)
+        : installStatements(table, definition, role, epoch);
     for (const statement of statements) await client.query(statement);
   }
-  // Changes of the old table that are still on their way must not get into the new one.
-  if (way === 'anew')
-    await markEarlier(
-      found.map(({ client }) => client),
-      options.name,
-    );
+  // With a new epoch, changes of the old table that are still on their way do not get into the new one.
+  if (way === 'anew' || change.decided.live === null)
+    await change.decide({ kind: 'create-collection', table, definition, replicas: [], epoch });
+  else if (way === 'begin' && attached)
+    await change.onEach(({ client }) => noteCarriedOut(client, change.decided));
   return { attached, definition, created, warnings: notes };
 }
 

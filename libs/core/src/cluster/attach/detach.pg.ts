@@ -10,43 +10,44 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
+import { type CollectionRequest, changing } from '../collections/change.pg.ts';
+import { dropEarlier } from '../collections/carry-out.pg.ts';
 import { lockAlone } from './attach.pg.ts';
-import { onAllNodes, readCollection } from '../../collections/catalog.pg.ts';
+import { readCollection } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import type { TableName } from './existing-table.ts';
-import { forgetCollection, markEarlier } from '../../collections/forget.pg.ts';
-import { detachStatements } from '../../collections/install.ts';
 import { indexIfEmpty } from './later-indexes.pg.ts';
 import { countOpen, keepLosers } from './losers-table.pg.ts';
 
-export interface DetachOptions {
-  readonly nodes: readonly NodeAddress[];
-  readonly name: string;
+export interface DetachOptions extends CollectionRequest {
   /** A table that is created on each node for the losing rows of open conflicts. */
   readonly losers?: TableName | null;
 }
 
-export async function detachCollection({ nodes, name, losers = null }: DetachOptions): Promise<void> {
-  await onAllNodes(
-    nodes,
-    `pgquorum detach ${name}`,
-    (client, node) => lockAttached(client, node, name),
-    async (clients, tables) => {
-      const holders = clients.flatMap((client, at) => {
-        const table = tables[at]!;
-        return table === null ? [] : [{ client, table }];
-      });
-      if (holders.length === 0) throw new PgquorumError('collection_not_found', `collection ${name}`);
-      if (losers === null) await refuseOpen(clients, name);
-      for (const { client, table } of holders) {
-        if (losers !== null) await keepLosers(client, table, losers);
-        for (const statement of detachStatements(table)) await client.query(statement);
-        await forgetCollection(client, name);
-        await indexIfEmpty(client, { schema: table.schema, name: table.table });
-      }
-      await markEarlier(clients, name);
-    },
-  );
+const needsAll =
+  'a table can be detached only while all nodes can be reached, because each may have open conflicts';
+
+export function detachCollection(options: DetachOptions): Promise<void> {
+  const { name, losers = null } = options;
+  return changing({ ...options, needsAll }, async (change) => {
+    if (change.live.definition.attached === undefined)
+      throw new PgquorumError('not_attached', `collection ${name}`);
+    const holders: { client: pg.Client; table: CollectionTable }[] = [];
+    for (const { client, node } of change.open) {
+      await dropEarlier(client, change.decided);
+      const table = await lockAttached(client, node, name);
+      if (table !== null) holders.push({ client, table });
+    }
+    if (losers === null)
+      await refuseOpen(
+        holders.map(({ client }) => client),
+        name,
+      );
+    else for (const { client, table } of holders) await keepLosers(client, table, losers);
+    await change.make({ kind: 'drop-collection', epoch: change.nextEpoch });
+    for (const { client, table } of holders)
+      await indexIfEmpty(client, { schema: table.schema, name: table.table });
+  });
 }
 
 /** Returns null if this node does not have the collection. */
@@ -57,7 +58,7 @@ async function lockAttached(
 ): Promise<CollectionTable | null> {
   const found = await readCollection(client, name);
   if (found === null) return null;
-  if (found.definition.attached === undefined) throw new PgquorumError('not_attached', `collection ${name}`);
+
   const { table } = found;
   // Dropping triggers needs the strongest lock. Taking it at once avoids a deadlock with writers that hold a weaker
   // one.
@@ -71,7 +72,7 @@ async function lockAttached(
 
 async function refuseOpen(clients: readonly pg.Client[], name: string): Promise<void> {
   // Each node has all open conflicts, except those that have not arrived yet. So take the highest number.
-  const open = Math.max(...(await Promise.all(clients.map((client) => countOpen(client, name)))));
+  const open = Math.max(0, ...(await Promise.all(clients.map((client) => countOpen(client, name)))));
   if (open === 0) return;
   throw new PgquorumError(
     'conflicts_open',

@@ -11,7 +11,6 @@
  */
 import type pg from 'pg';
 import { pause } from '../../platform/turns.process.ts';
-import { closeClient, connect, type Server } from '../../postgres/connect.pg.ts';
 import { runPrepared } from '../../postgres/prepared.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import type { NodeId } from './core/message.ts';
@@ -19,16 +18,24 @@ import type { Letter } from './core/recovery.ts';
 import type { RaftTransport } from './transport.ts';
 import { decode, encode } from './wire.ts';
 
+/** One pipelined connection to the database of each member. It may be shared with other short statements. */
+export interface MemberConnections {
+  /** Undefined if the address of the member is not known. */
+  on(member: NodeId): Promise<pg.Client | undefined>;
+  /** The connection has failed. The next call of `on` opens a new one. */
+  drop(member: NodeId): Promise<void>;
+}
+
 export interface MailboxOptions {
   readonly member: NodeId;
-  /** The databases of all members, this one included. It may change while the group changes. */
-  readonly members: () => ReadonlyMap<NodeId, Server>;
+  /** All members, this one included. They may change while the group changes. */
+  readonly members: () => readonly NodeId[];
+  readonly connections: MemberConnections;
   /** How often to look for messages without a hint. About the interval of heartbeats. */
   readonly everyMs: number;
 }
 
 const channel = 'pgquorum_raft';
-const connection = { application: 'pgquorum raft mail', answerWithinMs: 5_000, byKey: true };
 /** A node that does not answer is left alone for this time. Its messages are dropped. */
 const restMs = 1_000;
 const waitingMax = 10_000;
@@ -58,16 +65,18 @@ function isUrgent(letter: Letter): boolean {
 /** Sends to one node, one batch after the other. */
 class Outbox {
   readonly #sender: NodeId;
-  readonly #serverOf: () => Server | undefined;
+  readonly #receiver: NodeId;
+  readonly #connections: MemberConnections;
   #waiting: Letter[] = [];
   #client: pg.Client | undefined;
   #last = 0;
   #restsUntil = 0;
   #sending: Promise<void> | undefined;
 
-  constructor(sender: NodeId, serverOf: () => Server | undefined) {
+  constructor(sender: NodeId, receiver: NodeId, connections: MemberConnections) {
     this.#sender = sender;
-    this.#serverOf = serverOf;
+    this.#receiver = receiver;
+    this.#connections = connections;
   }
 
   send(letter: Letter): void {
@@ -79,7 +88,6 @@ class Outbox {
   async close(): Promise<void> {
     this.#restsUntil = Infinity;
     await this.#sending;
-    await this.#disconnect();
   }
 
   async #sendAll(): Promise<void> {
@@ -92,14 +100,19 @@ class Outbox {
         // Messages may get lost. The core sends again what matters.
         this.#restsUntil = Math.max(this.#restsUntil, performance.now() + restMs);
         this.#waiting = [];
-        await this.#disconnect();
+        this.#client = undefined;
+        await this.#connections.drop(this.#receiver);
       }
     }
   }
 
   async #write(batch: readonly Letter[]): Promise<void> {
-    const client = (this.#client ??= await this.#connect());
+    const client = await this.#connections.on(this.#receiver);
     if (client === undefined) return;
+    if (client !== this.#client) {
+      const { rows } = await client.query<{ last: string }>(lastSql, [this.#sender]);
+      [this.#client, this.#last] = [client, Number(rows[0]!.last)];
+    }
     const values = [this.#sender, this.#last, batch.map(encode)];
     // Two transactions, but one round trip.
     await settled([
@@ -109,21 +122,6 @@ class Outbox {
         : undefined,
     ]);
     this.#last += batch.length;
-  }
-
-  async #connect(): Promise<pg.Client | undefined> {
-    const server = this.#serverOf();
-    if (server === undefined) return undefined;
-    const client = await connect(server, { ...connection, pipeline: true });
-    const { rows } = await client.query<{ last: string }>(lastSql, [this.#sender]);
-    this.#last = Number(rows[0]!.last);
-    return client;
-  }
-
-  async #disconnect(): Promise<void> {
-    const client = this.#client;
-    this.#client = undefined;
-    if (client !== undefined) await closeClient(client);
   }
 }
 
@@ -136,22 +134,24 @@ export class PostgresMailbox implements RaftTransport {
   readonly #options: MailboxOptions;
   readonly #outboxes = new Map<NodeId, Outbox>();
   readonly #stopping = new AbortController();
+  readonly #started = Promise.withResolvers<void>();
   #receiving: Promise<void> | undefined;
 
   constructor(options: MailboxOptions) {
     this.#options = options;
   }
 
+  /** Resolves when the mailbox receives, or its first attempt has failed. */
   start(receive: (letter: Letter) => void): Promise<void> {
     this.#receiving = this.#receiveAll(receive);
-    return Promise.resolve();
+    return this.#started.promise;
   }
 
   send(letters: readonly Letter[]): void {
-    const { member, members } = this.#options;
+    const { member, connections } = this.#options;
     for (const letter of letters) {
       const { to } = letter;
-      const outbox = this.#outboxes.get(to) ?? new Outbox(member, () => members().get(to));
+      const outbox = this.#outboxes.get(to) ?? new Outbox(member, to, connections);
       this.#outboxes.set(to, outbox);
       outbox.send(letter);
     }
@@ -170,6 +170,8 @@ export class PostgresMailbox implements RaftTransport {
         await this.#receiveOnce(receive);
       } catch {
         // The database does not answer. Then the storage fails too, and tells the reason.
+        this.#started.resolve();
+        await this.#options.connections.drop(this.#options.member);
         await pause(restMs, signal);
       }
     }
@@ -177,18 +179,20 @@ export class PostgresMailbox implements RaftTransport {
 
   /** Reads until the connection is lost. */
   async #receiveOnce(receive: (letter: Letter) => void): Promise<void> {
-    const { member, members, everyMs } = this.#options;
+    const { member, connections, everyMs } = this.#options;
     const { signal } = this.#stopping;
-    const client = await connect(members().get(member)!, connection);
+    const client = (await connections.on(member))!;
+    let hint = new AbortController();
+    const onHint = (notice: pg.Notification): void => void (notice.channel === channel && hint.abort());
+    client.on('notification', onHint);
     try {
-      let hint = new AbortController();
-      client.on('notification', () => hint.abort());
       await client.query(`listen ${channel}`);
       const positions = new Map<NodeId, Position>();
       let deletedAt = performance.now();
       while (!signal.aborted) {
         hint = new AbortController();
         const isMore = await this.#read(client, positions, receive);
+        this.#started.resolve();
         if (performance.now() - deletedAt > deleteEveryMs) {
           await this.#delete(client, positions);
           deletedAt = performance.now();
@@ -196,7 +200,7 @@ export class PostgresMailbox implements RaftTransport {
         if (!isMore) await pause(everyMs, AbortSignal.any([signal, hint.signal]));
       }
     } finally {
-      await closeClient(client);
+      client.off('notification', onHint);
     }
   }
 
@@ -207,7 +211,7 @@ export class PostgresMailbox implements RaftTransport {
     receive: (letter: Letter) => void,
   ): Promise<boolean> {
     const { member, members } = this.#options;
-    for (const sender of members().keys()) {
+    for (const sender of members()) {
       if (sender === member || positions.has(sender)) continue;
       // What was sent before this process began is out of date.
       const { rows } = await client.query<{ last: string }>(lastSql, [sender]);

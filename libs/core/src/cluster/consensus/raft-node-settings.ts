@@ -22,16 +22,22 @@ export const raftNodeDefaults: RaftNodeSettings = {
   requestTimeoutMs: 10_000,
 };
 
-/** One tick is one heartbeat. */
+/** Ticks are short even if heartbeats are rare. Otherwise several nodes would often choose the same election timeout. */
+const tickMsMax = 100;
+const heartbeatTicks = ({ heartbeatIntervalMs }: RaftNodeSettings): number =>
+  Math.ceil(heartbeatIntervalMs / tickMsMax);
+export const tickMs = (settings: RaftNodeSettings): number =>
+  settings.heartbeatIntervalMs / heartbeatTicks(settings);
+
 export const coreSettings = (settings: RaftNodeSettings): RaftSettings => ({
   ...raftDefaults,
-  heartbeatTicks: 1,
-  electionTicks: Math.ceil(settings.electionTimeoutMinMs / settings.heartbeatIntervalMs),
+  heartbeatTicks: heartbeatTicks(settings),
+  electionTicks: Math.ceil(settings.electionTimeoutMinMs / tickMs(settings)),
   appendEntriesMax: settings.maxEntriesPerAppend,
 });
 
 /** `chance` is from 0 up to 1. */
 export const electionTicks = (settings: RaftNodeSettings, chance: number): number => {
-  const { electionTimeoutMinMs: min, electionTimeoutMaxMs: max, heartbeatIntervalMs } = settings;
-  return Math.ceil((min + chance * (max - min)) / heartbeatIntervalMs);
+  const { electionTimeoutMinMs: min, electionTimeoutMaxMs: max } = settings;
+  return Math.ceil((min + chance * (max - min)) / tickMs(settings));
 };

@@ -17,6 +17,7 @@ import {
   electionTicks,
   raftNodeDefaults,
   type RaftNodeSettings,
+  tickMs,
 } from './raft-node-settings.ts';
 import type { StateMachine } from './state-machine.ts';
 import { nothingStored, type RaftStorage, type StoredRaft } from './storage.ts';
@@ -35,6 +36,8 @@ export interface RaftNodeOptions<S extends StateMachine> {
    */
   readonly voters?: readonly NodeId[];
   readonly settings?: Partial<RaftNodeSettings>;
+  /** Called when the node learns of another leader or other members. */
+  readonly onChange?: () => void;
   /** Called once if the node stops because of an error. */
   readonly onFailure?: (cause: Error) => void;
 }
@@ -88,6 +91,8 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   #reads: { readonly request: string; readonly index: number }[] = [];
   /** How many ticks each follower has been waiting for a snapshot. */
   readonly #snapshotTicks = new Map<NodeId, number>();
+  readonly #heardAt = new Map<NodeId, number>();
+  #toldLeader: NodeId | undefined;
 
   constructor(options: RaftNodeOptions<S>) {
     this.#options = options;
@@ -103,6 +108,32 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
 
   get leaderId(): NodeId | undefined {
     return this.#raft?.standing.leader;
+  }
+
+  get term(): number {
+    return this.#raft?.hardState.term ?? 0;
+  }
+
+  /** The last entry that the state machine has. */
+  get appliedIndex(): number {
+    return this.#applied.index;
+  }
+
+  /** On the leader: whether it has lately heard of this node, and the node has all entries that are applied. */
+  isCaughtUp(node: NodeId): boolean {
+    const heardMs = performance.now() - (this.#heardAt.get(node) ?? -Infinity);
+    const matched = this.#raft?.followers.get(node)?.matched ?? -1;
+    return (
+      node === this.id || (heardMs < this.#settings.electionTimeoutMinMs && matched >= this.#applied.index)
+    );
+  }
+
+  /** Asks for votes now instead of after the election timeout, unless this node knows a leader. */
+  campaign(): void {
+    this.#do((raft) => {
+      if (this.#letters.isWaiting) this.#letters.ask(raft);
+      else if (raft.standing.leader === undefined) raft.campaign();
+    });
   }
 
   /** As far as this node knows. */
@@ -122,11 +153,11 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     this.#applied = stored.snapshot;
     this.#letters = this.#lettersOf(stored);
     this.#writtenStarts = stored.starts;
-    await transport.start((letter) => this.#do((raft) => this.#letters.receive(letter, raft)));
-    this.#ticking = setInterval(
-      () => this.#do((core) => this.#tick(core)),
-      this.#settings.heartbeatIntervalMs,
-    );
+    await transport.start((letter) => {
+      this.#heardAt.set(letter.from, performance.now());
+      this.#do((raft) => this.#letters.receive(letter, raft));
+    });
+    this.#ticking = setInterval(() => this.#do((core) => this.#tick(core)), tickMs(this.#settings));
     this.#running = this.#run(stored);
   }
 
@@ -217,7 +248,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
         if (!this.#pending.has(name)) return;
         const { term } = raft.hardState;
         pending.term = propose(raft) === 'done' ? term : undefined;
-        if (pending.term === undefined) setTimeout(attempt, this.#settings.heartbeatIntervalMs);
+        if (pending.term === undefined) setTimeout(attempt, tickMs(this.#settings));
       });
     const pending: Pending = { term: undefined, propose: attempt };
     const late = (): PgquorumError =>
@@ -360,6 +391,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
 
   async #carryOut(raft: Raft): Promise<void> {
     const ready = raft.ready();
+    const { membership } = this;
     await this.#write(raft, ready);
     this.#options.transport.send(this.#letters.take(ready.messages));
     if (ready.snapshot !== undefined) {
@@ -378,6 +410,8 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
       this.#waiters.tell('leader', leader);
       this.#waiters.tell(`leader ${leader}`, leader);
     }
+    if (leader !== this.#toldLeader || membership !== this.membership) this.#options.onChange?.();
+    this.#toldLeader = leader;
     await this.#compactIfDue(raft);
   }
 

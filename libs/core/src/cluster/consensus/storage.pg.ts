@@ -10,7 +10,6 @@
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { closeClient, connect, type Server } from '../../postgres/connect.pg.ts';
-import { transaction } from '../../postgres/transaction.pg.ts';
 import { noMembers, type Membership, type MembershipChange } from './core/membership.ts';
 import type { Entry, NodeId, Proposal } from './core/message.ts';
 import type { Starts } from './core/recovery.ts';
@@ -44,11 +43,14 @@ const takeOverSql = `insert into pgquorum.raft as r (epoch, member, server_start
   returning r.*, r.server_started <> pg_postmaster_start_time() as may_have_lost`;
 
 /** The epoch stays, so that earlier processes remain locked out. */
-const beginAnewSql = `with entries as (delete from pgquorum.raft_entry)
+const beginAnewSql = `with anew as (
   update pgquorum.raft set member = $1, server_started = pg_postmaster_start_time(),
     term = default, vote = default, committed = default, base_index = default, base_term = default,
     snapshot_index = default, snapshot_term = default, membership = default, state = default,
-    starts = default, floor_index = default, floor_term = default`;
+    starts = default, floor_index = default, floor_term = default
+  where epoch = $2 returning 1
+)
+delete from pgquorum.raft_entry where exists (select from anew)`;
 
 const entriesSql = 'select index, term, kind, data from pgquorum.raft_entry order by index';
 
@@ -79,33 +81,37 @@ const writeSql = `
   select from owned`;
 
 export class PostgresRaftStorage implements RaftStorage {
-  readonly #node: Server;
+  readonly #node: Server | { readonly client: pg.Client };
   readonly #member: NodeId;
   #client: pg.Client | undefined;
   #epoch = '0';
 
-  /** Another member number than the stored one begins with nothing. */
-  constructor(node: Server, member: NodeId) {
+  /**
+   * Another member number than the stored one begins with nothing. A connection that is given may be shared with
+   * others, and stays open.
+   */
+  constructor(node: Server | { readonly client: pg.Client }, member: NodeId) {
     this.#node = node;
     this.#member = member;
   }
 
   async open(): Promise<StoredRaft | undefined> {
-    const client = await connect(this.#node, { application: 'pgquorum raft', answerWithinMs });
+    const node = this.#node;
+    const client =
+      'client' in node ? node.client : await connect(node, { application: 'pgquorum raft', answerWithinMs });
     this.#client = client;
-    // The entries are read in a later statement than the one that may wait for another process.
-    return transaction(client, async () => {
-      const { rows } = await client.query<Row>(takeOverSql, [this.#member]);
-      const row = rows[0]!;
-      this.#epoch = row.epoch;
-      if (row.member !== this.#member) {
-        await client.query(beginAnewSql, [this.#member]);
-        return undefined;
-      }
-      if (row.term === '0' && !row.may_have_lost) return undefined;
-      const { rows: entries } = await client.query<EntryRow>(entriesSql);
-      return storedOf(row, entries);
-    });
+    const { rows } = await client.query<Row>(takeOverSql, [this.#member]);
+    const row = rows[0]!;
+    this.#epoch = row.epoch;
+    if (row.member !== this.#member) {
+      await client.query(beginAnewSql, [this.#member, this.#epoch]);
+      return undefined;
+    }
+    if (row.term === '0' && !row.may_have_lost) return undefined;
+    const { rows: entries } = await client.query<EntryRow>(entriesSql);
+    // Fails if another process has taken over meanwhile. Then the entries may not belong to the row.
+    await this.write({});
+    return storedOf(row, entries);
   }
 
   async write({
@@ -148,7 +154,7 @@ export class PostgresRaftStorage implements RaftStorage {
   }
 
   async close(): Promise<void> {
-    if (this.#client !== undefined) await closeClient(this.#client);
+    if (this.#client !== undefined && !('client' in this.#node)) await closeClient(this.#client);
   }
 }
 

@@ -1,20 +1,23 @@
 /**
- * Runs `alter table` on all nodes at once. It locks the table on every node, then runs the statement on all nodes, and
- * only then commits on the first one. So users do not write to the new form of the table on one node while another node
- * has the old form. There are two exceptions: the moment between the commits, and the time while a node is down that
- * has not committed yet. In the second case its edges pause, as for any table that differs, and the job finishes the
- * statement when it runs again.
+ * Runs `alter table` on all nodes that can be reached, at once. It locks the table on each of them and runs the
+ * statement. If no node refuses it, the statement is decided, and the nodes commit. So users do not write to the new
+ * form of the table on one of these nodes while another one has the old form.
  *
- * Invariant: the statement was applied on a node if and only if the node has a row for it in pgquorum.ddl. The row is
- * written in the same transaction.
+ * A node that is down, or whose commit is lost, runs the statement when it catches up (cluster/collections/). Until
+ * then its edges pause for this collection, as for any table that differs.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.process.ts';
-import type { JobHandle } from '../../jobs/job.ts';
+import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
+import { inLockOrder } from '../../postgres/locks.ts';
+import { newestTopology, TopologyStore } from '../control/store.pg.ts';
+import { collectionNamed, type DecidedCollection } from '../control/topology.ts';
+import { changedCollection } from '../control/collection-commands.ts';
+import { carryOutCollection } from '../collections/carry-out.pg.ts';
 import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
@@ -30,8 +33,8 @@ const awakeEveryMs = 20_000;
 export interface AlterOptions {
   readonly job: JobHandle;
   readonly collection: string;
-  /** The statement as the user wrote it. */
-  readonly asked: string;
+  /** All members. */
+  readonly nodes: readonly JobNode[];
   /** The statement with the full name of the table. */
   readonly statement: string;
   readonly table: string;
@@ -43,28 +46,38 @@ export interface AlterOptions {
 
 export async function alterOnAll(place: Place, options: AlterOptions): Promise<void> {
   const { open } = place;
-  const { job, additive } = options;
-  const todo: OpenNode[] = [];
-  for (const node of open)
-    if ((await node.client.query('select from pgquorum.ddl where job = $1', [job.id])).rowCount === 0)
-      todo.push(node);
-  const done = open.length - todo.length;
-  await job.report({ done, total: open.length, unit: 'nodes' });
-  if (todo.length === 0) return;
+  const { job, collection: name, additive } = options;
+  await job.report({ done: 0, total: open.length, unit: 'nodes' });
   // Changes that are still on their way in the old form would have to be fetched again, so wait for them.
-  if (!additive && done === 0) {
+  if (!additive) {
     const patience = { withinMs: catchUpWithinMs, signal: job.signal };
     // Do not wait for parked keys. They may be parked until the statement has run.
-    await caughtUp(await markNow(open), open, { collection: options.collection, keys: [], ...patience });
+    await caughtUp(await markNow(open), open, { collection: name, keys: [], ...patience });
   }
-  await lockAll(todo, options);
-  if (done === 0) await refuseBehindHalf(open, options);
-  await runAll(todo, options);
+  await lockAll(inLockOrder(open), options);
+  const topology = await newestTopology(options.nodes);
+  const decided = collectionNamed(topology, name);
+  if (hasStatement(decided, job.id)) return void (await rollBack(open));
+  const statement = { job: job.id, sql: options.statement };
+  const command = { kind: 'alter-table', name, revision: decided.revision, statement } as const;
+  const next = changedCollection(topology, command);
+  await runAll(open, options, async ({ name: node, client }) => {
+    await carryOutCollection(client, decided, { node, when: 'late' });
+    await carryOutCollection(client, next, { node, when: 'late' });
+  });
   job.signal.throwIfAborted();
   place.committing = true;
-  await commitAll(todo, open);
+  await using store = new TopologyStore(options.nodes);
+  await store.propose(command);
+  for (const { client } of open) {
+    await client.query('commit').catch(() => undefined); // the statement is decided, so the node runs it again
+    failpoint('ddl-committed');
+  }
   await job.report({ done: open.length, total: open.length, unit: 'nodes' }, { altered: true });
 }
+
+export const hasStatement = ({ live }: DecidedCollection, job: string): boolean =>
+  live?.statements.some((statement) => statement.job === job) ?? false;
 
 const mustWait = (cause: unknown): boolean => ['55P03', '40P01'].includes(sqlStateOf(cause) ?? '');
 
@@ -94,56 +107,17 @@ async function lockAll(todo: readonly OpenNode[], { job, table }: AlterOptions):
   }
 }
 
-/**
- * Throws if another statement was applied on some nodes only. It will run on the other nodes after this one. If both
- * statements set a default or type for the same column, the nodes would end with different ones. So the other statement
- * must finish first.
- */
-async function refuseBehindHalf(open: readonly OpenNode[], { job, collection }: AlterOptions): Promise<void> {
-  const unfinished = await Promise.all(
-    open.map(({ client }) =>
-      client.query<{ id: string }>(
-        `select j.id from pgquorum.job j where j.state in ('waiting', 'running') and j.id <> $1
-          and j.arguments ->> 'collection' = $2`,
-        [job.id, collection],
-      ),
-    ),
-  );
-  const ids = unfinished.flatMap(({ rows }) => rows.map(({ id }) => id));
-  if (ids.length === 0) return;
-  const standing = await Promise.all(
-    open.map(({ client }) =>
-      client.query<{ job: string }>('select job from pgquorum.ddl where job = any($1::uuid[])', [ids]),
-    ),
-  );
-  const times = Map.groupBy(
-    standing.flatMap(({ rows }) => rows),
-    (row) => row.job,
-  );
-  const half = [...times].find(([, rows]) => rows.length < open.length);
-  if (half === undefined) return;
-  await rollBack(open);
-  throw new PgquorumError(
-    'not_ready',
-    `job ${half[0]} has committed its statement on some nodes only: this job waits until it is finished`,
-    {
-      extra: { waits: true },
-    },
-  );
-}
-
 /** Some nodes may have to rewrite the table for hours after others are done. */
-async function runAll(todo: readonly OpenNode[], options: AlterOptions): Promise<void> {
-  const { job, collection, asked, statement } = options;
+async function runAll(
+  todo: readonly OpenNode[],
+  options: AlterOptions,
+  run: (node: OpenNode) => Promise<void>,
+): Promise<void> {
   const waiting: NodeJS.Timeout[] = [];
   try {
-    await onEach(todo, async ({ client }) => {
-      await client.query(statement);
-      await client.query('insert into pgquorum.ddl (job, collection, statement) values ($1, $2, $3)', [
-        job.id,
-        collection,
-        asked,
-      ]);
+    await onEach(todo, async (node) => {
+      const { client } = node;
+      await run(node);
       // The server ends a session that is idle in a transaction, which is right if this process has frozen. These
       // queries show that it has not.
       const stayAwake = (): void => void client.query('select').catch(() => undefined); // checked at the end
@@ -169,25 +143,6 @@ async function onEach(todo: readonly OpenNode[], work: (node: OpenNode) => Promi
   throw new PgquorumError(passing ? 'replicas_unavailable' : 'ddl_failed', detail, {
     cause: failures[0]!.cause,
   });
-}
-
-async function commitAll(todo: readonly OpenNode[], open: readonly OpenNode[]): Promise<void> {
-  const committed = new Set(open.filter((node) => !todo.includes(node)).map(({ name }) => name));
-  for (const { name, client } of todo) {
-    try {
-      await client.query('commit');
-      failpoint('ddl-committed');
-      committed.add(name);
-    } catch (cause) {
-      throw new PgquorumError(
-        'replicas_unavailable',
-        `${failedOn(name, cause)}; the statement is committed on ` +
-          `${committed.size === 0 ? 'no node' : [...committed].join(', ')}, and the job finishes it when all ` +
-          'nodes can be reached',
-        { cause },
-      );
-    }
-  }
 }
 
 const rollBack = (nodes: readonly OpenNode[]): Promise<unknown> =>

@@ -13,9 +13,11 @@ import type { JobWork } from '../../jobs/job.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { collectionNamed } from '../control/topology.ts';
+import { newestTopology } from '../control/store.pg.ts';
 import { fullName } from './check.pg.ts';
 import { indexFailure } from './index.pg.ts';
-import { withNodes } from './nodes.pg.ts';
+import { withCurrentNodes, waitForOthers } from './nodes.pg.ts';
 
 export const indexJob = 'index';
 
@@ -36,9 +38,10 @@ const lockTimeoutMs = 1000;
 
 export const indexWork: JobWork = async (job, { nodes }) => {
   const { collection: name, parts } = job.arguments as IndexArguments;
-  return withNodes(nodes, job.signal, async ({ open }) => {
+  const decided = collectionNamed(await newestTopology(nodes), name);
+  return withCurrentNodes({ nodes, decided, signal: job.signal }, async ({ open }) => {
     let { done, built }: Done = (job.checkpoint as Done | null) ?? { done: [], built: null };
-    const total = open.length * parts.length;
+    const total = nodes.length * parts.length;
     const report = (): Promise<void> =>
       job.report({ done: done.length, total, unit: 'indexes' }, { done, built } satisfies Done);
     for (const { name: node, client } of open)
@@ -61,6 +64,7 @@ export const indexWork: JobWork = async (job, { nodes }) => {
         built = null;
         await report();
       }
+    waitForOthers(nodes, open);
     return { collection: name, parts, nodes: open.map((node) => node.name) };
   });
 };

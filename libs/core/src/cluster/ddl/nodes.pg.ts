@@ -2,15 +2,18 @@
  * Connections to all nodes for one statement. If the process that runs it dies, the servers notice that, and roll back
  * or end what it had begun.
  */
-import { isPgquorumError } from '../../platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { JobNode } from '../../jobs/job.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { settled } from '../../postgres/settled.ts';
+import type { DecidedCollection } from '../control/topology.ts';
+import { readCarriedOut } from '../collections/carry-out.pg.ts';
 
 export type OpenNode = Session<JobNode>;
 
 export interface Place {
-  readonly open: readonly OpenNode[];
+  open: readonly OpenNode[];
   /** True while some nodes may have committed and others not. This must be finished, even if the job is cancelled. */
   committing: boolean;
 }
@@ -45,6 +48,35 @@ export async function withNodes<T>(
   } finally {
     signal.removeEventListener('abort', onAbort);
   }
+}
+
+/** Like `withNodes`, with the nodes that can be reached and have the collection as it is decided. */
+export function withCurrentNodes<T>(
+  { nodes, decided, signal }: { nodes: readonly JobNode[]; decided: DecidedCollection; signal: AbortSignal },
+  work: (place: Place) => Promise<T>,
+): Promise<T> {
+  const { name, live, revision } = decided;
+  if (live === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
+  const onCurrent = async (place: Place): Promise<T> => {
+    const done = await settled(place.open.map(({ client }) => readCarriedOut(client, name)));
+    place.open = place.open.filter((_, at) => done[at]!.revision >= revision);
+    if (place.open.length === 0) waitForOthers(nodes, []);
+    return work(place);
+  };
+  return withNodes(nodes, signal, onCurrent, 'live');
+}
+
+/** For a job that has done its work on the open nodes. It runs again until it has done it on all. */
+export function waitForOthers(nodes: readonly JobNode[], open: readonly OpenNode[]): void {
+  const away = nodes.filter(({ name }) => !open.some((one) => one.name === name)).map(({ name }) => name);
+  if (away.length > 0)
+    throw new PgquorumError(
+      'not_ready',
+      `${away.join(', ')} cannot take part now: the job continues there later`,
+      {
+        extra: { waits: true },
+      },
+    );
 }
 
 /** The message of such an error may contain values from rows, or from whatever an expression has read. */

@@ -1,12 +1,14 @@
 /** The job `ddl` runs one statement on the table of one collection, on all nodes. */
-import { readCollection } from '../../collections/catalog.pg.ts';
+import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { JobWork } from '../../jobs/job.ts';
-import { alterOnAll } from './alter.pg.ts';
+import { collectionNamed, type DecidedCollection } from '../control/topology.ts';
+import { newestTopology } from '../control/store.pg.ts';
+import { alterOnAll, hasStatement } from './alter.pg.ts';
 import { checkDdl, fullName } from './check.pg.ts';
 import { createIndexOnAll, dropIndexOnAll } from './index.pg.ts';
-import { withNodes } from './nodes.pg.ts';
 import { alterSql, parseDdl } from './statement.ts';
+import { type Place, waitForOthers, withCurrentNodes, type OpenNode } from './nodes.pg.ts';
 
 export const ddlJob = 'ddl';
 
@@ -17,50 +19,43 @@ export interface DdlArguments {
 
 export const ddlWork: JobWork = async (job, { nodes }) => {
   const { collection: name, statement: asked } = job.arguments as DdlArguments;
-  return withNodes(nodes, job.signal, async (place) => {
+  const statement = parseDdl(asked);
+  const result = { collection: name, statement: asked, nodes: nodes.map((node) => node.name) };
+  const decided = collectionNamed(await newestTopology(nodes), name);
+  // An earlier run got this far. Nodes that it did not reach run the statement by themselves.
+  if (hasStatement(decided, job.id)) return result;
+  const run = async (place: Place): Promise<void> => {
     const { open } = place;
-    const statement = parseDdl(asked);
-    const collection = await readCollection(open[0]!.client, name);
-    if (collection === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
+    const collection = await collectionOn(open, decided);
     switch (statement.kind) {
       case 'alter': {
-        const begun = await Promise.all(
-          open.map(({ client }) => client.query('select from pgquorum.ddl where job = $1', [job.id])),
-        );
-        // The table may have changed since the request, so check again. But once the statement was applied on one node,
-        // it must be finished on all.
-        if (begun.every(({ rowCount }) => rowCount === 0))
-          for (const { client } of open) await checkDdl(client, { collection: name, statement: asked });
+        // The table may have changed since the request, so check again.
+        for (const { client } of open) await checkDdl(client, { collection: name, statement: asked });
         const table = fullName(collection);
-        await alterOnAll(place, {
+        const { additive } = statement;
+        return alterOnAll(place, {
           job,
+          nodes,
           collection: name,
-          asked,
           statement: alterSql(statement, table),
           table,
-          additive: statement.additive,
+          additive,
         });
-        break;
       }
       case 'create-index':
         await createIndexOnAll(open, { job, collection, statement });
-        break;
+        return waitForOthers(nodes, open);
       case 'drop-index':
         await dropIndexOnAll(open, { job, collection, index: statement.index.name });
+        return waitForOthers(nodes, open);
     }
-    return { collection: name, statement: asked, nodes: open.map(({ name: node }) => node) };
-  });
+  };
+  await withCurrentNodes({ nodes, decided, signal: job.signal }, run);
+  return result;
 };
 
-const keptMs = 90 * 86_400_000;
-
-/** Deletes old rows. A job needs its rows for an hour at most. They are kept for 90 days as a history. */
-export async function forgetDdl(client: {
-  query(text: string, values: unknown[]): Promise<{ rowCount: number | null }>;
-}): Promise<number> {
-  const gone = await client.query(
-    `delete from pgquorum.ddl where at < clock_timestamp() - $1 * interval '1 millisecond'`,
-    [keptMs],
-  );
-  return gone.rowCount ?? 0;
+async function collectionOn(open: readonly OpenNode[], { name }: DecidedCollection): Promise<CollectionRow> {
+  const collection = await readCollection(open[0]!.client, name);
+  if (collection === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
+  return collection;
 }

@@ -14,8 +14,9 @@ import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { PreflightNeeds } from '../preflight/preflight-facts.ts';
 import { foundCluster } from '../topology/found.pg.ts';
+import { nodeNamed } from '../control/topology.ts';
+import { newestTopology } from '../control/store.pg.ts';
 import { checkJoinable } from './joinable.pg.ts';
-import { refuseLostName, type MemberRow } from './members.ts';
 import { readMembers } from './members.pg.ts';
 import type { AddArguments, AddSecret } from './replica-request.ts';
 import { openAddress } from './sealed-address.ts';
@@ -38,13 +39,12 @@ export const addReplicaWork =
     const joiner: NodeAddress = { name, zone, weight, url };
     let checkpoint = job.checkpoint as Checkpoint | null;
     if (checkpoint === null) {
+      const there = nodeNamed(await newestTopology(known), name);
+      // Unless this job has already registered the node, and was interrupted.
+      if (there !== undefined && openAddress(there.url!, others) !== url)
+        throw new PgquorumError('node_exists', `node ${name}`);
       await checkJoinable({ joiner, nodes: known, needs, allow });
-      const found = await foundCluster({
-        ...needs,
-        nodes: [...others, joiner],
-        adding: name,
-        check: (members, joining) => checkAlone(joiner, { members, joining, others }),
-      });
+      const found = await foundCluster({ ...needs, nodes: [...others, joiner], adding: name });
       checkpoint = { number: found.find((node) => node.name === name)!.number };
       await job.report({ done: 0, unit: 'keys' }, checkpoint);
     }
@@ -54,35 +54,6 @@ export const addReplicaWork =
     );
     return { node: name, number };
   };
-
-/** Runs under the founding locks, so that nodes join and leave one after the other. */
-function checkAlone(
-  { name, url }: NodeAddress,
-  {
-    members,
-    joining,
-    others,
-  }: {
-    readonly members: readonly MemberRow[];
-    readonly joining: readonly string[];
-    readonly others: readonly NodeAddress[];
-  },
-): void {
-  refuseLostName(name, members);
-  const there = members.filter((one) => one.name === name && !one.retired);
-  // This job has already registered the node and was interrupted. It continues, even if another node was lost in the
-  // meantime.
-  if (there.some((one) => one.url !== null && openAddress(one.url, others) === url)) return;
-  const going = members.find(({ change, retired }) => change !== null && !retired);
-  if (going !== undefined)
-    throw new PgquorumError(
-      'membership_busy',
-      `node ${going.name} is ${going.change === 'lost' ? 'being removed as lost' : 'leaving'}`,
-    );
-  const other = joining.find((one) => one !== name);
-  if (other !== undefined) throw new PgquorumError('membership_busy', `node ${other} is joining`);
-  if (there.length > 0) throw new PgquorumError('node_exists', `node ${name}`);
-}
 
 async function joined(
   client: pg.Client,

@@ -45,12 +45,16 @@ export async function closeNode(client: pg.Client, node: string, why: string, ch
 }
 
 /**
- * Opens the node to writes of users again. `first` runs before that, in the same transaction. Throws `table_busy` while
+ * Opens the node to writes of users again, if `isWanted` says so in the same transaction. Throws `table_busy` while
  * somebody holds a lock on a table. May be repeated.
  */
-export async function openNode(client: pg.Client, node: string, first: Step): Promise<void> {
+export async function openNode(
+  client: pg.Client,
+  node: string,
+  isWanted: () => Promise<boolean>,
+): Promise<void> {
   await alone(client, `node ${node} cannot be opened to writes yet`, async () => {
-    await first(client);
+    if (!(await isWanted())) return;
     const { rows } = await client.query<{ versions: string }>(
       'select t.tgrelid::regclass::text as versions from pg_trigger t where t.tgname = $1 and not t.tgisinternal ' +
         'order by 1',

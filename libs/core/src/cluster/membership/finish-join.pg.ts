@@ -29,6 +29,8 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { takeShardsJob, type TakeArguments } from '../shards/move-request.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { storeTopology } from '../control/tables.pg.ts';
+import { newestTopology } from '../control/store.pg.ts';
 import { hasApplied } from './hand-over.pg.ts';
 import { addConstraint, additionsOf, vectorIndexesOf, type Addition } from './own-tables.pg.ts';
 
@@ -112,7 +114,7 @@ async function finishAlone(
         }),
       ),
     );
-    await takeHorizons(client, others);
+    await takeHorizons(client, [node, ...others]);
     failpoint('join-horizons-taken');
     await lock.check();
     const done = await endJoining(client, node.name);
@@ -153,12 +155,18 @@ async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResu
 }
 
 /**
- * Copies the purge horizons from any peer. A horizon is stored on every member before anything below it is purged. This
- * node is a member, so it already has the horizons that were raised since its registration, and every peer has the
- * older ones.
+ * A horizon is stored on every member before it is decided, and nothing below it is purged before that. This node is a
+ * member, so it already has the horizons that were raised since its registration. The topology has the older ones.
  */
-const takeHorizons = (client: pg.Client, others: readonly ClusterNode[]): Promise<void> =>
-  fromAny(others, (peer) => copyHorizons(peer, client));
+async function takeHorizons(client: pg.Client, nodes: readonly ClusterNode[]): Promise<void> {
+  await storeTopology(client, await newestTopology(nodes));
+  await client.query(
+    `insert into pgquorum.horizon as h (collection, shard, hlc, clock)
+     select t.collection, t.shard, t.hlc, t.clock from pgquorum.topology_horizon t
+     on conflict (collection, shard) do update set clock = pgquorum.clock_join(h.clock, excluded.clock),
+     hlc = greatest(h.hlc, excluded.hlc)`,
+  );
+}
 
 async function fromAny<T>(others: readonly ClusterNode[], read: (peer: pg.Client) => Promise<T>): Promise<T> {
   let failure: unknown = new PgquorumError('not_ready', 'no other node can be reached');
@@ -170,20 +178,6 @@ async function fromAny<T>(others: readonly ClusterNode[], read: (peer: pg.Client
     }
   }
   throw failure;
-}
-
-async function copyHorizons(from: pg.Client, to: pg.Client): Promise<void> {
-  const { rows } = await from.query<{ horizons: unknown }>(
-    `select coalesce(json_agg(json_build_object('collection', h.collection, 'shard', h.shard, 'hlc', h.hlc, 'clock',
-      h.clock)), '[]') as horizons from pgquorum.horizon h`,
-  );
-  await to.query(
-    `insert into pgquorum.horizon as h (collection, shard, hlc, clock)
-     select t.* from jsonb_to_recordset($1::jsonb) t(collection text, shard int, hlc bigint, clock jsonb)
-     on conflict (collection, shard) do update set clock = pgquorum.clock_join(h.clock, excluded.clock),
-     hlc = greatest(h.hlc, excluded.hlc)`,
-    [JSON.stringify(rows[0]!.horizons)],
-  );
 }
 
 /**

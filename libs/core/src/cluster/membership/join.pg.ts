@@ -15,23 +15,13 @@
  * complete.
  */
 import type pg from 'pg';
-import {
-  listCollections,
-  lockBriefly,
-  lockCollections,
-  type CollectionRow,
-} from '../../collections/catalog.pg.ts';
-import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
-import { createTableStatements, installStatements } from '../../collections/install.ts';
-import { putMap } from '../../collections/shard-map.pg.ts';
+import { lockBriefly, lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.process.ts';
-import { quoteTable } from '../../postgres/identifier.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
-import { attempt } from '../../postgres/transaction.pg.ts';
 import { edgeSlot, type LogKind } from '../../model/names.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
-import { runAll, tableLike } from './own-tables.pg.ts';
+import { readTopology } from '../control/tables.pg.ts';
+import { carryOutCollection } from '../collections/carry-out.pg.ts';
 
 export interface JoinOptions {
   readonly cluster: string;
@@ -54,10 +44,10 @@ export async function joinNode({ like, ...options }: JoinOptions): Promise<void>
   await client.query('begin');
   await like.query('begin');
   try {
-    // A running change of the collections does not know this node. These locks wait until it is committed.
+    // The tables of the other node must stay as they are while they are copied.
     for (const one of [like, client]) await lockBriefly(one, () => lockCollections(one));
-    const collections = await listCollections(like);
-    await makeCollections({ client, like, node: joiner.name, collections });
+    for (const decided of (await readTopology(like)).collections.values())
+      await carryOutCollection(client, decided, { node: joiner.name, when: 'joining', like });
     failpoint('join-collections-made');
     await beginEdges(options);
     await client.query('commit');
@@ -83,74 +73,6 @@ async function isBegun({
     [log],
   );
   return others.every(({ number }) => rows.some(({ origin }) => origin === number));
-}
-
-interface MakeOptions {
-  readonly client: pg.Client;
-  readonly like: pg.Client;
-  /** The name of the node that `client` is connected to. */
-  readonly node: string;
-  readonly collections: readonly CollectionRow[];
-}
-
-/** Creates the collections that the node does not have yet, without indexes. */
-export async function makeCollections({ client, like, node, collections }: MakeOptions): Promise<void> {
-  const here = new Set((await listCollections(client)).map(({ name }) => name));
-  const role = (await client.query<{ role: string }>('select session_user::text as role')).rows[0]!.role;
-  for (const { name, table, definition, map } of collections) {
-    if (here.has(name)) continue;
-    try {
-      if (definition.attached === undefined) await makeOwnTable({ client, like }, table, definition);
-      for (const statement of installStatements(table, definition, role)) await client.query(statement);
-      // A joining node holds no shard of a collection with a shard map until a shard is moved to it.
-      if (map !== undefined) await putMap(client, node, map);
-    } catch (cause) {
-      throw misfit(cause, { node, table: quoteTable({ schema: table.schema, name: table.table }) });
-    }
-  }
-}
-
-/**
- * Creates the table as it is on the other node now, with the columns that users have added. If that fails, it creates
- * the table without them, so that the other collections can continue. Then the copy of this collection waits, and names
- * the missing column. tryTables reports such problems before the join.
- */
-async function makeOwnTable(
-  { client, like }: Pick<MakeOptions, 'client' | 'like'>,
-  table: CollectionTable,
-  definition: CollectionDefinition,
-): Promise<void> {
-  const statements = await tableLike(like, table);
-  const failure = await attempt(client, () => runAll(client, statements));
-  if (failure !== null) await runAll(client, createTableStatements(table, withoutIndex(definition)));
-}
-
-const withoutIndex = ({
-  metadataIndex: _,
-  textSearch: _text,
-  ...definition
-}: CollectionDefinition): CollectionDefinition => ({
-  ...definition,
-  index: { type: 'none' },
-});
-
-/** Attached tables belong to their owner. They are not created here, because it is not known what else they need. */
-function misfit(cause: unknown, { node, table }: { node: string; table: string }): unknown {
-  if (sqlStateOf(cause) === '42P07')
-    return new PgquorumError(
-      'table_exists',
-      `node ${node} has a relation ${table}, but the cluster has a collection with this table: rename or drop ` +
-        'the relation',
-      { cause },
-    );
-  if (sqlStateOf(cause) === '42P01' || sqlStateOf(cause) === '3F000')
-    return new PgquorumError(
-      'node_misfit',
-      `node ${node} has no table ${table}, which is attached on the other nodes: create it without rows ` +
-        '(pg_dump --schema-only), then restart',
-      { cause },
-    );
-  return cause;
 }
 
 async function beginEdges({

@@ -1,7 +1,6 @@
 /**
- * Decides which nodes belong to the cluster. Each node stores all numbers that were ever given out (pgquorum.member).
- * Each process has a list of addresses in its settings. The nodes decide who is a member, and the lists only provide
- * addresses.
+ * The nodes of the cluster by their numbers, as each node has them in pgquorum.member. The topology decides who is a
+ * member (cluster/control/). The lists in the settings only provide addresses.
  *
  * Invariant: a number that is retired on one node is retired. A retired number is never used again, so it does not
  * matter if some nodes have not heard of it yet. Pure.
@@ -19,10 +18,7 @@ export interface MemberRow {
   readonly zone: string;
   readonly spare: boolean;
   readonly retired: boolean;
-  /**
-   * Set for nodes that were added while the cluster ran, and for nodes that are being removed. The password is sealed
-   * (sealed-address.ts).
-   */
+  /** The password is sealed (sealed-address.ts). */
   readonly url: string | null;
   readonly weight: number;
   /** How the node is being removed. For a retired number: how its node was removed. */

@@ -1,11 +1,8 @@
-/** Checks that can refuse the removal of a node. */
-import type pg from 'pg';
+/** Checks that a node is silent before it is declared lost. */
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { isRemoved, type MemberRow } from './members.ts';
-import type { RemoveArguments } from './replica-request.ts';
 
 const reachWithinMs = 5000;
 
@@ -74,57 +71,4 @@ export async function refuseAnswering(
       `with despite=${answer.sign}`,
     { extra: { answer: answer.sign } },
   );
-}
-
-export async function joiningOf(clients: ReadonlyMap<string, pg.Client>): Promise<string[]> {
-  const found: string[] = [];
-  for (const [name, client] of clients) {
-    const { rows } = await client.query('select from pgquorum.node where joining_since is not null');
-    if (rows.length > 0) found.push(name);
-  }
-  return found;
-}
-
-/**
- * Throws if the node has shards again. That happens if a collection was created after the shards were moved. When the
- * step is repeated, it moves these shards too.
- */
-export async function refuseShards(client: pg.Client, node: string): Promise<void> {
-  const placed = await client.query<{ collection: string }>(
-    'select m.collection from pgquorum.shard_map m where $1 = any(m.replicas) or $1 = any(m.next) limit 1',
-    [node],
-  );
-  if (placed.rows[0] !== undefined)
-    throw new PgquorumError(
-      'stale_shard_map',
-      `shards of ${placed.rows[0].collection} were assigned to node ${node} during its removal`,
-    );
-}
-
-/**
- * Runs under the founding locks. Refuses the removal while another node joins or leaves, with these exceptions: a lost
- * node is always removed, even if another change began before; and a job that has already marked its node continues
- * after an interruption. A node that is joining may itself be removed.
- */
-export function checkAlone(
-  { node, lost }: RemoveArguments,
-  members: readonly MemberRow[],
-  joining: readonly string[],
-): void {
-  if (isRemoved(node, members)) throw new PgquorumError('node_removed', `node ${node}`);
-  const changing = members.filter(({ change, retired }) => change !== null && !retired);
-  if (lost || changing.some(({ name }) => name === node)) return;
-  const other = joining.find((name) => name !== node);
-  if (changing.length > 0 || other !== undefined)
-    throw new PgquorumError(
-      'membership_busy',
-      changing.length === 0 ? `node ${other} is joining` : `node ${changing[0]!.name} is being removed`,
-    );
-}
-
-/** A lost node must be removed before others. */
-export function refuseBefore(members: readonly MemberRow[]): void {
-  const lost = members.find(({ change, retired }) => change === 'lost' && !retired);
-  if (lost !== undefined)
-    throw new PgquorumError('not_ready', `node ${lost.name} was declared lost and must be removed first`);
 }

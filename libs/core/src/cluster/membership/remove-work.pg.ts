@@ -5,7 +5,7 @@
  * A node leaves. Invariant: its numbers are retired only when every other node has applied everything that was ever
  * written there, and the replicas of each shard have all that the node had of it. The steps are:
  * - Its shards move to other nodes.
- * - It is marked on all nodes, and gateways stop using it.
+ * - Its removal is decided. Gateways stop using it, and it gives up its vote.
  * - The others apply its log while it still accepts writes.
  * - It is closed to writes, and every other node applies its log to the end.
  * - What it still has of shards that other nodes hold is deleted there. A key is deleted only when all replicas have
@@ -24,42 +24,43 @@
  * that is left of the lost node. It does so twice: when the numbers are retired, and after the remaining nodes have
  * compared their data.
  *
- * Until the numbers are retired, a cancelled job undoes what it did (take-back.pg.ts). After that, the job cannot be
- * cancelled. If there are several jobs for one node, the last one that marked the node continues, and the others end.
+ * Until the numbers are retired, a cancelled job undoes what it did. After that, the job cannot be cancelled. If
+ * there are several jobs for one node, the last one that marked the node continues, and the others end.
  *
  * In both cases the numbers are then retired on all nodes. After that, the slots and rows that concern the node are
- * deleted, and on a node that left also the schema. Meanwhile, processes restart without the node. Its address stays in
- * pgquorum.member until the end. The address of a lost node stays until that node was told of its removal.
+ * deleted, and on a node that left also the schema. The address of the node stays in the topology until the end. That
+ * of a lost node stays until that node was told of its removal.
  */
 import type pg from 'pg';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
-import { lockBriefly } from '../../collections/catalog.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.process.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
-import { inLockOrder } from '../../postgres/locks.ts';
 import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { holdTopologySql } from '../shards/change.pg.ts';
 import { emptyNode } from '../shards/empty.pg.ts';
 import { giveShards, takeBackMoves, type SpreadOptions } from '../shards/spread.pg.ts';
 import type { PlacementSettings } from '../topology/shard-placement.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { withFoundingLocks } from '../topology/found.pg.ts';
-import { closeNode } from './close.pg.ts';
+import { TopologyStore, newestTopology, decideOn } from '../control/store.pg.ts';
+import { tellNews } from '../control/upkeep.pg.ts';
+import { withMembershipLocks } from '../topology/found.pg.ts';
+import { nodeNamed, type TopologyNode } from '../control/topology.ts';
+import { carryOutPlacement } from '../control/carry-out.pg.ts';
+import { storeTopology, readTopology } from '../control/tables.pg.ts';
+import { checkRemovedBy } from '../control/node-commands.ts';
+import { closeNode, openNode } from './close.pg.ts';
 import { compareAll, hasApplied, nothingAside, type HandOverOptions } from './hand-over.pg.ts';
 import { leaveTables } from './left.pg.ts';
 import { isRemoved, joinMembers, type MemberRow } from './members.ts';
 import { readMembers } from './members.pg.ts';
-import { checkAlone, joiningOf, refuseBefore, refuseAnswering, refuseShards } from './removable.pg.ts';
+import { refuseAnswering } from './removable.pg.ts';
 import { removeReplicaJob, type RemoveArguments } from './replica-request.ts';
-import { copyAnew, forgetNode, retireNumbers } from './retire.pg.ts';
-import { sealAddress } from './seal-address.process.ts';
+import { copyAnew, forgetNode } from './retire.pg.ts';
 import { openAddress } from './sealed-address.ts';
-import { checkMark, checkWanted, takeBackMark } from './take-back.pg.ts';
 
 export interface RemoveWorkOptions {
   readonly cluster: string;
@@ -90,8 +91,8 @@ interface Checkpoint {
 
 export const removeReplicaWork =
   (options: RemoveWorkOptions): JobWork =>
-  async (job, { home, nodes }) => {
-    const removal = new Removal(options, job, { home, nodes });
+  async (job, { nodes }) => {
+    const removal = new Removal(options, job, nodes);
     if (job.takesBack) return removal.takeBack();
     let next: Step = (job.checkpoint as Checkpoint | null)?.next ?? 'move shards';
     while (next !== 'done') {
@@ -108,21 +109,17 @@ class Removal {
   readonly #options: RemoveWorkOptions;
   readonly #job: JobHandle;
   readonly #given: RemoveArguments;
-  readonly #home: ClusterNode;
+
   readonly #nodes: readonly ClusterNode[];
   #topics: readonly string[] = [];
   #step: Step = 'move shards';
   #moved: number;
 
-  constructor(
-    options: RemoveWorkOptions,
-    job: JobHandle,
-    { home, nodes }: { readonly home: ClusterNode; readonly nodes: readonly ClusterNode[] },
-  ) {
+  constructor(options: RemoveWorkOptions, job: JobHandle, nodes: readonly ClusterNode[]) {
     this.#options = options;
     this.#job = job;
     this.#given = job.arguments as RemoveArguments;
-    this.#home = home;
+
     this.#nodes = nodes;
     this.#moved = (job.checkpoint as Checkpoint | null)?.moved ?? 0;
   }
@@ -161,7 +158,7 @@ class Removal {
     }
   }
 
-  /** Undefined if the process has already restarted without the node. */
+  /** Undefined if the node is not a member any more. */
   get #leaver(): ClusterNode | undefined {
     return this.#nodes.find(({ name }) => name === this.#given.node);
   }
@@ -218,7 +215,7 @@ class Removal {
       this.#moved += 1;
       return this.#job.report(progress, { next: this.#step, moved: this.#moved } satisfies Checkpoint);
     };
-    return { ...this.#options, nodes, proposer: this.#home.number, signal, onSwitched };
+    return { ...this.#options, nodes, signal, onSwitched };
   }
 
   async #mark(): Promise<void> {
@@ -228,44 +225,40 @@ class Removal {
     // Collections may have been created in the meantime, so move their shards too.
     else await this.#moveShards();
     const survivors = await this.#survivors();
-    const marked = lost ? survivors : [...survivors, leaver];
-    await withFoundingLocks(marked, async (clients) => {
-      // If this runner was frozen, somebody else may already have undone the removal.
-      await on(this.#home, (client) => checkWanted(client, this.#job.id));
-      const views = await Promise.all([...clients.values()].map(readMembers));
-      checkAlone(this.#given, joinMembers(views), await joiningOf(clients));
-      // With these locks, nobody can give the node a shard between this check and the mark. After the mark, it gets
-      // none either (cluster/shards/change.pg.ts).
-      for (const { name } of inLockOrder(marked)) {
-        const client = clients.get(name)!;
-        await lockBriefly(client, () => client.query(holdTopologySql));
-      }
-      if (!lost) for (const client of clients.values()) await refuseShards(client, node);
-      for (const client of clients.values()) {
-        await client.query(
-          'update pgquorum.member set change = $2, url = coalesce(url, $3), change_job = $4 where name = $1 and ' +
-            'not spare and not retired',
-          [
-            node,
-            lost ? 'lost' : 'leaving',
-            sealAddress(leaver.address.url, addressesOf(survivors)),
-            this.#job.id,
-          ],
-        );
-        failpoint('removal-marked');
-      }
-    });
+    await using store = new TopologyStore(lost ? survivors : [...survivors, leaver]);
+    const command = { kind: 'begin-removal', name: node, lost, job: this.#job.id } as const;
+    try {
+      // A node may have finished joining a moment ago.
+      for (const one of survivors)
+        await on(one, async (client) => tellNews(store, client, await store.read()));
+      await store.decide(command);
+    } catch (cause) {
+      if (!lost || !isPgquorumError(cause) || cause.code !== 'replicas_unavailable') throw cause;
+      // All remaining nodes answer, and yet they cannot decide. So the majority was lost with the node.
+      this.#options.logger.warn({ node, err: cause }, 'the remaining nodes begin a new Raft group');
+      await using remaining = new TopologyStore(survivors);
+      await withMembershipLocks(addressesOf(survivors), () => remaining.decideWithoutMajority(command));
+    }
+    failpoint('removal-marked');
   }
 
   /** The node may not be marked yet, neither by this job nor by another one. */
   async takeBack(): Promise<void> {
-    const { lost, node } = this.#given;
-    const survivors = await this.#survivors();
+    const { lost, node: name } = this.#given;
     const leaver = this.#leaver;
+    if (leaver === undefined) return; // another job has removed it
     // Shards that have already moved stay where they are.
-    if (!lost && leaver !== undefined) await takeBackMoves(this.#spreading(this.#nodes), node);
-    const marked = lost || leaver === undefined ? survivors : [...survivors, leaver];
-    await withFoundingLocks(marked, (clients) => takeBackMark(clients, { node, job: this.#job.id, lost }));
+    if (!lost) await takeBackMoves(this.#spreading(this.#nodes), name);
+    await using store = new TopologyStore(this.#nodes);
+    const known = nodeNamed(await store.read(), name);
+    // A lost node is not closed before its numbers are retired. If it was never marked, there may be no majority.
+    if (known === undefined || (lost && known.change === null)) return;
+    const topology = await store.decide({ kind: 'cancel-removal', name, job: this.#job.id });
+    if (lost) return;
+    await on(leaver, async (client) => {
+      await carryOutPlacement(client, topology, known.member);
+      await openNode(client, name, async () => (await lockOwnEntry(client, name)).change === null);
+    });
   }
 
   async #handOver(): Promise<void> {
@@ -288,10 +281,12 @@ class Removal {
   }
 
   async #close({ name, address }: ClusterNode): Promise<void> {
-    const mark = { node: name, job: this.#job.id };
-    await on({ name, address }, (client) =>
-      closeNode(client, name, 'the node is being removed', () => checkMark(client, mark)),
-    );
+    const topology = await newestTopology(this.#nodes);
+    await on({ name, address }, async (client) => {
+      await storeTopology(client, topology);
+      const check = async (): Promise<void> => checkRemovedBy(await lockOwnEntry(client, name), this.#job.id);
+      await closeNode(client, name, 'the node is being removed', check);
+    });
   }
 
   /** A joining node is left out, because it copies everything again from the others. */
@@ -301,19 +296,19 @@ class Removal {
   }
 
   async #retire(): Promise<void> {
-    const { node: name, lost } = this.#given;
-    const { cluster } = this.#options;
+    const { node: name } = this.#given;
     const survivors = await this.#survivors();
-    await withFoundingLocks(survivors, async (clients) => {
-      for (const client of clients.values()) await checkMark(client, { node: name, job: this.#job.id });
-      if (!lost) refuseBefore(joinMembers(await Promise.all([...clients.values()].map(readMembers))));
-      for (const client of clients.values()) {
-        await retireNumbers(client, { name, lost });
-        failpoint('removal-retired');
-      }
-    });
+    await using store = new TopologyStore(survivors);
+    const leaver = nodeNamed(await store.read(), name);
+    // Nobody runs the member of a removed node. Of two voters, the other one could never decide again.
+    if (leaver !== undefined) await store.untilNoVoter(leaver.member);
+    const topology = await store.propose({ kind: 'remove-node', name, job: this.#job.id });
     for (const node of survivors) {
-      await on(node, (client) => forgetNode(client, cluster, { name, lost }));
+      await on(node, (client) => carryOutPlacement(client, topology, nodeNamed(topology, node.name)!.member));
+      failpoint('removal-retired');
+    }
+    for (const node of survivors) {
+      await on(node, (client) => forgetNode(client, this.#options.cluster, name));
       failpoint('removal-forgotten');
     }
   }
@@ -339,20 +334,27 @@ class Removal {
       failpoint('removal-left');
     }
     if (topics === 'delete') this.#topics = (await this.#options.deleteTopics?.(name)) ?? [];
-    for (const node of survivors)
-      await on(node, async (client) => {
-        // A process that still knew the node may have written something in the meantime.
-        await forgetNode(client, cluster, { name, lost });
-        // Keep the address of a lost node. If the node comes back, it must be told (returned.pg.ts).
-        if (!lost)
-          await client.query('update pgquorum.member set url = null where name = $1 and retired', [name]);
-      });
+    // A process that still knew the node may have written something in the meantime.
+    for (const node of survivors) await on(node, (client) => forgetNode(client, cluster, name));
+    // Keep the address of a lost node. If the node comes back, it must be told (returned.pg.ts).
+    if (!lost) await decideOn(survivors, { kind: 'forget-address', name });
   }
 
   #handing(nodes: readonly ClusterNode[]): HandOverOptions {
     const { cluster, paces, logger } = this.#options;
     return { cluster, paces, logger, nodes, signal: this.#job.signal };
   }
+}
+
+/**
+ * The node as its own database knows it. Whoever closes or opens a node has this lock, so a runner that was frozen
+ * cannot close a node after its removal was cancelled.
+ */
+async function lockOwnEntry(client: pg.Client, name: string): Promise<TopologyNode> {
+  await client.query('lock table pgquorum.member_lock in exclusive mode');
+  const node = nodeNamed(await readTopology(client), name);
+  if (node === undefined) throw new PgquorumError('node_removed', `node ${name}`);
+  return node;
 }
 
 const addressesOf = (nodes: readonly ClusterNode[]): NodeAddress[] => nodes.map(({ address }) => address);

@@ -3,7 +3,7 @@
  * everything that was stored for the edges from and to it is deleted.
  *
  * The order makes sure that nothing comes back:
- * 1. The numbers are retired. Then processes restart without the node, and positions for it are refused
+ * 1. The numbers are retired. Then processes stop using the node, and positions for it are refused
  *    (replication/resync/note.pg.ts).
  * 2. Its sources are deleted, so that no edge can begin.
  * 3. The sessions of edges that still run are ended, and what they may have written since is deleted.
@@ -16,41 +16,40 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { isMemberSql, nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { until } from '../../platform/turns.process.ts';
-import { transaction } from '../../postgres/transaction.pg.ts';
 import { beginResyncWithin } from '../../changelog/resync-state.pg.ts';
 import { slotPrefix } from '../../model/names.ts';
-
-export interface Forgotten {
-  readonly name: string;
-  readonly lost: boolean;
-}
+import type { TopologyNode } from '../control/topology.ts';
 
 const endWithinMs = 5000;
 const slotsWithinMs = 60_000;
 const slotPauseMs = 50;
 
-/** Runs on each remaining node, under the founding locks. */
-export async function retireNumbers(client: pg.Client, { name, lost }: Forgotten): Promise<void> {
-  await transaction(client, async () => {
-    const retired = await client.query<{ number: number; spare: boolean }>(
-      'update pgquorum.member set retired = true where name = $1 and not retired returning number, spare',
-      [name],
-    );
-    // Also mark the numbers that the node has used earlier, because an older copy may come back under them.
-    await client.query('update pgquorum.member set change = $2 where name = $1 and change is null', [
-      name,
-      lost ? 'lost' : 'leaving',
-    ]);
-    await client.query(
-      'delete from pgquorum.source s using pgquorum.member m where m.name = $1 and s.origin = m.number',
-      [name],
-    );
-    await client.query('delete from pgquorum.remembered where name = $1', [name]);
-    if (lost && retired.rows.length > 0 && (await joins(client))) await copyAnew(client, name);
-    const number = retired.rows.find(({ spare }) => !spare)?.number;
-    if (number !== undefined)
-      await tellEvent(client, 'replica-status', { replica: number, status: 'removed', lost });
-  });
+/** Runs in a transaction on each remaining node. A later node of the same name has higher numbers, and stays. */
+export async function retireNumbers(
+  client: pg.Client,
+  { name, highest, change }: TopologyNode,
+): Promise<void> {
+  const lost = change === 'lost';
+  // Also mark the numbers that the node has used earlier, because an older copy may come back under them.
+  const numbers = [name, highest];
+  await client.query('update pgquorum.member set change = $3 where name = $1 and number <= $2', [
+    ...numbers,
+    change,
+  ]);
+  const retired = await client.query<{ number: number; spare: boolean }>(
+    'update pgquorum.member set retired = true where name = $1 and number <= $2 and not retired returning number, spare',
+    numbers,
+  );
+  if (retired.rows.length === 0) return;
+  await client.query(
+    'delete from pgquorum.source s using pgquorum.member m where m.name = $1 and m.number <= $2 and s.origin = m.number',
+    numbers,
+  );
+  await client.query('delete from pgquorum.remembered where name = $1', [name]);
+  if (lost && (await joins(client))) await copyAnew(client, name);
+  const number = retired.rows.find(({ spare }) => !spare)?.number;
+  if (number !== undefined)
+    await tellEvent(client, 'replica-status', { replica: number, status: 'removed', lost });
 }
 
 /** Locks the row, so that the node cannot finish joining before the transaction ends. */
@@ -88,7 +87,7 @@ const endSql = `select pg_terminate_backend(a.pid, ${endWithinMs})
     or exists (select from pg_locks l where l.pid = a.pid and ${holdsLockSql(nodeLockKeySql('resource.name'))}))`;
 
 /** Runs on each remaining node, after all of them have retired the numbers. */
-export async function forgetNode(client: pg.Client, cluster: string, { name }: Forgotten): Promise<void> {
+export async function forgetNode(client: pg.Client, cluster: string, name: string): Promise<void> {
   await client.query(endSql, [name]);
   for (const table of ['progress', 'resync', 'pause'])
     await client.query(

@@ -11,7 +11,8 @@ import { isPgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { every, type Turns } from '../../platform/turns.process.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { isConnectionError, isUnreachable } from '../../postgres/sqlstate.ts';
+import { isConnectionError } from '../../postgres/sqlstate.ts';
+import { decideOn } from '../control/store.pg.ts';
 import { closeNode } from './close.pg.ts';
 import type { MemberRow } from './members.ts';
 import { openAddress } from './sealed-address.ts';
@@ -25,7 +26,7 @@ type Place = Pick<NodeAddress, 'name' | 'url'>;
 export interface ReturnedOptions {
   /** Nodes that are still in the settings although they were removed. */
   readonly listed: readonly Place[];
-  readonly members: readonly Place[];
+  readonly members: readonly NodeAddress[];
   /** Returns everything that the members currently know about nodes. */
   readonly known: () => Promise<readonly MemberRow[]> | readonly MemberRow[];
   readonly cluster: string;
@@ -37,19 +38,21 @@ export async function watchReturned(options: ReturnedOptions, turns: Turns): Pro
   const { listed, members, cluster, logger } = options;
   const told = new Set<string>();
   await every(turns, async () => {
-    const places = [...listed, ...lostPlaces(await options.known(), members)].filter(
-      ({ name }) => !told.has(name),
-    );
+    const lost = lostPlaces(await options.known(), members);
+    const places = [...listed, ...lost].filter(({ name }) => !told.has(name));
     for (const place of places)
       if (!told.has(place.name) && (await tellReturned(place, cluster))) {
         told.add(place.name);
-        await forgetPlace(members, place.name);
+
         logger.error(
           { node: place.name },
           'a node that was declared lost is running again: it is not part of the cluster and now refuses writes ' +
             '(docs/operating/nodes.md)',
         );
       }
+    // Only for lost nodes. The removal of a leaving node still needs the address.
+    for (const { name } of lost)
+      if (told.has(name)) await decideOn(members, { kind: 'forget-address', name });
   });
 }
 
@@ -57,25 +60,6 @@ const lostPlaces = (known: readonly MemberRow[], members: readonly Place[]): Pla
   known.flatMap(({ name, url, retired, change }) =>
     retired && change === 'lost' && url !== null ? [{ name, url: openAddress(url, members) }] : [],
   );
-
-/**
- * Deletes the stored address of the node on all members. A member that cannot be reached keeps it. Then the node is
- * told again.
- */
-async function forgetPlace(members: readonly Place[], name: string): Promise<void> {
-  for (const member of members)
-    try {
-      await withConnection(member, connection, (client) =>
-        // Only for lost nodes. The removal of a leaving node still needs the address.
-        client.query(
-          `update pgquorum.member set url = null where name = $1 and retired and change = 'lost'`,
-          [name],
-        ),
-      );
-    } catch (cause) {
-      if (!isUnreachable(cause)) throw cause;
-    }
-}
 
 /**
  * After the first statement nobody reads from the node any more. A long transaction may delay the rest. The reason is

@@ -14,14 +14,15 @@ import {
   type Place,
 } from './sealed-address.ts';
 
-const saltBytes = 16;
+/** One for all seals of this process, because each further salt costs a slow derivation for each password. */
+const salt = randomBytes(16);
 
-/** Returns the address as it may be stored. `nodes` are the other nodes, with the addresses that this process uses. */
+/** Returns the address as it may be stored. `nodes` are all nodes, with the addresses that this process uses. */
 export function sealAddress(url: string, nodes: readonly Place[]): string {
   const password = passwordOf({ url });
   const openers = passwordsOf(nodes);
   if (password === '' || password.startsWith(mark) || openers.length === 0) return url;
-  const salt = randomBytes(saltBytes);
+
   const sealed = openers.map((opener) => {
     const nonce = randomBytes(nonceBytes);
     const sealing = createCipheriv(cipher, keyOf(opener, salt), nonce);

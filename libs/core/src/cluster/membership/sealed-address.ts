@@ -1,7 +1,6 @@
 /**
- * The address of a node that was added while the cluster ran is stored in the tables of every node, and in the job that
- * adds the node. Its password is sealed (encrypted), so that nobody can learn it from the tables or from a dump of
- * them.
+ * The address of each node is stored in the topology, so that a process finds all nodes from any one of them. Its
+ * password is sealed (encrypted), so that nobody can learn it from the tables or from a dump of them.
  *
  * Each password in the settings of the processes opens the seal, so no other secret is needed. If the listed addresses
  * have no passwords, there is nothing to seal with, and the address is stored as it is (seal-address.process.ts). Pure.

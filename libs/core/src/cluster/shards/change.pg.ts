@@ -1,39 +1,22 @@
 /**
- * Changes one entry of the shard map on every node that can be reached, by compare-and-set against its epoch.
+ * Changes one entry of the shard map, by a command that names the epoch on which it is based.
  *
- * A change needs a majority of the members, the node of the proposer, and the nodes that the caller names. It first
- * takes the lock for map changes on one node after the other. So two changes wait for each other instead of causing a
- * deadlock, and nobody else has to wait. Then it locks the roles, on which writers hold a shared lock, and compares the
- * epochs. Only after that does it write anything.
- *
- * The node of the proposer commits first. The next proposal starts from what this node has, and the epoch contains its
- * number. So two proposals of one proposer never have the same epoch, however many nodes the first one reached.
- *
- * Then the node that has copied the shard commits, so that it is a replica by its own role as soon as the others count
- * it as one. If a crash prevents that, the node treats the entry as one that it never copied, and copies the shard
- * again.
- *
- * If a crash comes between the commits, only some nodes have the newer entry. The others take it from them
- * (shard-upkeep.pg.ts).
+ * A node refuses writes of a newer epoch until it has carried out the entry, and it cannot do that while a transaction
+ * holds the shard. So a change is proposed only after the nodes of the shard have shown that none does for long.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { inLockOrder, locks } from '../../postgres/locks.ts';
-import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { settled } from '../../postgres/settled.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import type { NodeNumber, ShardNumber } from '../../model/versioning/version.ts';
-import {
-  holdersOf,
-  newest,
-  nextEpoch,
-  roleAfter,
-  type ShardEntry,
-  type ShardMap,
-  type ShardRole,
-} from '../../model/shards/entry.ts';
-import { lockEntry, putEntry, readMaps, shardConnection } from '../../collections/shard-map.pg.ts';
+import { type ShardEntry, holdersOf, type ShardMap } from '../../model/shards/entry.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { peerConnection, lockEntry, readMap } from '../../collections/shard-map.pg.ts';
+import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { settled } from '../../postgres/settled.ts';
+import { entryOf } from '../control/collection-commands.ts';
+import { decideOn, newestTopology } from '../control/store.pg.ts';
+import { shardMaps } from '../control/topology.ts';
 
 export interface ShardPlace {
   readonly collection: string;
@@ -43,189 +26,100 @@ export interface ShardPlace {
 export interface ChangeEntryOptions {
   /** All members. */
   readonly nodes: readonly ClusterNode[];
-  readonly place: ShardPlace;
   /** The entry on which the change is based. */
   readonly from: ShardEntry;
   readonly to: Pick<ShardEntry, 'replicas' | 'next'>;
-  readonly proposer: NodeNumber;
   /** Names of nodes that must be reachable for this change. */
-  readonly needed: readonly string[];
+  readonly needed?: readonly string[];
   /** A node that has copied the shard under `from`, and was verified. It becomes a replica. */
   readonly newReplica?: string;
 }
 
-/** How long to wait for other changes. Only changes wait for this lock, so this blocks nobody else. */
-const turnWithinMs = 60_000;
 /** How long to wait for writers. Short, because new writers wait behind this. */
-const lockTimeoutMs = 2000;
+const begin = 'begin; set local lock_timeout = 2000; set local statement_timeout = 2000';
 const triesMax = 8;
-/**
- * For sessions that must be sure that no entry is changed and no collection is created while they work. Run it on one
- * node after the other. If such a session freezes, the server ends it, so that it does not block others for long.
- */
-export const holdTopologySql = `set idle_session_timeout = ${2 * turnWithinMs};
-  select pg_advisory_lock(${locks.collections}), pg_advisory_lock(${locks.shardMap})`;
-/** $1: names of nodes. Returns one of them that is being removed or was removed. */
-const leavingSql = `select m.name from pgquorum.member m where m.name = any($1)
-  and (m.change is not null and not m.retired
-  or m.retired and not exists (select from pgquorum.member n where n.name = m.name and not n.retired)) limit 1`;
-
-type Opened = Session<ClusterNode>;
 
 /**
  * Returns the new entry. Throws `stale_shard_map` if the entry was changed in the meantime, and `replicas_unavailable`
  * if too few nodes can be reached.
  */
 export async function changeEntry(options: ChangeEntryOptions): Promise<ShardEntry> {
-  for (let tries = 1; ; tries += 1) {
-    try {
-      return await tryChange(options);
-    } catch (cause) {
-      if (!isPgquorumError(cause) || cause.code !== 'overloaded' || tries === triesMax) throw cause;
-      // Let the writers finish that held the locks.
-      await sleep(tries * 200);
-    }
-  }
-}
-
-async function tryChange(options: ChangeEntryOptions): Promise<ShardEntry> {
-  await using sessions = new Sessions(inLockOrder(options.nodes), {
-    ...shardConnection,
-    answerWithinMs: turnWithinMs * 2,
-  });
-  const opened = await sessions.onLive();
-  refuseMissing(opened, options);
-  const here = await lockAll(opened, options);
-  const now = newest([here.map(({ entry }) => entry)])[0]!;
-  if (now.epoch !== options.from.epoch)
-    throw new PgquorumError(
-      'stale_shard_map',
-      `another process changed shard ${now.shard} of ${now.collection} at the same time`,
-    );
-  await refuseLeaving(here, now, options.to);
-  const entry: ShardEntry = {
-    ...now,
-    ...options.to,
-    epoch: nextEpoch(now.epoch, options.proposer),
-  };
-  await settled(here.map((one) => putEntry(one.client, entry, roleOf(one, entry, options))));
-  const place = ({ node }: Here): number =>
-    node.number === options.proposer ? 0 : node.name === options.newReplica ? 1 : 2;
-  const [own, newReplica, others] = [0, 1, 2].map((at) => here.filter((one) => place(one) === at));
-  for (const group of [own!, newReplica!, others!])
-    await settled(group.map(({ client }) => client.query('commit')));
-  return entry;
-}
-
-function refuseMissing(opened: readonly Opened[], { nodes, needed, proposer }: ChangeEntryOptions): void {
-  const own = nodes.flatMap(({ name, number }) => (number === proposer ? [name] : []));
-  const missing = [...own, ...needed].filter((name) => !opened.some(({ node }) => node.name === name));
-  if (own.length === 1 && missing.length === 0 && opened.length * 2 > nodes.length) return;
-  throw new PgquorumError(
-    'replicas_unavailable',
-    own.length === 0
-      ? 'the node that requests the change is not a member of the cluster'
-      : missing.length > 0
-        ? `${missing.join(', ')} cannot be reached, but must take part in this change of the shard map`
-        : `only ${opened.length} of ${nodes.length} nodes can be reached, but a change of the shard map needs a ` +
-          'majority',
-  );
-}
-
-type Here = Opened & { readonly entry: ShardEntry; readonly role: ShardRole };
-
-async function lockAll(opened: readonly Opened[], { place }: ChangeEntryOptions): Promise<Here[]> {
-  try {
-    for (const { client } of opened)
-      await client.query(
-        `begin isolation level read committed; set local lock_timeout = ${turnWithinMs};
-          select pg_advisory_xact_lock(${locks.shardMap}); set local lock_timeout = ${lockTimeoutMs};
-          set local statement_timeout = ${lockTimeoutMs}`,
+  const { nodes, from, to, newReplica } = options;
+  const { collection, shard, epoch } = from;
+  for (let tries = 1; !(await isFree(options)); tries += 1) {
+    if (tries === triesMax)
+      throw new PgquorumError(
+        'overloaded',
+        `other transactions have written to or changed shard ${shard} of ${collection} for too long`,
       );
-    return await settled(
-      opened.map(async (one) => {
-        const found = await lockEntry(one.client, place);
-        if (found === null)
-          throw new PgquorumError(
-            'collection_not_found',
-            `collection ${place.collection} has no shard map on ${one.name}`,
-          );
-        return { ...one, ...found };
-      }),
-    );
-  } catch (cause) {
-    // A transaction of a writer stays open for too long, or waiting for the locks of several nodes took too long.
-    if (!['55P03', '57014'].includes(sqlStateOf(cause) ?? '')) throw cause;
-    throw new PgquorumError(
-      'overloaded',
-      `other transactions have written to or changed shard ${place.shard} of ${place.collection} for too long`,
-      { cause },
-    );
+    await sleep(tries * 200);
   }
+  const copied = newReplica === undefined ? {} : { copied: { node: newReplica, epoch } };
+  const { replicas, next } = to;
+  const command = { kind: 'change-shard', collection, shard, epoch, replicas, next, ...copied } as const;
+  return entryOf(await decideOn(nodes, command), from);
 }
 
-/**
- * A node that is being removed gets no more shards. The removal has checked which shards the node holds, under the same
- * locks (cluster/membership/remove-work.pg.ts).
- */
-async function refuseLeaving(
-  here: readonly Here[],
-  now: ShardEntry,
-  to: Pick<ShardEntry, 'replicas' | 'next'>,
-): Promise<void> {
-  const held = holdersOf(now);
-  const added = holdersOf({ ...now, ...to }).filter((name) => !held.includes(name));
-  if (added.length === 0) return;
-  const leaving = await settled(
-    here.map(async ({ client }) => {
-      const { rows } = await client.query<{ name: string }>(leavingSql, [added]);
-      return rows.map(({ name }) => name);
-    }),
+async function isFree({ nodes, from, to, needed = [], newReplica }: ChangeEntryOptions): Promise<boolean> {
+  const names = [...holdersOf(from), ...holdersOf(to)];
+  await using sessions = new Sessions(
+    nodes.filter(({ name }) => names.includes(name)),
+    peerConnection,
   );
-  const [name] = leaving.flat();
-  if (name !== undefined) throw new PgquorumError('membership_busy', `node ${name} is being removed`);
-}
-
-function roleOf(
-  { node, entry, role }: Here,
-  to: ShardEntry,
-  { from, newReplica }: ChangeEntryOptions,
-): ShardRole {
-  if (node.name !== newReplica) return roleAfter(node.name, role, to);
-  if (role !== 'joining' || entry.epoch !== from.epoch)
-    throw new PgquorumError(
-      'stale_shard_map',
-      `${node.name} is ${role} of the shard, so it cannot become a replica with the copied rows`,
-    );
-  return 'replica';
-}
-
-/**
- * Returns the maps by collection. For each shard, this is the newest entry that any reachable node has. A majority of
- * the nodes must be reachable.
- */
-export async function newestMaps(nodes: readonly ClusterNode[]): Promise<Map<string, ShardMap>> {
-  await using sessions = new Sessions(nodes, shardConnection);
-  const asked = await Promise.allSettled((await sessions.onLive()).map(({ client }) => readMaps(client)));
-  const maps = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
-  if (maps.length * 2 <= nodes.length)
+  const open = await sessions.onLive();
+  const missing = needed.filter((name) => !open.some((one) => one.name === name));
+  if (missing.length > 0)
     throw new PgquorumError(
       'replicas_unavailable',
-      `only ${maps.length} of ${nodes.length} nodes can be reached`,
+      `${missing.join(', ')} cannot be reached, but must take part in this change of the shard map`,
     );
-  const groups = Map.groupBy(maps.flat(), ({ collection }) => collection);
-  return new Map([...groups].map(([collection, entries]) => [collection, newest([entries])]));
+  try {
+    await settled(
+      open.map(async ({ name, client }) => {
+        const here = await transactionBegunBy(client, begin, () => lockEntry(client, from));
+        if (name === newReplica && (here?.role !== 'joining' || here.entry.epoch !== from.epoch))
+          throw new PgquorumError(
+            'stale_shard_map',
+            `${name} is ${here?.role ?? 'none'} of the shard, so it cannot become a replica with the copied rows`,
+          );
+      }),
+    );
+    return true;
+  } catch (cause) {
+    if ([lockNotAvailable, '57014'].includes(sqlStateOf(cause) ?? '')) return false;
+    throw cause;
+  }
 }
 
-export async function newestEntry(
-  nodes: readonly ClusterNode[],
-  { collection, shard }: ShardPlace,
-): Promise<ShardEntry> {
-  const entry = (await newestMaps(nodes)).get(collection)?.find((one) => one.shard === shard);
-  if (entry === undefined)
-    throw new PgquorumError(
-      'collection_not_found',
-      `collection ${collection} has no shard map with shard ${shard}`,
-    );
-  return entry;
+/**
+ * Makes sure that the future replicas and a majority of the present ones have carried out the entry. A majority of the
+ * voters is not enough: until then, a write may still reach a majority of the old replicas and none of the new ones.
+ */
+export async function requireCarriedOut(nodes: readonly ClusterNode[], entry: ShardEntry): Promise<void> {
+  const holders = nodes.filter(({ name }) => holdersOf(entry).includes(name));
+  await using sessions = new Sessions(holders, peerConnection);
+  const having = await settled(
+    (await sessions.onLive()).map(async ({ name, client }) => {
+      const here = (await readMap(client, entry.collection))[entry.shard];
+      return here !== undefined && here.epoch >= entry.epoch ? [name] : [];
+    }),
+  );
+  const lacking = holders.map(({ name }) => name).filter((name) => !having.flat().includes(name));
+  const old = holders.filter(({ name }) => entry.replicas.includes(name));
+  if (
+    lacking.length === 0 ||
+    (lacking.every((name) => entry.replicas.includes(name)) && lacking.length * 2 < old.length)
+  )
+    return;
+  throw new PgquorumError(
+    'replicas_unavailable',
+    `${lacking.join(', ')} must know of the move of shard ${entry.shard} of ${entry.collection} before it continues`,
+  );
 }
+
+/** Returns the maps by collection. */
+export const newestMaps = async (nodes: readonly ClusterNode[]): Promise<Map<string, ShardMap>> =>
+  shardMaps(await newestTopology(nodes));
+
+export const newestEntry = async (nodes: readonly ClusterNode[], place: ShardPlace): Promise<ShardEntry> =>
+  entryOf(await newestTopology(nodes), place);

@@ -22,8 +22,9 @@ import type { Logger } from '../../platform/observability/logger.process.ts';
 import { until } from '../../platform/turns.process.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import type { NodeNumber, ShardNumber } from '../../model/versioning/version.ts';
-import { changeEntry, newestEntry, type ShardPlace } from './change.pg.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { TopologyStore } from '../control/store.pg.ts';
+import { changeEntry, newestEntry, type ShardPlace, requireCarriedOut } from './change.pg.ts';
 import type { MoveArguments, ShardChange } from './move-request.ts';
 import { replaced, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
 import { copyLeftovers, copyShard, verifyShard, type CopyPlace } from './copy-shard.pg.ts';
@@ -35,7 +36,7 @@ export interface MoveOptions {
   /** All members. */
   readonly nodes: readonly ClusterNode[];
   readonly move: ShardChange;
-  readonly proposer: NodeNumber;
+
   readonly logger: Logger;
   readonly signal: AbortSignal;
   readonly keysPerSecond?: number;
@@ -63,17 +64,17 @@ export async function switchShard(options: MoveOptions): Promise<ShardEntry> {
   let entry = await newestEntry(options.nodes, place);
   if (isSwitched(entry, move)) return entry;
   await onPhase('planned', options.copied);
-  entry = await plan(options, place, entry);
+  entry = await plan(options, entry);
+  await requireCarriedOut(options.nodes, entry);
   if (move.to !== null) await copyTo(options, { place, entry, to: move.to });
   signal.throwIfAborted();
   await onPhase('switching', null);
   failpoint('shard-verified');
   return changeEntry({
     ...options,
-    place,
     from: entry,
     to: { replicas: entry.next!, next: null },
-    ...(move.to === null ? { needed: [] } : { needed: [move.to], newReplica: move.to }),
+    ...(move.to === null ? {} : { needed: [move.to], newReplica: move.to }),
   });
 }
 
@@ -86,7 +87,7 @@ const nodeOf = (nodes: readonly ClusterNode[], name: string): ClusterNode => {
   return found;
 };
 
-async function plan(options: MoveOptions, place: ShardPlace, entry: ShardEntry): Promise<ShardEntry> {
+async function plan(options: MoveOptions, entry: ShardEntry): Promise<ShardEntry> {
   const { move, nodes } = options;
   if (move.to !== null) nodeOf(nodes, move.to);
   const next = replaced(entry.replicas, move.from, move.to);
@@ -100,7 +101,12 @@ async function plan(options: MoveOptions, place: ShardPlace, entry: ShardEntry):
         'them to a node that does not hold it',
     );
   if (entry.next !== null) {
-    if (entry.next.join() === next.join()) return entry;
+    if (entry.next.join() === next.join()) {
+      // The run that planned it may have ended before it had told the nodes.
+      await using store = new TopologyStore(nodes);
+      await store.spread();
+      return entry;
+    }
     throw new PgquorumError(
       'stale_shard_map',
       `shard ${move.shard} of ${move.collection} is already being moved`,
@@ -108,7 +114,6 @@ async function plan(options: MoveOptions, place: ShardPlace, entry: ShardEntry):
   }
   const planned = await changeEntry({
     ...options,
-    place,
     from: entry,
     to: { replicas: entry.replicas, next },
     needed: move.to === null ? [] : [move.to],
@@ -163,7 +168,7 @@ export async function cleaned(
 }
 
 /** Restores the map as it was before the move, unless the shard was already switched. */
-export async function cancelMove(options: Pick<MoveOptions, 'nodes' | 'move' | 'proposer'>): Promise<void> {
+export async function cancelMove(options: Pick<MoveOptions, 'nodes' | 'move'>): Promise<void> {
   const { move, nodes } = options;
   const place = { collection: move.collection, shard: move.shard as ShardNumber };
   const entry = await newestEntry(nodes, place);
@@ -171,10 +176,8 @@ export async function cancelMove(options: Pick<MoveOptions, 'nodes' | 'move' | '
     return;
   await changeEntry({
     ...options,
-    place,
     from: entry,
     to: { replicas: entry.replicas, next: null },
-    needed: [],
   });
 }
 
@@ -191,27 +194,26 @@ export const moveWork =
     readonly keysPerSecond: number;
     readonly paces: Paces;
   }): JobWork =>
-  async (job, { home, nodes }) => {
+  async (job, { nodes }) => {
     const move = job.arguments as MoveArguments;
     const before = job.checkpoint as Checkpoint | null;
     const { signal } = job;
     const onPhase = (phase: MovePhase, copied: CopyPlace | null): Promise<void> =>
       job.report({ done: copied?.keys ?? before?.copied?.keys ?? 0, unit: 'keys' }, { phase, copied });
     // This includes a job that was cancelled while no process ran it.
-    if (job.takesBack) await cancelMove({ nodes, move, proposer: home.number });
+    if (job.takesBack) await cancelMove({ nodes, move });
     else
       await moveShard({
         ...options,
         nodes,
         move,
-        proposer: home.number,
+
         signal,
         copied: before?.copied ?? null,
         onPhase,
       }).catch(async (cause: unknown) => {
         // An error that will not go away ends the job. Undo the move here, because nobody else would.
-        if (isPgquorumError(cause) && !cause.entry.retry)
-          await cancelMove({ nodes, move, proposer: home.number });
+        if (isPgquorumError(cause) && !cause.entry.retry) await cancelMove({ nodes, move });
         throw cause;
       });
     return move;

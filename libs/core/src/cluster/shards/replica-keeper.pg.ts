@@ -123,9 +123,7 @@ export class ReplicaKeeper {
   }
 
   #change(entry: ShardEntry, replicas: readonly string[]): Promise<ShardEntry> {
-    const { node, nodes } = this.#options;
-    const to = { replicas, next: null };
-    return changeEntry({ nodes, place: entry, from: entry, to, proposer: node.number, needed: [] });
+    return changeEntry({ nodes: this.#options.nodes, from: entry, to: { replicas, next: null } });
   }
 
   #tell({ collection, shard }: ShardEntry, what: string): void {
@@ -166,7 +164,7 @@ export class ReplicaKeeper {
       this.#tell(entry, 'the shard has too few replicas: this node becomes one');
       const move = { collection, shard, from, to: node.name };
       const onPhase = (): Promise<void> => Promise.resolve();
-      await switchShard({ ...this.#options, signal, proposer: node.number, move, copied: null, onPhase });
+      await switchShard({ ...this.#options, signal, move, copied: null, onPhase });
     };
     return { entry, work };
   }

@@ -3,7 +3,6 @@
  * including moves that have already begun. So any process can continue after an interruption. Moves by other jobs that
  * conflict with this are undone in the map, and their jobs plan them again.
  */
-import type pg from 'pg';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
@@ -14,7 +13,8 @@ import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { JobWork } from '../../jobs/job.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { ShardPlacement, type PlacementSettings } from '../topology/shard-placement.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import { newestTopology } from '../control/store.pg.ts';
+import { collectionNamed } from '../control/topology.ts';
 import { changeEntry, newestMaps } from './change.pg.ts';
 import type { ShardEntry, ShardMap } from '../../model/shards/entry.ts';
 import { shardConnection } from '../../collections/shard-map.pg.ts';
@@ -26,7 +26,7 @@ export interface SpreadOptions {
   readonly cluster: string;
   /** All members that are not lost. */
   readonly nodes: readonly ClusterNode[];
-  readonly proposer: NodeNumber;
+
   readonly placement: PlacementSettings;
   readonly keysPerSecond: number;
   readonly paces: Paces;
@@ -41,11 +41,11 @@ const failuresMax = 20;
 
 /** Moves the shards to the node that placement assigns to it. */
 export async function takeShards(options: SpreadOptions, node: string): Promise<void> {
-  const home = options.nodes.find(({ number }) => number === options.proposer)!;
-  const factors = await withConnection(home.address, shardConnection, readFactors);
+  const topology = await newestTopology(options.nodes);
   const preference = await preferenceOf(options, { but: null, with: node });
   await repeat(options, node, ({ map }) => {
-    const replicationFactor = factors.get(map[0]!.collection);
+    const replicationFactor = collectionNamed(topology, map[0]!.collection).live?.definition
+      .replicationFactor;
     return replicationFactor === undefined ? [] : movesTo(node, { map, replicationFactor }, preference);
   });
 }
@@ -82,10 +82,9 @@ async function repeat(
 const undo = (options: SpreadOptions, entry: ShardEntry): Promise<ShardEntry> =>
   changeEntry({
     ...options,
-    place: entry,
+
     from: entry,
     to: { replicas: entry.replicas, next: null },
-    needed: [],
   });
 
 async function runChanges(options: SpreadOptions, changes: readonly ShardChange[]): Promise<void> {
@@ -205,25 +204,17 @@ async function lookAt(node: ClusterNode): Promise<Look> {
   }
 }
 
-async function readFactors(client: pg.Client): Promise<Map<string, number>> {
-  const { rows } = await client.query<{ name: string; factor: number }>(
-    `select c.name, (c.definition ->> 'replicationFactor')::int as factor from pgquorum.collection c
-      where c.definition ? 'replicationFactor'`,
-  );
-  return new Map(rows.map(({ name, factor }) => [name, factor]));
-}
-
 /** The job `take-shards`, with TakeArguments. It runs on the node that was added. */
 export const takeShardsWork =
   (options: Pick<SpreadOptions, 'cluster' | 'placement' | 'keysPerSecond' | 'paces' | 'logger'>): JobWork =>
-  async (job, { home, nodes }) => {
+  async (job, { nodes }) => {
     const { node } = job.arguments as TakeArguments;
     let { taken } = (job.checkpoint ?? { taken: 0 }) as { taken: number };
     await takeShards(
       {
         ...options,
         nodes,
-        proposer: home.number,
+
         signal: job.signal,
         onSwitched: (done, total) => {
           taken += 1;

@@ -1,10 +1,16 @@
 import { describe, expect, test } from '@jest/globals';
 import { placementKinds } from '../../platform/config/placement-kinds.ts';
 import { ShardPlacement } from '../topology/shard-placement.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
-import { planMap, replaced, type ShardMap } from '../../model/shards/entry.ts';
+import type { NodeNumber, ShardNumber } from '../../model/versioning/version.ts';
+import { replaced, type ShardMap } from '../../model/shards/entry.ts';
 import type { ShardChange } from './move-request.ts';
 import { inTheWay, movesFrom, movesTo } from './spread.ts';
+
+const planMap = (shards: number, replicasOf: (shard: ShardNumber) => readonly string[]): ShardMap =>
+  Array.from({ length: shards }, (_, at) => {
+    const shard = at as ShardNumber;
+    return { collection: 'docs', shard, epoch: 1, replicas: replicasOf(shard), next: null };
+  });
 
 const nodesOf = (count: number, zones: number) =>
   Array.from({ length: count }, (_, at) => ({
@@ -31,9 +37,7 @@ describe.each(placementKinds)('%s', (placement) => {
   };
   const mapOf = (count: number, given: { zones: number; shards: number; factor: number }) => {
     const preference = place(count, given.zones);
-    return planMap('docs', { shards: given.shards, replicationFactor: given.factor, epoch: 1 }, (shard) =>
-      preference({ shard }),
-    );
+    return planMap(given.shards, (shard) => preference({ shard }).slice(0, given.factor));
   };
 
   test.each([2, 5])('a node that joins %i others takes its share, and nothing else moves', (count) => {
@@ -81,7 +85,7 @@ describe.each(placementKinds)('%s', (placement) => {
 });
 
 test('what was begun goes on, and what others began is in the way', () => {
-  const [entry] = planMap('docs', { shards: 1, replicationFactor: 2, epoch: 1 }, () => ['a', 'b']);
+  const [entry] = planMap(1, () => ['a', 'b']);
   const moving = (next: string[]): ShardMap => [{ ...entry!, next }];
   const goes = { collection: 'docs', shard: 0, from: 'a', to: 'c' };
   expect(movesFrom('a', { map: moving(['c', 'b']) }, () => ['d'])).toEqual([goes]);

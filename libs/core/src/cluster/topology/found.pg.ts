@@ -1,6 +1,7 @@
 /**
- * Founding brings every listed database to the newest schema, gives it its identity, and creates the slots from which
- * its peers read. It runs at every start, and any number of processes may run it at once. It finishes what a killed
+ * Sets up databases as nodes: gives each its identity and its topology, and creates the slots from which its peers
+ * read. The first nodes found the cluster. Later ones are added by a decision of the cluster. This needs all nodes,
+ * because each has slots on all others. Any number of processes may run it at once, and it finishes what a killed
  * process began.
  *
  * Invariant: a collection can exist only where all slots exist, so no write is older than the slot that must carry it.
@@ -11,318 +12,248 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { lockBriefly } from '../../collections/catalog.pg.ts';
-import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.process.ts';
 import { answered } from '../../postgres/answered.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { keepAliveSql } from '../../postgres/lock-session.pg.ts';
 import { inLockOrder, locks } from '../../postgres/locks.ts';
-import { loadMigrations, migrate } from '../../postgres/migrate.pg.ts';
-import { Sessions } from '../../postgres/sessions.pg.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import type { NodeNumber } from '../../model/versioning/version.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
+import { newNode } from '../control/node-commands.ts';
+import { type Topology, noTopology, nodeNamed, presentNodes } from '../control/topology.ts';
+import { wantedVoters } from '../control/voters.ts';
+import { beginTopology, beginLog } from '../control/tables.pg.ts';
+import { TopologyStore } from '../control/store.pg.ts';
+import { tellNews } from '../control/upkeep.pg.ts';
+import { adoptMembers } from '../control/carry-out.pg.ts';
 import { adoptNumber } from './adopt.pg.ts';
 import { noteOwn } from './identity.pg.ts';
-import { checkServer } from './check-server.pg.ts';
 import { makeSlot, type SlotWait } from '../../changelog/wal/make-slot.pg.ts';
-import { edgeSlot, logSlot, publicationName, type LogKind } from '../../model/names.ts';
+import { edgeSlot, logSlot, publicationName } from '../../model/names.ts';
 import { joinNode } from '../membership/join.pg.ts';
-import {
-  isRemoved,
-  isRemovedNumber,
-  joinMembers,
-  resolveNodes,
-  sameNames,
-  type MemberRow,
-  type ResolvedNodes,
-} from '../membership/members.ts';
-import { lookAtNode, readMembers } from '../membership/members.pg.ts';
+import { sameNames } from '../membership/members.ts';
 import { sealAddress } from '../membership/seal-address.process.ts';
+import { assignNumbers, type FoundNode } from '../../model/node-numbers.ts';
 import {
-  assignNumbers,
-  checkJoinsAlone,
-  joining,
-  type FoundNode,
-  type KnownNode,
-} from '../../model/node-numbers.ts';
+  type SurveyOptions,
+  survey,
+  type Survey,
+  readLook,
+  addressesIn,
+  judged,
+  updateSchema,
+  type Look,
+} from './survey.pg.ts';
 
-export interface FoundOptions {
-  readonly nodes: readonly NodeAddress[];
-  readonly cluster: string;
-  readonly log: LogKind;
+export interface FoundOptions extends SurveyOptions {
   readonly signal?: AbortSignal;
   /** Called if the creation of a slot takes long, with what it waits for. */
   readonly onWaiting?: SlotWait['onWaiting'];
-  /**
-   * Name of a node that is added while the cluster runs. Its address is stored in the databases, for processes that do
-   * not have the node in their lists.
-   */
-  readonly adding?: string;
-  /** Called under the founding locks, before anything is written. Throws if something prevents the founding. */
-  readonly check?: (members: readonly MemberRow[], joining: readonly string[]) => void;
 }
 
-/** How often the members that the nodes know may differ from the list before founding gives up. */
+/** How often the nodes of the cluster may change during an attempt before founding gives up. */
 const listsMax = 10;
 
-/**
- * Returns all nodes of the cluster: the listed nodes without those that were removed, and the nodes that were added
- * while the cluster ran.
- */
+/** Returns all nodes of the cluster. Throws if one of them cannot take part. */
 export async function foundCluster(options: FoundOptions): Promise<ClusterNode[]> {
-  let { nodes } = options;
   for (let tries = 0; tries < listsMax; tries += 1) {
-    const found = await foundListed({ ...options, nodes });
-    if (found.kind === 'founded') return found.nodes;
-    nodes = found.resolved.nodes;
+    const nodes = await setUp(options, await survey(options));
+    if (nodes !== null) return nodes;
   }
   throw new PgquorumError('not_ready', 'the members of the cluster changed during every attempt: try again');
 }
 
-type Founding =
-  | { readonly kind: 'founded'; readonly nodes: ClusterNode[] }
-  /** Nothing was done, because the list is out of date. `resolved` contains the right nodes. */
-  | { readonly kind: 'listed otherwise'; readonly resolved: ResolvedNodes };
-
 const answerWithinMs = 10_000;
-
 /** Without this, the server would keep the lock for hours after the machine of the process has died. */
 const keepAlive = { text: keepAliveSql, query_timeout: answerWithinMs };
 
-async function foundListed(options: FoundOptions): Promise<Founding> {
-  await using sessions = new Sessions(options.nodes, { application: 'pgquorum founding' });
-  const open = await sessions.onAll();
-  for (const { client } of open) await client.query(keepAlive);
-  return await answered(open, () =>
-    foundOn(
-      options,
-      open.map(({ client }) => client),
-    ),
-  );
-}
+type Open = Session<NodeAddress>;
 
-async function foundOn(options: FoundOptions, clients: readonly pg.Client[]): Promise<Founding> {
-  const migrations = await loadMigrations();
-  // Look before anything is created. A removed node must not be changed, and neither must a database of another cluster
-  // or node.
-  const looks = await Promise.all(
-    clients.map((client, at) =>
-      lookAtNode(client, { name: options.nodes[at]!.name, cluster: options.cluster }),
-    ),
-  );
-  const looked = resolved(
-    options,
-    looks.map(({ members }) => members),
-  );
-  if (looked !== null) return looked;
-  for (const { other } of looks) if (other !== null) throw other;
-  await settled(
-    clients.map(async (client, at) => {
-      await checkServer(client, options.nodes[at]!.name);
-      await migrate(client, migrations);
-      await renewTriggers(client);
-    }),
-  );
-  // The lists of different processes have different orders. Locking in one order avoids deadlocks.
-  for (const node of inLockOrder(options.nodes))
-    await clients[options.nodes.indexOf(node)]!.query(`select pg_advisory_lock(${locks.membership})`);
-  const views = await Promise.all(clients.map(readMembers));
-  return resolved(options, views) ?? { kind: 'founded', nodes: await foundLocked(options, clients, views) };
-}
-
-/**
- * Refuses the old database of a removed node if its address is still in a list. A new node may have the same name by
- * now, and must not lose its place to the old database.
- */
-function refuseRemoved(known: readonly KnownNode[], members: readonly MemberRow[]): void {
-  const gone = known.find(({ identity }) => identity !== null && isRemovedNumber(identity.number, members));
-  if (gone !== undefined)
-    throw new PgquorumError(
-      'node_removed',
-      `node ${gone.name}: the database at this address belongs to a removed node`,
-    );
-}
-
-/** A node cannot begin to join while another node joins or leaves. */
-function checkFounding(
-  { check }: FoundOptions,
-  known: readonly KnownNode[],
-  members: readonly MemberRow[],
-): void {
-  check?.(
-    members,
-    known.filter(({ identity }) => identity?.joining === true).map(({ name }) => name),
-  );
-  checkJoinsAlone(known);
-  const fresh = known.findLast(({ identity }) => identity === null);
-  const going = members.find(({ change, retired }) => change !== null && !retired);
-  if (fresh !== undefined && going !== undefined)
-    throw new PgquorumError(
-      'not_ready',
-      `node ${fresh.name} cannot join while node ${going.name} is leaving`,
-    );
-}
-
-/** Returns null if the list matches the members that the nodes know. */
-function resolved(
-  { nodes, adding }: FoundOptions,
-  views: readonly (readonly MemberRow[])[],
-): Extract<Founding, { kind: 'listed otherwise' }> | null {
-  const found = resolveNodes(nodes, joinMembers(views), adding);
-  return sameNames(found.nodes, nodes) ? null : { kind: 'listed otherwise', resolved: found };
-}
-
-/**
- * Holds the founding lock of these nodes while `work` runs. Only one process at a time can found, add or remove nodes.
- */
-export async function withFoundingLocks<T>(
-  nodes: readonly ClusterNode[],
-  work: (clients: ReadonlyMap<string, pg.Client>) => Promise<T>,
+/** Only one process at a time can set up nodes or begin a Raft group. */
+export async function withMembershipLocks<T>(
+  nodes: readonly NodeAddress[],
+  work: (open: readonly Open[]) => Promise<T>,
 ): Promise<T> {
   // Closing the connections releases the locks.
-  await using sessions = new Sessions(inLockOrder(nodes), { application: 'pgquorum membership' });
+  await using sessions = new Sessions(nodes, { application: 'pgquorum founding' });
   const open = await sessions.onAll();
-  for (const { client } of open) {
-    await client.query(keepAlive);
-    await client.query(`select pg_advisory_lock(${locks.membership})`);
-  }
-  return await work(new Map(open.map(({ name, client }) => [name, client])));
+  for (const { client } of open) await client.query(keepAlive);
+  await answered(open, async () => {
+    for (const { client } of inLockOrder(open))
+      await client.query(`select pg_advisory_lock(${locks.membership})`);
+  });
+  return await work(open);
 }
 
-async function foundLocked(
+/** Returns null if the nodes of the cluster have changed since the survey. */
+export async function setUp(options: FoundOptions, surveyed: Survey): Promise<ClusterNode[] | null> {
+  for (const { problem } of surveyed.looks) if (problem !== null) throw problem;
+  const addresses = surveyed.looks.map(({ address }) => address);
+  return withMembershipLocks(addresses, async (open) => {
+    const found = await answered(open, () =>
+      settled(open.map(({ client, node }) => readLook(client, node, options.cluster))),
+    );
+    const topology = found.map((look) => look.topology).reduce((a, b) => (b.index > a.index ? b : a));
+    if (!sameNames(addressesIn(topology, options), addresses)) return null;
+    const places = open.map((one, at) => ({ ...one, ...judged(found[at]!, topology, options) }));
+    for (const { problem } of places) if (problem !== null) throw problem;
+    await answered(open, () =>
+      settled(places.map(async ({ identity, client, name }) => identity ?? updateSchema(client, name))),
+    );
+    return topology.index === 0 ? foundFirst(options, places) : admit(options, places, topology);
+  });
+}
+
+type Place = Open & Look;
+
+const describe = ({ address }: Place, all: readonly Place[]) => ({
+  ...address,
+  url: sealAddress(
+    address.url,
+    all.map((place) => place.address),
+  ),
+  role: 'voter' as const,
+});
+
+/** The topology is written last. So wherever there is one, all founders have their slots. */
+async function foundFirst(options: FoundOptions, places: readonly Place[]): Promise<ClusterNode[]> {
+  const numbers = assignNumbers(places.map(({ identity }) => identity));
+  const founders = places.map((place, at) => newNode(describe(place, places), numbers[at]!));
+  const topology: Topology = {
+    ...noTopology,
+    index: 1,
+    nodes: new Map(founders.map((node) => [String(node.member), node])),
+  };
+  return answered(places, async () => {
+    // An attempt that was interrupted may have had another list.
+    for (const { client, identity } of places)
+      if (identity !== null)
+        await client.query('delete from pgquorum.member; update pgquorum.node set members_index = 0');
+    const nodes = await settled(places.map((place) => writeIdentity(place, options, topology)));
+    await makeEdges(options, places, nodes);
+    const voters = wantedVoters(topology).toSorted((a, b) => a - b);
+    for (const [at, { client, name }] of places.entries()) {
+      const { member } = founders[at]!;
+      await transaction(client, async () => {
+        await beginTopology(client, topology, { cluster: options.cluster, name, member });
+        await beginLog(client, topology, { member, term: 1, voters });
+      });
+    }
+    return nodes;
+  });
+}
+
+/** Adds the listed nodes that are new. If one of them has to wait, the others are set up before this throws. */
+async function admit(
   options: FoundOptions,
-  clients: readonly pg.Client[],
-  views: readonly (readonly MemberRow[])[],
+  listed: readonly Place[],
+  known: Topology,
 ): Promise<ClusterNode[]> {
-  const members = joinMembers(views);
-  const known = await Promise.all(
-    clients.map((client, at) => readKnown(client, { name: options.nodes[at]!.name, members: views[at]! })),
-  );
-  refuseRemoved(known, members);
-  checkFounding(options, known, members);
-  await adoptNumbers(clients, known);
-  const numbered = assignNumbers(options.cluster, options.log, known);
-  const joiners = joining(known);
-  const isJoiner = (at: number): boolean => joiners.includes(numbered[at]!.name);
-  const like = clients.find((_, at) => !isJoiner(at));
+  await using store = new TopologyStore(listed.map(({ address }) => address));
+  const { topology, refusal } = await register(store, listed, known);
+  const places = listed.filter(({ name }) => nodeNamed(topology, name) !== undefined);
+  const nodes = await answered(places, async () => {
+    const found: ClusterNode[] = [];
+    // New nodes first: the others must not name a node whose database cannot say that it is joining.
+    for (const place of places.toSorted((a, b) => Number(a.isSetUp) - Number(b.isSetUp))) {
+      const { client, name } = place;
+      found[places.indexOf(place)] = await writeIdentity(place, options, topology);
+      const { member } = nodeNamed(topology, name)!;
+      await beginTopology(client, topology, { cluster: options.cluster, name, member });
+    }
+    // A node may have changed its number, and could not tell the cluster yet.
+    for (const { client, name } of places)
+      for (const { identity } of places)
+        if (identity !== null && identity.name !== name) await adoptNumber(client, identity);
+    await makeEdges(options, places, found);
+    return found;
+  });
+  for (const { name, joining } of presentNodes(topology))
+    if (joining === 'preparing') await store.decide({ kind: 'activate-node', name });
+  if (refusal !== null) throw refusal;
+  return nodes;
+}
+
+async function register(
+  store: TopologyStore,
+  places: readonly Place[],
+  known: Topology,
+): Promise<{ topology: Topology; refusal: unknown }> {
+  let topology = known;
+  for (const {
+    name,
+    address: { zone },
+  } of places)
+    if (zone !== (nodeNamed(topology, name)?.zone ?? zone))
+      topology = await store.propose({ kind: 'describe-node', name, zone });
+  const fresh = places.filter(({ name }) => nodeNamed(topology, name) === undefined);
+  if (fresh.length === 0) return { topology, refusal: null };
+  const members = places.filter(({ isSetUp }) => isSetUp);
+  // A node may have finished joining a moment ago.
+  for (const { client } of members) await tellNews(store, client, topology);
   // Take the lock that joining needs before the new node is registered. Otherwise the node could be registered and then
   // be unable to join, and every process that starts would wait for it.
-  if (like !== undefined && known.some(({ identity }, at) => identity === null && isJoiner(at)))
+  const like = members.find(({ identity }) => !identity!.joining)?.client;
+  if (like !== undefined)
     await lockBriefly(like, () => like.query(`select pg_advisory_lock(${locks.collections})`));
-  for (const [at, client] of clients.entries())
-    await writeIdentity(client, options, numbered, { at, joins: isJoiner(at), members });
-  for (const [at, client] of clients.entries())
-    await makeSources(clients, numbered, at, client, options, isJoiner(at));
-  for (const [at, client] of clients.entries()) {
-    if (!isJoiner(at)) continue;
-    const others = numbered.filter((_, other) => other !== at);
-    await joinNode({ ...options, joiner: numbered[at]!, client, others, like });
+  for (const place of fresh) {
+    if (place.identity !== null)
+      throw new PgquorumError(
+        'node_misfit',
+        `node ${place.name} was set up with other nodes than those of this cluster`,
+      );
+    try {
+      topology = await store.propose({ kind: 'add-node', ...describe(place, places) });
+    } catch (refusal) {
+      return { topology, refusal };
+    }
   }
-  return numbered.map((node, at) => ({ ...node, address: options.nodes[at]!, joining: isJoiner(at) }));
+  return { topology, refusal: null };
 }
 
-async function readKnown(
-  client: pg.Client,
-  { name, members }: Pick<KnownNode, 'name' | 'members'>,
-): Promise<KnownNode> {
-  const identity = await client.query<NonNullable<KnownNode['identity']>>(
-    'select cluster, name, number, spare, zone, log, joining_since is not null as joining from pgquorum.node',
-  );
-  const collections = await client.query<{ count: number }>(
-    'select count(*)::int as count from pgquorum.collection',
-  );
-  return {
-    name,
-    identity: identity.rows[0] ?? null,
-    members,
-    collections: collections.rows[0]!.count,
-  };
-}
-
-/** Tells each node which other nodes changed their numbers while it was away. */
-async function adoptNumbers(clients: readonly pg.Client[], known: readonly KnownNode[]): Promise<void> {
-  for (const [at, client] of clients.entries())
-    for (const other of known)
-      if (other.identity !== null && other.name !== known[at]!.name)
-        await adoptNumber(client, { ...other.identity, name: other.name });
-}
-
+/** Gives the database its number if it has none, and tells it of the other nodes. */
 async function writeIdentity(
-  client: pg.Client,
-  options: FoundOptions,
-  numbered: readonly FoundNode[],
-  {
-    at,
-    joins,
-    members,
-  }: { readonly at: number; readonly joins: boolean; readonly members: readonly MemberRow[] },
-): Promise<void> {
-  const self = numbered[at]!;
-  await client.query('begin');
-  // If a node has started to use its spare number since it was asked, it has no spare number now.
-  await client.query(
-    `insert into pgquorum.node (cluster, name, number, spare, zone, log, joining_since, system_identifier, timeline,
-      started)
-     values ($1, $2, $3, $4, $5, $6, case when $7 then clock_timestamp() end,
-     coalesce((select system_identifier::text from pg_control_system()), 'unknown'),
-     substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8), pg_postmaster_start_time())
-     on conflict (only_row) do update set zone = excluded.zone,
-     spare = case when node.number = excluded.number then coalesce(node.spare, excluded.spare) else node.spare end`,
-    [options.cluster, self.name, self.number, self.spare, options.nodes[at]!.zone, options.log, joins],
-  );
-  await client.query(
-    `insert into pgquorum.member (number, name, zone, spare, retired, url, weight, change)
-     select m.number, m.name, m.zone, m.spare, m.retired, m.url, m.weight, m.change
-     from jsonb_to_recordset($1::jsonb) as
-     m(number smallint, name text, zone text, spare boolean, retired boolean, url text, weight float8, change text)
-     on conflict (number) do update set zone = excluded.zone, url = coalesce(excluded.url, member.url),
-     weight = case when excluded.url is null then member.weight else excluded.weight end
-       where member.zone <> excluded.zone or excluded.url is distinct from member.url`,
-    [JSON.stringify(memberRows(options, numbered, members))],
-  );
-  await client.query(
-    'insert into pgquorum.heartbeat (number, at) values ($1, clock_timestamp()) on conflict do nothing',
-    [self.number],
-  );
-  await client.query('commit');
+  { client, name, address, identity }: Place,
+  { cluster, log }: FoundOptions,
+  topology: Topology,
+): Promise<ClusterNode> {
+  const self = nodeNamed(topology, name)!;
+  const joining = identity?.joining ?? self.joining === 'copying';
+  if (identity === null)
+    await client.query(
+      `with beat as (insert into pgquorum.heartbeat (number, at) values ($3, clock_timestamp()) on conflict do nothing)
+       insert into pgquorum.node (cluster, name, number, spare, zone, log, joining_since, system_identifier, timeline,
+         started)
+       values ($1, $2, $3, $4, $5, $6, case when $7 then clock_timestamp() end,
+         coalesce((select system_identifier::text from pg_control_system()), 'unknown'),
+         substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8), pg_postmaster_start_time())`,
+      [cluster, name, self.number, self.spare, self.zone, log, joining],
+    );
+  await adoptMembers(client, topology, self);
   await noteOwn(client);
+  const { number, spare } = identity ?? (self as FoundNode);
+  return { name, number, spare, address, joining };
 }
 
-/** The current members, and the removed ones. They are kept because a number is never given out again. */
-function memberRows(
-  { nodes, adding }: FoundOptions,
-  numbered: readonly FoundNode[],
-  members: readonly MemberRow[],
-): MemberRow[] {
-  const now = numbered.flatMap((node, at): MemberRow[] => {
-    const { zone, url, weight } = nodes[at]!;
-    const before = members.find(({ number }) => number === (node.number as number));
-    // Store an address only for a node that the lists of other processes may lack. Other processes may reach the listed
-    // nodes at other addresses than this process does.
-    const kept =
-      node.name === adding
-        ? {
-            url: sealAddress(
-              url,
-              nodes.filter(({ name }) => name !== adding),
-            ),
-            weight,
-          }
-        : { url: before?.url ?? null, weight: before?.weight ?? 1 };
-    const row = { name: node.name, zone, retired: false, change: before?.change ?? null };
-    return [
-      { ...row, ...kept, number: node.number, spare: false },
-      ...(node.spare === null
-        ? []
-        : [{ ...row, number: node.spare, spare: true, url: null, weight: 1, change: null }]),
-    ];
-  });
-  return [
-    ...now,
-    ...members.filter(
-      ({ name, number }) => isRemoved(name, members) && !now.some((one) => one.number === number),
-    ),
-  ];
+async function makeEdges(
+  options: FoundOptions,
+  places: readonly Place[],
+  nodes: readonly ClusterNode[],
+): Promise<void> {
+  const clients = places.map(({ client }) => client);
+  for (const at of nodes.keys()) await makeSources(clients, nodes, at, options);
+  const like = clients.find((_, at) => nodes[at]!.joining !== true);
+  for (const [at, joiner] of nodes.entries())
+    if (joiner.joining === true)
+      await joinNode({
+        ...options,
+        joiner,
+        client: clients[at]!,
+        others: nodes.filter((node) => node !== joiner),
+        like,
+      });
 }
 
 /**
@@ -331,13 +262,13 @@ function memberRows(
  */
 async function makeSources(
   clients: readonly pg.Client[],
-  numbered: readonly FoundNode[],
+  numbered: readonly ClusterNode[],
   at: number,
-  client: pg.Client,
   options: FoundOptions,
-  joins: boolean,
 ): Promise<void> {
   const target = numbered[at]!;
+  const client = clients[at]!;
+  const joins = target.joining === true;
   if (options.log === 'kafka') {
     await makeSource({
       target: client,
@@ -345,7 +276,7 @@ async function makeSources(
       number: target.number,
       log: 'capture',
       slot: logSlot(options.cluster, target.number),
-      wait: { ...options, node: options.nodes[at]! },
+      wait: { ...options, node: target.address },
     });
     if (joins) return;
     for (const node of numbered.filter((node) => node.number !== target.number)) {
@@ -366,7 +297,7 @@ async function makeSources(
       number: node.number,
       log: 'wal',
       slot: edgeSlot(options.cluster, node.number, target.number),
-      wait: { ...options, node: options.nodes[index]! },
+      wait: { ...options, node: node.address },
     });
   }
 }

@@ -8,12 +8,14 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { pauseTogether, type Turns } from '../../platform/turns.process.ts';
-import { adoptCollections } from '../membership/adopt-collections.pg.ts';
 import { closeReturned } from '../membership/returned.pg.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { dropPurged } from '../../replication/purging/drop-purged.pg.ts';
+import { TopologyStore, newestTopology } from '../control/store.pg.ts';
+import { nextNumber } from '../control/topology.ts';
+import { carryOutAll } from '../control/upkeep.pg.ts';
 import { adoptNumber, type PeerIdentity } from './adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -27,8 +29,8 @@ export interface IdentityOptions {
   readonly aliveMs: number;
   readonly logger: Logger;
   /**
-   * Called if a node has another number than this process knows. Everything that the process runs for the node must
-   * restart.
+   * Called if a node has another number than this process knows. The loops that use that number must
+   * start again.
    */
   readonly onRenumbered: () => void;
 }
@@ -55,7 +57,6 @@ interface PeerFacts extends PeerIdentity {
   readonly retired: boolean;
   readonly spare_used: boolean;
   readonly numbers: readonly number[];
-  readonly highest: number;
   readonly removed: boolean;
 }
 
@@ -98,7 +99,6 @@ const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembe
     exists (select from pgquorum.member m where m.number = $2 and m.retired) as retired,
     exists (select from pgquorum.member m where m.number = $3 and not m.spare) as spare_used,
     array(select m.number from pgquorum.member m where m.name = $1 and not m.spare) as numbers,
-    (select coalesce(max(m.number), 0) from pgquorum.member m) as highest,
     coalesce((select bool_and(m.retired) or bool_or(m.number = $2 and m.retired and m.change is not null)
     from pgquorum.member m where m.name = $1), false) as removed
   from pgquorum.node n left join pgquorum.remembered r on r.name = $1`;
@@ -188,17 +188,26 @@ class IdentityWatch {
           { reason: verdict.reason },
           'this is not the database that the other nodes know under its number: the node takes a new number',
         );
+        const peerFacts = [...known.values()];
+        const isUsed = own.spare === null || peerFacts.some((peer) => peer.spare_used);
+        const number = isUsed ? await this.#drawNumber() : own.spare!;
+        const former = peerFacts.flatMap(({ numbers }) => numbers);
         await this.#patiently((patient) =>
-          startRenumbering(patient, own, {
-            peers: [...known.values()],
-            all: known.size === peers.length,
-            reason: verdict.reason,
-          }),
+          startRenumbering(patient, own, { number, former, reason: verdict.reason }),
         );
         const now = (await client.query<OwnFacts>(ownSql)).rows[0]!;
         return this.#finish(client, now, signal);
       }
     }
+  }
+
+  /** For a node whose spare number was used. This needs a majority of the voters. */
+  async #drawNumber(): Promise<number> {
+    const { node, peers } = this.#options;
+    await using store = new TopologyStore([node, ...peers]);
+    const number = nextNumber(await store.read());
+    await store.propose({ kind: 'draw-number', name: node.name, number });
+    return number;
   }
 
   /**
@@ -281,15 +290,15 @@ class IdentityWatch {
         );
       if (rows[0]?.able === true) peers.push(peer);
     }
-    const [first] = peers;
-    if (first === undefined)
+    if (peers.length === 0)
       return logger.warn(
-        'no other node can say which collections or rows were dropped or deleted after the backup: this node ' +
-          'keeps them',
+        'no other node can say which rows were deleted after the backup: this node keeps them',
       );
+    const others = this.#options.peers.map(({ address }) => address);
+    const topology = await newestTopology(others);
     // There is no deadline for answers, because a collection may be large.
     await withConnection(node.address, { application: 'pgquorum collections' }, async (client) => {
-      await adoptCollections({ name: node.name, client, peer: first, logger });
+      await carryOutAll(client, topology, { peers: others, logger });
       await dropPurged({ client, peers, logger, signal });
     });
   }

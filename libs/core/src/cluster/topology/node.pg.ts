@@ -91,7 +91,11 @@ interface NodeOptions {
   readonly application: string;
   readonly probeEveryMs?: number | undefined;
   /** `wasAway`: the node did not answer before. */
-  readonly onAnswer: (node: Node, answer: ProbeAnswer, wasAway: boolean) => void;
+  readonly onAnswer: (
+    node: Node,
+    answer: ProbeAnswer,
+    probe: { wasAway: boolean; askedAtMs: number },
+  ) => void;
 }
 
 export class Node {
@@ -358,7 +362,8 @@ export class Node {
       this.#leaving = answer.leaving;
       this.#changed = answer.changed;
       // Report the answer before the node counts as up. By then it must be known what the node has missed.
-      if (!this.#closed) this.#onAnswer(this, answer, this.#breaker.keepsOut);
+      if (!this.#closed)
+        this.#onAnswer(this, answer, { wasAway: this.#breaker.keepsOut, askedAtMs: beganMs });
       const atMs = performance.now();
       this.#clock = { ...takeSample(answer.followed.nowMs, beganMs, atMs), atMs };
       this.#problem = null;

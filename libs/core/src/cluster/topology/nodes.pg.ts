@@ -19,6 +19,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { CatchingUp } from './catching-up.ts';
 import { Node, type KnownNode } from './node.pg.ts';
 import type { WaitingNode } from './open-cluster.pg.ts';
+import { Revisions } from './revisions.ts';
 
 export interface NodesOptions {
   /** Connections to each node, without those for probes and status. */
@@ -37,6 +38,8 @@ export interface NodesOptions {
   readonly waiting?: readonly WaitingNode[];
 }
 
+const firstLookMs = 500;
+
 export class Nodes {
   #all: readonly Node[];
   #byName: ReadonlyMap<string, Node>;
@@ -46,6 +49,9 @@ export class Nodes {
   readonly #views = new Map<string, readonly MemberRow[]>();
   #joined: readonly MemberRow[] | null = null;
   readonly #catchingUp = new CatchingUp();
+  readonly #revisions = new Revisions();
+  /** Node -> the index of its topology. */
+  readonly #decided = new Map<string, number>();
   readonly #listeners = new Set<() => void>();
   readonly #closing = new Set<Promise<void>>();
   /** Listed nodes that could not join yet, and why. They are used as soon as the other nodes know them as members. */
@@ -72,7 +78,7 @@ export class Nodes {
       othersMax,
       application,
       probeEveryMs,
-      onAnswer: (from, { members, followed }, wasAway) => {
+      onAnswer: (from, { members, followed, decided, revisions }, { wasAway, askedAtMs }) => {
         if (!this.#all.includes(from)) return;
         if (isRemovedNumber(followed.number, this.members))
           throw new PgquorumError(
@@ -80,6 +86,8 @@ export class Nodes {
             'the database at its address belongs to a removed node',
           );
         this.#catchingUp.answered(from.name, followed, wasAway);
+        this.#revisions.answered(from.name, revisions, { askedAtMs, atMs: performance.now(), wasAway });
+        this.#decided.set(from.name, decided);
         this.#learnMembers(from, members);
       },
     });
@@ -149,6 +157,8 @@ export class Nodes {
       this.#views.delete(node.name);
       this.#joined = null;
       this.#catchingUp.forget(node.name);
+      this.#revisions.forget(node.name);
+      this.#decided.delete(node.name);
       const closing = node.close().finally(() => this.#closing.delete(closing));
       this.#closing.add(closing);
     }
@@ -168,9 +178,30 @@ export class Nodes {
     await within(deadline, Promise.all(asked.flatMap(({ waited, answer }) => (waited ? [answer] : []))));
   }
 
+  /** Probes all nodes, and waits briefly for those that answer. */
+  async lookSoon(): Promise<void> {
+    await Promise.all(this.#all.map((node) => node.isProbed(firstLookMs)));
+  }
+
+  /** For a caller that has just changed a collection. A node that lacks the change now was left out of it. */
+  async learnChange(collection: string, deadline: Deadline): Promise<void> {
+    await this.lookAgain(deadline);
+    this.#revisions.settle(collection);
+  }
+
   /** Returns the name for a number. A node keeps its name when it changes its number. */
   nameOf(number: number): string {
     return this.#nameByNumber.get(number) ?? String(number);
+  }
+
+  /** The node has not carried out the last change of the collection, so it must get no requests for it. */
+  lacks(node: Node, collection: string): boolean {
+    return this.#revisions.lacks(node.name, collection);
+  }
+
+  /** Whether another node had a newer topology when they were last asked. */
+  missesDecisions(name: string): boolean {
+    return (this.#decided.get(name) ?? Infinity) < Math.max(...this.#decided.values());
   }
 
   /** The node was away, and still lacks writes that the others accepted in the meantime. */
@@ -210,12 +241,13 @@ export class Nodes {
 
   /**
    * Returns all nodes, nearest first. Equally near nodes take turns. Late nodes come after the other nodes that are up.
+   * With a collection, nodes that lack its last change are left out.
    */
-  anyOrder(): Node[] {
+  anyOrder(collection?: string): Node[] {
     this.#turn = (this.#turn + 1) % Math.max(1, this.all.length);
     const turned = [...this.all.slice(this.#turn), ...this.all.slice(0, this.#turn)];
     const ordered = this.inOrder(
-      turned.map((node) => node.name),
+      turned.flatMap((node) => (collection !== undefined && this.lacks(node, collection) ? [] : node.name)),
       'nearest',
     );
     const rank = (node: Node) => (node.isUp ? Number(node.isLate) + Number(this.isBehind(node)) : 3);

@@ -16,6 +16,10 @@ export interface ProbeAnswer {
   /** Collections whose table was dropped, renamed or replaced on this node. */
   readonly changed: readonly ChangedTable[];
   readonly followed: Followed;
+  /** The index of its topology. */
+  readonly decided: number;
+  /** Collection -> the revision that the node has carried out. */
+  readonly revisions: Readonly<Record<string, number>>;
 }
 
 const probeSql = `select n.joining_since is not null as joining,
@@ -23,7 +27,8 @@ const probeSql = `select n.joining_since is not null as joining,
     (select coalesce(json_agg(json_build_object('number', m.number, 'name', m.name, 'zone', m.zone, 'spare', m.spare,
     'retired', m.retired, 'url', m.url, 'weight', m.weight, 'change', m.change)), '[]') from pgquorum.member m) as
     members,
-    ${changedTablesSql} as changed,
+    ${changedTablesSql} as changed, (select coalesce(max(t.index), 0)::float8 from pgquorum.topology t) as decided,
+  (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.carried_out o) as revisions,
     json_build_object('number', n.number, 'nowMs', extract(epoch from clock_timestamp()) * 1000, 'position',
     (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end -
     '0/0'::pg_lsn)::float8,

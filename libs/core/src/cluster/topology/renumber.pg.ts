@@ -3,7 +3,7 @@
  *
  * Invariants and their reasons:
  * - Only one history uses a number. The spare number was never used for writes. A number that any node has seen in use
- *   is not taken. If there is no unused spare number, a new number is drawn, and all nodes must be asked for that.
+ *   is not taken. If there is no unused spare number, the cluster decides on a new one.
  * - Edges wait for the confirmation of the server. So its unconfirmed writes under the old number have not left the
  *   node, and can get dots of the new number. Before that, this waits for transactions that drew the old number. All
  *   other writes keep their dots, because other nodes have them: writes of a confirmed server, and writes that reached
@@ -27,19 +27,11 @@ import { beginResync } from '../../changelog/resync-state.pg.ts';
 import { keepMember, type PeerIdentity } from './adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 
-/** What a peer knows about this node. */
-interface PeerMemory extends PeerIdentity {
-  readonly spare_used: boolean;
-  /** All numbers that this node has had. */
-  readonly numbers: readonly number[];
-  /** The highest number that the peer knows, including spare numbers. */
-  readonly highest: number;
-}
-
 export interface RenumberingOptions {
-  readonly peers: readonly PeerMemory[];
-  /** Whether all peers were asked. */
-  readonly all: boolean;
+  /** A number that was never used for writes. */
+  readonly number: number;
+  /** All numbers of this node that its peers know. */
+  readonly former: readonly number[];
   readonly reason: string;
 }
 
@@ -47,26 +39,14 @@ export interface RenumberingOptions {
 export async function startRenumbering(
   client: pg.Client,
   own: PeerIdentity,
-  { peers, all, reason }: RenumberingOptions,
+  { number, former, reason }: RenumberingOptions,
 ): Promise<void> {
   await transaction(client, async () => {
-    const { rows } = await client.query<{ number: number; fresh: number; confirmed: boolean }>(
-      `select n.number, (select max(m.number) + 1 from pgquorum.member m)::int as fresh, ${confirmedSql} as confirmed
-        from pgquorum.node n where n.number = $1 and n.former is null for update`,
+    const { rows } = await client.query<{ confirmed: boolean }>(
+      `select ${confirmedSql} as confirmed from pgquorum.node n where n.number = $1 and n.former is null for update`,
       [own.number],
     );
     if (rows.length === 0) throw new PgquorumError('not_ready', 'the node is already taking a new number');
-    const burnt = own.spare === null || peers.some((peer) => peer.spare_used);
-    if (burnt && !all)
-      throw new PgquorumError(
-        'not_ready',
-        'the node has no spare number, and can get one only when all nodes can be reached',
-      );
-    const fresh = Math.max(
-      rows[0]!.fresh,
-      ...peers.flatMap((peer) => [peer.number + 1, (peer.spare ?? 0) + 1, peer.highest + 1]),
-    );
-    const number = burnt ? fresh : own.spare!;
     // A write may already have stored where the unconfirmed writes begin. If not, they begin here. A confirmed server
     // has none.
     await client.query(
@@ -91,7 +71,7 @@ export async function startRenumbering(
       `insert into pgquorum.member (number, name, zone, spare, retired) select distinct u.number, $2, $3, false, true
         from unnest($1::smallint[]) u(number)
        on conflict (number) do update set spare = false, retired = true`,
-      [peers.flatMap(({ numbers }) => numbers), own.name, own.zone],
+      [former, own.name, own.zone],
     );
     await keepMember(client, { ...own, number, spare: null });
     await tellEvent(client, 'resync', {

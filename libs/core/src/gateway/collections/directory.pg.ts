@@ -14,14 +14,10 @@ import {
 import type { AttachRequest } from '../../cluster/attach/attach-request.ts';
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import {
-  changeCollection,
-  createCollection,
-  dropCollection,
   listCollections,
   measureCollection,
   readCollection,
   type CollectionRow,
-  type DefinitionCheck,
 } from '../../collections/catalog.pg.ts';
 import { detachCollection } from '../../cluster/attach/detach.pg.ts';
 import type { TableName } from '../../cluster/attach/existing-table.ts';
@@ -30,11 +26,19 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn, isOver, within } from '../../postgres/session.pg.ts';
 import { coverShards } from '../../model/shards/cover.ts';
-import { newest, type ShardMap } from '../../model/shards/entry.ts';
+import { newest } from '../../model/shards/entry.ts';
 import { checkCollectionName } from '../../platform/requests/fields.ts';
 import { firstAnswer } from '../../cluster/topology/first-answer.process.ts';
 import { onFirst, type Node } from '../../cluster/topology/node.pg.ts';
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
+import {
+  type CreateOptions,
+  type CollectionRequest,
+  type DefinitionCheck,
+  createCollection,
+  changeCollection,
+  dropCollection,
+} from '../../cluster/collections/change.pg.ts';
 
 const keptMs = 1000;
 const lateAfterMs = 100;
@@ -80,7 +84,7 @@ export class CollectionDirectory {
 
   /** Every request needs this read now and then. So if a node does not answer soon, another one is asked too. */
   async #readInTime(name: string, deadline: Deadline): Promise<CollectionRow | null> {
-    const nodes = this.#nodes.anyOrder();
+    const nodes = this.#nodes.anyOrder(name);
     const readFrom = (order: readonly Node[]) => (until: Deadline) =>
       onFirst(order, until, (client) => readCollection(client, name));
     const { answer, from } = await firstAnswer({
@@ -128,7 +132,9 @@ export class CollectionDirectory {
     const until = performance.now() + allGoneMs;
     for (;;) {
       const asked = await Promise.allSettled(
-        this.#nodes.settled.map((node) => node.run(deadline, (client) => readCollection(client, name))),
+        this.#nodes
+          .anyOrder(name)
+          .map((node) => node.run(deadline, (client) => readCollection(client, name))),
       );
       const rows = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
       if (rows.length > 0) return this.#keep(name, rows);
@@ -145,10 +151,12 @@ export class CollectionDirectory {
    */
   #keep(name: string, rows: readonly (CollectionRow | null)[]): CollectionRow {
     const found = rows.find((row) => row !== null);
-    const before = this.#entries.get(name)?.row.map;
+    const before = this.#entries.get(name)?.row;
     this.#entries.delete(name);
     if (found == null) throw new PgquorumError('collection_not_found', `collection ${name}`);
-    const maps = [...rows.map((row) => row?.map), before].filter((map) => map !== undefined);
+    const maps = [...rows, before].flatMap((row) =>
+      row?.epoch === found.epoch && row.map !== undefined ? [row.map] : [],
+    );
     const map = newest(maps).filter(({ shard }) => shard < found.table.shards);
     const row = found.map === undefined ? found : { ...found, map };
     this.#entries.set(name, { row, untilMs: performance.now() + keptMs });
@@ -166,7 +174,7 @@ export class CollectionDirectory {
   async measure(name: string, deadline: Deadline): Promise<MeasuredCollection> {
     const row = await this.get(name, deadline);
     if (row.map !== undefined) return { ...row, ...(await this.#measureParts(row, deadline)) };
-    const measured = await onFirst(this.#nodes.anyOrder(), deadline, (client) =>
+    const measured = await onFirst(this.#nodes.anyOrder(name), deadline, (client) =>
       measureCollection(client, row.table, null),
     );
     return { ...row, ...measured };
@@ -177,7 +185,7 @@ export class CollectionDirectory {
     { table, map }: CollectionRow,
     deadline: Deadline,
   ): Promise<{ rows: number; bytes: string }> {
-    const live = this.#nodes.anyOrder().filter((node) => node.isUp);
+    const live = this.#nodes.anyOrder(table.collection).filter((node) => node.isUp);
     const { nodes, missing } = coverShards(
       map ?? [],
       live.map(({ name }) => name),
@@ -195,70 +203,50 @@ export class CollectionDirectory {
     };
   }
 
-  async create(
+  create(
     name: string,
-    definition: CollectionDefinition,
-    map?: ShardMap,
+    wanted: Pick<CreateOptions, 'definition' | 'replicas'>,
   ): Promise<{ created: boolean }> {
-    checkCollectionName(name);
-    try {
-      return await createCollection({ nodes: this.#addresses(), name, definition, check: this.#check, map });
-    } finally {
-      this.forget(name);
-    }
+    return this.#changing(name, (request) => createCollection({ ...request, ...wanted, check: this.#check }));
   }
 
-  async change(name: string, change: (before: CollectionDefinition) => CollectionDefinition): Promise<void> {
-    checkCollectionName(name);
-    try {
-      await changeCollection({ nodes: this.#addresses(), name, change, check: this.#check });
-    } finally {
-      this.forget(name);
-    }
+  change(name: string, change: (before: CollectionDefinition) => CollectionDefinition): Promise<void> {
+    return this.#changing(name, (request) => changeCollection({ ...request, change, check: this.#check }));
   }
 
   /** Throws if something prevents this statement from running on all nodes. */
   async checkDdl(name: string, statement: string, deadline: Deadline): Promise<void> {
     checkCollectionName(name);
-    await onFirst(this.#nodes.anyOrder(), deadline, (client) =>
+    await onFirst(this.#nodes.anyOrder(name), deadline, (client) =>
       checkDdl(client, { collection: name, statement }),
     );
   }
 
-  async drop(name: string): Promise<void> {
-    checkCollectionName(name);
-    try {
-      await dropCollection({ nodes: this.#addresses(), name });
-    } finally {
-      this.forget(name);
-    }
+  drop(name: string): Promise<void> {
+    return this.#changing(name, dropCollection);
   }
 
   /** Returns what attaching the table would do. */
   previewAttach(name: string, request: AttachRequest): Promise<AttachPreview> {
-    checkCollectionName(name);
-    return previewAttach({ nodes: this.#addresses(), name, request });
+    return this.#changing(name, (place) => previewAttach({ ...place, request }));
   }
 
-  async attach(name: string, request: AttachRequest): Promise<AttachOutcome> {
+  attach(name: string, request: AttachRequest): Promise<AttachOutcome> {
+    return this.#changing(name, (place) => attachCollection({ ...place, request }));
+  }
+
+  detach(name: string, losers: TableName | null): Promise<void> {
+    return this.#changing(name, (request) => detachCollection({ ...request, losers }));
+  }
+
+  async #changing<T>(name: string, change: (request: CollectionRequest) => Promise<T>): Promise<T> {
     checkCollectionName(name);
     try {
-      return await attachCollection({ nodes: this.#addresses(), name, request });
+      const result = await change({ nodes: this.#nodes.all.map((node) => node.address), name });
+      await this.#nodes.learnChange(name, deadlineIn(lookMs));
+      return result;
     } finally {
       this.forget(name);
     }
-  }
-
-  async detach(name: string, losers: TableName | null): Promise<void> {
-    checkCollectionName(name);
-    try {
-      await detachCollection({ nodes: this.#addresses(), name, losers });
-    } finally {
-      this.forget(name);
-    }
-  }
-
-  #addresses() {
-    return this.#nodes.all.map((node) => node.address);
   }
 }

@@ -2,8 +2,8 @@
  * Refuses a collection whose custom resolver does not exist. A SQL function must exist on every node, a module in the
  * folder of this process.
  */
-import type { DefinitionCheck } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import type { DefinitionCheck } from '../../cluster/collections/change.pg.ts';
 import { readFunction } from './resolver-function.pg.ts';
 import { readModule } from './resolver-modules.process.ts';
 import { parseResolverName } from './resolver.ts';

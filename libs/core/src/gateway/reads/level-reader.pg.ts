@@ -195,7 +195,9 @@ export class LevelReader {
       const [complete] = group.sets;
       const up = this.#router.nodes
         .inOrder(names, 'nearest')
-        .filter((node) => node.isUp && !failed.has(node))
+        .filter(
+          (node) => node.isUp && !failed.has(node) && !this.#router.nodes.lacks(node, group.collection.name),
+        )
         .toSorted((a, b) => Number(complete!.includes(b.name)) - Number(complete!.includes(a.name)));
       const [home, ...others] = up;
       if (home === undefined || !isMet(options.level, group.sets, new Set(up.map(({ name }) => name))))

@@ -197,7 +197,9 @@ export class Reader {
   #otherThan(node: Node, collection: CollectionRow, items: readonly KeyItem[]): Node | null {
     const { nodes, placement } = this.#router;
     const holders = items.map(({ shard }) => placement.replicasOf(collection, shard));
-    const others = nodes.inOrder(holders[0]!).filter((one) => one !== node && one.isUp);
+    const others = nodes
+      .inOrder(holders[0]!)
+      .filter((one) => one !== node && one.isUp && !nodes.lacks(one, collection.name));
     return (
       others.find((one) => one.silentMs < stillMs && holders.every((names) => names.includes(one.name))) ??
       null

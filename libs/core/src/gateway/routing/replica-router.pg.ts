@@ -69,7 +69,9 @@ export class ReplicaRouter {
 
   /** The replicas of a shard: the primary first, nodes that are down last. */
   replicasOf(collection: CollectionRow, shard: ShardNumber): Node[] {
-    return this.nodes.inOrder(this.placement.replicasOf(collection, shard));
+    return this.nodes
+      .inOrder(this.placement.replicasOf(collection, shard))
+      .filter((node) => !this.nodes.lacks(node, collection.name));
   }
 
   /** Resolves when each item is done or has failed. Rejects only when `failed` throws. */
@@ -86,7 +88,9 @@ export class ReplicaRouter {
 
   async #go<T extends Routed>(items: readonly T[], route: Route<T>, journey: Journey): Promise<void> {
     const nextOf = (item: T): Node | undefined =>
-      route.order(item, journey).find((node) => !journey.tried.has(node));
+      route
+        .order(item, journey)
+        .find((node) => !journey.tried.has(node) && !this.nodes.lacks(node, journey.collection.name));
     await Promise.all(
       [...Map.groupBy(items, nextOf)].flatMap(([node, group]): unknown[] => {
         if (node === undefined) return [route.failed(group, noneLeft(journey.cause), null)];

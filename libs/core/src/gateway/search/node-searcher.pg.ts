@@ -98,7 +98,9 @@ export class NodeSearcher {
     part: readonly Search[],
     shards: readonly ShardNumber[] | null,
   ): Attempt<FoundRows> | null {
-    const others = this.#nodes.anyOrder().filter((node) => node !== late && node.isUp && !node.isLate);
+    const others = this.#nodes
+      .anyOrder(collection.name)
+      .filter((node) => node !== late && node.isUp && !node.isLate);
     const asked = shards === null ? others.slice(0, 1).map((node) => [node, null] as const) : replicasOf();
     if (asked.length === 0 || !this.#hedging.take()) return null;
     return async (deadline) => {

@@ -199,7 +199,7 @@ export class Searcher {
     deadline: Deadline,
   ): Promise<SearchResult[]> {
     let behind: unknown = null;
-    for (const node of this.#nodes.anyOrder()) {
+    for (const node of this.#nodes.anyOrder(collection.name)) {
       try {
         const found = await this.#nodeSearcher.ask(node, collection, part, { shards: null, deadline });
         const shards = collection.table.shards;
@@ -229,7 +229,9 @@ export class Searcher {
     const failed = new Set<string>();
     let behind = false;
     for (let staleTries = 0; ;) {
-      const order = this.#nodes.anyOrder().filter((node) => node.isUp && !failed.has(node.name));
+      const order = this.#nodes
+        .anyOrder(collection.name)
+        .filter((node) => node.isUp && !failed.has(node.name));
       const { nodes, missing } = coverInTime(collection, order, this.#nodes);
       const total = collection.table.shards;
       if (missing.length > 0 && behind) throw notYetVisible();

@@ -13,6 +13,7 @@ export const eventTypes = [
   'difference',
   'index',
   'lag-exceeded',
+  'leader',
   'pause',
   'replica-status',
   'resync',

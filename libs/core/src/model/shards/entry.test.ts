@@ -1,16 +1,6 @@
 import { expect, test } from '@jest/globals';
-import fc from 'fast-check';
-import type { NodeNumber, ShardNumber } from '../versioning/version.ts';
-import {
-  firstEpoch,
-  newest,
-  nextEpoch,
-  planMap,
-  replaced,
-  roleAfter,
-  shardRoles,
-  type ShardEntry,
-} from './entry.ts';
+import type { ShardNumber } from '../versioning/version.ts';
+import { newest, replaced, roleAfter, shardRoles, type ShardEntry } from './entry.ts';
 
 const entry = (more: Partial<ShardEntry> = {}): ShardEntry => ({
   collection: 'docs',
@@ -21,32 +11,6 @@ const entry = (more: Partial<ShardEntry> = {}): ShardEntry => ({
   ...more,
 });
 
-test('an epoch is greater than the one before it, and no two proposers make the same', () => {
-  const number = fc.integer({ min: 1, max: 32_767 }) as fc.Arbitrary<NodeNumber>;
-  fc.assert(
-    fc.property(fc.integer({ min: 0, max: 2 ** 50 }), number, number, (epoch, one, other) => {
-      expect(nextEpoch(epoch, one)).toBeGreaterThan(epoch);
-      expect(nextEpoch(epoch, one) === nextEpoch(epoch, other)).toBe(one === other);
-    }),
-  );
-});
-
-test('a collection that is made anew begins beyond what an earlier one of its name has reached', () => {
-  let epoch = firstEpoch(1_700_000_000_000);
-  for (let change = 0; change < 100; change += 1) epoch = nextEpoch(epoch, 32_767 as NodeNumber);
-  expect(firstEpoch(1_700_000_101_000)).toBeGreaterThan(epoch);
-});
-
-test('a new map gives each shard the first nodes of its preference', () => {
-  const map = planMap('docs', { shards: 2, replicationFactor: 2, epoch: 7 }, (shard) =>
-    shard === 0 ? ['a', 'b', 'c'] : ['c', 'a', 'b'],
-  );
-  expect(map.map(({ replicas }) => replicas)).toEqual([
-    ['a', 'b'],
-    ['c', 'a'],
-  ]);
-});
-
 test('of entries of one shard the greatest epoch counts, in whatever order they come', () => {
   const [old, now] = [entry(), entry({ epoch: 131_072, replicas: ['c'] })];
   expect(newest([[old], [now]])).toEqual([now]);
@@ -55,16 +19,25 @@ test('of entries of one shard the greatest epoch counts, in whatever order they 
 
 test('only a replica stays one without being filled', () => {
   for (const before of shardRoles)
-    expect(roleAfter('a', before, entry())).toBe(before === 'replica' ? 'replica' : 'joining');
+    expect(roleAfter('a', { role: before, epoch: 1 }, entry())).toBe(
+      before === 'replica' ? 'replica' : 'joining',
+    );
+});
+
+test('a node that has copied the shard becomes a replica, unless it has missed an entry since', () => {
+  const switched = entry({ epoch: 9, copied: { node: 'a', epoch: 7 } });
+  expect(roleAfter('a', { role: 'joining', epoch: 7 }, switched)).toBe('replica');
+  expect(roleAfter('a', { role: 'joining', epoch: 5 }, switched)).toBe('joining');
+  expect(roleAfter('b', { role: 'joining', epoch: 7 }, switched)).toBe('joining');
 });
 
 test('who is to be a replica joins, and who was one leaves', () => {
   const moving = entry({ next: replaced(['a', 'b'], 'a', 'c') });
   expect(moving.next).toEqual(['c', 'b']);
-  expect(roleAfter('c', 'none', moving)).toBe('joining');
-  expect(roleAfter('a', 'replica', moving)).toBe('replica');
+  expect(roleAfter('c', { role: 'none', epoch: 1 }, moving)).toBe('joining');
+  expect(roleAfter('a', { role: 'replica', epoch: 1 }, moving)).toBe('replica');
   const moved = entry({ replicas: ['c', 'b'] });
-  expect(roleAfter('a', 'replica', moved)).toBe('leaving');
-  expect(roleAfter('c', 'joining', entry())).toBe('leaving');
-  expect(roleAfter('d', 'none', moved)).toBe('none');
+  expect(roleAfter('a', { role: 'replica', epoch: 1 }, moved)).toBe('leaving');
+  expect(roleAfter('c', { role: 'joining', epoch: 1 }, entry())).toBe('leaving');
+  expect(roleAfter('d', { role: 'none', epoch: 1 }, moved)).toBe('none');
 });

@@ -2,34 +2,28 @@
  * The shard map of a collection whose shards are not all on every node. For each shard, it names the replicas in order
  * of preference. Pure.
  *
- * Only cluster/shards/change.pg.ts changes entries, for moves (move.pg.ts, spread.pg.ts). The cleaner
- * (replication/purging/cleaner.pg.ts) deletes states of shards that a node does not hold. It is used by
- * shard-upkeep.pg.ts and empty.pg.ts. All of these keep the following rules.
+ * The Raft log decides the entries (cluster/shards/change.pg.ts). The cleaner (replication/purging/cleaner.pg.ts)
+ * deletes states of shards that a node does not hold.
  *
  * Every node has a copy of the whole map (pgquorum.shard_map), and a row with its own role for each shard
- * (pgquorum.shard_role). The copies may differ at any time. The rules hold nevertheless:
- * - The epoch of an entry only grows. Two proposals never have the same epoch: it contains the number of the proposer,
- * and the proposer's own node stores each of its proposals before any other node does (change.pg.ts). So all nodes
- * choose the same one of two entries.
+ * (pgquorum.shard_role). A copy may be behind the log at any time. The rules hold nevertheless:
+ * - The epoch of an entry is its place in the log, so it only grows.
  * - Every change is in the log of its origin, and every node reads that log, whether it holds the shard or not. A node
  * skips a change only in a transaction that holds a shared lock on its role `none`. So from the commit of the role
  * `joining` on, the node applies everything. All changes that it skipped are before the positions of its lanes at
  * that commit.
  * - A state is deleted from a node only when every replica of its entry, old and next, has seen all of it, each under
- * the same epoch (cleaner.pg.ts). So whichever proposals won, everything that was ever committed is on all replicas
- * of some entry, or still where it was written.
+ * the same epoch (cleaner.pg.ts). So everything that was ever committed is on all replicas of some entry, or still
+ *   where it was written.
  *
  * What could break these rules, and how it is handled:
  * - A node that was away writes under an old map. This is a write like any other, and it is in the node's log. If the
  * node has a newer entry than the gateway, it refuses the gateway's write because of the epoch. The roles of other
- * nodes do not matter for this. When the node is back, it takes over the newer entries of each peer before it applies
- * anything from that peer (adoptFrom), and regularly from all peers (shard-upkeep.pg.ts).
+ * nodes do not matter for this. When the node is back, it carries out the newer entries.
  * - The map names a node as a replica that never copied the shard, because it was restored from a backup. It becomes
  * `joining`, copies the shard, and only then becomes `replica`.
- * - Two changes of one entry happen at the same time, or a coordinator dies between the commits on two nodes. The
- * greater epoch wins everywhere. A node that only the losing change had added becomes `leaving`.
  */
-import type { NodeNumber, ShardNumber } from '../versioning/version.ts';
+import type { ShardNumber } from '../versioning/version.ts';
 
 export interface ShardEntry {
   readonly collection: string;
@@ -39,6 +33,8 @@ export interface ShardEntry {
   readonly replicas: readonly string[];
   /** The replicas after the current move. Null if the shard does not move. */
   readonly next: readonly string[] | null;
+  /** Set by the end of a move: this node has copied the shard under that epoch, and was verified. */
+  readonly copied?: { readonly node: string; readonly epoch: number };
 }
 
 /** Sorted by shard. */
@@ -47,43 +43,12 @@ export type ShardMap = readonly ShardEntry[];
 export const shardRoles = ['replica', 'joining', 'leaving', 'none'] as const;
 export type ShardRole = (typeof shardRoles)[number];
 
-const proposers = 65_536;
-
-/**
- * The epoch of a new collection. It is greater than all epochs of an earlier collection with the same name, unless that
- * one changed more than once per second during its whole life.
- */
-export const firstEpoch = (nowMs: number): number => Math.floor(nowMs / 1000) * proposers;
-
-/** Returns an epoch that is greater than `epoch`, and that no other proposer can choose. */
-export const nextEpoch = (epoch: number, proposer: NodeNumber): number =>
-  (Math.floor(epoch / proposers) + 1) * proposers + proposer;
-
-/** The map of a new collection. `preference` returns all nodes that may hold a shard. */
-export function planMap(
-  collection: string,
-  {
-    shards,
-    replicationFactor,
-    epoch,
-  }: { readonly shards: number; readonly replicationFactor: number; readonly epoch: number },
-  preference: (shard: ShardNumber) => readonly string[],
-): ShardMap {
-  return Array.from({ length: shards }, (_, shard) => ({
-    collection,
-    shard: shard as ShardNumber,
-    epoch,
-    replicas: preference(shard as ShardNumber).slice(0, replicationFactor),
-    next: null,
-  }));
-}
-
 /** A text that identifies a shard, for use as a map key. */
 export const shardText = ({ collection, shard }: Pick<ShardEntry, 'collection' | 'shard'>): string =>
   `${collection} ${shard}`;
 
 /** All nodes that hold the shard now or will hold it after the move. */
-export const holdersOf = ({ replicas, next }: ShardEntry): string[] => [
+export const holdersOf = ({ replicas, next }: Pick<ShardEntry, 'replicas' | 'next'>): string[] => [
   ...new Set([...replicas, ...(next ?? [])]),
 ];
 
@@ -104,11 +69,16 @@ export function newest(maps: readonly ShardMap[]): ShardMap {
 }
 
 /**
- * The new role of a node that receives an entry. Only a node that is already a replica becomes one without copying the
- * shard.
+ * The new role of a node that receives an entry. It becomes a replica only if it is one, or if it has copied the shard
+ * and has been receiving its changes ever since.
  */
-export function roleAfter(node: string, before: ShardRole, { replicas, next }: ShardEntry): ShardRole {
-  if (replicas.includes(node)) return before === 'replica' ? 'replica' : 'joining';
+export function roleAfter(
+  node: string,
+  before: { readonly role: ShardRole; readonly epoch: number },
+  { replicas, next, copied }: ShardEntry,
+): ShardRole {
+  const hasCopied = before.role === 'joining' && copied?.node === node && copied.epoch === before.epoch;
+  if (replicas.includes(node)) return before.role === 'replica' || hasCopied ? 'replica' : 'joining';
   if (next?.includes(node) === true) return 'joining';
-  return before === 'none' ? 'none' : 'leaving';
+  return before.role === 'none' ? 'none' : 'leaving';
 }

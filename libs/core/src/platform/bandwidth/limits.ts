@@ -1,8 +1,4 @@
-/**
- * The current limits on what edges read. Each node keeps a copy. The copy with the greatest (revision, setter) is
- * valid. Replicators write it to nodes that lack it, because they were down when it was set, or because they were
- * restored. Pure.
- */
+/** The limits on what edges read. Limits that were set while the cluster runs override the settings. Pure. */
 import { checkFields, integerIn, invalid, isObject } from '../requests/fields.ts';
 
 /** Null means no limit. */
@@ -15,9 +11,6 @@ export interface Limits {
 
 export interface StoredLimits extends Limits {
   readonly revision: number;
-  /** Decides between two limits that were set at the same time on nodes that could not reach each other. */
-  readonly setter: string;
-  readonly by: string;
 }
 
 export interface LimitsView extends Limits {
@@ -51,11 +44,8 @@ export const limitsOf = (settings: {
   totalBytesPerSecond: settings.bandwidthTotalBytesPerS || null,
 });
 
-export const isNewer = (a: StoredLimits, b: StoredLimits | null): boolean =>
-  b === null || a.revision > b.revision || (a.revision === b.revision && a.setter > b.setter);
-
 export const newest = (all: readonly (StoredLimits | null)[]): StoredLimits | null =>
-  all.reduce((found, one) => (one !== null && isNewer(one, found) ? one : found), null);
+  all.reduce((found, one) => (one !== null && one.revision > (found?.revision ?? 0) ? one : found), null);
 
 export const limitsView = (stored: StoredLimits | null, settings: Limits): LimitsView => ({
   bytesPerSecond: (stored ?? settings).bytesPerSecond,

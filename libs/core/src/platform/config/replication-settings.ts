@@ -141,6 +141,35 @@ export const replicationSettings = {
     'How often a node writes its heartbeat row; half as often while nobody writes to the node.',
     { unit: 'ms' },
   ),
+  electionTimeoutMinMs: setting(
+    'PGQUORUM_ELECTION_TIMEOUT_MIN_MS',
+    integer(150, 600_000),
+    1500,
+    'How long a node waits for a silent leader, at least, before it asks for votes. Choose ' +
+      'ten round trips between the farthest nodes, or more.',
+    { unit: 'ms' },
+  ),
+  electionTimeoutMaxMs: setting(
+    'PGQUORUM_ELECTION_TIMEOUT_MAX_MS',
+    integer(150, 600_000),
+    2100,
+    'How long it waits at most. Each node chooses a random time between the two.',
+    { unit: 'ms' },
+  ),
+  maxEntriesPerAppend: setting(
+    'PGQUORUM_MAX_ENTRIES_PER_APPEND',
+    integer(1, 100_000),
+    100,
+    'Largest number of Raft entries that the leader sends in one message.',
+    { unit: 'entries' },
+  ),
+  snapshotThreshold: setting(
+    'PGQUORUM_SNAPSHOT_THRESHOLD',
+    integer(1, 1_000_000),
+    1000,
+    'After this many Raft entries a node stores the topology as a whole, and deletes older entries.',
+    { unit: 'entries' },
+  ),
   failureTimeoutMs: setting(
     'PGQUORUM_FAILURE_TIMEOUT_MS',
     integer(200, 600_000),

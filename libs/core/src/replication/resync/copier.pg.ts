@@ -25,7 +25,6 @@ import { failpoint } from '../../platform/faults/failpoint.process.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import { adoptFrom } from '../../collections/shard-map.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
@@ -141,8 +140,8 @@ class Copying {
   }
 
   async run(resync: Resync, signal: AbortSignal): Promise<void> {
-    const { target, origin, logger } = this.#options;
-    await adoptFrom(this.#control, { me: target.name, peer: origin.address });
+    const { logger } = this.#options;
+
     if (await this.#wentBack()) await this.#options.ownTopicApplied?.(signal);
     await using copy = await this.#open(signal);
     if (!(await this.#everything(resync, copy, signal))) return;

@@ -13,7 +13,7 @@ import type { Logger } from '../../platform/observability/logger.process.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { CollectionPass } from './collection-pass.pg.ts';
-import { Purger, type PurgingWaits } from './purge.pg.ts';
+import { Purger, type PurgingWaits, type PurgerOptions } from './purge.pg.ts';
 import { emptyReport, kindsText, type Report } from './report.ts';
 import { dueShards, noteVerified, verifiedSince } from './verified.pg.ts';
 
@@ -38,6 +38,7 @@ export interface ContinuousOptions {
   readonly onShard?: (collection: string, found: ShardFound) => void;
   /** Receives the time of the oldest comparison in this node's share, or null if some shard was never compared. */
   readonly onVerified?: (collection: string, since: Date | null) => void;
+  readonly onRaised?: PurgerOptions['onRaised'];
   readonly onPurged?: (collection: string, tombstones: number) => void;
   /** Called with every pass. Says why tombstones cannot be purged, or null if they can. */
   readonly onPurging?: (collection: string, waits: PurgingWaits | null) => void;

@@ -10,6 +10,8 @@
 import type pg from 'pg';
 import { failpoint } from '../../platform/faults/failpoint.process.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
+import { readCollection } from '../../collections/catalog.pg.ts';
+import { settled } from '../../postgres/settled.ts';
 import { askCounter, deleteTombstones, raiseHorizon, readHorizon } from '../purging/horizon.pg.ts';
 import { emptyClock, join, type Clock } from '../../model/versioning/clock.ts';
 import { nextRound, type HolderReport, type PurgeRounds } from '../../model/versioning/purge.ts';
@@ -28,6 +30,15 @@ export interface PurgerOptions {
   readonly logger: Logger;
   readonly signal: AbortSignal;
   readonly catchUpMs?: number;
+  /** Tells the cluster of horizons that all nodes have. Nothing below them is deleted before it resolves. */
+  readonly onRaised?: ((raised: RaisedHorizons) => Promise<unknown>) | undefined;
+}
+
+export interface RaisedHorizons {
+  readonly name: string;
+  readonly epoch: number;
+  /** By shard. */
+  readonly horizons: Readonly<Record<string, { readonly clock: Clock; readonly hlc: string }>>;
 }
 
 const catchUpMsDefault = 30_000;
@@ -102,6 +113,7 @@ export class Purger {
       if (one !== null) raised.push(one);
     }
     if (raised.length === 0) return 0;
+    await this.#announce(raised);
     // Wait for transactions that may have read the old horizon.
     const ended = await askCounters(nodes, signal);
     if ('waits' in ended) return ended;
@@ -135,6 +147,20 @@ export class Purger {
     }
     failpoint('purge-horizons-raised');
     return clock;
+  }
+
+  /** Leaves out shards without tombstones to purge: no key is absent because of their horizons. */
+  async #announce(raised: readonly Raised[]): Promise<void> {
+    const { collection, home, nodes, onRaised } = this.#options;
+    const horizons: [number, { clock: Clock; hlc: string }][] = [];
+    for (const { shard, clock } of raised) {
+      const stored = await settled(nodes.map(({ client, table }) => readHorizon(client, { table, shard })));
+      const hlc = stored.reduce((most, one) => (one !== null && one.hlc > most ? one.hlc : most), 0n);
+      if (hlc > 0n) horizons.push([shard, { clock, hlc: String(hlc) }]);
+    }
+    if (horizons.length === 0) return;
+    const epoch = (await readCollection(home.client, collection))?.epoch ?? -1;
+    await onRaised?.({ name: collection, epoch, horizons: Object.fromEntries(horizons) });
   }
 
   async #delete({ shard, clock, rounds }: Raised): Promise<number> {

@@ -140,7 +140,7 @@ export class VerifyNode {
 
   async readHorizons(): Promise<Horizons> {
     const { rows } = await this.client.query<{ shard: number; clock: Clock }>(
-      'select shard, clock from pgquorum.horizon where collection = $1 and shard >= 0',
+      'select shard, clock from pgquorum.horizon where collection = $1 ',
       [this.table.collection],
     );
     return new Map(rows.map(({ shard, clock }) => [shard, clock]));

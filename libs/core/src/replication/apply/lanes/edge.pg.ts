@@ -11,7 +11,6 @@ import type pg from 'pg';
 import { isDataChange, type DataChange, type LogBatch } from '../../../model/changes/change.ts';
 import type { ChangeLogReader } from '../../../changelog/port.ts';
 import type { Logger } from '../../../platform/observability/logger.process.ts';
-import { adoptFrom } from '../../../collections/shard-map.pg.ts';
 import { closeClient, connect } from '../../../postgres/connect.pg.ts';
 import { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import type { ClusterNode } from '../../../postgres/cluster-node.ts';
@@ -76,7 +75,7 @@ async function runAlone(options: EdgeOptions, lock: NodeLock, signal: AbortSigna
   let reader: ChangeLogReader | null = null;
   try {
     await join(control);
-    await adoptFrom(control, { me: target.name, peer: origin.address });
+
     const start = await readStart(control, { origin: origin.number, log, lanes: options.lanes });
     reader = await options.openReader(start, control);
     const confirmed = reader;

@@ -11,7 +11,6 @@ import {
 } from '../../../model/changes/change.ts';
 import { recordToJson } from '../../../model/changes/conflict-record.ts';
 import { failpoint } from '../../../platform/faults/failpoint.process.ts';
-import { covers, type Clock } from '../../../model/versioning/clock.ts';
 import {
   absentState,
   isOperation,
@@ -24,6 +23,7 @@ import { sameDot, type Dot } from '../../../model/versioning/version.ts';
 import { int2Array, int8Array, jsonbArray, textArray, uuidArray } from '../../../postgres/binary-array.ts';
 import { sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { settled } from '../../../postgres/settled.ts';
+import { isOfDropped } from '../../../collections/epoch.ts';
 import type { Watched, Written } from './caused-changes.ts';
 import { CollectionStatements } from '../target/collection-statements.pg.ts';
 import { freeAssignments } from './free-values.pg.ts';
@@ -112,7 +112,7 @@ export class CollectionWork {
   /** Locks and reads the local states. */
   async read(): Promise<void> {
     const ordered = this.copying && this.keys.size >= copiedMin;
-    const [earlier, order] = await settled([
+    const [epoch, order] = await settled([
       this.local.read(
         this.keys,
         new Set([...this.passed, ...this.conflictChanges.map(({ shard }) => shard)]),
@@ -121,7 +121,7 @@ export class CollectionWork {
     ]);
     const { collection } = this.statements.table;
     checkPassed(collection, this.local.roles, this.passed);
-    this.leaveEarlier(earlier);
+    this.leaveEarlier(epoch);
     checkHeld(collection, this.local.roles, [...this.keys.values(), ...this.conflictChanges]);
     await this.local.check(this.keys);
     // Users' triggers may change what is written. Only the statements other than `copy` check for that.
@@ -129,13 +129,16 @@ export class CollectionWork {
   }
 
   /** Drops changes that were written to an earlier collection of this name. */
-  private leaveEarlier(earlier: Clock): void {
+  private leaveEarlier(epoch: bigint): void {
+    const { collection } = this;
     for (const [text, work] of this.keys) {
-      const writes = work.writes.filter((write) => !covers(earlier, write.version.dot));
+      const writes = work.writes.filter((write) => !isOfDropped(write.version, collection, epoch));
       if (writes.length === 0) this.keys.delete(text);
       else work.writes.splice(0, Infinity, ...writes);
     }
-    const conflicts = this.conflictChanges.filter(({ record }) => !covers(earlier, record.loser.dot));
+    const conflicts = this.conflictChanges.filter(
+      ({ record }) => !isOfDropped(record.loser, collection, epoch),
+    );
     this.conflictChanges.splice(0, Infinity, ...conflicts);
   }
 

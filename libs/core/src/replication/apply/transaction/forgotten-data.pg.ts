@@ -1,23 +1,18 @@
 /**
- * Reads what a node remembers of data that no longer exists: the dots of earlier collections of the same name
- * (collections/earlier.ts) and the horizons of purged versions (model/versioning/purge.ts).
+ * Reads what a node remembers of data that no longer exists: the epoch that tells dropped collections from the present
+ * one (collections/epoch.ts), and the horizons of purged versions (model/versioning/purge.ts).
  */
-import { allShards, earlierSql } from '../../../collections/earlier.ts';
+import { epochSql } from '../../../collections/epoch.ts';
 import type { Clock } from '../../../model/versioning/clock.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { HlcValue } from '../../../model/versioning/version.ts';
-import type { ApplySession } from '../target/session.pg.ts';
+import { ApplySession } from '../target/session.pg.ts';
 
-export async function readEarlier(session: ApplySession, collection: string): Promise<Clock> {
-  const rows = await session.run<{ clock: Clock }>('earlier', earlierSql, [collection]);
-  return rows.rows[0]?.clock ?? {};
-}
-
-export interface Horizons {
-  /** The dots that earlier collections of this name had reached. */
-  readonly earlier: Clock;
-  /** By shard. A shard in which nothing was ever purged has no entry. */
-  readonly purged: ReadonlyMap<number, PurgeHorizon>;
+export async function readEpoch(session: ApplySession, collection: string): Promise<bigint> {
+  const { rows } = await session.run<{ epoch: string }>('epoch', `select ${epochSql('$1')}::text as epoch`, [
+    collection,
+  ]);
+  return BigInt(rows[0]!.epoch);
 }
 
 export interface HorizonRow {
@@ -26,11 +21,6 @@ export interface HorizonRow {
   readonly hlc: string;
 }
 
-export function horizonsOf(rows: readonly HorizonRow[]): Horizons {
-  let earlier: Clock = {};
-  const purged = new Map<number, PurgeHorizon>();
-  for (const { shard, clock, hlc } of rows)
-    if (shard === allShards) earlier = clock;
-    else purged.set(shard, { clock, hlc: BigInt(hlc) as HlcValue });
-  return { earlier, purged };
-}
+/** By shard. A shard in which nothing was ever purged has no entry. */
+export const horizonsOf = (rows: readonly HorizonRow[]): ReadonlyMap<number, PurgeHorizon> =>
+  new Map(rows.map(({ shard, clock, hlc }) => [shard, { clock, hlc: BigInt(hlc) as HlcValue }]));

@@ -20,7 +20,7 @@ import { quoteTable } from '../../../postgres/identifier.ts';
 import { runPrepared } from '../../../postgres/prepared.pg.ts';
 import { settled } from '../../../postgres/settled.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
-import { horizonsOf, readEarlier, type HorizonRow } from './forgotten-data.pg.ts';
+import { horizonsOf, type HorizonRow, readEpoch } from './forgotten-data.pg.ts';
 import { requestsOf, type KeyWork, type LocalVersion } from './key-work.ts';
 import type { ShardRole } from '../../../model/shards/entry.ts';
 import { LocalWriteSlippedIn, UnversionedRows } from './outcomes.ts';
@@ -42,6 +42,7 @@ type Besides = [
   acting: boolean,
   losers: readonly ConflictJson[] | null,
   horizons: readonly HorizonRow[] | null,
+  epoch: string,
 ];
 
 export class LocalStates {
@@ -64,10 +65,10 @@ export class LocalStates {
   }
 
   /**
-   * Sends all locking and reading statements at once. Returns the dots that earlier collections of this name had
-   * reached. `others` are further shards whose role is read.
+   * Sends all locking and reading statements at once. Returns the epoch of the collection. `others` are further
+   * shards whose role is read.
    */
-  async read(keys: ReadonlyMap<string, KeyWork>, others: ReadonlySet<number>): Promise<Clock> {
+  async read(keys: ReadonlyMap<string, KeyWork>, others: ReadonlySet<number>): Promise<bigint> {
     const { session, table } = this.statements;
     if (keys.size === 0) return this.readNoKeys(others);
     const works = [...keys.values()];
@@ -80,7 +81,7 @@ export class LocalStates {
       this.besides([...keys.keys()], places),
     ]);
     this.noteRoles(places, shards.rows);
-    const [columnsMark, userTriggers, acting, losers, horizonRows] = besides;
+    const [columnsMark, userTriggers, acting, losers, horizonRows, epoch] = besides;
     if (columnsMark !== table.columnsMark) {
       session.catalog.forget(table.collection);
       throw new LocalWriteSlippedIn(`the columns of table ${table.schema}.${table.table} have changed`);
@@ -92,20 +93,19 @@ export class LocalStates {
     for (const row of versions.rows)
       this.versions.set(keyText(row.slice(0, width) as string[]), readVersion(row.slice(width)));
     for (const record of losers ?? []) push(this.openLosers, record.key, recordFromJson(record));
-    const { earlier, purged } = horizonsOf(horizonRows ?? []);
-    this.horizons = purged;
-    return earlier;
+    this.horizons = horizonsOf(horizonRows ?? []);
+    return BigInt(epoch);
   }
 
-  private async readNoKeys(others: ReadonlySet<number>): Promise<Clock> {
+  private async readNoKeys(others: ReadonlySet<number>): Promise<bigint> {
     const { session, table } = this.statements;
     const places = [...others].sort((a, b) => a - b);
-    const [earlier, shards] = await settled([
-      readEarlier(session, table.collection),
+    const [epoch, shards] = await settled([
+      readEpoch(session, table.collection),
       places.length === 0 ? Promise.resolve({ rows: [] }) : this.shards(places),
     ]);
     this.noteRoles(places, shards.rows);
-    return earlier;
+    return epoch;
   }
 
   private noteRoles(

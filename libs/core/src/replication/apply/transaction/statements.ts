@@ -5,7 +5,6 @@
 import { columnsMarkSql } from '../../../collections/columns-mark.ts';
 import { isUsersTriggerSql } from '../../../collections/guard-trigger.ts';
 import { versionTable } from '../../../collections/trigger.ts';
-import { horizonsSql } from '../../../collections/earlier.ts';
 import {
   advancesSql,
   conflictColumns,
@@ -13,6 +12,7 @@ import {
   keepsSiblingsSql,
 } from '../../../model/changes/conflict-record.ts';
 import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.ts';
+import { epochSql } from '../../../collections/epoch.ts';
 import { missingColumns } from './missing-column.ts';
 import type { TargetColumn, TargetTable } from '../target/target-table.ts';
 
@@ -87,8 +87,8 @@ const acting = `g.tgisinternal and g.tgfoid in (${actingFunctions.join(', ')})`;
 /**
  * Reads everything else that is needed for keys $2 of collection $1: whether the columns of the table have changed,
  * whether users' triggers or rules may change what is written, whether foreign keys act on referring rows, the open
- * losers, and the purge horizons of shards $3. This is read every time, under the locks: a cached definition could miss
- * a new trigger.
+ * losers, the purge horizons of shards $3, and the epoch. This is read every time, under the locks: a cached definition
+ * could miss a new trigger.
  */
 const besidesSql = (replicaRole: boolean) =>
   perTable(
@@ -98,7 +98,9 @@ const besidesSql = (replicaRole: boolean) =>
       ${triggersSql(replicaRole, acting)},
       (select json_agg(${conflictJsonSql('c')}) from pgquorum.conflict c where c.collection = $1
       and c.key = any($2::text[]) and c.state = 'open'),
-        (select json_agg(h) from (${horizonsSql.replaceAll('$2', '$3')}) h) from pg_class r
+        (select json_agg(h) from (select h.shard, h.clock, h.hlc::text as hlc from pgquorum.horizon h
+        where h.collection = $1 and h.shard = any($3::int[])) h),
+      ${epochSql('$1')}::text from pg_class r
         where r.oid = ${quoteText(quoteTable({ schema: table.schema, name: table.table }))}::regclass`,
   );
 export const besidesAsReplicaSql = besidesSql(true);

@@ -27,15 +27,14 @@ import {
 import type { RowWriting } from './row-writes.pg.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import type { ProgressMark } from '../lanes/lane-queue.ts';
-import { readEarlier } from './forgotten-data.pg.ts';
 import { findNamed } from '../target/target.pg.ts';
 import type { TargetTable } from '../target/target-table.ts';
-import { covers } from '../../../model/versioning/clock.ts';
 import { sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { begin, commit, hold } from '../../../postgres/together.pg.ts';
 import { progressAloneSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 import { CollectionWork } from './collection-work.pg.ts';
+import { readEpoch } from './forgotten-data.pg.ts';
 
 export interface ProgressWrite {
   readonly origin: number;
@@ -223,13 +222,11 @@ async function findTable(
     return await session.catalog.table(collection);
   } catch (cause) {
     if (!(cause instanceof PgquorumError) || cause.code !== 'schema_drift') throw cause;
-    const earlier = await readEarlier(session, collection);
-    if (
-      changes.every((change) =>
-        covers(earlier, change.kind === 'write' ? change.version.dot : change.record.loser.dot),
-      )
-    )
-      return null;
+    const epoch = await readEpoch(session, collection);
+    const versions = changes.map((change) =>
+      change.kind === 'write' ? change.version : change.record.loser,
+    );
+    if (versions.every((version) => version.epoch < epoch)) return null;
     throw cause;
   }
 }

@@ -1,0 +1,86 @@
+/**
+ * Carries out on one node what the cluster has decided about nodes and shards. Writers and appliers lock the rows of
+ * pgquorum.member and pgquorum.shard_role, so changing them may have to wait. That is why it is not done while the log
+ * is applied. The proposer of a command does it at once, and the replicator of the node if the proposer could not
+ * (upkeep.pg.ts). Both may do it at the same time, and neither can go back to an older topology.
+ */
+import type pg from 'pg';
+import { adoptEntries } from '../../collections/shard-map.pg.ts';
+import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { adoptNumber } from '../topology/adopt.pg.ts';
+import { retireNumbers } from '../membership/retire.pg.ts';
+import { type Topology, collectionNamed, type TopologyNode, memberRows } from './topology.ts';
+import { storeTopology } from './tables.pg.ts';
+
+export const carryingOut = {
+  application: 'pgquorum topology',
+  connectTimeoutMs: 2000,
+  answerWithinMs: 60_000,
+};
+
+/** New writers wait behind a change that waits for running ones. */
+const begin = `begin; set local lock_timeout = '2s'`;
+
+/** Throws SQLSTATE 55P03 if a long transaction is in the way. A node that was removed is left as it is. */
+export async function carryOutPlacement(
+  client: pg.Client,
+  topology: Topology,
+  member: number,
+): Promise<void> {
+  const self = topology.nodes.get(String(member));
+  if (self === undefined || self.removed) return;
+  await storeTopology(client, topology);
+  if (self.role === 'witness') return;
+  await adoptMembers(client, topology, self);
+  const { rows } = await client.query<{ collection: string; epoch: string }>(
+    'select c.collection, c.epoch from pgquorum.carried_out c',
+  );
+  // A node that still has an earlier collection of the name must not get the map of the new one.
+  const same = rows.filter(
+    ({ collection, epoch }) => collectionNamed(topology, collection).epoch === Number(epoch),
+  );
+  await adoptEntries(
+    client,
+    self.name,
+    same.flatMap(({ collection }) => collectionNamed(topology, collection).live?.map ?? []),
+  );
+}
+
+/** A number that is retired or used stays so: the node may have heard that from its owner before the log has it. */
+const putMembersSql = `insert into pgquorum.member as m (number, name, zone, spare, retired, url, weight, change)
+  select * from jsonb_to_recordset($1::jsonb)
+    as g(number smallint, name text, zone text, spare boolean, retired boolean, url text, weight float8, change text)
+  on conflict (number) do update set zone = excluded.zone, url = excluded.url, weight = excluded.weight,
+    spare = m.spare and excluded.spare, retired = m.retired or excluded.retired,
+    change = case when m.retired and not excluded.retired then m.change else excluded.change end`;
+
+export async function adoptMembers(client: pg.Client, topology: Topology, self: TopologyNode): Promise<void> {
+  const nodes = [...topology.nodes.values()].filter(({ role }) => role !== 'witness');
+  const index = Math.max(...nodes.map((node) => node.index));
+  const isBehind = async (): Promise<{ number: number; members_index: string } | undefined> => {
+    const { rows } = await client.query<{ number: number; members_index: string }>(
+      'select n.number, n.members_index from pgquorum.node n where n.members_index < $1',
+      [index],
+    );
+    return rows[0];
+  };
+  if ((await isBehind()) === undefined) return;
+  for (const node of nodes)
+    if (node !== self && !node.removed && node.former.length > 0) await adoptNumber(client, node);
+  await transactionBegunBy(client, begin, async () => {
+    await client.query('lock table pgquorum.member_lock in exclusive mode');
+    const own = await isBehind();
+    if (own === undefined) return;
+    for (const node of nodes)
+      if (node.removed && node.index > Number(own.members_index)) await retireNumbers(client, node);
+    // If this node has another number than the log says, it finds out the truth by itself (identity.pg.ts).
+    const isSure = own.number === self.number;
+    const rows = memberRows(topology).filter(({ name }) => isSure || name !== self.name);
+    await client.query(putMembersSql, [JSON.stringify(rows)]);
+    await client.query(
+      `update pgquorum.node set members_index = $1, zone = $2,
+        spare = case when number = $3 and former is null then $4::smallint else spare end`,
+      [index, self.zone, self.number, self.spare],
+    );
+  });
+}

@@ -1,0 +1,55 @@
+/**
+ * One connection to each node, for the control plane of a process. Raft's storage, its messages and the proposals all
+ * share it, so nobody may begin a transaction on it or wait for a lock. A lost connection is opened again.
+ */
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { connect, closeClient } from '../../postgres/connect.pg.ts';
+import { openAddress } from '../membership/sealed-address.ts';
+import type { TopologyNode } from './topology.ts';
+
+const options = {
+  application: 'pgquorum control',
+  connectTimeoutMs: 2000,
+  answerWithinMs: 5000,
+  pipeline: true,
+  byKey: true,
+};
+
+export class ControlConnections implements AsyncDisposable {
+  readonly #listed: readonly NodeAddress[];
+  readonly #opened = new Map<string, Promise<pg.Client>>();
+
+  /** Nodes that are not listed are reached at the address that the topology has. */
+  constructor(listed: readonly NodeAddress[]) {
+    this.#listed = listed;
+  }
+
+  addressOf({ name, zone, weight, url }: TopologyNode): NodeAddress {
+    const listed = this.#listed.find((node) => node.name === name);
+    return listed ?? { name, zone, weight, url: openAddress(url!, this.#listed) };
+  }
+
+  /** Throws `node_unreachable`. */
+  on(address: NodeAddress): Promise<pg.Client> {
+    const { name } = address;
+    const open = this.#opened.get(name);
+    if (open !== undefined) return open;
+    // These connections do not count towards the limit of a gateway: a decision must not wait for other work.
+    const opening = connect({ ...address, places: undefined }, options);
+    const forget = (): void => void (this.#opened.get(name) === opening && this.#opened.delete(name));
+    opening.then((client) => client.once('end', forget), forget);
+    this.#opened.set(name, opening);
+    return opening;
+  }
+
+  async close(name: string): Promise<void> {
+    const opening = this.#opened.get(name);
+    this.#opened.delete(name);
+    await opening?.then(closeClient, () => undefined); // it never opened
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([...this.#opened.keys()].map((name) => this.close(name)));
+  }
+}

@@ -1,0 +1,276 @@
+/**
+ * The Raft member of one node. It applies the log to the node's topology tables, passes on what processes propose at
+ * this node, and reports who leads. As the leader it also keeps the voters in step with the topology (voters.ts).
+ *
+ * The caller holds the node's lock `control`. That only decides who runs the member: if two do, the storage stops the
+ * earlier one (consensus/storage.pg.ts).
+ */
+import type pg from 'pg';
+import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { pauseTogether, type Turns, pause } from '../../platform/turns.process.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import type { Logger } from '../../platform/observability/logger.process.ts';
+import { settled } from '../../postgres/settled.ts';
+import type { RaftNodeSettings } from '../consensus/raft-node-settings.ts';
+import type { StateMachine } from '../consensus/state-machine.ts';
+import { RaftNode } from '../consensus/raft-node.process.ts';
+import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
+import { PostgresMailbox } from '../consensus/mailbox.pg.ts';
+import { ControlConnections } from './connections.pg.ts';
+import { noTopology, snapshotOf, fromSnapshot, type Topology, presentNodes } from './topology.ts';
+import { decide, type TopologyProposal } from './decide.ts';
+import { storeTopology, readMemberStatus, readTopology } from './tables.pg.ts';
+import { nextVoterStep } from './voters.ts';
+
+export const proposalChannel = 'pgquorum_proposal';
+/** A proposal also comes with a hint. So this only bounds how late a silent database is noticed. */
+const lookEveryMs = 1000;
+
+/** What the settings say about Raft. */
+export type ControlSettings = Omit<RaftNodeSettings, 'requestTimeoutMs'>;
+
+export interface MemberOptions {
+  readonly node: NodeAddress;
+  readonly connections: ControlConnections;
+  readonly settings: ControlSettings;
+  readonly logger?: Logger;
+}
+
+class TopologyMachine implements StateMachine {
+  topology = noTopology;
+  readonly #client: pg.Client;
+  /** After a start, the log is applied again from the last snapshot. The tables already have most of that. */
+  readonly #storedAtStart: number;
+
+  constructor(client: pg.Client, stored: number) {
+    this.#client = client;
+    this.#storedAtStart = stored;
+  }
+
+  async apply(command: Uint8Array, index: number): Promise<void> {
+    const before = this.topology;
+    this.topology = decide(before, JSON.parse(Buffer.from(command).toString()) as TopologyProposal, index);
+    if (this.topology !== before && index > this.#storedAtStart)
+      await storeTopology(this.#client, this.topology, before);
+  }
+
+  snapshot(): Uint8Array {
+    return snapshotOf(this.topology);
+  }
+
+  async restore(snapshot: Uint8Array): Promise<void> {
+    this.topology = fromSnapshot(snapshot);
+    if (this.topology.index > this.#storedAtStart) await storeTopology(this.#client, this.topology);
+  }
+}
+
+const takeProposalsSql = `with taken as (delete from pgquorum.proposal returning body, expires_at)
+  select t.index, array(select p.body from taken p where p.expires_at > clock_timestamp()) as proposals
+  from pgquorum.topology t`;
+
+/**
+ * Writes an event if the member has learned of a new leader. A member that applies its log again after a start knows
+ * older voters than those that it has reported before.
+ */
+const reportSql = `with reported as (
+    update pgquorum.topology t set term = $1, leader = $3, applied = greatest(t.applied, $2),
+      voters = case when t.applied <= $2 then $4 else t.voters end,
+      learners = case when t.applied <= $2 then $5 else t.learners end,
+      leader_since = case when (t.term, t.leader) = ($1, $3) then t.leader_since else clock_timestamp() end
+  )
+  insert into pgquorum.event (type, body) select 'leader', jsonb_build_object('leader', $6::text, 'term', $1::bigint)
+  from pgquorum.topology t where $6::text is not null and (t.term, t.leader) is distinct from ($1, $3)`;
+
+export class ControlMember {
+  readonly raft: RaftNode<TopologyMachine>;
+  /** Resolves when the member has stopped. Rejects if it stopped because of an error. */
+  ended: Promise<void> = Promise.resolve();
+  readonly #options: MemberOptions;
+  readonly #client: pg.Client;
+  readonly #stopping = new AbortController();
+  #failure: Error | undefined;
+  #hint = new AbortController();
+  /** The tables may be ahead of the log. A member that was away finds the address of a new leader there. */
+  #stored: Topology;
+  #reported = '';
+  #stepping: Promise<void> | undefined;
+
+  private constructor(options: MemberOptions, client: pg.Client, stored: Topology, member: number) {
+    this.#options = options;
+    this.#client = client;
+    this.#stored = stored;
+    const { connections, settings } = options;
+    const addressOf = (id: number): NodeAddress | undefined => {
+      const node = this.#topology.nodes.get(String(id));
+      return node === undefined || node.removed ? undefined : connections.addressOf(node);
+    };
+    this.raft = new RaftNode({
+      id: member,
+      stateMachine: new TopologyMachine(client, stored.index),
+      storage: new PostgresRaftStorage({ client }, member),
+      transport: new PostgresMailbox({
+        member,
+        members: () => presentNodes(this.#topology).map((node) => node.member),
+        connections: {
+          on: async (id) => {
+            const address = addressOf(id);
+            return id === member ? client : address && connections.on(address);
+          },
+          drop: async (id) => {
+            const address = addressOf(id);
+            if (id !== member && address !== undefined) await connections.close(address.name);
+          },
+        },
+        everyMs: settings.heartbeatIntervalMs,
+      }),
+      settings,
+      onChange: () => this.#hint.abort(),
+      onFailure: (cause) => this.#end(cause),
+    });
+  }
+
+  static async start(options: MemberOptions): Promise<ControlMember> {
+    const { node, connections } = options;
+    const client = await connections.on(node);
+    const [status, stored] = await settled([
+      readMemberStatus(client),
+      readTopology(client),
+      client.query(`listen ${proposalChannel}`),
+    ]);
+    if (status?.name !== node.name)
+      throw new PgquorumError('not_ready', `the database at the address of node ${node.name} is not set up`);
+    const member = new ControlMember(options, client, stored, status.member);
+    client.on('notification', ({ channel }) => channel === proposalChannel && member.#hint.abort());
+    client.once('end', () =>
+      member.#end(new PgquorumError('node_unreachable', `node ${node.name}: the connection was lost`)),
+    );
+    await member.raft.start();
+    member.ended = member.#run();
+    member.ended.catch(() => undefined); // the caller gets the error when it waits for `ended`
+    return member;
+  }
+
+  async stop(): Promise<void> {
+    this.#end();
+    await this.ended.catch(() => undefined); // as above
+  }
+
+  get #topology(): Topology {
+    const { topology } = this.raft.stateMachine;
+    return topology.index >= this.#stored.index ? topology : this.#stored;
+  }
+
+  #end(failure?: Error): void {
+    if (this.#stopping.signal.aborted) return;
+    this.#failure = failure;
+    this.#stopping.abort();
+    this.#hint.abort();
+  }
+
+  async #run(): Promise<void> {
+    try {
+      while (!this.#stopping.signal.aborted) {
+        this.#hint = new AbortController();
+        await this.#look();
+        await pauseTogether(lookEveryMs, this.#hint.signal);
+      }
+    } finally {
+      await this.raft.stop();
+    }
+    if (this.#failure !== undefined) throw this.#failure;
+  }
+
+  async #look(): Promise<void> {
+    const { rows } = await this.#client.query<{ index: string; proposals: TopologyProposal[] }>({
+      name: 'proposals',
+      text: takeProposalsSql,
+    });
+    const { index, proposals } = rows[0]!;
+    for (const proposal of proposals) void this.#propose(proposal);
+    if (Number(index) > this.#topology.index) this.#stored = await readTopology(this.#client);
+    await this.#report();
+    if (this.raft.isLeader) this.#stepping ??= this.#stepVoters().finally(() => (this.#stepping = undefined));
+  }
+
+  /** The proposer waits for the decision in the history, and asks again if there is none. */
+  async #propose(proposal: TopologyProposal): Promise<void> {
+    try {
+      // A command that cannot be applied would stop every member for good.
+      decide(this.#topology, proposal, this.#topology.index + 1);
+      await this.raft.propose(Buffer.from(JSON.stringify(proposal)));
+    } catch (cause) {
+      if (this.#stopping.signal.aborted) return;
+      this.#options.logger?.warn({ err: cause, by: proposal.by }, 'a proposal was not decided');
+    }
+  }
+
+  async #report(): Promise<void> {
+    const { term, leaderId = null, membership, appliedIndex } = this.raft;
+    const { voters, learners } = membership;
+    const now = JSON.stringify([term, leaderId, voters, learners]);
+    if (now === this.#reported) return;
+    const leader = this.#topology.nodes.get(String(leaderId))?.name ?? null;
+    await this.#client.query(reportSql, [term, appliedIndex, leaderId, voters, learners, leader]);
+    this.#reported = now;
+    if (this.raft.isLeader)
+      this.#options.logger?.info({ term, voters, learners }, 'this node leads the cluster');
+  }
+
+  async #stepVoters(): Promise<void> {
+    const { raft } = this;
+    const step = nextVoterStep(raft.stateMachine.topology, raft.membership, (id) => raft.isCaughtUp(id));
+    if (step === null) return;
+    const { kind, member } = step;
+    try {
+      // The next leader takes the vote of this node.
+      if (member === raft.id)
+        await raft.transferLeadership(
+          raft.membership.voters.find((id) => id !== member && raft.isCaughtUp(id))!,
+        );
+      else if (kind === 'remove') await raft.removeNode(member);
+      else await raft.addNode(member, { isLearner: kind === 'learner' });
+    } catch (cause) {
+      if (this.#stopping.signal.aborted) return;
+      this.#options.logger?.warn(
+        { err: cause, ...step },
+        'the voters could not be changed, and will be retried',
+      );
+    }
+  }
+}
+
+/** A follower looks for heartbeats as often as they are sent. So it must not give up before three of them are due. */
+export const controlSettings = (settings: Pick<Settings, keyof ControlSettings>): ControlSettings => ({
+  heartbeatIntervalMs: Math.min(settings.heartbeatIntervalMs, Math.floor(settings.electionTimeoutMinMs / 3)),
+  electionTimeoutMinMs: settings.electionTimeoutMinMs,
+  electionTimeoutMaxMs: Math.max(settings.electionTimeoutMinMs, settings.electionTimeoutMaxMs),
+  maxEntriesPerAppend: settings.maxEntriesPerAppend,
+  snapshotThreshold: settings.snapshotThreshold,
+});
+
+/** Members that start together should not all want to lead at the same moment. */
+const firstCampaignWithinMs = 200;
+
+/** The loop `control` of a replicator. Runs until the signal aborts or the node is lost. */
+export async function runControlMember(
+  options: Omit<MemberOptions, 'connections'> & { readonly listed: readonly NodeAddress[] },
+  turns: Turns,
+): Promise<void> {
+  const { signal } = turns;
+  await NodeLock.hold(options.node, 'control', turns, async (lock) => {
+    await using connections = new ControlConnections(options.listed);
+    const member = await ControlMember.start({ ...options, connections });
+    const stop = (): void => void member.stop();
+    signal.addEventListener('abort', stop, { once: true });
+    try {
+      // If there is a leader, the others refuse, and nothing happens.
+      await pause(Math.random() * firstCampaignWithinMs, signal);
+      member.raft.campaign();
+      if (!signal.aborted) await Promise.race([member.ended, lock.whenLost()]);
+    } finally {
+      signal.removeEventListener('abort', stop);
+      await member.stop();
+    }
+  });
+}

@@ -1,0 +1,71 @@
+/**
+ * Runs Raft members for the time of one decision, if too few replicators run to make a majority. So an operator can
+ * create a collection or remove a node whenever most databases are up. A replicator that starts meanwhile waits for
+ * the lock of its node, as it would for another replicator.
+ */
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { settled } from '../../postgres/settled.ts';
+import { raftNodeDefaults } from '../consensus/raft-node-settings.ts';
+import { type ControlSettings, ControlMember } from './member.pg.ts';
+import { ControlConnections } from './connections.pg.ts';
+
+/** Timers hardly matter here: a stand-in asks for votes at once, and messages come with a hint. */
+const settings: ControlSettings = {
+  heartbeatIntervalMs: 100,
+  electionTimeoutMinMs: 1500,
+  electionTimeoutMaxMs: 2200,
+  maxEntriesPerAppend: raftNodeDefaults.maxEntriesPerAppend,
+  snapshotThreshold: raftNodeDefaults.snapshotThreshold,
+};
+const firstElectionMs = 200;
+
+export class StandIns {
+  readonly #connections: ControlConnections;
+  readonly #members = new Map<string, ControlMember>();
+  #campaigns = 0;
+  #campaignAtMs = 0;
+
+  /** The locks are taken on these connections, and end with them. */
+  constructor(connections: ControlConnections) {
+    this.#connections = connections;
+  }
+
+  /** Skips nodes whose member another process runs. */
+  async standIn(nodes: readonly NodeAddress[]): Promise<void> {
+    await settled(nodes.filter(({ name }) => !this.#members.has(name)).map((node) => this.#start(node)));
+  }
+
+  async #start(node: NodeAddress): Promise<void> {
+    const connections = this.#connections;
+    try {
+      if (!(await NodeLock.tryOn(await connections.on(node), 'control'))) return;
+      const member = await ControlMember.start({ node, connections, settings });
+      this.#members.set(node.name, member);
+      member.ended.catch(() => this.#forget(node.name));
+    } catch (cause) {
+      await this.#forget(node.name);
+      if (!isUnreachable(cause)) throw cause;
+    }
+  }
+
+  #forget(name: string): Promise<void> {
+    this.#members.delete(name);
+    return this.#connections.close(name);
+  }
+
+  /** Lets one member after the other ask for votes, with growing pauses, until there is a leader. */
+  elect(): void {
+    const members = [...this.#members.values()].toSorted((a, b) => a.raft.id - b.raft.id);
+    if (members.length === 0 || members.some(({ raft }) => raft.leaderId !== undefined)) return;
+    if (performance.now() < this.#campaignAtMs) return;
+    members[this.#campaigns % members.length]!.raft.campaign();
+    this.#campaigns += 1;
+    this.#campaignAtMs = performance.now() + firstElectionMs * this.#campaigns;
+  }
+
+  async stop(): Promise<void> {
+    await Promise.all([...this.#members.values()].map((member) => member.stop()));
+  }
+}

@@ -1,0 +1,293 @@
+/**
+ * The topology store: how any process reads what the cluster has decided, and proposes a change. Open it for one piece
+ * of work, and dispose of it afterwards.
+ *
+ * Contract:
+ * - `read` returns the newest topology that a reachable node has. It needs no leader, and may be a moment old. Commands
+ *   name what they are based on, so an old topology leads to a refusal and never to a wrong decision.
+ * - `propose` resolves when the command is decided, and throws its refusal if it is not allowed. It needs a majority of
+ *   the voters. After `replicas_unavailable` the command may still be decided, so it must be safe to repeat.
+ * - `decide` also carries out the new topology on the nodes that can be reached (carry-out.pg.ts). The other nodes do
+ *   that themselves when they are back.
+ *
+ * A proposal is a row in the database of a node. The Raft member of that node takes it from there (member.pg.ts).
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { randomUUID } from 'node:crypto';
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
+import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
+import { isUnreachable, sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
+import { settled } from '../../postgres/settled.ts';
+import { type MemberStatus, latestStatus, beginLog, readMemberStatus, readTopology } from './tables.pg.ts';
+import { ControlConnections } from './connections.pg.ts';
+import { StandIns } from './stand-ins.pg.ts';
+import { noTopology, type Topology, presentNodes, nodeNamed } from './topology.ts';
+import { type Command, type TopologyProposal, decide } from './decide.ts';
+import { proposalChannel } from './member.pg.ts';
+import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
+import { wantedVoters } from './voters.ts';
+
+export interface ReachedMember extends MemberStatus {
+  readonly address: NodeAddress;
+  readonly client: pg.Client;
+}
+
+const decidedWithinMs = 10_000;
+/** If the decision takes longer, the next node is asked too. */
+const askNextMs = 1000;
+const lookMs = { first: 4, max: 100 };
+/** The name in the history for what pgquorum decides by itself. */
+export const itself = 'pgquorum';
+
+const proposeSql = `insert into pgquorum.proposal (id, body, expires_at)
+  values ($1, $2, clock_timestamp() + $3 * interval '1 millisecond') on conflict do nothing`;
+const decidedSql = `select from pgquorum.topology_part p where p.kind = 'history' and p.name = $1`;
+
+export class TopologyStore implements AsyncDisposable {
+  readonly #connections: ControlConnections;
+  readonly #standIns: StandIns;
+  /** Without the nodes that have failed, so that nothing waits for them twice. */
+  readonly #nodes: Map<string, NodeAddress>;
+  readonly #failures = new Map<string, unknown>();
+  #known = noTopology;
+
+  /** Any node of the cluster is enough. The topology has the addresses of the others. */
+  constructor(nodes: readonly (NodeAddress | { readonly address: NodeAddress })[]) {
+    const addresses = nodes.map((node) => ('address' in node ? node.address : node));
+    this.#connections = new ControlConnections(addresses);
+    this.#standIns = new StandIns(this.#connections);
+    this.#nodes = new Map(addresses.map((address) => [address.name, address]));
+  }
+
+  async read(): Promise<Topology> {
+    await this.#reach();
+    return this.#known;
+  }
+
+  /** Returns a topology that contains the command. */
+  async propose(command: Command, by = itself): Promise<Topology> {
+    const proposal: TopologyProposal = { id: randomUUID(), by, at: new Date().toISOString(), command };
+    const asked: ReachedMember[] = [];
+    const ask = async (running: readonly ReachedMember[]): Promise<void> => {
+      const timesAsked = ({ name }: ReachedMember): number => asked.filter((one) => one.name === name).length;
+      const [next] = running.toSorted(
+        (a, b) =>
+          timesAsked(a) - timesAsked(b) || Number(b.leader === b.member) - Number(a.leader === a.member),
+      );
+      if (next === undefined) return;
+      asked.push(next);
+      await this.#on(next, (client) =>
+        settled([
+          client.query(proposeSql, [proposal.id, JSON.stringify(proposal), askNextMs * 2]),
+          client.query(`select pg_notify('${proposalChannel}', '')`),
+        ]),
+      );
+    };
+    const isDecided = async (): Promise<boolean> => {
+      for (const one of asked)
+        if ((await this.#on(one, (client) => client.query(decidedSql, [proposal.id])))?.rowCount === 1)
+          await this.#readFrom(one);
+      return this.#known.history.has(proposal.id);
+    };
+    await this.#withLeader(isDecided, ask);
+    const { refusal } = this.#known.history.get(proposal.id)!;
+    if (refusal !== null) throw new PgquorumError(refusal.code, refusal.detail);
+    return this.#known;
+  }
+
+  /** Like `propose`. Afterwards the nodes that can be reached have the new members and shard maps. */
+  async decide(command: Command, by = itself): Promise<Topology> {
+    const topology = await this.propose(command, by);
+    await this.spread();
+    return topology;
+  }
+
+  /** Brings the newest topology to all reachable nodes. A node that is busy or lost carries it out later. */
+  async spread(): Promise<void> {
+    const reached = await this.#reachAll();
+    const topology = this.#known;
+    await settled(
+      reached.map(async ({ address, member }) => {
+        try {
+          await withConnection(address, carryingOut, (client) => carryOutPlacement(client, topology, member));
+        } catch (cause) {
+          if (!isUnreachable(cause) && sqlStateOf(cause) !== lockNotAvailable) throw cause;
+        }
+      }),
+    );
+  }
+
+  /** Resolves when this member does not vote any more. The leader sees to that (voters.ts). */
+  async untilNoVoter(member: number): Promise<void> {
+    await this.#withLeader(async () => !latestStatus(await this.#reach())!.voters.includes(member));
+  }
+
+  /**
+   * Begins a new Raft group with the voters that can be reached, and decides one command in it. This is the way out if
+   * a majority is gone for good. What only the missing voters had stored is lost. They must never run as a group again.
+   * The caller holds the membership lock of the remaining nodes.
+   */
+  async decideWithoutMajority(command: Command, by = itself): Promise<void> {
+    const reached = await this.#reachAll();
+    // Beyond everything that the old group may have in its logs.
+    const leap = 1_000_000;
+    const proposal = {
+      id: randomUUID(),
+      by: `${by}, without a majority`,
+      at: new Date().toISOString(),
+      command,
+    };
+    const topology = decide(
+      this.#known,
+      proposal,
+      Math.max(...reached.map(({ applied }) => applied), this.#known.index) + leap,
+    );
+    const { refusal } = topology.history.get(proposal.id)!;
+    if (refusal !== null) throw new PgquorumError(refusal.code, refusal.detail);
+    const members = reached.map(({ member }) => member).toSorted((a, b) => a - b);
+    const wanted = members.filter((member) => wantedVoters(topology).includes(member));
+    const group = {
+      term: Math.max(...reached.map(({ term }) => term)) + leap,
+      voters: wanted.length > 0 ? wanted : members,
+    };
+    await this.#standIns.stop();
+    for (const { client, member } of reached) await beginLog(client, topology, { ...group, member });
+    this.#known = topology;
+    await this.spread();
+  }
+
+  /** The status of all nodes and witnesses that can be reached. */
+  members(): Promise<readonly ReachedMember[]> {
+    return this.#reachAll();
+  }
+
+  /** Waits for something that needs a leader. `ask` is called now and then with the nodes whose members run. */
+  async #withLeader(
+    isDone: () => Promise<boolean>,
+    ask?: (running: readonly ReachedMember[]) => Promise<void>,
+  ): Promise<void> {
+    const deadline = performance.now() + decidedWithinMs;
+    for (
+      let askAt = 0, pauseMs = lookMs.first;
+      !(await isDone());
+      pauseMs = Math.min(lookMs.max, pauseMs * 1.3)
+    ) {
+      if (performance.now() > deadline)
+        throw new PgquorumError(
+          'replicas_unavailable',
+          'the cluster has no leader, or its leader has not confirmed the change in time: repeat the request',
+        );
+      if (performance.now() >= askAt) {
+        const running = await this.#runningMajority();
+        await ask?.(running);
+        askAt = performance.now() + askNextMs;
+      }
+      this.#standIns.elect();
+      await sleep(pauseMs);
+    }
+  }
+
+  /** Throws at once if too few voters can be reached. */
+  async #runningMajority(): Promise<ReachedMember[]> {
+    const reached = await this.#reachAll();
+    const { voters } = latestStatus(reached.filter((one) => one.voters.length > 0)) ?? {
+      voters: [] as number[],
+    };
+    const voting = reached.filter(({ member }) => voters.includes(member));
+    const isMajority = (some: readonly ReachedMember[]): boolean => some.length * 2 > voters.length;
+    if (!isMajority(voting))
+      throw new PgquorumError(
+        'replicas_unavailable',
+        `only ${voting.length} of ${voters.length} voters can be reached, but a decision needs a majority` +
+          this.#whyNot(),
+      );
+    const running = reached.filter(({ isRunning }) => isRunning);
+    // A member whose server was restarted needs the answers of most others. So all voters must run if none leads.
+    if (isMajority(voting.filter(({ isRunning, leader }) => isRunning && leader !== null))) return running;
+    await this.#standIns.standIn(voting.filter(({ isRunning }) => !isRunning).map(({ address }) => address));
+    return voting.toSorted((a, b) => a.member - b.member);
+  }
+
+  /** Like `#reach`, and also asks the nodes that only the topology knows. */
+  async #reachAll(): Promise<ReachedMember[]> {
+    const reached = await this.#reach();
+    const others = presentNodes(this.#known).filter(
+      ({ name, change }) => change !== 'lost' && !this.#nodes.has(name) && !this.#failures.has(name),
+    );
+    for (const node of others) this.#nodes.set(node.name, this.#connections.addressOf(node));
+    return others.length === 0 ? reached : this.#reach();
+  }
+
+  /** Asks all nodes for their status, and reads the topology if one of them has a newer one. */
+  async #reach(): Promise<ReachedMember[]> {
+    for (;;) {
+      const answers = await settled([...this.#nodes.values()].map((address) => this.#statusOf(address)));
+      const all = answers.flatMap((answer) => answer ?? []);
+      const ours = all.filter(({ cluster }) => cluster === all[0]!.cluster);
+      const [newest] = ours.toSorted((a, b) => b.index - a.index);
+      if (newest === undefined)
+        throw new PgquorumError('replicas_unavailable', `no node can be reached${this.#whyNot()}`);
+      if (newest.index > this.#known.index) await this.#readFrom(newest);
+      // The old database of a removed node may answer under the name of a new one.
+      if (newest.index <= this.#known.index)
+        return ours.filter(({ name, member }) => nodeNamed(this.#known, name)?.member === member);
+    }
+  }
+
+  async #statusOf(address: NodeAddress): Promise<ReachedMember | undefined> {
+    return this.#on({ address }, async (client) => {
+      const status = await readMemberStatus(client);
+      return status?.name === address.name ? { ...status, address, client } : undefined;
+    });
+  }
+
+  async #readFrom(node: ReachedMember): Promise<void> {
+    const topology = await this.#on(node, readTopology);
+    if (topology !== undefined && topology.index > this.#known.index) this.#known = topology;
+  }
+
+  /** Returns undefined if the node cannot take part: it is down, read-only, or no longer a node. */
+  async #on<T>(
+    { address }: Pick<ReachedMember, 'address'>,
+    work: (client: pg.Client) => Promise<T>,
+  ): Promise<T | undefined> {
+    const { name } = address;
+    if (this.#failures.has(name)) return undefined;
+    try {
+      return await work(await this.#connections.on(address));
+    } catch (cause) {
+      if (!isUnreachable(cause) && sqlStateOf(cause) === null) throw cause;
+      this.#nodes.delete(name);
+      this.#failures.set(name, cause);
+      await this.#connections.close(name);
+      return undefined;
+    }
+  }
+
+  #whyNot(): string {
+    const reasons = [...this.#failures].map(([name, cause]) =>
+      isPgquorumError(cause) ? cause.detail : `node ${name}: ${connectionProblem(cause)}`,
+    );
+    return reasons.length === 0 ? '' : ` (${reasons.join('; ')})`;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#standIns.stop();
+    await this.#connections[Symbol.asyncDispose]();
+  }
+}
+
+type StoreNodes = ConstructorParameters<typeof TopologyStore>[0];
+
+export async function newestTopology(nodes: StoreNodes): Promise<Topology> {
+  await using store = new TopologyStore(nodes);
+  return await store.read();
+}
+
+/** Opens a store for one call of `decide`. */
+export async function decideOn(nodes: StoreNodes, command: Command, by = itself): Promise<Topology> {
+  await using store = new TopologyStore(nodes);
+  return await store.decide(command, by);
+}

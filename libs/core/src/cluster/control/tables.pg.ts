@@ -1,0 +1,145 @@
+/**
+ * The topology in the tables of one node (migrations/000011_topology.sql). The node's Raft member writes it there. Any
+ * other process may store a newer one that it has read on another node: what was decided is true everywhere.
+ *
+ * Each write is one statement, and takes no lock that users or appliers could hold.
+ */
+import type pg from 'pg';
+import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
+import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
+import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
+import { noMembers } from '../consensus/core/membership.ts';
+import {
+  type Topology,
+  type TopologyPart,
+  noTopology,
+  topologyOf,
+  changedParts,
+  allParts,
+  snapshotOf,
+} from './topology.ts';
+
+type Client = Pick<pg.ClientBase, 'query'>;
+
+const putPartsSql = `put as (
+    insert into pgquorum.topology_part as p (kind, name, value)
+    select g.kind, g.name, g.value from given g where g.value is not null and exists (select from moved)
+    on conflict (kind, name) do update set value = excluded.value where p.value <> excluded.value
+  )
+  select from moved`;
+const givenSql = `given as (
+    select * from jsonb_to_recordset($2::jsonb) g(kind text, name text, value jsonb)
+  )`;
+
+/** $1 the new index, $2 the changed parts, $3 the index that the node must have. */
+const changeSql = `with ${givenSql}, moved as (
+    update pgquorum.topology set index = $1 where index = $3 returning 1
+  ), gone as (
+    delete from pgquorum.topology_part p using given g
+    where g.value is null and p.kind = g.kind and p.name = g.name and exists (select from moved)
+  ), ${putPartsSql}`;
+
+/** Like changeSql, with all parts. */
+const replaceSql = `with ${givenSql}, moved as (
+    update pgquorum.topology set index = $1 where index = $3 returning 1
+  ), gone as (
+    delete from pgquorum.topology_part p
+    where (p.kind, p.name) not in (select g.kind, g.name from given g) and exists (select from moved)
+  ), ${putPartsSql}`;
+
+export async function readTopology(client: Client): Promise<Topology> {
+  const { rows } = await client.query<{ index: string; parts: TopologyPart[] | null }>(
+    'select t.index, (select json_agg(p) from pgquorum.topology_part p) as parts from pgquorum.topology t',
+  );
+  return rows[0] === undefined ? noTopology : topologyOf(Number(rows[0].index), rows[0].parts ?? []);
+}
+
+/** Does nothing if the node has this topology or a newer one. If it has `before`, only the changes are written. */
+export async function storeTopology(client: Client, topology: Topology, before?: Topology): Promise<void> {
+  const write = async (text: string, parts: readonly TopologyPart[], expected: number): Promise<boolean> =>
+    (await client.query(text, [topology.index, JSON.stringify(parts), expected])).rowCount === 1;
+  if (before !== undefined && (await write(changeSql, changedParts(before, topology), before.index))) return;
+  for (;;) {
+    const { rows } = await client.query<{ index: string }>('select t.index from pgquorum.topology t');
+    const stored = Number(rows[0]?.index ?? Infinity);
+    if (stored >= topology.index || (await write(replaceSql, allParts(topology), stored))) return;
+  }
+}
+
+/** What a database says about its part in the control plane. */
+export interface MemberStatus {
+  readonly cluster: string;
+  readonly name: string;
+  readonly member: number;
+  /** The index of the topology in its tables. */
+  readonly index: number;
+  /** Whether a process runs its Raft member. If not, `leader` is out of date. */
+  readonly isRunning: boolean;
+  readonly term: number;
+  /** The last entry of the log that its member had applied when it reported. */
+  readonly applied: number;
+  readonly leader: number | null;
+  /** When its member learned of this leader. */
+  readonly since: string | null;
+  readonly voters: readonly number[];
+  readonly learners: readonly number[];
+}
+
+/** SQL: a MemberStatus, or null if the database has no topology yet. */
+export const memberStatusSql = `(select json_build_object('cluster', t.cluster, 'name', t.name, 'member', t.member,
+    'index', t.index, 'term', t.term, 'applied', t.applied, 'leader', t.leader, 'since', t.leader_since,
+    'voters', t.voters, 'learners', t.learners,
+    'isRunning', exists (select from pg_locks l where ${holdsLockSql(nodeLockKeySql(`'control'`))}))
+  from pgquorum.topology t)`;
+
+export async function readMemberStatus(client: Client): Promise<MemberStatus | null> {
+  const { rows } = await client.query<{ status: MemberStatus | null }>(`select ${memberStatusSql} as status`);
+  return rows[0]!.status;
+}
+
+/** The status that knows most about the voters. */
+export const latestStatus = <S extends MemberStatus>(all: readonly S[]): S | undefined =>
+  all.toSorted((a, b) => b.applied - a.applied || b.term - a.term)[0];
+
+/** Gives a database its first topology. May be repeated. */
+export async function beginTopology(
+  client: Client,
+  topology: Topology,
+  { cluster, name, member }: Pick<MemberStatus, 'cluster' | 'name' | 'member'>,
+): Promise<void> {
+  await client.query(
+    'insert into pgquorum.topology (cluster, name, member) values ($1, $2, $3) on conflict do nothing',
+    [cluster, name, member],
+  );
+  // This may be a new database for a member that has voted before. So it first asks the others (core/recovery.ts).
+  await client.query(
+    `insert into pgquorum.raft (epoch, member, server_started) values (0, $1, 'epoch') on conflict do nothing`,
+    [member],
+  );
+  await storeTopology(client, topology);
+}
+
+/**
+ * Begins the Raft log of a node anew, with this topology as its snapshot. All voters must get the same. A process that
+ * runs the member at this moment can write nothing any more.
+ */
+export async function beginLog(
+  client: pg.Client,
+  topology: Topology,
+  { member, term, voters }: Pick<MemberStatus, 'member' | 'term' | 'voters'>,
+): Promise<void> {
+  const position = { index: topology.index, term };
+  const storage = new PostgresRaftStorage({ client }, member);
+  await storage.open();
+  await storage.write({
+    hardState: { term, vote: undefined, commit: topology.index },
+    snapshot: { ...position, membership: { ...noMembers, voters }, data: snapshotOf(topology) },
+    base: position,
+    floor: position,
+  });
+  await storeTopology(client, topology);
+  await client.query(
+    `update pgquorum.topology set term = $1, applied = $2, leader = null, voters = $3, learners = '{}'`,
+    [term, topology.index, voters],
+  );
+}

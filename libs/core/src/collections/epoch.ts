@@ -1,0 +1,23 @@
+/**
+ * Tells a collection from earlier and later ones of the same name. Pure.
+ *
+ * When a collection is dropped, some of its changes may still be on their way, or on a node that is down. They must not
+ * enter the next collection with that name. So each drop gives the name a higher epoch, and every version has the epoch
+ * of the collection in which it was written.
+ */
+import type { Version } from '../model/versioning/version.ts';
+import { PgquorumError } from '../platform/errors/error.ts';
+
+/** SQL: the epoch of a collection on this node. `name` is an SQL expression. */
+export const epochSql = (name: string): string =>
+  `coalesce((select o.epoch from pgquorum.carried_out o where o.collection = ${name}), 0)`;
+
+/**
+ * Whether a version was written in a collection that is dropped. Throws `schema_drift` if it belongs to a later
+ * collection than the one of this node. It then waits until the node has caught up.
+ */
+export function isOfDropped(version: Pick<Version, 'epoch'>, collection: string, epoch: bigint): boolean {
+  if (version.epoch > epoch)
+    throw new PgquorumError('schema_drift', `this node still has an earlier collection named ${collection}`);
+  return version.epoch < epoch;
+}

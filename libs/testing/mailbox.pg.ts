@@ -1,0 +1,29 @@
+/** The mailbox of a Raft member that runs outside a replicator. It has connections of its own. */
+import type { RaftTransport } from '#core/cluster/consensus/transport.ts';
+import { ControlConnections } from '#core/cluster/control/connections.pg.ts';
+import { PostgresMailbox } from '#core/cluster/consensus/mailbox.pg.ts';
+
+export function mailboxOn(
+  member: number,
+  servers: ReadonlyMap<number, { readonly url: string }>,
+  everyMs: number,
+): RaftTransport {
+  const connections = new ControlConnections([]);
+  const mailbox = new PostgresMailbox({
+    member,
+    members: () => [...servers.keys()],
+    connections: {
+      on: (id) => connections.on({ name: String(id), url: servers.get(id)!.url, zone: '', weight: 1 }),
+      drop: (id) => connections.close(String(id)),
+    },
+    everyMs,
+  });
+  return {
+    start: (receive) => mailbox.start(receive),
+    send: (letters) => mailbox.send(letters),
+    stop: async () => {
+      await mailbox.stop();
+      await connections[Symbol.asyncDispose]();
+    },
+  };
+}

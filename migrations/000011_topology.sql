@@ -1,0 +1,117 @@
+-- The topology: what the cluster has decided, and how far this node has carried it out.
+--
+-- Every decision is a command in the Raft log. Applying it changes only pgquorum.topology and pgquorum.topology_part.
+-- The views below show them to operators. The tables that writers lock (member, collection, shard_map, shard_role)
+-- follow a moment later, or when they can.
+
+create table pgquorum.topology (
+  only_row boolean not null default true,
+  cluster text collate "C" not null,
+  name text collate "C" not null,
+  member integer not null,
+  index bigint not null default 0,
+  carried_out bigint not null default 0,
+  term bigint not null default 0,
+  applied bigint not null default 0,
+  leader integer,
+  leader_since timestamptz,
+  voters integer[] not null default '{}',
+  learners integer[] not null default '{}',
+  constraint topology_pkey primary key (only_row),
+  constraint topology_only_row check (only_row)
+) with (fillfactor = 50);
+comment on table pgquorum.topology is 'The part of this database in the decisions of the cluster, in one row.';
+comment on column pgquorum.topology.member is 'Its number in the Raft group.';
+comment on column pgquorum.topology.index is 'The place in the log of the last command in pgquorum.topology_part.';
+comment on column pgquorum.topology.carried_out is 'A replicator has found everything up to this index done here.';
+comment on column pgquorum.topology.applied is 'How far the member was when it last reported the leader and voters.';
+comment on column pgquorum.topology.leader is 'Out of date while no process runs the member of this node.';
+
+create table pgquorum.topology_part (
+  kind text collate "C" not null,
+  name text collate "C" not null,
+  value jsonb not null,
+  constraint topology_part_pkey primary key (kind, name)
+);
+comment on table pgquorum.topology_part is
+  'Each node, collection, setting and decision of the topology (libs/core/src/cluster/control/topology.ts).';
+
+create view pgquorum.topology_node as
+  select n.name, n.member, n.number, n.zone, n.weight, n.role,
+    case when n.removed then 'removed' when n.change is not null then n.change
+      when n.joining is not null then 'joining' else 'active' end as state,
+    n.member = any (t.voters) as votes
+  from pgquorum.topology t, pgquorum.topology_part p, jsonb_to_record(p.value) as n(name text, member integer,
+    number smallint, zone text, weight double precision, role text, removed boolean, change text, joining text)
+  where p.kind = 'nodes';
+comment on view pgquorum.topology_node is 'All nodes and witnesses that the cluster ever had.';
+
+create view pgquorum.topology_collection as
+  select p.name, (p.value ->> 'epoch')::bigint as epoch, (p.value ->> 'revision')::integer as revision,
+    p.value -> 'live' -> 'definition' as definition, p.value -> 'live' -> 'statements' as statements
+  from pgquorum.topology_part p where p.kind = 'collections';
+comment on view pgquorum.topology_collection is
+  'The collections as they should be on every node. A dropped one has no definition.';
+
+create view pgquorum.topology_shard as
+  select p.name as collection, s.shard, s.epoch, s.replicas, s.next
+  from pgquorum.topology_part p,
+    jsonb_to_recordset(p.value -> 'live' -> 'map') as s(shard integer, epoch bigint, replicas text[], next text[])
+  where p.kind = 'collections';
+comment on view pgquorum.topology_shard is 'Which nodes should hold each shard, and where it is moving.';
+
+create view pgquorum.topology_horizon as
+  select p.name as collection, h.key::integer as shard, (h.value ->> 'hlc')::bigint as hlc, h.value -> 'clock' as clock
+  from pgquorum.topology_part p, jsonb_each(case when p.kind = 'horizons' then p.value end) h
+  where p.kind = 'horizons';
+comment on view pgquorum.topology_horizon is 'The purge horizons that all nodes have.';
+
+create view pgquorum.topology_setting as
+  select p.name, p.value -> 'value' as value, (p.value ->> 'revision')::integer as revision, p.value ->> 'by' as set_by
+  from pgquorum.topology_part p where p.kind = 'settings';
+comment on view pgquorum.topology_setting is 'What was set while the cluster ran. It overrides the settings of processes.';
+
+create view pgquorum.topology_history as
+  select (p.value ->> 'index')::bigint as index, (p.value ->> 'at')::timestamptz as at, p.value ->> 'by' as who,
+    p.value ->> 'what' as what, p.value -> 'refusal' ->> 'detail' as refused
+  from pgquorum.topology_part p where p.kind = 'history';
+comment on view pgquorum.topology_history is 'The last 1,000 decisions: who asked for what, and when.';
+
+create function pgquorum.throttle_event() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  insert into pgquorum.event (type, body) values ('throttled', (new.value -> 'value')
+    || jsonb_build_object('happened', 'limit-set', 'revision', new.value ->> 'revision', 'by', new.value ->> 'by'));
+  return null;
+end
+$$;
+comment on function pgquorum.throttle_event() is 'Makes an event when this node learns of new bandwidth limits.';
+revoke execute on function pgquorum.throttle_event() from public;
+create trigger throttle_set after insert or update on pgquorum.topology_part
+  for each row when (new.kind = 'settings' and new.name = 'throttle') execute function pgquorum.throttle_event();
+
+create unlogged table pgquorum.proposal (
+  id uuid not null,
+  body jsonb not null,
+  expires_at timestamptz not null,
+  constraint proposal_pkey primary key (id)
+);
+comment on table pgquorum.proposal is
+  'Commands that processes want decided. The Raft member of this node takes them. They may get lost: the proposer'
+  ' asks again.';
+
+create table pgquorum.carried_out (
+  collection text collate "C" not null,
+  epoch bigint not null default 0,
+  revision integer not null default 0,
+  statements integer not null default 0,
+  problem text collate "C",
+  problem_since timestamptz,
+  constraint carried_out_pkey primary key (collection)
+);
+comment on table pgquorum.carried_out is
+  'How far each collection on this node follows the topology. The row stays after a drop.';
+comment on column pgquorum.carried_out.epoch is
+  'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
+comment on column pgquorum.carried_out.statements is 'How many of its "alter table" statements have run here.';
+comment on column pgquorum.carried_out.problem is 'Why the next revision cannot be carried out.';
