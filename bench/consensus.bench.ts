@@ -1,37 +1,22 @@
 /**
  * Measures a Raft group of three processes, whose disks and mailboxes are three Postgres servers.
  *
- * - `proposals`: rate and latency of proposals of 112 bytes at the leader, by one client and by many. The baseline is
- *   etcd, if that program is installed. Both get the same gRPC calls, and both write with fsync.
- * - `kills`: the time from SIGKILL of the leader until a new leader has committed a proposal.
+ * Reports rate and latency of proposals of 112 bytes at the leader, by one client and by many. The baseline is etcd, if
+ * that program is installed. Both get the same gRPC calls, and both write with fsync.
  *
- *     npx node dist/bench/consensus.bench.js [proposals] [kills]
+ *     npx node dist/bench/consensus.bench.js
  */
 import { spawnSync } from 'node:child_process';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import {
-  chosen,
-  finish,
-  median,
-  quantile,
-  rate,
-  rounds,
-  say,
-  show,
-  size,
-  title,
-  whole,
-} from './setup/figures.ts';
+import { finish, median, quantile, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { leaderOf, startEtcd, startOurGroup, type Group } from './setup/raft-groups.ts';
-import { addresses, clusterName, startBenchServers } from './setup/servers.ts';
+import { startBenchServers } from './setup/servers.ts';
 
 const seconds = size('SECONDS', 4);
-const kills = size('KILLS', 50);
+
 const keys = 1000;
 
 await using servers = await startBenchServers(3);
-await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+
 await using ours = await startOurGroup(servers);
 
 async function propose({ members }: Group, clients: number) {
@@ -78,27 +63,5 @@ async function compareProposals(): Promise<void> {
   }
 }
 
-async function killLeaders(): Promise<void> {
-  title(`${kills} kills of the leader, default settings`);
-  const took: number[] = [];
-  while (took.length < kills) {
-    const leader = await leaderOf(ours.members);
-    const killedMs = performance.now();
-    await leader.kill();
-    const next = await leaderOf(ours.members.filter((member) => member !== leader));
-    await next.put(0);
-    took.push(performance.now() - killedMs);
-    await leader.start();
-    await eventually('the member takes part again', () => leader.put(0));
-  }
-  const [p50, p99] = [quantile(took, 0.5), quantile(took, 0.99)];
-  show({
-    name: 'until a new leader has committed',
-    value: `p50 ${whole(p50)}, p99 ${whole(p99)} ms`,
-    goal: { text: 'p99 at most 3 s', met: p99 <= 3000 },
-  });
-}
-
-for (const variant of chosen(['proposals', 'kills']))
-  await (variant === 'kills' ? killLeaders() : compareProposals());
+await compareProposals();
 finish();

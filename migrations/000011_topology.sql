@@ -69,7 +69,8 @@ comment on view pgquorum.topology_horizon is 'The purge horizons that all nodes 
 create view pgquorum.topology_setting as
   select p.name, p.value -> 'value' as value, (p.value ->> 'revision')::integer as revision, p.value ->> 'by' as set_by
   from pgquorum.topology_part p where p.kind = 'settings';
-comment on view pgquorum.topology_setting is 'What was set while the cluster ran. It overrides the settings of processes.';
+comment on view pgquorum.topology_setting is
+  'What was set while the cluster ran. It overrides the settings of processes.';
 
 create view pgquorum.topology_history as
   select (p.value ->> 'index')::bigint as index, (p.value ->> 'at')::timestamptz as at, p.value ->> 'by' as who,

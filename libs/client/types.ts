@@ -693,6 +693,7 @@ export type EventType =
   | 'difference'
   | 'index'
   | 'lag-exceeded'
+  | 'leader'
   | 'pause'
   | 'replica-status'
   | 'resync'

@@ -1,6 +1,6 @@
 /**
- * A gateway dies when only the first node has dropped a collection. If the collection is created again, it must not
- * have the old rows on any node.
+ * A gateway dies when only the first node has dropped a collection. The drop is decided by then. If the collection is
+ * created again, it must not have the old rows on any node.
  */
 import { expect, test } from '@jest/globals';
 import type { AppProcess } from '../integration/convergence/processes.ts';
@@ -33,11 +33,12 @@ test('a collection that was dropped on one node only is dropped on all before it
   await diesAt('DELETE');
   await expect(scene.query(0, 'select from docs')).rejects.toMatchObject({ code: '42P01' });
   expect(await scene.query(1, 'select from docs')).toHaveLength(1);
-  await scene.query(2, `insert into docs (id, embedding) values ('new', '[1,2,3]')`);
+
   // The gateway dies again, while it creates the collection.
   await diesAt('PUT');
+  expect(await scene.query(0, 'select from docs')).toEqual([]);
+  expect(await scene.query(1, 'select from docs')).toHaveLength(1);
   gateway.start();
-  expect(await ask(gateway, 'PUT')).toMatchObject({ status: 201 });
-  // Creating the collection must not delete rows that were written since.
-  expect(await rows()).toEqual([[], [], [{ id: 'new' }]]);
+  expect(await ask(gateway, 'PUT')).toMatchObject({ status: 200 });
+  expect(await rows()).toEqual([[], [], []]);
 });

@@ -112,12 +112,15 @@ async function putBack(log: LogName): Promise<void> {
     await second.stop();
     await copyFolder(copy, second.dataDir);
     await second.start();
+    // These rows go into the dropped collection, which the node still has.
+    await replicator.kill('SIGTERM');
     await write(second, 'reborn', 'late-');
+    replicator.start();
     await eventually('it goes on under another number', async () => {
       const { number, confirmed } = await identityOf(second);
       return confirmed && number !== before[0]!.number && number > 3;
     });
-    await settled('reborn', 100);
+    await settled('reborn', 50);
     await settled('fresh', 50);
     await settled('other', 1);
     await settled('gone', null);

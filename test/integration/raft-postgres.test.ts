@@ -5,7 +5,6 @@ import { expect, test } from '@jest/globals';
 import { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
 import type { StateMachine } from '#core/cluster/consensus/state-machine.ts';
 import { PostgresRaftStorage } from '#core/cluster/consensus/storage.pg.ts';
-import { foundOn } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
@@ -157,7 +156,6 @@ test('a process that was frozen cannot vote or confirm entries when another one 
 
 test('after a failover to a standby the member has to ask: the last votes may be missing', async () => {
   await using servers = await startServers({ count: 1 });
-  await using _cluster = await foundOn(servers.nodes, { cluster: 'raftfailover', collections: [] });
   const [server] = servers.nodes as [TestServer];
   const before = new PostgresRaftStorage(server, 1);
   await before.open();
@@ -180,7 +178,6 @@ test('after a failover to a standby the member has to ask: the last votes may be
 
 test('a member whose data folder is put back learns what it has forgotten, and nothing committed is lost', async () => {
   await using servers = await startServers({ count: 1 });
-  await using _cluster = await foundOn(servers.nodes, { cluster: 'raftbackup', collections: [] });
   await using fresh = await freshNodes({ count: 2 });
   const [server] = servers.nodes as [TestServer];
   const backup = join(servers.folder, 'backup');

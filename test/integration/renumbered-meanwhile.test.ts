@@ -16,6 +16,8 @@ test('a spare number that was taken between two looks stays taken', async () => 
   const client = await connect(fresh.nodes[0]!, { application: 'test' });
   const watching = await connect(fresh.nodes[0]!, { application: 'test' });
   try {
+    // As if the node had not carried out the last decision about nodes.
+    await client.query('update pgquorum.node set members_index = 0');
     await client.query('begin');
     const taken = await client.query<{ number: number }>(
       'update pgquorum.node set former = number, number = spare, spare = null returning number',
@@ -24,7 +26,7 @@ test('a spare number that was taken between two looks stays taken', async () => 
     await eventually('it waits for the row', async () => {
       const { rows } = await watching.query(
         `select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'
-          and query like 'insert into pgquorum.node%'`,
+          and query like 'update pgquorum.node%'`,
       );
       return rows.length === 1;
     });

@@ -115,7 +115,7 @@ export const collectionRoutes: readonly RouteContract[] = [
     method: 'put',
     path,
     id: 'putCollection',
-    summary: 'Creates a collection on every node. A repeated request completes an interrupted one.',
+    summary: 'Creates a collection on every node. A node that is down gets it when it is back.',
     params: named,
     body: definitionRequest.meta({ id: 'CollectionRequest' }),
     answers: {

@@ -1,8 +1,8 @@
 /**
  * Makes an existing table a collection on every node, or refuses with all reasons. One transaction per node creates the
  * version table and the triggers, and adds the table to the publication. It holds a `share row exclusive` lock, so
- * running writes end before, and later writes get versions. The transactions commit when the collection is decided. If a
- * crash comes between the commits, repeating the call finishes the work. Rows that already exist get their versions
+ * running writes end before, and later writes get versions. The transactions commit when the collection is decided. If
+ * a crash comes between the commits, repeating the call finishes the work. Rows that already exist get their versions
  * afterwards (backfill.pg.ts).
  *
  * If several nodes have rows that differ, nothing is changed until the caller says what to do with them.

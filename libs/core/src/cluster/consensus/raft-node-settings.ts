@@ -22,7 +22,7 @@ export const raftNodeDefaults: RaftNodeSettings = {
   requestTimeoutMs: 10_000,
 };
 
-/** Ticks are short even if heartbeats are rare. Otherwise several nodes would often choose the same election timeout. */
+/** Ticks are short even if heartbeats are rare. Otherwise nodes would often choose the same election timeout. */
 const tickMsMax = 100;
 const heartbeatTicks = ({ heartbeatIntervalMs }: RaftNodeSettings): number =>
   Math.ceil(heartbeatIntervalMs / tickMsMax);

@@ -37,12 +37,14 @@ export async function retireNumbers(
     change,
   ]);
   const retired = await client.query<{ number: number; spare: boolean }>(
-    'update pgquorum.member set retired = true where name = $1 and number <= $2 and not retired returning number, spare',
+    `update pgquorum.member set retired = true where name = $1 and number <= $2 and not retired
+     returning number, spare`,
     numbers,
   );
   if (retired.rows.length === 0) return;
   await client.query(
-    'delete from pgquorum.source s using pgquorum.member m where m.name = $1 and m.number <= $2 and s.origin = m.number',
+    `delete from pgquorum.source s using pgquorum.member m
+     where m.name = $1 and m.number <= $2 and s.origin = m.number`,
     numbers,
   );
   await client.query('delete from pgquorum.remembered where name = $1', [name]);

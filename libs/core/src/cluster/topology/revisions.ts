@@ -7,58 +7,50 @@
 /** The nodes commit a change one after the other. A probe that came in between says nothing about the later ones. */
 const commitsWithinMs = 250;
 
-const probedWithinMs = 2500;
-
-interface Newest {
-  readonly revision: number;
-  readonly sinceMs: number;
-  /** The revision that all nodes should have had before that. */
-  readonly before: number;
-}
-
 interface Report {
   readonly revisions: ReadonlyMap<string, number>;
   readonly askedAtMs: number;
+  /** The collections that it lacked when it was asked. */
+  readonly lacking: ReadonlySet<string>;
 }
 
 export class Revisions {
-  readonly #newest = new Map<string, Newest>();
+  /** Collection -> its highest revision, and from when on every node should have it. */
+  readonly #newest = new Map<string, { readonly revision: number; readonly dueMs: number }>();
   readonly #reports = new Map<string, Report>();
 
   /** `wasAway`: the node did not answer before, so it has taken no part in any recent change. */
   answered(
     node: string,
-    revisions: Readonly<Record<string, number>>,
+    answer: Readonly<Record<string, number>>,
     { askedAtMs, atMs, wasAway }: { askedAtMs: number; atMs: number; wasAway: boolean },
   ): void {
-    const isFirst = !this.#reports.has(node);
-    for (const [collection, revision] of Object.entries(revisions)) {
-      const known = this.#newest.get(collection);
-      if (revision <= (known?.revision ?? 0)) continue;
-      // Only what is older than the last probes of all nodes can be held against them.
-      const before =
-        known === undefined ? 0 : atMs - known.sinceMs > probedWithinMs ? known.revision : known.before;
-      this.#newest.set(collection, { revision, before, sinceMs: isFirst ? -Infinity : atMs });
-    }
-    this.#reports.set(node, {
-      revisions: new Map(Object.entries(revisions)),
-      askedAtMs: wasAway ? atMs + commitsWithinMs : askedAtMs,
+    const before = this.#reports.get(node);
+    const revisions = new Map(Object.entries(answer));
+    // What a node has at its first answer may be of any age.
+    const dueMs = before === undefined ? -Infinity : atMs + commitsWithinMs;
+    for (const [collection, revision] of revisions)
+      if (revision > (this.#newest.get(collection)?.revision ?? 0))
+        this.#newest.set(collection, { revision, dueMs });
+    const lacking = [...this.#newest].flatMap(([collection, newest]) => {
+      const isDue = wasAway || askedAtMs >= newest.dueMs || before?.lacking.has(collection) === true;
+      return isDue && (revisions.get(collection) ?? 0) < newest.revision ? [collection] : [];
     });
+    this.#reports.set(node, { revisions, askedAtMs, lacking: new Set(lacking) });
   }
 
   lacks(node: string, collection: string): boolean {
     const newest = this.#newest.get(collection);
     const report = this.#reports.get(node);
     if (newest === undefined || report === undefined) return false;
-    const isDue = report.askedAtMs >= newest.sinceMs + commitsWithinMs;
-    const own = report.revisions.get(collection) ?? 0;
-    return own < (isDue ? newest.revision : newest.before);
+    if (report.lacking.has(collection)) return true;
+    return report.askedAtMs >= newest.dueMs && (report.revisions.get(collection) ?? 0) < newest.revision;
   }
 
   /** The last change of the collection is over, and all nodes were asked since. */
   settle(collection: string): void {
     const newest = this.#newest.get(collection);
-    if (newest !== undefined) this.#newest.set(collection, { ...newest, sinceMs: -Infinity });
+    if (newest !== undefined) this.#newest.set(collection, { ...newest, dueMs: -Infinity });
   }
 
   forget(node: string): void {

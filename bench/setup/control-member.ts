@@ -1,0 +1,24 @@
+/**
+ * The loops `control` and `topology` of one node in a process of their own, with the settings of the environment. They
+ * are all that a replicator does for the control plane. control-plane.bench.ts starts it.
+ */
+import { loadSettings } from '#core/platform/config/settings.ts';
+import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
+import { runTopologyUpkeep } from '#core/cluster/control/upkeep.pg.ts';
+
+const settings = loadSettings(process.env);
+const { nodes: listed = [], cluster, replicatorNodes } = settings;
+const { nodes } = await openCluster({ nodes: listed, cluster, log: 'wal' });
+const node = nodes.find(({ name }) => name === replicatorNodes![0])!;
+const logger = createLogger({ app: 'bench', level: 'error' });
+const { signal } = new AbortController();
+process.on('disconnect', () => process.exit());
+await Promise.all([
+  runControlMember(
+    { node: node.address, listed, settings: controlSettings(settings), logger },
+    { everyMs: 0, signal },
+  ),
+  runTopologyUpkeep({ node, nodes, isBehind: () => false, logger }, { everyMs: 500, signal }),
+]);
