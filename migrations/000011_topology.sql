@@ -40,11 +40,16 @@ create view pgquorum.topology_node as
   select n.name, n.member, n.number, n.zone, n.weight, n.role,
     case when n.removed then 'removed' when n.change is not null then n.change
       when n.joining is not null then 'joining' else 'active' end as state,
-    n.member = any (t.voters) as votes
+    n.member = any (t.voters) as votes,
+    case when not n.removed then coalesce(l.value ->> 'state', 'up') end as liveness,
+    (l.value ->> 'since')::timestamptz as liveness_since, coalesce((l.value ->> 'failures')::integer, 0) as failures
   from pgquorum.topology t, pgquorum.topology_part p, jsonb_to_record(p.value) as n(name text, member integer,
     number smallint, zone text, weight double precision, role text, removed boolean, change text, joining text)
+    left join pgquorum.topology_part l on l.kind = 'liveness' and l.name = n.member::text
   where p.kind = 'nodes';
 comment on view pgquorum.topology_node is 'All nodes and witnesses that the cluster ever had.';
+comment on column pgquorum.topology_node.liveness is 'What a leader has last decided: up, suspect, down or returning.';
+comment on column pgquorum.topology_node.failures is 'How often it has failed without ten good minutes between.';
 
 create view pgquorum.topology_collection as
   select p.name, (p.value ->> 'epoch')::bigint as epoch, (p.value ->> 'revision')::integer as revision,

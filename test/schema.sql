@@ -3235,10 +3235,17 @@ CREATE VIEW pgquorum.topology_node AS
             WHEN (n.joining IS NOT NULL) THEN 'joining'::text
             ELSE 'active'::text
         END AS state,
-    (n.member = ANY (t.voters)) AS votes
+    (n.member = ANY (t.voters)) AS votes,
+        CASE
+            WHEN (NOT n.removed) THEN COALESCE((l.value ->> 'state'::text), 'up'::text)
+            ELSE NULL::text
+        END AS liveness,
+    ((l.value ->> 'since'::text))::timestamp with time zone AS liveness_since,
+    COALESCE(((l.value ->> 'failures'::text))::integer, 0) AS failures
    FROM pgquorum.topology t,
     pgquorum.topology_part p,
-    LATERAL jsonb_to_record(p.value) n(name text, member integer, number smallint, zone text, weight double precision, role text, removed boolean, change text, joining text)
+    (LATERAL jsonb_to_record(p.value) n(name text, member integer, number smallint, zone text, weight double precision, role text, removed boolean, change text, joining text)
+     LEFT JOIN pgquorum.topology_part l ON (((l.kind = 'liveness'::text) AND (l.name = (n.member)::text))))
   WHERE (p.kind = 'nodes'::text);
 
 --
@@ -3246,6 +3253,18 @@ CREATE VIEW pgquorum.topology_node AS
 --
 
 COMMENT ON VIEW pgquorum.topology_node IS 'All nodes and witnesses that the cluster ever had.';
+
+--
+-- Name: COLUMN topology_node.liveness; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology_node.liveness IS 'What a leader has last decided: up, suspect, down or returning.';
+
+--
+-- Name: COLUMN topology_node.failures; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology_node.failures IS 'How often it has failed without ten good minutes between.';
 
 --
 -- Name: topology_setting; Type: VIEW; Schema: pgquorum; Owner: -

@@ -731,7 +731,7 @@ export interface Node {
   readonly id: string;
   readonly number: number;
   readonly zone: string;
-  readonly status: 'alive' | 'degraded' | 'suspect' | 'down' | 'joining' | 'leaving';
+  readonly status: 'alive' | 'degraded' | 'suspect' | 'down' | 'returning' | 'joining' | 'leaving';
   readonly lastHeartbeat: string | null;
   readonly shards: number | null;
   readonly openConflicts: number | null;

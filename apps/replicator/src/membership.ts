@@ -38,14 +38,19 @@ const othersOf = (nodes: readonly ClusterNode[], { name }: ClusterNode): Cluster
   nodes.filter((other) => other.name !== name);
 
 export const takePart: NodeLoop =
-  ({ opening, settings, logger }) =>
+  (r) =>
   (turns, { name, address }) =>
     runControlMember(
       {
         node: address,
-        listed: opening.nodes,
-        settings: controlSettings(settings),
-        logger: logger.child({ node: name }),
+        listed: r.opening.nodes,
+        settings: controlSettings(r.settings),
+        watch: {
+          failureTimeoutMs: r.settings.failureTimeoutMs,
+          // This loop goes on when the view is replaced.
+          hasCaughtUp: (peer, since) => r.view.nodes.hasCaughtUp(peer, since),
+        },
+        logger: r.logger.child({ node: name }),
       },
       turns,
     );

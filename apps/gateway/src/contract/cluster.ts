@@ -17,7 +17,7 @@ export const node = shows<Awaited<ReturnType<ClusterOperations['nodes']>>[number
       id: z.string(),
       number: z.int(),
       zone: z.string(),
-      status: z.enum(['alive', 'degraded', 'suspect', 'down', 'joining', 'leaving']),
+      status: z.enum(['alive', 'degraded', 'suspect', 'down', 'returning', 'joining', 'leaving']),
       lastHeartbeat: time.nullable(),
       shards: z.int().nullable(),
       openConflicts: z.int().nullable(),

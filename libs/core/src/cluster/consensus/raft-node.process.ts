@@ -38,6 +38,8 @@ export interface RaftNodeOptions<S extends StateMachine> {
   readonly settings?: Partial<RaftNodeSettings>;
   /** Called when the node learns of another leader or other members. */
   readonly onChange?: () => void;
+  /** Called when a node has answered a heartbeat of this one. */
+  readonly onAnswer?: (node: NodeId) => void;
   /** Called once if the node stops because of an error. */
   readonly onFailure?: (cause: Error) => void;
 }
@@ -155,6 +157,8 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     this.#writtenStarts = stored.starts;
     await transport.start((letter) => {
       this.#heardAt.set(letter.from, performance.now());
+      if (letter.kind === 'message' && letter.message.kind === 'heartbeat-answer')
+        this.#options.onAnswer?.(letter.from);
       this.#do((raft) => this.#letters.receive(letter, raft));
     });
     this.#ticking = setInterval(() => this.#do((core) => this.#tick(core)), tickMs(this.#settings));

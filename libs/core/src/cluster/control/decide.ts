@@ -8,6 +8,7 @@
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { join } from '../../model/versioning/clock.ts';
 import { type NodeCommand, changedNodes, describeNodeCommand } from './node-commands.ts';
+import { changedLiveness } from './liveness.ts';
 import {
   type CollectionCommand,
   type ShardCommand,
@@ -37,7 +38,13 @@ export type Command =
       readonly epoch: number;
       readonly horizons: DecidedHorizons;
     }
-  | { readonly kind: 'note-liveness'; readonly name: string; readonly state: Liveness['state'] }
+  /** With `was`, it is refused if the node has another state by now. */
+  | {
+      readonly kind: 'note-liveness';
+      readonly name: string;
+      readonly state: Liveness['state'];
+      readonly was?: Liveness['state'];
+    }
   | { readonly kind: 'set'; readonly name: string; readonly revision: number; readonly value: unknown };
 
 export interface TopologyProposal {
@@ -88,8 +95,11 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
       const node = nodeNamed(topology, name);
       if (node === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
       const key = String(node.member);
-      if (topology.liveness.get(key)?.state === state) return topology;
-      return { ...topology, liveness: withEntry(topology.liveness, key, { state, since: at }) };
+      const before = topology.liveness.get(key);
+      const was = before?.state ?? 'up';
+      if (was === state) return topology;
+      if (was !== (command.was ?? was)) throw new PgquorumError('version_mismatch', `node ${name} is ${was}`);
+      return { ...topology, liveness: withEntry(topology.liveness, key, changedLiveness(before, state, at)) };
     }
     case 'set': {
       const { name, value } = command;

@@ -1,10 +1,12 @@
 /**
  * The Raft member of one node. It applies the log to the node's topology tables, passes on what processes propose at
- * this node, and reports who leads. As the leader it also keeps the voters in step with the topology (voters.ts).
+ * this node, and reports who leads. As the leader it also keeps the voters in step with the topology (voters.ts),
+ * and watches the other nodes (watcher.process.ts).
  *
  * The caller holds the node's lock `control`. That only decides who runs the member: if two do, the storage stops the
  * earlier one (consensus/storage.pg.ts).
  */
+import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -19,9 +21,10 @@ import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
 import { PostgresMailbox } from '../consensus/mailbox.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { noTopology, snapshotOf, fromSnapshot, type Topology, presentNodes } from './topology.ts';
-import { decide, type TopologyProposal } from './decide.ts';
+import { type Command, decide, type TopologyProposal } from './decide.ts';
 import { storeTopology, readMemberStatus, readTopology } from './tables.pg.ts';
 import { nextVoterStep } from './voters.ts';
+import { Watcher, type WatchOptions } from './watcher.process.ts';
 
 export const proposalChannel = 'pgquorum_proposal';
 /** A proposal also comes with a hint. So this only bounds how late a silent database is noticed. */
@@ -34,6 +37,8 @@ export interface MemberOptions {
   readonly node: NodeAddress;
   readonly connections: ControlConnections;
   readonly settings: ControlSettings;
+  /** Without it, the member judges no other node. A stand-in does not run long enough for that. */
+  readonly watch?: WatchOptions;
   readonly logger?: Logger;
 }
 
@@ -88,6 +93,7 @@ export class ControlMember {
   ended: Promise<void> = Promise.resolve();
   readonly #options: MemberOptions;
   readonly #client: pg.Client;
+  readonly #watcher: Watcher | undefined;
   readonly #stopping = new AbortController();
   #failure: Error | undefined;
   #hint = new AbortController();
@@ -100,7 +106,7 @@ export class ControlMember {
     this.#options = options;
     this.#client = client;
     this.#stored = stored;
-    const { connections, settings } = options;
+    const { node: own, connections, settings, watch, logger } = options;
     const addressOf = (id: number): NodeAddress | undefined => {
       const node = this.#topology.nodes.get(String(id));
       return node === undefined || node.removed ? undefined : connections.addressOf(node);
@@ -126,8 +132,21 @@ export class ControlMember {
       }),
       settings,
       onChange: () => this.#hint.abort(),
+      onAnswer: (id) => this.#watcher?.answered(id),
       onFailure: (cause) => this.#end(cause),
     });
+    const propose = (command: Command): Promise<void> =>
+      this.#propose({ id: randomUUID(), by: `leader ${own.name}`, at: new Date().toISOString(), command });
+    this.#watcher =
+      watch &&
+      new Watcher({
+        ...settings,
+        ...watch,
+        raft: this.raft,
+        topology: () => this.#topology,
+        propose,
+        logger,
+      });
   }
 
   static async start(options: MemberOptions): Promise<ControlMember> {
@@ -169,6 +188,7 @@ export class ControlMember {
   }
 
   async #run(): Promise<void> {
+    const watching = this.#watcher?.run(this.#stopping.signal).catch((cause: Error) => this.#end(cause));
     try {
       while (!this.#stopping.signal.aborted) {
         this.#hint = new AbortController();
@@ -176,6 +196,8 @@ export class ControlMember {
         await pauseTogether(lookEveryMs, this.#hint.signal);
       }
     } finally {
+      this.#end();
+      await watching;
       await this.raft.stop();
     }
     if (this.#failure !== undefined) throw this.#failure;

@@ -42,6 +42,8 @@ export interface Liveness {
   readonly state: 'up' | 'suspect' | 'down' | 'returning';
   /** By the clock of the leader that decided it. */
   readonly since: string;
+  /** How often it has failed without a long time between. The more often, the later it may return (liveness.ts). */
+  readonly failures: number;
 }
 
 /** An `alter table` that every node runs once. */

@@ -5,17 +5,31 @@ import { type Topology, presentNodes, type TopologyNode } from './topology.ts';
 /** More voters make decisions slower, and hardly safer. */
 export const votersMax = 7;
 
-/** Member numbers. The zones take turns, and within a zone the older nodes come first. */
-export function wantedVoters(topology: Topology): number[] {
+/**
+ * Member numbers. If there are too many candidates, these rules choose, each before the next:
+ * 1. A voter that is down gives way to a node that is up.
+ * 2. The zones take turns.
+ * 3. Whoever votes now keeps its vote. So a node that returns changes nothing, unless its zone has too few votes.
+ * 4. Older nodes come first.
+ */
+export function wantedVoters(topology: Topology, voters: readonly number[] = []): number[] {
   const staying = presentNodes(topology).filter(({ change }) => change === null);
   const able = staying.filter(({ role, joining }) => role !== 'learner' && joining === null);
-  const candidates = able.length > 0 ? able : staying;
-  const turnOf = (node: TopologyNode): number =>
-    candidates.filter(({ zone, member }) => zone === node.zone && member < node.member).length;
-  return candidates
-    .toSorted((a, b) => turnOf(a) - turnOf(b) || a.member - b.member)
-    .slice(0, votersMax)
-    .map(({ member }) => member);
+  const candidates = able.length > 0 ? [...able] : [...staying];
+  const chosen: TopologyNode[] = [];
+  const votes = ({ member }: TopologyNode): number => Number(voters.includes(member));
+  const inZone = ({ zone }: TopologyNode): number => chosen.filter((node) => node.zone === zone).length;
+  const unfit = (node: TopologyNode): number => {
+    const state = topology.liveness.get(String(node.member))?.state ?? 'up';
+    return votes(node) === 1 ? Number(state === 'down') : 2 * Number(state !== 'up');
+  };
+  while (chosen.length < votersMax && candidates.length > 0) {
+    candidates.sort(
+      (a, b) => unfit(a) - unfit(b) || inZone(a) - inZone(b) || votes(b) - votes(a) || a.member - b.member,
+    );
+    chosen.push(candidates.shift()!);
+  }
+  return chosen.map(({ member }) => member);
 }
 
 export interface VoterStep {
@@ -33,7 +47,7 @@ export function nextVoterStep(
   isCaughtUp: (member: number) => boolean,
 ): VoterStep | null {
   const present = presentNodes(topology).map(({ member }) => member);
-  const wanted = wantedVoters(topology);
+  const wanted = wantedVoters(topology, voters);
   const canSpare = (member: number): boolean =>
     voters.filter((other) => other !== member && isCaughtUp(other)).length * 2 > voters.length - 1;
   const steps = (kind: VoterStep['kind'], members: readonly number[]): VoterStep[] =>

@@ -86,6 +86,12 @@ export class CatchingUp {
     }
   }
 
+  /** The node has answered all the time, but it may have applied nothing: no replicator served it. */
+  cameBack(name: string): void {
+    const known = this.#nodes.get(name);
+    if (known !== undefined) this.answered(name, known.last, true);
+  }
+
   /**
    * `isUp` tells which nodes answer. If no other node sends its changes, a node that was away is as good as the others.
    */

@@ -52,6 +52,9 @@ export class Nodes {
   readonly #revisions = new Revisions();
   /** Node -> the index of its topology. */
   readonly #decided = new Map<string, number>();
+  readonly #carriedOut = new Map<string, number>();
+  /** Node -> its last return, and how far the nodes had carried out the topology then. */
+  readonly #returns = new Map<string, { readonly since: string; readonly carriedOut: number }>();
   readonly #listeners = new Set<() => void>();
   readonly #closing = new Set<Promise<void>>();
   /** Listed nodes that could not join yet, and why. They are used as soon as the other nodes know them as members. */
@@ -78,7 +81,7 @@ export class Nodes {
       othersMax,
       application,
       probeEveryMs,
-      onAnswer: (from, { members, followed, decided, revisions }, { wasAway, askedAtMs }) => {
+      onAnswer: (from, { members, followed, decided, carriedOut, revisions }, { wasAway, askedAtMs }) => {
         if (!this.#all.includes(from)) return;
         if (isRemovedNumber(followed.number, this.members))
           throw new PgquorumError(
@@ -88,6 +91,7 @@ export class Nodes {
         this.#catchingUp.answered(from.name, followed, wasAway);
         this.#revisions.answered(from.name, revisions, { askedAtMs, atMs: performance.now(), wasAway });
         this.#decided.set(from.name, decided);
+        this.#carriedOut.set(from.name, carriedOut);
         this.#learnMembers(from, members);
       },
     });
@@ -158,7 +162,7 @@ export class Nodes {
       this.#joined = null;
       this.#catchingUp.forget(node.name);
       this.#revisions.forget(node.name);
-      this.#decided.delete(node.name);
+      for (const known of [this.#decided, this.#carriedOut, this.#returns]) known.delete(node.name);
       const closing = node.close().finally(() => this.#closing.delete(closing));
       this.#closing.add(closing);
     }
@@ -207,6 +211,20 @@ export class Nodes {
   /** The node was away, and still lacks writes that the others accepted in the meantime. */
   isBehind(node: Node): boolean {
     return this.#catchingUp.isBehind(node.name, this.#isUp);
+  }
+
+  /**
+   * Whether a node that has returned has the changes and the topology that the others had at the first of these calls.
+   * `since` tells its returns apart.
+   */
+  hasCaughtUp(name: string, since: string): boolean {
+    const own = this.#carriedOut.get(name);
+    if (own === undefined || !this.#isUp(name)) return false;
+    const back = this.#returns.get(name);
+    if (back?.since === since) return own >= back.carriedOut && !this.#catchingUp.isBehind(name, this.#isUp);
+    this.#returns.set(name, { since, carriedOut: Math.max(...this.#carriedOut.values()) });
+    this.#catchingUp.cameBack(name);
+    return false;
   }
 
   /** The node is not behind, and did not catch up only a moment ago. */

@@ -18,6 +18,8 @@ export interface ProbeAnswer {
   readonly followed: Followed;
   /** The index of its topology. */
   readonly decided: number;
+  /** The index up to which it has carried out everything. */
+  readonly carriedOut: number;
   /** Collection -> the revision that the node has carried out. */
   readonly revisions: Readonly<Record<string, number>>;
 }
@@ -28,6 +30,7 @@ const probeSql = `select n.joining_since is not null as joining,
     'retired', m.retired, 'url', m.url, 'weight', m.weight, 'change', m.change)), '[]') from pgquorum.member m) as
     members,
     ${changedTablesSql} as changed, (select coalesce(max(t.index), 0)::float8 from pgquorum.topology t) as decided,
+  (select coalesce(max(t.carried_out), 0)::float8 from pgquorum.topology t) as "carriedOut",
   (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.carried_out o) as revisions,
     json_build_object('number', n.number, 'nowMs', extract(epoch from clock_timestamp()) * 1000, 'position',
     (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end -

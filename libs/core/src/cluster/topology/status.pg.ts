@@ -80,7 +80,19 @@ const factsSql = `select json_build_object(
   'deadLetters', (select count(*) from (select from pgquorum.dead_letter limit ${countedMax}) d),
   'limits', (${limitsSql}),
   'clocks', (select json_build_object('atMs', ${ms('c.at')}, 'found', c.found) from pgquorum.clock_view c)
-) as facts`;
+) as facts, (
+  select json_build_object('index', t.index, 'states', (
+    select coalesce(json_agg(json_build_array(n.name, n.liveness)), '[]')
+    from pgquorum.topology_node n where n.liveness <> 'up'))
+  from pgquorum.topology t
+) as decided`;
+
+/** The nodes that are not up, in the topology that one node has. */
+interface Decided {
+  readonly index: number;
+  readonly states: readonly (readonly [name: string, state: NodeReport['liveness']])[];
+}
+
 /**
  * A named statement, because it runs every second. Planning it takes much longer than running it, and a connection
  * plans a named statement only once.
@@ -162,7 +174,13 @@ export class StatusBoard {
   }
 
   async #readAll(): Promise<ClusterStatus> {
-    const read = await Promise.all(this.#nodes.all.map(reportOf));
+    const answers = await Promise.all(this.#nodes.all.map(reportOf));
+    const [newest] = answers.flatMap(({ decided }) => decided ?? []).toSorted((a, b) => b.index - a.index);
+    const states = new Map(newest?.states);
+    const read = answers.map(({ decided: _, ...report }) => ({
+      ...report,
+      liveness: states.get(report.name),
+    }));
     // A node may have changed its number since this process started.
     for (const { facts } of read) this.#nodes.learnNames(facts?.members ?? []);
     const reports = withClockOffsets(read, this.#limits);
@@ -180,13 +198,15 @@ export class StatusBoard {
   }
 }
 
-async function reportOf(node: Node): Promise<Omit<NodeReport, 'clockOffsetMs'>> {
+async function reportOf(
+  node: Node,
+): Promise<Omit<NodeReport, 'clockOffsetMs'> & { decided?: Decided | null }> {
   const identity = { name: node.name, number: node.number as number, zone: node.zone };
   if (!node.isUp) return { ...identity, facts: null, problem: node.problem };
   try {
-    const result = await node.statusPool.query<{ facts: NodeFacts }>(factsQuery);
-    const { facts } = result.rows[0]!;
-    return { ...identity, number: facts.number, facts, problem: null };
+    const result = await node.statusPool.query<{ facts: NodeFacts; decided: Decided | null }>(factsQuery);
+    const { facts, decided } = result.rows[0]!;
+    return { ...identity, number: facts.number, facts, problem: null, decided };
   } catch (cause) {
     return { ...identity, facts: null, problem: connectionProblem(cause) };
   }

@@ -3,6 +3,7 @@ import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
 import { describeChange, type ChangedTable } from '../attach/changed-table.ts';
 import { describeChild, describeUnversioned, type ChildTable } from '../../collections/unversioned-writes.ts';
 import { describeIndex, type BrokenIndex } from '../../collections/broken-index.ts';
+import type { Liveness } from '../control/topology.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
 
 /**
@@ -93,6 +94,8 @@ export interface NodeReport {
   readonly problem: string | null;
   /** Offset of its clock from the median of the nodes. Positive if the clock is ahead, null if unknown. */
   readonly clockOffsetMs: number | null;
+  /** What the leader has decided, by the newest topology. Undefined if the node is up. */
+  readonly liveness?: Liveness['state'] | undefined;
 }
 
 export interface StatusLimits {
@@ -107,8 +110,9 @@ export interface StatusLimits {
  * - `degraded`: alive, but its clock is too far off.
  * - `joining`: the node is still copying its data, and serves no requests yet.
  * - `leaving`: the node hands over its data, and serves no requests any more.
+ * - `returning`: the node was suspect or down, and has not caught up yet.
  */
-export type NodeStatus = 'alive' | 'degraded' | 'suspect' | 'down' | 'joining' | 'leaving';
+export type NodeStatus = 'alive' | 'degraded' | 'suspect' | 'down' | 'returning' | 'joining' | 'leaving';
 /**
  * - `joining`: the change log is being prepared.
  * - `syncing`: nothing has been applied yet.
@@ -149,14 +153,17 @@ export interface Edge {
 
 /**
  * A node is alive if it can be reached and its replicator writes heartbeats. A heartbeat may be in the future if the
- * clock was set back after it.
+ * clock was set back after it. The leader must agree. Its decision only makes a status worse, because it is out of
+ * date while there is no leader.
  */
-export function nodeStatus({ facts, clockOffsetMs }: NodeReport, limits: StatusLimits): NodeStatus {
+export function nodeStatus(report: NodeReport, limits: StatusLimits): NodeStatus {
+  const { facts, clockOffsetMs, liveness = 'up' } = report;
   if (facts === null) return 'down';
   if (facts.heartbeatMs !== null && Math.abs(facts.nowMs - facts.heartbeatMs) > limits.failureTimeoutMs)
     return 'suspect';
   if (facts.goes === true) return 'leaving';
   if (facts.copying) return 'joining';
+  if (liveness !== 'up') return liveness === 'returning' ? 'returning' : 'suspect';
   return drifts(clockOffsetMs, limits.clockDriftMaxMs) ? 'degraded' : 'alive';
 }
 
@@ -378,7 +385,10 @@ export function health(
     const status = nodeStatus(report, limits);
     if (status === 'down')
       return [`node ${report.name} cannot be reached${report.problem === null ? '' : `: ${report.problem}`}`];
+    if (status === 'returning') return [`node ${report.name} is back, but has not caught up yet`];
     if (status !== 'suspect') return [];
+    if (nodeStatus({ ...report, liveness: 'up' }, limits) !== 'suspect')
+      return [`node ${report.name} does not answer the leader, or has not answered for long enough`];
     const silent = `node ${report.name} has had no heartbeat for ${limits.failureTimeoutMs} ms`;
     return [
       report.facts?.copying === true ? `${silent}: it is joining, but no replicator serves it` : silent,

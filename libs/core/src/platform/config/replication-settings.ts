@@ -174,7 +174,8 @@ export const replicationSettings = {
     'PGQUORUM_FAILURE_TIMEOUT_MS',
     integer(200, 600_000),
     5000,
-    'How long a node may be silent before it is reported down.',
+    'How long a node may be silent, at least, before it is suspect. The leader waits longer for a node that is ' +
+      'often late, and declares it down after twice the time.',
     { unit: 'ms' },
   ),
   lagReadyMaxMs: setting(

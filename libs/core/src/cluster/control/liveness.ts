@@ -1,0 +1,153 @@
+/**
+ * How the leader decides that a node is suspect, down, returning or up again. It goes by the answers to its heartbeats.
+ * Each leader begins with a new `LivenessWatch`. What must outlast it is in the topology. Pure.
+ *
+ *     up -> suspect -> down -> returning -> up        suspect -> returning        returning -> down
+ *
+ * Invariant: time counts against a node only while the leader hears a majority, and only in short steps. So a leader
+ * that is new, was frozen or was cut off does not blame the others for its own silence.
+ */
+import type { Liveness } from './topology.ts';
+
+export interface LivenessSettings {
+  readonly failureTimeoutMs: number;
+  /** Of the Raft group. The caller looks about as often. */
+  readonly heartbeatIntervalMs: number;
+}
+
+/** The usual delay of a node is taken from this many gaps between its answers. */
+const gapsMax = 100;
+/** A silence is unusual if it is this many standard deviations longer than the mean gap. */
+const deviations = 4;
+/** Times the shortest limit. A node cannot teach the leader to wait for ever. */
+const limitTimesMax = 6;
+/** Times the limit of the node. */
+const downTimes = 2;
+/** Times the shortest limit. */
+const steadyTimesMax = 16;
+/** After a node was up for this long, its failures are forgotten. */
+const forgottenAfterMs = 600_000;
+
+/** The failure timeout, unless heartbeats are so rare that a few late ones would exceed it. */
+const shortestLimitMs = ({ failureTimeoutMs, heartbeatIntervalMs }: LivenessSettings): number =>
+  Math.max(failureTimeoutMs, 5 * heartbeatIntervalMs);
+
+/** How long a node with these gaps may be silent before it is suspect. */
+export function silenceLimitMs(gaps: readonly number[], settings: LivenessSettings): number {
+  const meanOf = (values: readonly number[]): number =>
+    values.reduce((sum, value) => sum + value, 0) / Math.max(1, values.length);
+  const mean = meanOf(gaps);
+  const deviation = Math.sqrt(meanOf(gaps.map((gap) => (gap - mean) ** 2)));
+  const shortest = shortestLimitMs(settings);
+  return Math.min(limitTimesMax * shortest, Math.max(shortest, mean + deviations * deviation));
+}
+
+/** How long a node must answer before it may return. The time doubles with each failure after the first. */
+export const steadyNeededMs = (failures: number, settings: LivenessSettings): number =>
+  failures <= 1 ? 0 : shortestLimitMs(settings) * Math.min(steadyTimesMax, 2 ** (failures - 2));
+
+/** The entry of the topology after a decision. */
+export function changedLiveness(
+  before: Liveness | undefined,
+  state: Liveness['state'],
+  at: string,
+): Liveness {
+  const { state: was = 'up', since = at, failures = 0 } = before ?? {};
+  const fails = (was === 'up' || was === 'returning') && (state === 'suspect' || state === 'down');
+  const isForgotten = was === 'up' && Date.parse(at) - Date.parse(since) > forgottenAfterMs;
+  return { state, since: at, failures: (isForgotten ? 0 : failures) + Number(fails) };
+}
+
+interface Heard {
+  readonly gaps: number[];
+  /** Null if this leader has had no answer yet. */
+  atMs: number | null;
+  /** Since the last look. */
+  hasAnswered: boolean;
+  silentMs: number;
+  /** For how long it has answered without exceeding its limit. Null if it does not answer. */
+  steadyMs: number | null;
+}
+
+export interface Group {
+  /** The leader and all nodes to which it sends heartbeats. */
+  readonly members: readonly number[];
+  readonly voters: readonly number[];
+  readonly liveness: ReadonlyMap<string, Liveness>;
+  /** Only asked about nodes that are returning. */
+  readonly hasCaughtUp: (member: number, liveness: Liveness) => boolean;
+}
+
+export interface Verdict {
+  readonly member: number;
+  readonly was: Liveness['state'];
+  readonly state: Liveness['state'];
+  readonly silentMs: number;
+  readonly limitMs: number;
+}
+
+export class LivenessWatch {
+  readonly #leader: number;
+  readonly #settings: LivenessSettings;
+  readonly #stepMsMax: number;
+  readonly #heard = new Map<number, Heard>();
+  /** The last moment at which a majority is known to have answered. */
+  #majorityAtMs: number;
+
+  constructor(leader: number, settings: LivenessSettings, nowMs: number) {
+    this.#leader = leader;
+    this.#settings = settings;
+    this.#stepMsMax = 2 * settings.heartbeatIntervalMs;
+    this.#majorityAtMs = nowMs;
+  }
+
+  answered(member: number, nowMs: number): void {
+    const heard = this.#of(member);
+    // An outage says nothing about the usual delay. Neither does the time in which the leader heard nobody.
+    if (heard.atMs !== null && heard.silentMs <= downTimes * silenceLimitMs(heard.gaps, this.#settings))
+      heard.gaps.push(Math.min(nowMs - heard.atMs, heard.silentMs + this.#stepMsMax));
+    if (heard.gaps.length > gapsMax) heard.gaps.shift();
+    Object.assign(heard, { atMs: nowMs, hasAnswered: true, silentMs: 0 });
+  }
+
+  /** Returns what should be decided now. A verdict comes again until `liveness` has it. */
+  look({ members, voters, liveness, hasCaughtUp }: Group, nowMs: number): Verdict[] {
+    this.answered(this.#leader, nowMs);
+    const stepMs = this.#step(voters);
+    if (stepMs === 0) return [];
+    return members.flatMap((member) => {
+      const heard = this.#of(member);
+      const { hasAnswered } = heard;
+      const limitMs = silenceLimitMs(heard.gaps, this.#settings);
+      const silentMs = hasAnswered ? 0 : Math.min(heard.silentMs + stepMs, nowMs - (heard.atMs ?? -Infinity));
+      const steadyMs = heard.steadyMs === null ? (hasAnswered ? 0 : null) : heard.steadyMs + stepMs;
+      Object.assign(heard, { hasAnswered: false, silentMs, steadyMs: silentMs > limitMs ? null : steadyMs });
+      const known = liveness.get(String(member));
+      const was = known?.state ?? 'up';
+      const verdict = (state: Liveness['state']): Verdict[] => [{ member, was, state, silentMs, limitMs }];
+      if (known === undefined || was === 'up') return silentMs > limitMs ? verdict('suspect') : [];
+      if (was === 'returning') {
+        if (silentMs > limitMs) return verdict('down');
+        return hasAnswered && hasCaughtUp(member, known) ? verdict('up') : [];
+      }
+      if (hasAnswered && steadyMs! >= steadyNeededMs(known.failures, this.#settings))
+        return verdict('returning');
+      return was === 'suspect' && silentMs > downTimes * limitMs ? verdict('down') : [];
+    });
+  }
+
+  /** The time that counts since the last look. */
+  #step(voters: readonly number[]): number {
+    const latest = voters.map((voter) => this.#of(voter).atMs ?? 0).toSorted((a, b) => b - a);
+    const before = this.#majorityAtMs;
+    this.#majorityAtMs = Math.max(before, latest[Math.floor(voters.length / 2)] ?? 0);
+    return Math.min(this.#majorityAtMs - before, this.#stepMsMax);
+  }
+
+  #of(member: number): Heard {
+    const nothing = { gaps: [], atMs: null, hasAnswered: false, silentMs: 0, steadyMs: null };
+    const heard = this.#heard.get(member) ?? nothing;
+    this.#heard.set(member, heard);
+    return heard;
+  }
+}
