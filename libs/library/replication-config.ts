@@ -10,7 +10,17 @@ export interface ReplicaAddress {
 }
 
 export interface ReplicationConfig {
-  readonly nodes: readonly ReplicaAddress[];
+  /** Either this or `discovery`. For a cluster that exists, any one of its nodes is enough. */
+  readonly nodes?: readonly ReplicaAddress[];
+  /** Finds the nodes in DNS. */
+  readonly discovery?: {
+    /** `postgres+srv://…` or `postgres+dns://…` */
+    readonly url: string;
+    /** A new cluster is founded only if DNS names exactly this many databases. Default: none is founded. */
+    readonly founders?: number;
+    /** `ip` or `ip:port`. Default: those of the system. */
+    readonly dnsServers?: readonly string[];
+  };
   readonly cluster?: string;
   /** On how many nodes each shard of a new collection is stored. Default: all nodes. */
   readonly replicationFactor?: number;
@@ -37,9 +47,12 @@ export interface ReplicationConfig {
 
 /** Reads neither the environment nor a file. The program that embeds replication provides all settings. */
 export function settingsOf(config: ReplicationConfig): Settings {
-  const { nodes, replicationFactor, compression } = config;
+  const { nodes, discovery, replicationFactor, compression } = config;
   const given: Record<string, string | undefined> = {
-    PGQUORUM_NODES: JSON.stringify(nodes),
+    PGQUORUM_NODES: nodes && JSON.stringify(nodes),
+    PGQUORUM_DISCOVERY: discovery?.url,
+    PGQUORUM_DISCOVERY_FOUNDERS: discovery?.founders?.toString(),
+    PGQUORUM_DNS_SERVERS: discovery?.dnsServers?.join(','),
     PGQUORUM_CLUSTER: config.cluster,
     PGQUORUM_CONSISTENCY_LEVEL: config.consistencyLevel,
     PGQUORUM_SYNC_INTERVAL_MS: config.syncIntervalMs?.toString(),

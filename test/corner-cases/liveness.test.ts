@@ -82,7 +82,7 @@ test('nothing is decided about healthy nodes', async () => {
   expect(await decided()).toEqual([]);
 });
 
-test('a killed server is suspect, then down, and up only when it has the collections and rows that it missed', async () => {
+test('a killed server is suspect, then down, and up only when it has what it missed', async () => {
   const [leader, killed] = await roles();
   const decided = await history(leader);
   await servers.nodes[killed]!.kill9();
@@ -164,4 +164,18 @@ test('a node that has failed before must stay steady: short returns between its 
   replicator.signal('SIGCONT');
   await becomes(flapping, 'up');
   expect(await one(leader, failures)).toBeGreaterThanOrEqual(2);
+});
+
+test('a frozen server is down although its replicator runs, and returns when it thaws', async () => {
+  const [leader, frozen] = await roles();
+  const decided = await history(leader);
+  servers.nodes[frozen]!.signal('SIGSTOP');
+  try {
+    await becomes(frozen, 'down');
+  } finally {
+    servers.nodes[frozen]!.signal('SIGCONT');
+  }
+  await becomes(frozen, 'up');
+  await allAlive();
+  expect(await decided()).toEqual(course(frozen, 'suspect', 'down', 'returning', 'up'));
 });

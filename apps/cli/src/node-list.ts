@@ -1,11 +1,12 @@
 /** The nodes from the settings. If there are none, the nodes of the embedded cluster that is running. */
 import { existsSync, readFileSync } from 'node:fs';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
+import { listedNodes, namesNodes } from '#core/cluster/discovery/discover.pg.ts';
 import { dataFolderPaths } from '#embedded/data-folder.os.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 
-export function nodesOf(settings: Settings): readonly NodeAddress[] {
-  if (settings.nodes !== undefined) return settings.nodes;
+export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[]> {
+  if (namesNodes(settings)) return listedNodes(settings, (line) => process.stderr.write(`${line}\n`));
   const { clusterFile } = dataFolderPaths(settings.dataDir);
   if (!existsSync(clusterFile))
     throw new PgquorumError(

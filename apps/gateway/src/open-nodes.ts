@@ -1,8 +1,8 @@
 /** Opens the cluster from the settings of a gateway. Also adds nodes that are in the settings but join later. */
 import type { Settings } from '#core/platform/config/settings.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.process.ts';
 import { connectionShares } from '#core/postgres/connection-shares.ts';
+import { listedNodes } from '#core/cluster/discovery/discover.pg.ts';
 import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
 import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
 import { admitWaiting } from '#core/cluster/topology/waiting.pg.ts';
@@ -13,10 +13,8 @@ export interface OpenNodes {
 }
 
 export async function openNodes(settings: Settings, logger: Logger): Promise<OpenNodes> {
-  if (settings.nodes === undefined)
-    throw new PgquorumError('settings_invalid', 'PGQUORUM_NODES: is required');
   const opening = {
-    nodes: settings.nodes,
+    nodes: await listedNodes(settings, (line) => logger.warn(line)),
     cluster: settings.cluster,
     log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
     onWaiting: (what: string) => logger.warn(what),

@@ -19,6 +19,7 @@ import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.files.ts';
 import { Paces } from '#core/platform/bandwidth/pace.ts';
 import { createRegistry } from '#core/platform/observability/metrics.process.ts';
+import { listedNodes } from '#core/cluster/discovery/discover.pg.ts';
 import type { FoundOptions } from '#core/cluster/topology/found.pg.ts';
 import { openCluster, type OpenedCluster } from '#core/cluster/topology/open-cluster.pg.ts';
 import { ClusterView } from './cluster-view.ts';
@@ -86,11 +87,6 @@ function tellMissing({ unreachable, waiting, removed }: OpenedCluster, logger: L
 
 /** Starts all loops. `close` stops them after they have finished their work. */
 export async function startReplicator(settings: Settings, logger: Logger): Promise<INestApplicationContext> {
-  if (settings.nodes === undefined)
-    throw new PgquorumError(
-      'settings_invalid',
-      'PGQUORUM_NODES is not set: a replicator needs the list of nodes',
-    );
   const log = settings.kafkaBrokers === undefined ? 'wal' : 'kafka';
   if (log === 'wal' && settings.changeFormat !== 'protobuf')
     throw new PgquorumError(
@@ -99,7 +95,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     );
   if (log === 'kafka') kafkaAddress(settings); // reports wrong Kafka settings before anything runs
   const opening: FoundOptions = {
-    nodes: settings.nodes,
+    nodes: await listedNodes(settings, (line) => logger.warn(line)),
     cluster: settings.cluster,
     log,
     onWaiting: (what) => logger.warn(what),

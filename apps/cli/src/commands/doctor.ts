@@ -13,7 +13,7 @@ export const doctor: RunCommand = async (args) => {
   }
   const settings = readSettings();
   const report = await preflight({
-    nodes: nodesOf(settings),
+    nodes: await nodesOf(settings),
     cluster: settings.cluster,
     log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
     clockDriftMaxMs: settings.clockDriftMaxMs,

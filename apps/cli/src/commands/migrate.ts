@@ -7,7 +7,7 @@ import { readSettings } from '../settings.ts';
 export const migrateNodes: RunCommand = async (args) => {
   const refused = refuseArguments('migrate', args);
   if (refused !== undefined) return refused;
-  for (const node of nodesOf(readSettings())) {
+  for (const node of await nodesOf(readSettings())) {
     const client = await connect(node, { application: 'pgquorum migrate' });
     try {
       const applied = await migrate(client);

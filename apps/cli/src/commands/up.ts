@@ -1,5 +1,5 @@
 /**
- * `pgquorum up`, which `npm start` runs. It starts the embedded nodes (unless PGQUORUM_NODES names databases of the
+ * `pgquorum up`, which `npm start` runs. It starts the embedded nodes (unless the settings name databases of the
  * user), founds the cluster, and then starts the replicators and the gateway. SIGINT and SIGTERM stop everything: first
  * the gateway, then the replicators, then the nodes.
  */
@@ -10,6 +10,7 @@ import { openDataFolder, type DataFolder } from '#embedded/data-folder.os.ts';
 import { isHeld, tryLock } from '#embedded/lock.os.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import { listedNodes, namesNodes } from '#core/cluster/discovery/discover.pg.ts';
 import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
 import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
 import { refuseArguments, type RunCommand } from '../command.ts';
@@ -53,22 +54,21 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
   const running = { children: [] as readonly number[], servers: [] as readonly number[] };
   const note = (change: Partial<typeof running>) => record.update(Object.assign(running, change));
 
-  const servers =
-    settings.nodes === undefined
-      ? new EmbeddedCluster({
-          folder,
-          ...settings,
-          say,
-          signal: stop.signal,
-          onChange: (pids) => note({ servers: pids }),
-        })
-      : undefined;
+  const servers = !namesNodes(settings)
+    ? new EmbeddedCluster({
+        folder,
+        ...settings,
+        say,
+        signal: stop.signal,
+        onChange: (pids) => note({ servers: pids }),
+      })
+    : undefined;
   let applications: Applications | undefined;
   let clean = true;
   try {
     await servers?.start();
     if (!stop.signal.aborted) {
-      const listed = settings.nodes ?? servers!.nodes;
+      const listed = servers?.nodes ?? (await listedNodes(settings, say));
       const { nodes } = await openCluster({
         nodes: listed,
         cluster: settings.cluster,

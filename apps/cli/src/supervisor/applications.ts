@@ -137,7 +137,10 @@ export class Applications {
     const { settings, listed, folder } = this.#options;
     return {
       ...process.env,
-      ...settingsAsEnvironment({ ...settings, nodes: [...listed] }),
+      // With DNS, each process asks for the addresses again when it starts.
+      ...settingsAsEnvironment(
+        settings.discovery === undefined ? { ...settings, nodes: [...listed] } : settings,
+      ),
       PGQUORUM_DATA_DIR: folder.root,
       ...own,
     };

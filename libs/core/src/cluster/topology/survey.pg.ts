@@ -85,21 +85,25 @@ const lookAt = (address: NodeAddress, { cluster }: SurveyOptions): Promise<Look>
     problem,
   }));
 
-/** Throws `node_misfit` if the database belongs to another node. */
-export async function readLook(client: pg.Client, address: NodeAddress, cluster: string): Promise<Look> {
-  const { name } = address;
-  const blank = { ...unknown, address, problem: null };
+/** Null for a database that is no node. */
+export async function readIdentity(client: pg.Client): Promise<Identity | null> {
   // Not to_regclass: the session may have cached that the table is missing.
   const schema = await client.query(
     `select from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where n.nspname = 'pgquorum' and c.relname = 'topology'`,
   );
-  if (schema.rowCount === 0) return blank;
+  if (schema.rowCount === 0) return null;
   const { rows } = await client.query<Identity>(
     'select cluster, name, number, spare, zone, log, joining_since is not null as joining from pgquorum.node',
   );
-  const [identity] = rows;
-  if (identity === undefined) return blank;
+  return rows[0] ?? null;
+}
+
+/** Throws `node_misfit` if the database belongs to another node. */
+export async function readLook(client: pg.Client, address: NodeAddress, cluster: string): Promise<Look> {
+  const { name } = address;
+  const identity = await readIdentity(client);
+  if (identity === null) return { ...unknown, address, problem: null };
   if (identity.cluster !== cluster || identity.name !== name)
     throw new PgquorumError('node_misfit', `node ${name}: ${describeOther(identity, { cluster, name })}`);
   const topology = await readTopology(client);

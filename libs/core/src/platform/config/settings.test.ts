@@ -126,6 +126,12 @@ describe('mistakes', () => {
     ['a list with an empty place', { PGQUORUM_API_KEYS: 'one,' }],
     ['a Postgres that has no build', { PGQUORUM_PG_MAJOR: '17' }],
     ['nodes that are not JSON', { PGQUORUM_NODES: '[{' }],
+    ['a discovery that names no kind of record', { PGQUORUM_DISCOVERY: 'postgres://h/d' }],
+    ['a discovery without a name', { PGQUORUM_DISCOVERY: 'postgres+srv:///d' }],
+    [
+      'nodes beside a discovery',
+      { PGQUORUM_DISCOVERY: 'postgres+dns://h/d', PGQUORUM_NODES: '[{"name":"a","url":"postgres://h/d"}]' },
+    ],
     ['no nodes', { PGQUORUM_NODES: '[]' }],
     ['a node without a url', { PGQUORUM_NODES: '[{"name":"a"}]' }],
     ['a node of another kind of database', { PGQUORUM_NODES: '[{"name":"a","url":"mysql://h/d"}]' }],

@@ -38,6 +38,9 @@ const nodeList = z
     }
   });
 
+const isDiscoveryUrl = (url: string): boolean =>
+  /^postgres\+(srv|dns):\/\//.test(url) && URL.canParse(url) && new URL(url).hostname !== '';
+
 /** The keys are the names in the code, `env` has the public names. */
 export const settingsTable = {
   nodes: setting(
@@ -46,6 +49,32 @@ export const settingsTable = {
     undefined,
     'List of nodes as JSON: [{"name","url","zone","weight"}].',
     { secret: true },
+  ),
+  discovery: setting(
+    'PGQUORUM_DISCOVERY',
+    z
+      .string()
+      .refine(
+        isDiscoveryUrl,
+        'must be postgres+srv://user@name/database or postgres+dns://user@name/database',
+      ),
+    undefined,
+    'Instead of PGQUORUM_NODES: finds the nodes in DNS, by SRV records ' +
+      '(`postgres+srv://user:password@name/database`) or by A and AAAA records ' +
+      '(`postgres+dns://user:password@name:port/database`).',
+    { secret: true },
+  ),
+  discoveryFounders: setting(
+    'PGQUORUM_DISCOVERY_FOUNDERS',
+    integer(1, 1000),
+    undefined,
+    'A new cluster is founded only if DNS names exactly this many databases. If unset, none is founded from DNS.',
+  ),
+  dnsServers: setting(
+    'PGQUORUM_DNS_SERVERS',
+    commaList,
+    undefined,
+    'Comma-separated list of ip or ip:port, which PGQUORUM_DISCOVERY asks. If unset, the DNS servers of the system.',
   ),
   cluster: setting(
     'PGQUORUM_CLUSTER',
@@ -223,6 +252,9 @@ export type Settings = {
 };
 type UnsetKey =
   | 'nodes'
+  | 'discovery'
+  | 'discoveryFounders'
+  | 'dnsServers'
   | 'zone'
   | 'metricsPort'
   | 'pgBin'
@@ -256,6 +288,8 @@ export function loadSettings(env: Readonly<Record<string, string | undefined>>, 
     if (raw === undefined) result[key] = entry.fallback;
     else result[key] = readValue(key, entry, raw, mistakes);
   }
+  if (result['nodes'] !== undefined && result['discovery'] !== undefined)
+    mistakes.push('PGQUORUM_DISCOVERY: cannot be set together with PGQUORUM_NODES');
   if (mistakes.length > 0) throw new PgquorumError('settings_invalid', mistakes.join('; '));
   return result as Settings;
 }

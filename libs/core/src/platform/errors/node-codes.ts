@@ -40,6 +40,14 @@ export const nodeCodes = {
     'The node was removed from the cluster',
     'If the database was declared lost and is back, see docs/operating/nodes.md.',
   ),
+  discovery_failed: entry(
+    503,
+    'UNAVAILABLE',
+    true,
+    'The nodes could not be found in DNS',
+    'The detail says what DNS and the databases answered. Correct the records or PGQUORUM_DISCOVERY, and start ' +
+      'again. See docs/start/your-databases.md.',
+  ),
   last_node: entry(
     409,
     'FAILED_PRECONDITION',

@@ -1,0 +1,67 @@
+/** A DNS server on loopback for tests. It answers over UDP with the records that the test gives it (RFC 1035). */
+import { createSocket } from 'node:dgram';
+import { once } from 'node:events';
+
+export type TestRecord = { readonly name: string } & (
+  | { readonly type: 'A'; readonly address: string }
+  /** All eight groups of the address must be written. */
+  | { readonly type: 'AAAA'; readonly address: string }
+  | { readonly type: 'SRV'; readonly target: string; readonly port: number }
+);
+
+export interface DnsServer extends Disposable {
+  /** For PGQUORUM_DNS_SERVERS. */
+  readonly address: string;
+  /** Null: the server does not answer. */
+  records: readonly TestRecord[] | null;
+}
+
+const types = { A: 1, AAAA: 28, SRV: 33 };
+const headerBytes = 12;
+const flags = { answer: 0x8580, noSuchName: 0x8583 };
+/** Points to the name in the question. */
+const sameName = 0xc000 + headerBytes;
+
+const words = (...values: number[]): Buffer => Buffer.from(values.flatMap((one) => [one >> 8, one & 0xff]));
+const nameBytes = (name: string): Buffer =>
+  Buffer.from([...name.split('.'), ''].flatMap((label) => [label.length, ...Buffer.from(label)]));
+
+function dataOf(record: TestRecord): Buffer {
+  if (record.type === 'SRV') return Buffer.concat([words(0, 0, record.port), nameBytes(record.target)]);
+  if (record.type === 'A') return Buffer.from(record.address.split('.').map(Number));
+  return words(...record.address.split(':').map((group) => parseInt(group, 16)));
+}
+
+function answerTo(message: Buffer, records: readonly TestRecord[]): Buffer {
+  const nameEnd = message.indexOf(0, headerBytes) + 1;
+  const asked = message.subarray(headerBytes, nameEnd).toString('latin1').toLowerCase();
+  const type = message.readUInt16BE(nameEnd);
+  const named = records.filter(({ name }) => nameBytes(name).toString('latin1') === asked);
+  const answers = named.filter((record) => types[record.type] === type).map(dataOf);
+  return Buffer.concat([
+    words(
+      message.readUInt16BE(0),
+      named.length > 0 ? flags.answer : flags.noSuchName,
+      1,
+      answers.length,
+      0,
+      0,
+    ),
+    message.subarray(headerBytes, nameEnd + 4),
+    ...answers.flatMap((data) => [words(sameName, type, 1, 0, 0, data.length), data]),
+  ]);
+}
+
+export async function startDnsServer(): Promise<DnsServer> {
+  const socket = createSocket('udp4').bind(0, '127.0.0.1');
+  await once(socket, 'listening');
+  const server: DnsServer = {
+    address: `127.0.0.1:${socket.address().port}`,
+    records: [],
+    [Symbol.dispose]: () => void socket.close(),
+  };
+  socket.on('message', (message, { port, address }) => {
+    if (server.records !== null) socket.send(answerTo(message, server.records), port, address);
+  });
+  return server;
+}
