@@ -10,12 +10,14 @@ class Group {
   #voters: number[];
 
   constructor(zones: string) {
-    const nodes = [...zones].map((zone, at) =>
-      newNode(
-        { name: `n${at + 1}`, zone, weight: 1, url: '', role: 'voter' },
-        { number: at + 1, spare: null },
-      ),
-    );
+    const nodes = zones
+      .split('')
+      .map((zone, at) =>
+        newNode(
+          { name: `n${at + 1}`, zone, weight: 1, url: '', role: 'voter' },
+          { number: at + 1, spare: null },
+        ),
+      );
     const byMember = new Map(nodes.map((node) => [String(node.member), node]));
     this.#topology = { ...noTopology, liveness: this.#liveness, nodes: byMember };
     this.#voters = wantedVoters(this.#topology);

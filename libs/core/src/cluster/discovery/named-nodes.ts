@@ -63,13 +63,13 @@ export function namedNodes(answers: readonly (Database | Unusable)[], expected: 
       ignored.push({ ...database, problem });
       continue;
     }
-    const { name, zone, weight, role } = node;
+    const { name, zone, weight } = node;
     const twin = nodes.get(name);
     if (twin !== undefined)
       throw misfit(
         `the databases at ${placeOf(twin)} and at ${placeOf(database)} both say they are node ${name}`,
       );
-    if (role !== 'witness') nodes.set(name, { ...database, name, zone, weight });
+    nodes.set(name, { ...database, name, zone, weight });
   }
   if (nodes.size === 0) throw failed('no database that DNS names is a node that can be used', ignored);
   return {

@@ -71,6 +71,19 @@ const progress = (origin: number, log: string, commitTimeMs: number | null, reac
   changes: '1',
 });
 
+test.each([
+  ['up', {}, 'alive'],
+  ['up', null, 'down'],
+  ['suspect', {}, 'suspect'],
+  ['down', {}, 'suspect'],
+  ['down', null, 'down'],
+  ['returning', {}, 'returning'],
+  ['returning', { heartbeatMs: 0 }, 'suspect'],
+  ['returning', { copying: true }, 'joining'],
+] as const)('a node that is %s for the leader, and reports %j, is shown as %s', (liveness, facts, status) => {
+  expect(nodeStatus({ ...report(1, facts), liveness }, limits)).toBe(status);
+});
+
 test('lag is measured by the clock of the origin, which stamped the commits', () => {
   const behind = report(1, {
     nowMs: nowMs + 60_000,
