@@ -251,7 +251,7 @@ test('a statement that was committed on one node only is finished on the others 
   const id = await start('half', 'alter table half add n integer default 3');
   // The state after the first commit.
   const statement = { job: id, sql: 'alter table public.half add n integer default 3' };
-  const addresses = servers.nodes.map((node) => ({ ...node, weight: 1 }));
+  const addresses = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
   const topology = await decideOn(addresses, { kind: 'alter-table', name: 'half', revision: 1, statement });
   await withConnection(addresses[0]!, { application: 'a runner' }, (client) =>
     carryOutCollection(client, collectionNamed(topology, 'half'), { node: 'n1', when: 'late' }),

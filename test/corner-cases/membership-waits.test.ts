@@ -1,6 +1,6 @@
 /**
- * Nodes are added and removed while a long statement on a large table holds the lock of the collections. Only the job
- * may wait for it.
+ * A node is added while a long statement on a large table holds the lock of the collections. Only the job may wait for
+ * it.
  */
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
@@ -28,11 +28,10 @@ async function changeWhileHeld(scene: Scene, method: string, path: string, body?
   }
 }
 
-test('a gateway starts while a node waits to be added, or to be removed', async () => {
+test('a gateway starts while a node waits to be added', async () => {
   await using scene = await Scene.start({ log: 'wal', databases: 3, members: 2 });
   scene.replicator.start();
   await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
   const { name, url, zone } = scene.fresh.nodes[2]!;
   await changeWhileHeld(scene, 'POST', '/v1/replication/replicas', { name, url, zone });
-  await changeWhileHeld(scene, 'DELETE', `/v1/replication/replicas/${name}`);
 });

@@ -18,6 +18,7 @@ import { testInstallation } from '#testing/template.pg.ts';
 import { up } from '../../apps/cli/src/commands/up.ts';
 import { attach, runAttachJob, startAttachJob } from '../integration/attach/attaching.ts';
 import { freshGateway, settingsFor, type TestGateway } from '../integration/gateway-fixture.ts';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 
 let gateway: TestGateway;
 /** A cluster without replication between its two nodes. */
@@ -142,7 +143,13 @@ test('an attached table whose rows reach nobody', async () => {
 test('a node that another process has removed already is not removed again', async () => {
   const [home, other] = cluster.nodes;
   const client = await cluster.client(0);
-  await client.query('update pgquorum.member set retired = true where name = $1', [other!.name]);
+  {
+    await using store = new TopologyStore(cluster.nodes);
+    const removal = { name: other!.name, job: 'another job' };
+    await store.decide({ kind: 'begin-removal', ...removal, lost: false });
+    await store.untilNoVoter(other!.number);
+    await store.decide({ kind: 'remove-node', ...removal });
+  }
   const { id } = await startJob(client, {
     kind: removeReplicaJob,
     arguments: { node: other!.name, lost: false, topics: 'keep' },

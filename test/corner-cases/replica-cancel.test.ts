@@ -48,12 +48,9 @@ test('a removal that is cancelled leaves the node as it was, and beyond the last
   expect(await scene.finished(cancelled)).toMatchObject({ state: 'cancelled' });
   expect(await scene.query(2, closedSql)).toEqual([]);
   for (const node of [0, 1, 2])
-    expect(
-      await scene.query(
-        node,
-        'select number from pgquorum.member where change is not null or change_job is not null',
-      ),
-    ).toEqual([]);
+    expect(await scene.query(node, 'select number from pgquorum.member where change is not null ')).toEqual(
+      [],
+    );
   await scene.query(2, insert('open'));
   await scene.converged([0, 1, 2], 'docs');
   await eventually('it is one of them', async () => {

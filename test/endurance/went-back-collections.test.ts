@@ -140,7 +140,7 @@ async function putBack(log: LogName): Promise<void> {
     // Waits until no old changes are on their way.
     for (const server of servers.nodes) await write(server, 'fresh', `end-${server.name}-`);
     await settled('fresh', 200);
-    await settled('reborn', 100);
+    await settled('reborn', 50);
     await replicator.kill('SIGTERM');
   });
 }

@@ -131,8 +131,8 @@ export function entryOf(
 
 /** A node that is being removed gets no more shards: its removal has found that it holds none. */
 function refuseLeaving(topology: Topology, names: readonly string[]): void {
-  for (const name of new Set(names))
-    if (nodeNamed(topology, name)?.change !== null)
+  for (const { name, change } of topology.nodes.values())
+    if (change !== null && names.includes(name) && nodeNamed(topology, name)?.change !== null)
       throw new PgquorumError('membership_busy', `node ${name} is being removed`);
 }
 

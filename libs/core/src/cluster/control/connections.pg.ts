@@ -5,6 +5,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { connect, closeClient } from '../../postgres/connect.pg.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { openAddress } from '../membership/sealed-address.ts';
 import type { TopologyNode } from './topology.ts';
 
@@ -31,12 +32,12 @@ export class ControlConnections implements AsyncDisposable {
   }
 
   /** Throws `node_unreachable`. */
-  on(address: NodeAddress): Promise<pg.Client> {
+  on(address: ClusterNode['address']): Promise<pg.Client> {
     const { name } = address;
     const open = this.#opened.get(name);
     if (open !== undefined) return open;
     // These connections do not count towards the limit of a gateway: a decision must not wait for other work.
-    const opening = connect({ ...address, places: undefined }, options);
+    const opening = connect({ name, url: address.url, expected: address.expected }, options);
     const forget = (): void => void (this.#opened.get(name) === opening && this.#opened.delete(name));
     opening.then((client) => client.once('end', forget), forget);
     this.#opened.set(name, opening);
