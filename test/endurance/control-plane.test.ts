@@ -160,7 +160,9 @@ test('a locked table delays its own drop on its own node, and nothing else', asy
   await healthy();
 });
 
-test.each([
+type Step = (place: number) => Promise<unknown> | void;
+
+test.each<[string, Step, Step]>([
   [
     'its process is killed',
     (place: number) => replicators[place]!.kill('SIGKILL'),

@@ -141,11 +141,17 @@ test('what an edge applies is counted and timed, and a loop that breaks is count
     return ['running', 'restarts_total'].map((name) => metricIn(text, `pgquorum_loop_${name}`, loop));
   };
   expect(await ofLoop()).toEqual([1, null]);
-  await gateway.sql(
-    1,
-    `select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'pgquorum work'
-      and datname = current_database()`,
-  );
+  // Several loops share this session, and only those that ask next get the error.
+  const breaks = async (): Promise<boolean> => {
+    if ((await ofLoop())[1] !== null) return true;
+    await gateway.sql(
+      1,
+      `select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'pgquorum work'
+        and datname = current_database()`,
+    );
+    return false;
+  };
+  await eventually('it breaks', breaks, { everyMs: 1500 });
   await eventually('it runs again', async () => JSON.stringify(await ofLoop()) === '[1,1]');
 });
 

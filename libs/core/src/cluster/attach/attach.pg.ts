@@ -17,7 +17,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
-import { type CollectionRequest, changing, OpenChange } from '../collections/change.pg.ts';
+import { type CollectionRequest, changing, type OpenChange } from '../collections/change.pg.ts';
 import { dropEarlier, sessionRole, noteCarriedOut } from '../collections/carry-out.pg.ts';
 import { judge, type Refusal } from './attach-refusals.ts';
 import type { AttachRequest, Merge } from './attach-request.ts';

@@ -95,6 +95,11 @@ export class PostgresRaftStorage implements RaftStorage {
     this.#member = member;
   }
 
+  /** Another value in pgquorum.raft means that somebody else has opened the storage since. */
+  get epoch(): string {
+    return this.#epoch;
+  }
+
   async open(): Promise<StoredRaft | undefined> {
     const node = this.#node;
     const client =

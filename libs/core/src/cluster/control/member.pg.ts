@@ -71,15 +71,16 @@ class TopologyMachine implements StateMachine {
 }
 
 const takeProposalsSql = `with taken as (delete from pgquorum.proposal returning body, expires_at)
-  select t.index, array(select p.body from taken p where p.expires_at > clock_timestamp()) as proposals
-  from pgquorum.topology t`;
+  select t.index, r.epoch, array(select p.body from taken p where p.expires_at > clock_timestamp()) as proposals
+  from pgquorum.topology t, pgquorum.raft r`;
 
 /**
  * Writes an event if the member has learned of a new leader. A member that applies its log again after a start knows
  * older voters than those that it has reported before.
  */
 const reportSql = `with reported as (
-    update pgquorum.topology t set term = $1, leader = $3, applied = greatest(t.applied, $2),
+    update pgquorum.topology t set term = greatest(t.term, $1), leader = case when t.term <= $1 then $3::integer end,
+      applied = greatest(t.applied, $2),
       voters = case when t.applied <= $2 then $4 else t.voters end,
       learners = case when t.applied <= $2 then $5 else t.learners end,
       leader_since = case when (t.term, t.leader) = ($1, $3) then t.leader_since else clock_timestamp() end
@@ -94,18 +95,20 @@ export class ControlMember {
   readonly #options: MemberOptions;
   readonly #client: pg.Client;
   readonly #watcher: Watcher | undefined;
+  readonly #storage: PostgresRaftStorage;
   readonly #stopping = new AbortController();
   #failure: Error | undefined;
   #hint = new AbortController();
   /** The tables may be ahead of the log. A member that was away finds the address of a new leader there. */
   #stored: Topology;
   #reported = '';
-  #stepping: Promise<void> | undefined;
+  #isStepping = false;
 
   private constructor(options: MemberOptions, client: pg.Client, stored: Topology, member: number) {
     this.#options = options;
     this.#client = client;
     this.#stored = stored;
+    this.#storage = new PostgresRaftStorage({ client }, member);
     const { node: own, connections, settings, watch, logger } = options;
     const addressOf = (id: number): NodeAddress | undefined => {
       const node = this.#topology.nodes.get(String(id));
@@ -114,7 +117,7 @@ export class ControlMember {
     this.raft = new RaftNode({
       id: member,
       stateMachine: new TopologyMachine(client, stored.index),
-      storage: new PostgresRaftStorage({ client }, member),
+      storage: this.#storage,
       transport: new PostgresMailbox({
         member,
         members: () => presentNodes(this.#topology).map((node) => node.member),
@@ -204,15 +207,24 @@ export class ControlMember {
   }
 
   async #look(): Promise<void> {
-    const { rows } = await this.#client.query<{ index: string; proposals: TopologyProposal[] }>({
+    const { rows } = await this.#client.query<{
+      index: string;
+      epoch: string;
+      proposals: TopologyProposal[];
+    }>({
       name: 'proposals',
       text: takeProposalsSql,
     });
-    const { index, proposals } = rows[0]!;
+    const { index, epoch, proposals } = rows[0]!;
+    // A member without a leader writes nothing, so its storage would not tell it.
+    if (epoch !== this.#storage.epoch)
+      throw new PgquorumError('lock_lost', `another process has taken over Raft member ${this.raft.id}`);
     for (const proposal of proposals) void this.#propose(proposal);
     if (Number(index) > this.#topology.index) this.#stored = await readTopology(this.#client);
     await this.#report();
-    if (this.raft.isLeader) this.#stepping ??= this.#stepVoters().finally(() => (this.#stepping = undefined));
+    if (!this.raft.isLeader || this.#isStepping) return;
+    this.#isStepping = true;
+    void this.#stepVoters().finally(() => (this.#isStepping = false));
   }
 
   /** The proposer waits for the decision in the history, and asks again if there is none. */

@@ -9,7 +9,7 @@ import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
 import { raftNodeDefaults } from '../consensus/raft-node-settings.ts';
 import { type ControlSettings, ControlMember } from './member.pg.ts';
-import { ControlConnections } from './connections.pg.ts';
+import { type ControlConnections } from './connections.pg.ts';
 
 /** Timers hardly matter here: a stand-in asks for votes at once, and messages come with a hint. */
 const settings: ControlSettings = {

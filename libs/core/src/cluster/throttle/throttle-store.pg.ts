@@ -1,7 +1,7 @@
 /** The bandwidth limits as a setting of the topology. */
 import { type Limits, type LimitsView, limitsView } from '../../platform/bandwidth/limits.ts';
 import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
-import { Nodes } from '../topology/nodes.pg.ts';
+import { type Nodes } from '../topology/nodes.pg.ts';
 import { newestTopology, TopologyStore } from '../control/store.pg.ts';
 import type { Topology } from '../control/topology.ts';
 

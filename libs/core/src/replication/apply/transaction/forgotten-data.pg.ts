@@ -6,7 +6,7 @@ import { epochSql } from '../../../collections/epoch.ts';
 import type { Clock } from '../../../model/versioning/clock.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { HlcValue } from '../../../model/versioning/version.ts';
-import { ApplySession } from '../target/session.pg.ts';
+import { type ApplySession } from '../target/session.pg.ts';
 
 export async function readEpoch(session: ApplySession, collection: string): Promise<bigint> {
   const { rows } = await session.run<{ epoch: string }>('epoch', `select ${epochSql('$1')}::text as epoch`, [
