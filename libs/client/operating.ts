@@ -11,16 +11,22 @@ import type {
   DeadLetter,
   DeadLetterPage,
   DeadLetterQuery,
+  Decision,
+  DecisionPage,
   Health,
   InspectedDeadLetter,
   Job,
   JobPage,
   JobQuery,
   Lag,
+  Leader,
   MoveRequest,
+  NewLearner,
   NewReplica,
+  NewWitness,
   Node,
   NodePage,
+  NodeRole,
   Overview,
   RemoveQuery,
   Replica,
@@ -32,9 +38,13 @@ import type {
   Shard,
   ShardOfKey,
   ShardPage,
+  Stable,
   StartedJob,
   Throttle,
   ThrottleRequest,
+  Topology,
+  TopologyQuery,
+  TransferRequest,
   VerifyRequest,
   WriteQuery,
 } from './types.ts';
@@ -219,6 +229,12 @@ export class Replication {
   }
 }
 
+/** For a call during which the gateway waits. Without a deadline of its own, it may last longer than that. */
+const waiting = (timeoutMs = 25_000, options: CallOptions = {}): CallOptions => ({
+  deadlineMs: timeoutMs + 10_000,
+  ...options,
+});
+
 export class Cluster {
   readonly #transport: Transport;
 
@@ -232,6 +248,61 @@ export class Cluster {
 
   async nodes(options?: CallOptions): Promise<readonly Node[]> {
     return (await this.#transport.json<NodePage>(read('/v1/cluster/nodes'), options)).items;
+  }
+
+  leader(options?: CallOptions): Promise<Leader> {
+    return this.#transport.json(read('/v1/cluster/leader'), options);
+  }
+
+  /** Without `to`, any other voter becomes the leader. */
+  transferLeader(request: TransferRequest = {}, options?: CallOptions): Promise<Leader> {
+    return this.#transport.json(start('/v1/cluster/leader/transfer', request), options);
+  }
+
+  /** With `since`, waits for a greater index. If none comes in time, resolves with the present topology. */
+  topology({ since, timeoutMs, ...options }: CallOptions & TopologyQuery = {}): Promise<Topology> {
+    const request = read('/v1/cluster/topology', { since, timeoutMs });
+    return this.#transport.json(request, since === undefined ? options : waiting(timeoutMs, options));
+  }
+
+  /** The last decisions, newest first. */
+  async history({ limit, ...options }: CallOptions & { readonly limit?: number } = {}): Promise<
+    readonly Decision[]
+  > {
+    return (await this.#transport.json<DecisionPage>(read('/v1/cluster/history', { limit }), options)).items;
+  }
+
+  /** Resolves when there is a leader and no change is under way. Throws `timeout` with the reasons. */
+  waitForStable({
+    timeoutMs,
+    ...options
+  }: CallOptions & { readonly timeoutMs?: number } = {}): Promise<Stable> {
+    // A repeat would wait for the whole time again.
+    const request = { ...read('/v1/cluster/stable', { timeoutMs }), repeatable: false };
+    return this.#transport.json(request, waiting(timeoutMs, options));
+  }
+
+  /** Takes the vote from a node. With a `url`, starts a job that adds a new node as a learner. */
+  addLearner(learner: NewLearner & { readonly url: string }, options?: CallOptions): Promise<StartedJob>;
+  addLearner(learner: Pick<NewLearner, 'name'>, options?: CallOptions): Promise<NodeRole>;
+  addLearner(learner: NewLearner, options?: CallOptions): Promise<NodeRole | StartedJob> {
+    const repeatable = learner.url === undefined;
+    return this.#transport.json({ ...start('/v1/cluster/learners', learner), repeatable }, options);
+  }
+
+  /** Lets a learner vote again. */
+  removeLearner(name: string, options?: CallOptions): Promise<NodeRole> {
+    const path = `/v1/cluster/learners/${segment(name)}`;
+    return this.#transport.json({ method: 'DELETE', path, repeatable: true }, options);
+  }
+
+  addWitness(witness: NewWitness, options?: CallOptions): Promise<NodeRole> {
+    return this.#transport.json({ ...start('/v1/cluster/witness', witness), repeatable: true }, options);
+  }
+
+  removeWitness(name: string, options?: CallOptions): Promise<void> {
+    const path = `/v1/cluster/witness/${segment(name)}`;
+    return this.#transport.json({ method: 'DELETE', path, repeatable: false }, options);
   }
 
   async shards(collection: string, options?: CallOptions): Promise<readonly Shard[]> {

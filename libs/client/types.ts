@@ -722,6 +722,111 @@ export interface VerifyRequest {
   readonly repair?: string;
 }
 
+export interface Leader {
+  /** Null during an election, and while no majority of the voters runs. */
+  readonly leader: string | null;
+  readonly term: number;
+  readonly since: string | null;
+}
+
+export interface TransferRequest {
+  readonly to?: string;
+}
+
+export interface TopologyQuery {
+  /** Waits for a greater index. If none comes in time, the answer is the present topology. */
+  readonly since?: number;
+  /** How long to wait. Default: 25000. */
+  readonly timeoutMs?: number;
+}
+
+export interface Topology {
+  readonly index: number;
+  /** Null during an election, and while no majority of the voters runs. */
+  readonly leader: string | null;
+  readonly term: number;
+  readonly since: string | null;
+  readonly nodes: readonly TopologyNode[];
+  readonly collections: readonly TopologyCollection[];
+}
+
+export interface TopologyNode {
+  readonly name: string;
+  readonly number: number;
+  readonly zone: string;
+  readonly weight: number;
+  readonly role: 'voter' | 'learner' | 'witness';
+  /** Follows the role after a moment. At most seven vote. */
+  readonly votes: boolean;
+  readonly state: 'joining' | 'active' | 'leaving' | 'lost';
+  /** What the leader has decided. */
+  readonly liveness: 'up' | 'suspect' | 'down' | 'returning';
+  /** Whether its database answers this gateway. */
+  readonly reachable: boolean;
+  /** Whether a process takes part in decisions for it. */
+  readonly served: boolean;
+  /** The index of the topology that it has. */
+  readonly index: number | null;
+  /** How far it is behind its slowest peer. Null for a witness. */
+  readonly lagMs: number | null;
+}
+
+export interface TopologyCollection {
+  readonly name: string;
+  /** Tells this collection from dropped ones of its name. */
+  readonly epoch: number;
+  readonly revision: number;
+  readonly shards: number;
+  /** Empty if every node holds every shard. */
+  readonly map: readonly {
+    readonly shard: number;
+    readonly epoch: number;
+    readonly replicas: readonly string[];
+    readonly next: readonly string[] | null;
+  }[];
+}
+
+export interface DecisionPage {
+  readonly items: readonly Decision[];
+  readonly nextCursor?: string;
+}
+
+export interface Decision {
+  readonly index: number;
+  readonly at: string;
+  readonly by: string;
+  readonly what: string;
+  readonly refusal: { readonly code: string; readonly detail: string } | null;
+}
+
+export interface Stable {
+  readonly index: number;
+  /** Null during an election, and while no majority of the voters runs. */
+  readonly leader: string | null;
+  readonly term: number;
+  readonly since: string | null;
+}
+
+export interface NewLearner {
+  readonly name: string;
+  readonly url?: string;
+  readonly zone?: string;
+  readonly weight?: number;
+  readonly allow?: { readonly sequences?: boolean };
+}
+
+export interface NodeRole {
+  readonly name: string;
+  readonly role: 'voter' | 'learner' | 'witness';
+  readonly index: number;
+}
+
+export interface NewWitness {
+  readonly name: string;
+  readonly url: string;
+  readonly zone?: string;
+}
+
 export interface NodePage {
   readonly items: readonly Node[];
   readonly nextCursor?: string;

@@ -11,6 +11,7 @@ import { anonymous, Rights } from '#core/platform/access/rights.ts';
 import type { ReplicaView } from '#core/cluster/topology/replica-status.ts';
 import type { ItemResult } from '#core/gateway/writes/writer.pg.ts';
 import type { Operations } from '../../apps/gateway/src/embedded.ts';
+import type { Loops } from '../../apps/replicator/src/embedded.ts';
 import type { LagView } from '../../apps/gateway/src/operations/cluster.ts';
 import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
 import { pause } from '#core/platform/turns.process.ts';
@@ -65,9 +66,12 @@ export interface RemoveOptions {
 
 const jobLookMs = 100;
 
-interface Running {
+/** The caller in the history of decisions. */
+export const principal = 'library';
+
+export interface Running {
   readonly operations: Operations;
-  readonly loops: { close(): Promise<void> };
+  readonly loops: Loops;
   readonly ended: AbortController;
 }
 
@@ -75,6 +79,8 @@ export class Replicator {
   readonly #config: ReplicationConfig;
   readonly #settings: ReturnType<typeof settingsOf>;
   #starting: Promise<Running> | null = null;
+  /** Null unless the start is complete. */
+  protected started: Running | null = null;
 
   /** Throws `settings_invalid`, which lists every mistake in the configuration. */
   constructor(config: ReplicationConfig) {
@@ -114,7 +120,8 @@ export class Replicator {
     const loops = await startReplicator(this.#settings, logger);
     try {
       const operations = await openOperations(this.#settings, logger);
-      return { operations, loops, ended: new AbortController() };
+      this.started = { operations, loops, ended: new AbortController() };
+      return this.started;
     } catch (cause) {
       await loops.close();
       throw cause;
@@ -130,6 +137,7 @@ export class Replicator {
     this.#starting = null;
     const running = await starting?.catch(() => null); // the caller of start() got the error
     if (running === null || running === undefined) return;
+    if (this.started === running) this.started = null;
     running.ended.abort();
     await running.operations.close();
     await running.loops.close();
@@ -143,7 +151,7 @@ export class Replicator {
     name: string,
     definition: { readonly dimension: number } & object,
   ): Promise<boolean> {
-    return (await (await this.#running()).operations.collections.put(name, definition)).created;
+    return (await (await this.running()).operations.collections.put(name, definition, principal)).created;
   }
 
   /** Throws if the entry was not written. */
@@ -159,7 +167,7 @@ export class Replicator {
     entries: readonly VectorEntry[],
     { collection, idempotencyKey, ...options }: WriteOptions,
   ): Promise<readonly WriteResult[]> {
-    const { operations } = await this.#running();
+    const { operations } = await this.running();
     const body = { vectors: entries };
     const { results } = await operations.vectors.upsert(collection, body, {
       caller: { principal: 'anonymous' },
@@ -172,16 +180,16 @@ export class Replicator {
 
   /** The greatest lag, and the lag of each edge. */
   async lag(): Promise<LagView> {
-    return (await this.#running()).operations.cluster.lag();
+    return (await this.running()).operations.cluster.lag();
   }
 
   async replicas(): Promise<readonly ReplicaView[]> {
-    return (await this.#running()).operations.cluster.replicas();
+    return (await this.running()).operations.cluster.replicas();
   }
 
   /** Yields the events of the cluster until the caller leaves the loop, the signal aborts or the replicator stops. */
   async *events({ after = '', types, signal }: EventsOptions = {}): AsyncGenerator<ClusterEvent, void> {
-    const { operations, ended } = await this.#running();
+    const { operations, ended } = await this.running();
     const left = new AbortController();
     const signals = [ended.signal, left.signal, ...(signal === undefined ? [] : [signal])];
     const opened = await operations.events
@@ -209,7 +217,7 @@ export class Replicator {
    * Throws if the node cannot be added.
    */
   async addReplica(node: AddedReplica): Promise<void> {
-    await this.#finished((await this.#running()).operations.replicas.add(node));
+    await this.finished((await this.running()).operations.replicas.add(node, { by: principal }));
   }
 
   /**
@@ -220,8 +228,8 @@ export class Replicator {
     name: string,
     { lost = false, despite, deleteTopics = false }: RemoveOptions = {},
   ): Promise<void> {
-    const { operations } = await this.#running();
-    await this.#finished(
+    const { operations } = await this.running();
+    await this.finished(
       operations.replicas.remove(name, {
         lost,
         despite: despite ?? null,
@@ -232,13 +240,13 @@ export class Replicator {
 
   /** Makes a node copy the states of all keys from all other nodes. */
   async forceSync(name: string): Promise<void> {
-    await this.#finished((await this.#running()).operations.replicas.sync(name));
+    await this.finished((await this.running()).operations.replicas.sync(name));
   }
 
   /** Waits for a job. If the replicator stops, the job continues in the process that next serves its home node. */
-  async #finished(started: Promise<JobView>): Promise<void> {
+  protected async finished(started: Promise<JobView>): Promise<void> {
     const { id } = await started;
-    const { operations, ended } = await this.#running();
+    const { operations, ended } = await this.running();
     for (;;) {
       const { state, error } = await operations.jobs.get(id);
       if (state === 'done') return;
@@ -255,7 +263,7 @@ export class Replicator {
     }
   }
 
-  #running(): Promise<Running> {
+  protected running(): Promise<Running> {
     return (
       this.#starting ??
       Promise.reject(new PgquorumError('not_ready', 'the replicator is not started: call start() first'))

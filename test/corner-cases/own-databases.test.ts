@@ -12,6 +12,7 @@ import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { Guard } from '#testing/guard.os.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
+import { PgquorumClient } from '../../libs/client/client.ts';
 import { AppProcess, cleanEnvironment } from '../integration/convergence/processes.ts';
 
 const settings = ({ nodes, cluster }: FreshNodes): Record<string, string> => ({
@@ -84,6 +85,45 @@ test('up starts in front of them, on free ports, and stops when told to, even wh
   } finally {
     await stop();
     for (const { server } of [http, grpc]) server.close();
+    rmSync(folder, { recursive: true });
+  }
+});
+
+test('up starts a replicator for a witness that is added, and stops it when the witness is removed', async () => {
+  await using fresh = await freshNodes({ count: 3 });
+  const folder = mkdtempSync(join(tmpdir(), 'pgquorum-own-'));
+  const data = join(folder, 'data');
+  const ports = { PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0' };
+  const env = {
+    ...settings({ ...fresh, nodes: fresh.nodes.slice(0, 2) }),
+    ...ports,
+    PGQUORUM_DATA_DIR: data,
+  };
+  const up = new AppProcess('cli', env, join(folder, 'said'));
+  const guard = new Guard();
+  up.start();
+  const pid = up.pid!;
+  guard.add(pid, data);
+  try {
+    const [, url] = await eventually('it is ready', () =>
+      /^pgquorum ready: .* HTTP (\S+)/m.exec(readFileSync(join(folder, 'said'), 'utf8')),
+    );
+    const { cluster } = new PgquorumClient({ url: url! });
+    await cluster.addWitness({ name: 'w', url: fresh.nodes[2]!.url });
+    await eventually('the witness is served', async () => {
+      const log = readFileSync(join(data, 'logs/replicator-w.log'), 'utf8');
+      return log.includes('replicator started') && (await cluster.topology()).nodes[2]!.served;
+    });
+    await cluster.waitForStable({ timeoutMs: 200_000 });
+    expect(await cluster.transferLeader({ to: 'w' })).toMatchObject({ leader: 'w' });
+    await cluster.removeWitness('w');
+    await eventually('its replicator has stopped', () =>
+      readFileSync(join(data, 'logs/replicator-w.log'), 'utf8').includes('"stopped"'),
+    );
+    expect((await cluster.waitForStable({ timeoutMs: 200_000 })).leader).toMatch(/^n[12]$/);
+  } finally {
+    await up.kill('SIGTERM');
+    guard.remove(pid);
     rmSync(folder, { recursive: true });
   }
 });

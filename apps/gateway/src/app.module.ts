@@ -2,6 +2,7 @@
 import { Module, type DynamicModule, type FactoryProvider } from '@nestjs/common';
 import { ChangeStreams } from '#core/changelog/streams/streams.process.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
+import { ControlBoard } from '#core/cluster/control/board.pg.ts';
 import { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
 import { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -38,6 +39,7 @@ import { ShardsController } from './http/shards.controller.ts';
 import { ClusterController } from './http/cluster.controller.ts';
 import { CollectionsController } from './http/collections.controller.ts';
 import { ConflictsController } from './http/conflicts.controller.ts';
+import { ControlController } from './http/control.controller.ts';
 import { DeadLettersController } from './http/dead-letters.controller.ts';
 import { EventsController } from './http/events.controller.ts';
 import { JobsController } from './http/jobs.controller.ts';
@@ -53,6 +55,7 @@ import { ChangeOperations } from './operations/changes.ts';
 import { ClusterOperations } from './operations/cluster.ts';
 import { CollectionOperations } from './operations/collections.ts';
 import { ConflictOperations } from './operations/conflicts.ts';
+import { ControlOperations } from './operations/control.ts';
 import { DeadLetterOperations } from './operations/dead-letters.ts';
 import { EventOperations } from './operations/events.ts';
 import { ExportOperations } from './operations/exports.ts';
@@ -186,6 +189,18 @@ const cluster = (settings: Settings): FactoryProvider[] => [
     [Nodes],
     (nodes: Nodes) => new ThrottleOperations(new ThrottleStore(nodes, limitsOf(settings))),
   ),
+  factory(
+    ControlOperations,
+    [Nodes, ClusterOperations, ReplicaOperations],
+    (nodes: Nodes, cluster: ClusterOperations, replicas: ReplicaOperations) =>
+      new ControlOperations({
+        name: settings.cluster,
+        board: new ControlBoard(nodes),
+        nodes,
+        cluster,
+        replicas,
+      }),
+  ),
   factory(ReadRates, [], () => new ReadRates()),
   factory(StatusBoard, [Nodes], (nodes: Nodes) => new StatusBoard(nodes, settings)),
   factory(
@@ -285,6 +300,7 @@ export class AppModule {
         LinesController,
         ConflictsController,
         ClusterController,
+        ControlController,
         ShardsController,
         DeadLettersController,
         EventsController,

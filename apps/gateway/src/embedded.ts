@@ -9,15 +9,19 @@ import { GatewayMetrics } from './metrics.ts';
 import { openNodes } from './open-nodes.ts';
 import { ClusterOperations } from './operations/cluster.ts';
 import { CollectionOperations } from './operations/collections.ts';
+import { ControlOperations } from './operations/control.ts';
 import { EventOperations } from './operations/events.ts';
 import { JobOperations } from './operations/jobs.ts';
 import { ReplicaOperations } from './operations/replicas.ts';
+import { ShardOperations } from './operations/shards.ts';
 import { VectorOperations } from './operations/vectors.ts';
 
 export interface Operations {
   readonly vectors: VectorOperations;
   readonly collections: CollectionOperations;
   readonly cluster: ClusterOperations;
+  readonly control: ControlOperations;
+  readonly shards: ShardOperations;
   readonly events: EventOperations;
   readonly jobs: JobOperations;
   readonly replicas: ReplicaOperations;
@@ -37,6 +41,8 @@ export async function openOperations(settings: Settings, logger: Logger): Promis
       vectors: app.get(VectorOperations),
       collections: app.get(CollectionOperations),
       cluster: app.get(ClusterOperations),
+      control: app.get(ControlOperations),
+      shards: app.get(ShardOperations),
       events: app.get(EventOperations),
       jobs: app.get(JobOperations),
       replicas: app.get(ReplicaOperations),

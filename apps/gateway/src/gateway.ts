@@ -29,6 +29,7 @@ import { ChangeOperations } from './operations/changes.ts';
 import { ClusterOperations } from './operations/cluster.ts';
 import { CollectionOperations } from './operations/collections.ts';
 import { ConflictOperations } from './operations/conflicts.ts';
+import { ControlOperations } from './operations/control.ts';
 import { DeadLetterOperations } from './operations/dead-letters.ts';
 import { EventOperations } from './operations/events.ts';
 import { ExportOperations } from './operations/exports.ts';
@@ -73,6 +74,7 @@ const servicesOf = (app: NestFastifyApplication): Services =>
     collections: app.get(CollectionOperations),
     conflicts: app.get(ConflictOperations),
     cluster: app.get(ClusterOperations),
+    control: app.get(ControlOperations),
     events: app.get(EventOperations),
     jobs: app.get(JobOperations),
     letters: app.get(DeadLetterOperations),
@@ -110,7 +112,9 @@ async function listen({
     guard: new Guard(settings, {
       collectionOfConflict: async (id) => (await app.get(ConflictOperations).get(id)).collection,
     }),
-    gate: new TopologyGate(() => [...nodes.all, ...nodes.waiting].map(({ name }) => name)),
+    gate: new TopologyGate(() =>
+      [...nodes.all, ...nodes.waiting, ...nodes.witnesses].map(({ name }) => name),
+    ),
     audit: new AuditLog(logger),
     limits: new Limits(settings),
     certificates,

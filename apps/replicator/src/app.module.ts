@@ -22,11 +22,13 @@ import { createRegistry } from '#core/platform/observability/metrics.process.ts'
 import { listedNodes } from '#core/cluster/discovery/discover.pg.ts';
 import type { FoundOptions } from '#core/cluster/topology/found.pg.ts';
 import { openCluster, type OpenedCluster } from '#core/cluster/topology/open-cluster.pg.ts';
+import { witnessesOf } from '#core/cluster/control/topology.ts';
 import { ClusterView } from './cluster-view.ts';
 import { ReplicationMetrics } from './metrics.ts';
 import { StatusServer } from './status.server.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
-import { Following, servedOf } from './following.ts';
+import { Following } from './following.ts';
+import { servedOf } from './loops.ts';
 
 @Injectable()
 class Loops implements OnApplicationBootstrap, BeforeApplicationShutdown {
@@ -109,12 +111,15 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   const paces = new Paces(limitsOf(settings), () => performance.now());
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
   const moved = (): void => following.moved();
-  const view = new ClusterView({ nodes, served, settings, moved });
+  const witnesses = witnessesOf(opened.topology);
+  const view = new ClusterView({ nodes, served, witnesses, settings, moved });
   const replication: Replication = {
     settings,
     log,
     nodes,
     served,
+    witnesses,
+    members: new Set(),
     removed,
     waiting,
     opening,

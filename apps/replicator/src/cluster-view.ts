@@ -12,10 +12,11 @@ export class ClusterView {
   constructor({
     nodes,
     served,
+    witnesses,
     settings,
     moved,
-  }: Pick<Replication, 'nodes' | 'served' | 'settings' | 'moved'>) {
-    this.nodes = new Nodes(nodes, { poolMax: 1, application: 'pgquorum watch' });
+  }: Pick<Replication, 'nodes' | 'served' | 'witnesses' | 'settings' | 'moved'>) {
+    this.nodes = new Nodes(nodes, { poolMax: 1, application: 'pgquorum watch', witnesses });
     this.nodes.onChange(moved);
     // Reading the status of all nodes is the most expensive query. Several loops need it, but one result per two
     // heartbeats is enough for them.

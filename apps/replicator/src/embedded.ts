@@ -3,7 +3,17 @@ import 'reflect-metadata';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.process.ts';
 import { startReplicator as startApplication } from './app.module.ts';
+import { REPLICATION, type Replication } from './tokens.ts';
 
-/** Starts all loops. `close` stops them after they have finished their work. */
-export const startReplicator = (settings: Settings, logger: Logger): Promise<{ close(): Promise<void> }> =>
-  startApplication(settings, logger);
+export interface Loops {
+  /** Whether this process runs the Raft member that leads. */
+  isLeader(): boolean;
+  /** Stops the loops after they have finished their work. */
+  close(): Promise<void>;
+}
+
+export async function startReplicator(settings: Settings, logger: Logger): Promise<Loops> {
+  const application = await startApplication(settings, logger);
+  const { members } = application.get<Replication>(REPLICATION);
+  return { isLeader: () => [...members].some(({ raft }) => raft.isLeader), close: () => application.close() };
+}

@@ -3,19 +3,15 @@
  * number, only the loops that concern it start or stop, and those that work with all nodes. The edges between the
  * other nodes go on.
  */
-import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import type { Settings } from '#core/platform/config/settings.ts';
+import { witnessesOf } from '#core/cluster/control/topology.ts';
 import { openCluster, type OpenedCluster } from '#core/cluster/topology/open-cluster.pg.ts';
 import { pause } from '#core/platform/turns.process.ts';
 import type { Replication } from './tokens.ts';
 import { Loop } from './loop.ts';
-import { wantedLoops, keyOf } from './loops.ts';
+import { wantedLoops, keyOf, servedOf } from './loops.ts';
 import { ClusterView } from './cluster-view.ts';
 
 const againMs = 1000;
-
-export const servedOf = (nodes: readonly ClusterNode[], { replicatorNodes }: Settings): ClusterNode[] =>
-  nodes.filter(({ name }) => replicatorNodes?.includes(name) ?? true);
 
 export class Following {
   readonly #replication: Replication;
@@ -63,12 +59,12 @@ export class Following {
     }
   }
 
-  async #adopt({ nodes: found, removed, waiting }: OpenedCluster): Promise<void> {
+  async #adopt({ nodes: found, removed, waiting, topology }: OpenedCluster): Promise<void> {
     const r = this.#replication;
     // Loops share their sessions by the object of a node.
     const nodes = found.map((node) => r.nodes.find((old) => keyOf(old) === keyOf(node)) ?? node);
     const oldView = r.view;
-    Object.assign(r, { removed, waiting });
+    Object.assign(r, { removed, waiting, witnesses: witnessesOf(topology) });
     if (nodes.length !== r.nodes.length || nodes.some((node) => !r.nodes.includes(node))) {
       r.logger.info({ nodes: nodes.map(keyOf) }, 'the nodes of the cluster or their numbers have changed');
       Object.assign(r, { nodes, served: servedOf(nodes, r.settings) });

@@ -8,6 +8,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/topology/clock-drift.pg.ts';
 import { watchReplication } from '#core/cluster/topology/watch.pg.ts';
+import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';
 import { runFolding } from '#core/replication/folding/compactor.pg.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
@@ -21,6 +22,7 @@ import {
   tellReturned,
   keepShards,
   takePart,
+  serveWitness,
   followTopology,
 } from './membership.ts';
 import { resolveConflicts } from './resolving.ts';
@@ -29,8 +31,13 @@ import type { Replication } from './tokens.ts';
 import { verifyShards } from './verifying.ts';
 import type { LoopOptions } from './loop.ts';
 
-/** A kind of loop. `On` is what each loop of this kind works for: nothing, a node, or an edge. */
-interface Kind<On extends readonly ClusterNode[]> {
+interface Numbered {
+  readonly name: string;
+  readonly number: number;
+}
+
+/** A kind of loop. `On` is what each loop of this kind works for: nothing, a node, a witness, or an edge. */
+interface Kind<On extends readonly Numbered[]> {
   readonly name: string;
   readonly everyMs: number | ((settings: Settings) => number);
   readonly does: string;
@@ -193,6 +200,17 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   },
 ];
 
+/** One loop per served witness. */
+const ofWitness: readonly Kind<[Numbered & WitnessName]>[] = [
+  {
+    name: 'control',
+    alone: true,
+    everyMs: 0,
+    does: 'votes in the decisions of the cluster',
+    run: serveWitness,
+  },
+];
+
 /** One loop per origin and served node. */
 const ofEdge: readonly Kind<[origin: ClusterNode, target: ClusterNode]>[] = [
   { name: 'edge', alone: true, everyMs: 0, does: "applies the origin's change log", run: applyChanges },
@@ -200,7 +218,12 @@ const ofEdge: readonly Kind<[origin: ClusterNode, target: ClusterNode]>[] = [
 ];
 
 /** A node with another number is another origin. */
-export const keyOf = ({ name, number }: ClusterNode): string => `${name}=${number}`;
+export const keyOf = ({ name, number }: Numbered): string => `${name}=${number}`;
+
+export const servedOf = <T extends { readonly name: string }>(
+  all: readonly T[],
+  { replicatorNodes }: Settings,
+): T[] => all.filter(({ name }) => replicatorNodes?.includes(name) ?? true);
 
 /** The loops that should run now. A loop that is running continues as long as its key is among them. */
 export function wantedLoops(r: Replication): Map<string, LoopOptions> {
@@ -211,14 +234,18 @@ export function wantedLoops(r: Replication): Map<string, LoopOptions> {
     ),
   );
   const ownNodes = served.map((node): [ClusterNode] => [node]);
+  const witnesses = servedOf(r.witnesses, r.settings).map((one): [Numbered & WitnessName] => [
+    { ...one, number: one.member },
+  ]);
   return new Map([
     ...loopsOf(r, ofProcess, [[]]),
     ...loopsOf(r, ofNode, ownNodes),
+    ...loopsOf(r, ofWitness, witnesses),
     ...loopsOf(r, ofEdge, edges),
   ]);
 }
 
-const loopsOf = <On extends readonly ClusterNode[]>(
+const loopsOf = <On extends readonly Numbered[]>(
   r: Replication,
   kinds: readonly Kind<On>[],
   places: readonly On[],

@@ -12,6 +12,8 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks } from './job-works.ts';
 import type { Replication } from './tokens.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
+import { openWitness } from '#core/cluster/control/witness.pg.ts';
+import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';
 import { runTopologyUpkeep } from '#core/cluster/control/upkeep.pg.ts';
 
 type ProcessLoop = (r: Replication) => (turns: Turns) => Promise<void>;
@@ -37,13 +39,14 @@ export const admitNodes: ProcessLoop =
 const othersOf = (nodes: readonly ClusterNode[], { name }: ClusterNode): ClusterNode[] =>
   nodes.filter((other) => other.name !== name);
 
-export const takePart: NodeLoop =
-  (r) =>
-  (turns, { name, address }) =>
+export const takePart =
+  (r: Replication) =>
+  (turns: Turns, { name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<void> =>
     runControlMember(
       {
         node: address,
         listed: r.opening.nodes,
+        running: r.members,
         settings: controlSettings(r.settings),
         watch: {
           failureTimeoutMs: r.settings.failureTimeoutMs,
@@ -54,6 +57,14 @@ export const takePart: NodeLoop =
       },
       turns,
     );
+
+export const serveWitness =
+  (r: Replication) =>
+  async (turns: Turns, witness: WitnessName): Promise<void> => {
+    const nodes = r.nodes.map(({ address }) => address);
+    const address = await openWitness(witness, { cluster: r.settings.cluster, nodes });
+    await takePart(r)(turns, { name: witness.name, address });
+  };
 
 export const followTopology: NodeLoop =
   ({ nodes, view, logger }) =>

@@ -6,6 +6,8 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { FoundOptions } from '#core/cluster/topology/found.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
 import type { WaitingNode } from '#core/cluster/topology/open-cluster.pg.ts';
+import type { ControlMember } from '#core/cluster/control/member.pg.ts';
+import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';
 import type { ClusterView } from './cluster-view.ts';
 import type { ReplicationMetrics } from './metrics.ts';
 
@@ -18,6 +20,8 @@ export interface Replication {
   readonly metrics: ReplicationMetrics;
   /** The bandwidth limits of this process's edges. */
   readonly paces: Paces;
+  /** The Raft members that this process runs now. */
+  readonly members: Set<ControlMember>;
   /** The options with which this process found its cluster. */
   readonly opening: FoundOptions;
   /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. */
@@ -27,6 +31,8 @@ export interface Replication {
   nodes: readonly ClusterNode[];
   /** The nodes that this process serves. */
   served: readonly ClusterNode[];
+  /** All witnesses of the cluster. */
+  witnesses: readonly WitnessName[];
   /** Nodes that the settings list, but that were removed from the cluster. */
   removed: readonly NodeAddress[];
   /** Nodes that the settings list, but that cannot join yet. */

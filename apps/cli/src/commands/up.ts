@@ -11,6 +11,8 @@ import { isHeld, tryLock } from '#embedded/lock.os.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { listedNodes, namesNodes } from '#core/cluster/discovery/discover.pg.ts';
+import { witnessesOf } from '#core/cluster/control/topology.ts';
+import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';
 import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
 import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
 import { refuseArguments, type RunCommand } from '../command.ts';
@@ -69,22 +71,23 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
     await servers?.start();
     if (!stop.signal.aborted) {
       const listed = servers?.nodes ?? (await listedNodes(settings, say));
-      const { nodes } = await openCluster({
+      const { nodes, topology } = await openCluster({
         nodes: listed,
         cluster: settings.cluster,
         log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
         signal: stop.signal,
         onWaiting: say,
       });
+      const witnesses = witnessesOf(topology);
       applications = new Applications({
         settings,
         folder,
         listed,
-        nodes,
+        nodes: [...nodes, ...witnesses],
         say,
         onChange: (pids) => note({ children: pids }),
       });
-      await serve(applications, { folder, nodes, stop });
+      await serve(applications, { folder, nodes, witnesses, stop });
     }
   } catch (cause) {
     if (!stop.signal.aborted) throw cause;
@@ -100,13 +103,18 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
 
 async function serve(
   applications: Applications,
-  options: { folder: DataFolder; nodes: readonly ClusterNode[]; stop: StopSignal },
+  options: {
+    folder: DataFolder;
+    nodes: readonly ClusterNode[];
+    witnesses: readonly WitnessName[];
+    stop: StopSignal;
+  },
 ): Promise<void> {
-  const { folder, nodes, stop } = options;
+  const { folder, nodes, witnesses, stop } = options;
   await applications.start();
   await applications.waitUntilReady(stop.signal);
   const { http, grpc } = applications.addresses;
-  const watched = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up', probeEveryMs: 5000 });
+  const watched = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up', probeEveryMs: 5000, witnesses });
   const tell = (): void =>
     writeClusterFile(folder.clusterFile, {
       http,
@@ -116,7 +124,7 @@ async function serve(
   watched.onChange(() => {
     tell();
     applications
-      .follow(watched.all.map(({ name }) => name))
+      .follow([...watched.all, ...watched.witnesses].map(({ name }) => name))
       .catch((cause: unknown) => say(`a replicator could not be started: ${(cause as Error).message}`));
   });
   try {

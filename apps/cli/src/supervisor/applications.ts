@@ -25,7 +25,7 @@ export interface ApplicationsOptions {
   readonly folder: DataFolder;
   /** The nodes from the settings. Other nodes of the cluster are found through them. */
   readonly listed: readonly NodeAddress[];
-  /** All nodes of the cluster. */
+  /** All nodes and witnesses of the cluster. */
   readonly nodes: readonly { readonly name: string }[];
   readonly say: (line: string) => void;
   /** Called with the pids of all running processes when one starts or ends. */

@@ -250,6 +250,38 @@ const clusterOperations: readonly Operation[] = [
   admin('letters.discard', 'DELETE /v1/dead-letters/:id', 'Replication/DiscardDeadLetter', ['id']),
 ];
 
+const controlOperations: readonly Operation[] = [
+  // Clients that choose their node need only this right. They see the collections on which they have a right.
+  needs('cluster.leader', ['topology:read'], {
+    http: ['GET /v1/cluster/leader'],
+    grpc: ['Cluster/GetLeader'],
+  }),
+  needs('cluster.topology', ['topology:read'], {
+    http: ['GET /v1/cluster/topology'],
+    grpc: ['Cluster/GetTopology'],
+    stream: true,
+  }),
+  needs('cluster.history', seesCluster, {
+    http: ['GET /v1/cluster/history'],
+    grpc: ['Cluster/ListDecisions'],
+    topology: true,
+  }),
+  needs('cluster.stable', seesCluster, {
+    http: ['GET /v1/cluster/stable'],
+    grpc: ['Cluster/WaitForStable'],
+    topology: true,
+    stream: true,
+  }),
+  {
+    ...admin('leader.transfer', 'POST /v1/cluster/leader/transfer', 'Cluster/TransferLeader', ['to']),
+    topology: true,
+  },
+  admin('learners.add', 'POST /v1/cluster/learners', 'Cluster/AddLearner', ['name']),
+  admin('learners.remove', 'DELETE /v1/cluster/learners/:name', 'Cluster/RemoveLearner', ['name']),
+  admin('witness.add', 'POST /v1/cluster/witness', 'Cluster/AddWitness', ['name']),
+  admin('witness.remove', 'DELETE /v1/cluster/witness/:name', 'Cluster/RemoveWitness', ['name']),
+];
+
 const operatingOperations: readonly Operation[] = [
   open('healthz', 'GET /healthz'),
   open('readyz', 'GET /readyz'),
@@ -268,6 +300,7 @@ export const operations: readonly Operation[] = [
   ...conflictOperations,
   ...clusterReads,
   ...clusterOperations,
+  ...controlOperations,
   ...operatingOperations,
 ];
 

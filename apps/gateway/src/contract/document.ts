@@ -4,6 +4,7 @@ import { nodeFields } from '../access/topology-gate.ts';
 import { clusterRoutes } from './cluster.ts';
 import { collectionRoutes } from './collections.ts';
 import { conflictRoutes } from './conflicts.ts';
+import { controlRoutes } from './control.ts';
 import { lineRoutes } from './lines.ts';
 import { replicationRoutes } from './replication.ts';
 import type { AnswerContract, RouteContract } from './route.ts';
@@ -16,6 +17,7 @@ export const routeContracts: readonly RouteContract[] = [
   ...lineRoutes,
   ...conflictRoutes,
   ...replicationRoutes,
+  ...controlRoutes,
   ...clusterRoutes,
 ];
 

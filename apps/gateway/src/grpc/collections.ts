@@ -32,15 +32,19 @@ const showCollection = (collection: CollectionView | MeasuredCollectionView): ob
 });
 
 export const collectionMethods = (collections: CollectionOperations) => ({
-  Put: async (request: { name?: string; definition?: DefinitionMessage | null }) => {
+  Put: async (request: { name?: string; definition?: DefinitionMessage | null }, { caller }: CallContext) => {
     const { created, collection } = await collections.put(
       request.name ?? '',
       readDefinition(request.definition),
+      caller.principal,
     );
     return { created, collection: showCollection(collection) };
   },
   Get: async (request: { name?: string }) => showCollection(await collections.get(request.name ?? '')),
-  Change: async ({ name = '', conflicts, index, textSearch, ...rest }: ChangeMessage) => {
+  Change: async (
+    { name = '', conflicts, index, textSearch, ...rest }: ChangeMessage,
+    { caller }: CallContext,
+  ) => {
     const { collection, job } = await collections.change(
       name,
       given({
@@ -49,6 +53,7 @@ export const collectionMethods = (collections: CollectionOperations) => ({
         index: index ?? undefined,
         textSearch: readTextSearch(textSearch),
       }),
+      caller.principal,
     );
     return { ...showCollection(collection), ...(job === null ? {} : { job: showJob(job) }) };
   },
@@ -56,18 +61,18 @@ export const collectionMethods = (collections: CollectionOperations) => ({
     const known = (await collections.list()).filter(({ name }) => identity.rights.knows(name));
     return { items: known.map(showCollection) };
   },
-  Delete: async (request: { name?: string }) => {
-    await collections.drop(request.name ?? '');
+  Delete: async (request: { name?: string }, { caller }: CallContext) => {
+    await collections.drop(request.name ?? '', caller.principal);
     return {};
   },
   Ddl: async ({ name = '', statement = '' }: { name?: string; statement?: string }) =>
     showJob(await collections.ddl(name, { statement })),
-  Attach: async ({ name = '', ...request }: AttachMessage) => {
-    const answer = await collections.attach(name, readAttach(request));
+  Attach: async ({ name = '', ...request }: AttachMessage, { caller }: CallContext) => {
+    const answer = await collections.attach(name, readAttach(request), caller.principal);
     return 'job' in answer ? { ...answer, job: showJob(answer.job) } : answer;
   },
-  Detach: async ({ name = '', losers }: { name?: string; losers?: string }) => {
-    await collections.detach(name, given({ losers }));
+  Detach: async ({ name = '', losers }: { name?: string; losers?: string }, { caller }: CallContext) => {
+    await collections.detach(name, given({ losers }), caller.principal);
     return {};
   },
 });

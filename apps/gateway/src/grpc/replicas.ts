@@ -1,9 +1,9 @@
 /** The gRPC methods to add, remove and resync replicas. */
 import type { ReplicaOperations } from '../operations/replicas.ts';
 import { showJob } from './job-message.ts';
-import type { Method } from './services.ts';
+import type { CallContext, Method } from './services.ts';
 
-interface AddMessage {
+export interface AddMessage {
   readonly name?: string;
   readonly url?: string;
   readonly zone?: string;
@@ -11,7 +11,7 @@ interface AddMessage {
   readonly allowSequences?: boolean;
 }
 
-const addBody = ({ name, url, zone, weight, allowSequences }: AddMessage): object => ({
+export const addBody = ({ name, url, zone, weight, allowSequences }: AddMessage): object => ({
   ...(name === undefined ? {} : { name }),
   ...(url === undefined ? {} : { url }),
   ...(zone === undefined || zone === '' ? {} : { zone }),
@@ -27,7 +27,8 @@ interface RemoveMessage {
 }
 
 export const replicaMethods = (replicas: ReplicaOperations): Record<string, Method> => ({
-  AddReplica: async (message: AddMessage) => showJob(await replicas.add(addBody(message))),
+  AddReplica: async (message: AddMessage, { caller }: CallContext) =>
+    showJob(await replicas.add(addBody(message), { by: caller.principal })),
   RemoveReplica: async ({ node = '', lost = false, deleteTopics = false, despite = '' }: RemoveMessage) =>
     showJob(
       await replicas.remove(node, {

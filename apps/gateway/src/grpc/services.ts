@@ -5,6 +5,7 @@
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { CollectionOperations } from '../operations/collections.ts';
 import type { ConflictOperations, SettleCall } from '../operations/conflicts.ts';
+import type { ControlOperations } from '../operations/control.ts';
 import type { DeadLetterOperations } from '../operations/dead-letters.ts';
 import type { ChangeOperations } from '../operations/changes.ts';
 import type { EventOperations } from '../operations/events.ts';
@@ -18,6 +19,7 @@ import type { Identity } from '../access/identity.ts';
 import type { ReplicaOperations } from '../operations/replicas.ts';
 import type { VerifyOperations } from '../operations/verify.ts';
 import { collectionMethods } from './collections.ts';
+import { controlMethods } from './control.ts';
 import { deadLetterMethods } from './dead-letters.ts';
 import {
   given,
@@ -63,6 +65,7 @@ export interface ServiceParts {
   readonly collections: CollectionOperations;
   readonly conflicts: ConflictOperations;
   readonly cluster: ClusterOperations;
+  readonly control: ControlOperations;
   readonly shards: ShardOperations;
   readonly events: EventOperations;
   readonly jobs: JobOperations;
@@ -344,7 +347,11 @@ export function makeServices(parts: ServiceParts): Services {
       ...eventMethods(events),
       ...changeMethods(changes),
     },
-    'pgquorum.v1.Cluster': { ...clusterMethods(cluster, jobs), ...shardMethods(parts.shards) },
+    'pgquorum.v1.Cluster': {
+      ...clusterMethods(cluster, jobs),
+      ...controlMethods(parts.control),
+      ...shardMethods(parts.shards),
+    },
   } as Services;
 }
 

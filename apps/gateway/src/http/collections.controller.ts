@@ -3,7 +3,7 @@ import type { FastifyReply, FastifyRequest } from 'fastify';
 import { pageOf } from '#core/platform/requests/short-list.ts';
 import { CollectionOperations } from '../operations/collections.ts';
 import { accepted } from './accepted.ts';
-import { bodyOf, checkNoQuery, identityOf, queryOf } from './call.ts';
+import { bodyOf, checkNoQuery, identityOf, principalOf, queryOf } from './call.ts';
 
 @Controller('v1/collections')
 export class CollectionsController {
@@ -33,7 +33,7 @@ export class CollectionsController {
     @Res({ passthrough: true }) reply: FastifyReply,
   ): Promise<object> {
     checkNoQuery(request);
-    const { created, collection } = await this.#collections.put(name, bodyOf(request));
+    const { created, collection } = await this.#collections.put(name, bodyOf(request), principalOf(request));
     reply.code(created ? 201 : 200);
     return collection;
   }
@@ -45,7 +45,7 @@ export class CollectionsController {
     @Res({ passthrough: true }) reply: FastifyReply,
   ): Promise<object> {
     checkNoQuery(request);
-    const { collection, job } = await this.#collections.change(name, bodyOf(request));
+    const { collection, job } = await this.#collections.change(name, bodyOf(request), principalOf(request));
     return job === null ? collection : { ...collection, ...accepted(reply, job) };
   }
 
@@ -56,7 +56,7 @@ export class CollectionsController {
     @Res({ passthrough: true }) reply: FastifyReply,
   ): Promise<object> {
     checkNoQuery(request);
-    const answer = await this.#collections.attach(name, bodyOf(request));
+    const answer = await this.#collections.attach(name, bodyOf(request), principalOf(request));
     if (!('job' in answer)) {
       reply.code(200);
       return answer;
@@ -79,13 +79,13 @@ export class CollectionsController {
   @HttpCode(204)
   async detach(@Param('name') name: string, @Req() request: FastifyRequest): Promise<void> {
     checkNoQuery(request);
-    await this.#collections.detach(name, request.body);
+    await this.#collections.detach(name, request.body, principalOf(request));
   }
 
   @Delete(':name')
   @HttpCode(204)
   async drop(@Param('name') name: string, @Req() request: FastifyRequest): Promise<void> {
     checkNoQuery(request);
-    await this.#collections.drop(name);
+    await this.#collections.drop(name, principalOf(request));
   }
 }

@@ -4,7 +4,7 @@ import { parseRemove } from '#core/cluster/membership/replica-request.ts';
 import { checkFields, invalid, isObject } from '#core/platform/requests/fields.ts';
 import { ReplicaOperations } from '../operations/replicas.ts';
 import { accepted } from './accepted.ts';
-import { bodyOf, checkNoQuery } from './call.ts';
+import { bodyOf, checkNoQuery, principalOf } from './call.ts';
 
 @Controller('v1/replication/replicas')
 export class ReplicasController {
@@ -20,7 +20,7 @@ export class ReplicasController {
     @Res({ passthrough: true }) reply: FastifyReply,
   ): Promise<object> {
     checkNoQuery(request);
-    return accepted(reply, await this.#replicas.add(bodyOf(request)));
+    return accepted(reply, await this.#replicas.add(bodyOf(request), { by: principalOf(request) }));
   }
 
   @Delete(':node')

@@ -1,4 +1,4 @@
-/** The operations on collections. */
+/** The operations on collections. `by` is the caller, for the history of decisions. */
 import type { AttachPreview } from '#core/cluster/attach/attach.pg.ts';
 import { attachJob } from '#core/cluster/attach/attach-job.pg.ts';
 import { parseAttach, parseDetach } from '#core/cluster/attach/attach-request.ts';
@@ -71,12 +71,17 @@ export class CollectionOperations {
     this.#nodes = parts.nodes;
   }
 
-  async put(name: string, body: unknown): Promise<{ created: boolean; collection: CollectionView }> {
+  async put(
+    name: string,
+    body: unknown,
+    by: string,
+  ): Promise<{ created: boolean; collection: CollectionView }> {
     checkCollectionName(name);
     const definition = parseDefinition(body, await this.#defaults(name));
     const { created } = await this.#directory.create(name, {
       definition,
       replicas: this.#replicasFor(name, definition),
+      by,
     });
     return { created, collection: view(await this.#directory.get(name, deadlineIn(defaultTimeoutMs))) };
   }
@@ -115,8 +120,9 @@ export class CollectionOperations {
   async change(
     name: string,
     body: unknown,
+    by: string,
   ): Promise<{ readonly collection: CollectionView; readonly job: JobView | null }> {
-    await this.#directory.change(name, (before) => parseChange(body, before));
+    await this.#directory.change(name, (before) => parseChange(body, before), by);
     const collection = view(await this.#directory.get(name, deadlineIn(defaultTimeoutMs)));
     // The owner of an attached table manages its indexes.
     const parts = collection.definition.attached === undefined ? indexesToBuild(body) : [];
@@ -135,14 +141,14 @@ export class CollectionOperations {
   }
 
   /** Makes an existing table a collection. A job then copies its rows. A dry run starts no job. */
-  async attach(name: string, body: unknown): Promise<AttachView | AttachPreview> {
+  async attach(name: string, body: unknown, by: string): Promise<AttachView | AttachPreview> {
     checkCollectionName(name);
     const request = parseAttach(body, {
       shards: this.#settings.numShards,
       strategy: this.#settings.conflictResolution,
     });
     if (request.dryRun) return this.#directory.previewAttach(name, request);
-    const { created, warnings } = await this.#directory.attach(name, request);
+    const { created, warnings } = await this.#directory.attach(name, request, by);
     const job =
       (await this.#attaching(name)) ??
       (await this.#jobs.start({ kind: attachJob, arguments: { collection: name }, unit: 'rows' }));
@@ -160,8 +166,8 @@ export class CollectionOperations {
   }
 
   /** Removes the collection but keeps the table with its rows, as it was before. */
-  async detach(name: string, body: unknown): Promise<void> {
-    await this.#directory.detach(name, parseDetach(body));
+  async detach(name: string, body: unknown, by: string): Promise<void> {
+    await this.#directory.detach(name, parseDetach(body), by);
   }
 
   /** Runs a statement on the collection's table on all nodes. Fails at once if something is known to prevent it. */
@@ -171,7 +177,7 @@ export class CollectionOperations {
     return this.#jobs.start({ kind: ddlJob, arguments: { collection: name, statement }, unit: 'nodes' });
   }
 
-  async drop(name: string): Promise<void> {
-    await this.#directory.drop(name);
+  async drop(name: string, by: string): Promise<void> {
+    await this.#directory.drop(name, by);
   }
 }

@@ -12,6 +12,7 @@ import {
   parseAdd,
   removeJob,
   removeReplicaJob,
+  type AddedBy,
   type RemoveOptions,
 } from '#core/cluster/membership/replica-request.ts';
 import { sealAddress } from '#core/cluster/membership/seal-address.process.ts';
@@ -36,14 +37,14 @@ export class ReplicaOperations {
   }
 
   /** Adds a database to the cluster as a new node. */
-  async add(body: unknown): Promise<JobView> {
+  async add(body: unknown, added: AddedBy): Promise<JobView> {
     const request = parseAdd(body);
-    if (this.#nodes.byName(request.name) !== undefined)
+    if ([...this.#nodes.all, ...this.#nodes.witnesses].some(({ name }) => name === request.name))
       throw new PgquorumError('node_exists', `node ${request.name}`);
     refuseLostName(request.name, this.#nodes.members);
     await this.#checkAlone();
     const others = this.#nodes.all.map(({ address }) => address);
-    return this.#jobs.start(addJob({ ...request, url: sealAddress(request.url, others) }));
+    return this.#jobs.start(addJob({ ...request, url: sealAddress(request.url, others) }, added));
   }
 
   /** Removes a node from the cluster. The node first hands over what it has, unless it is lost for good. */

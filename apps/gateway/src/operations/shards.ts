@@ -7,7 +7,7 @@ import type { JobView } from '#core/jobs/job.ts';
 import type { Deadline } from '#core/postgres/deadline.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { invalid, parseWith } from '#core/platform/requests/fields.ts';
+import { integerIn, invalid, parseWith } from '#core/platform/requests/fields.ts';
 import { measureShards, type ShardMeasure } from '#core/cluster/shards/measure.pg.ts';
 import { moveJob, type MoveArguments } from '#core/cluster/shards/move-request.ts';
 import type { ReadRates } from '#core/cluster/shards/read-rates.ts';
@@ -109,6 +109,13 @@ export class ShardOperations {
     idChecks(collection).checkId?.(key);
     const { id: shard, primary, replicas } = this.#view(collection, shardOf(key, collection.table));
     return { shard, primary, replicas };
+  }
+
+  /** Reads the shard map from all nodes that can be asked. */
+  async replicasOf(name: string, shard: number): Promise<readonly string[]> {
+    const collection = await this.#directory.refresh(name, deadlineIn(defaultTimeoutMs));
+    integerIn('shard', shard, { min: 0, max: collection.table.shards - 1 });
+    return this.#placement.replicasOf(collection, shard as ShardNumber);
   }
 
   /** Starts a job. The job checks the map again. */

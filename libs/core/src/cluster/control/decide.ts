@@ -45,6 +45,8 @@ export type Command =
       readonly state: Liveness['state'];
       readonly was?: Liveness['state'];
     }
+  /** Changes only the history. The member that takes the proposal then asks the leader to hand over. */
+  | { readonly kind: 'transfer-leadership'; readonly name: string }
   | { readonly kind: 'set'; readonly name: string; readonly revision: number; readonly value: unknown };
 
 export interface TopologyProposal {
@@ -101,6 +103,13 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
       if (was !== (command.was ?? was)) throw new PgquorumError('version_mismatch', `node ${name} is ${was}`);
       return { ...topology, liveness: withEntry(topology.liveness, key, changedLiveness(before, state, at)) };
     }
+    case 'transfer-leadership': {
+      const node = nodeNamed(topology, command.name);
+      if (node === undefined) throw new PgquorumError('node_not_found', `node ${command.name}`);
+      if (node.role === 'learner')
+        throw new PgquorumError('invalid_request', `node ${node.name} is a learner, so it cannot lead`);
+      return topology;
+    }
     case 'set': {
       const { name, value } = command;
       const revision = topology.settings.get(name)?.revision ?? 0;
@@ -149,6 +158,8 @@ function describe(command: Command): string {
       return `raise the purge horizons of ${Object.keys(command.horizons).length} shards of ${command.name}`;
     case 'note-liveness':
       return `node ${command.name} is ${command.state}`;
+    case 'transfer-leadership':
+      return `hand the leadership to node ${command.name}`;
     case 'set':
       return `set ${command.name} to ${JSON.stringify(command.value)}`;
     default:

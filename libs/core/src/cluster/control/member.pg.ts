@@ -20,7 +20,7 @@ import { RaftNode } from '../consensus/raft-node.process.ts';
 import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
 import { PostgresMailbox } from '../consensus/mailbox.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
-import { noTopology, snapshotOf, fromSnapshot, type Topology, presentNodes } from './topology.ts';
+import { noTopology, snapshotOf, fromSnapshot, type Topology, presentNodes, nodeNamed } from './topology.ts';
 import { type Command, decide, type TopologyProposal } from './decide.ts';
 import { storeTopology, readMemberStatus, readTopology } from './tables.pg.ts';
 import { nextVoterStep } from './voters.ts';
@@ -76,7 +76,7 @@ const takeProposalsSql = `with taken as (delete from pgquorum.proposal returning
 
 /**
  * Writes an event if the member has learned of a new leader. A member that applies its log again after a start knows
- * older voters than those that it has reported before.
+ * older voters than those that it has reported before. Nobody reads or deletes the events of a witness, so it has none.
  */
 const reportSql = `with reported as (
     update pgquorum.topology t set term = greatest(t.term, $1), leader = case when t.term <= $1 then $3::integer end,
@@ -86,7 +86,8 @@ const reportSql = `with reported as (
       leader_since = case when (t.term, t.leader) = ($1, $3) then t.leader_since else clock_timestamp() end
   )
   insert into pgquorum.event (type, body) select 'leader', jsonb_build_object('leader', $6::text, 'term', $1::bigint)
-  from pgquorum.topology t where $6::text is not null and (t.term, t.leader) is distinct from ($1, $3)`;
+  from pgquorum.topology t where $6::text is not null and (t.term, t.leader) is distinct from ($1, $3)
+    and exists (select from pgquorum.node)`;
 
 export class ControlMember {
   readonly raft: RaftNode<TopologyMachine>;
@@ -232,7 +233,12 @@ export class ControlMember {
     try {
       // A command that cannot be applied would stop every member for good.
       decide(this.#topology, proposal, this.#topology.index + 1);
+      const { id, command } = proposal;
+      const isRepeated = this.#topology.history.has(id);
       await this.raft.propose(Buffer.from(JSON.stringify(proposal)));
+      const { topology } = this.raft.stateMachine;
+      if (command.kind === 'transfer-leadership' && !isRepeated && topology.history.get(id)?.refusal === null)
+        await this.raft.transferLeadership(nodeNamed(topology, command.name)!.member);
     } catch (cause) {
       if (this.#stopping.signal.aborted) return;
       this.#options.logger?.warn({ err: cause, by: proposal.by }, 'a proposal was not decided');
@@ -288,7 +294,11 @@ const firstCampaignWithinMs = 200;
 
 /** The loop `control` of a replicator. Runs until the signal aborts or the node is lost. */
 export async function runControlMember(
-  options: Omit<MemberOptions, 'connections'> & { readonly listed: readonly NodeAddress[] },
+  options: Omit<MemberOptions, 'connections'> & {
+    readonly listed: readonly NodeAddress[];
+    /** Contains the member while it runs. */
+    readonly running?: Set<ControlMember>;
+  },
   turns: Turns,
 ): Promise<void> {
   const { signal } = turns;
@@ -297,12 +307,14 @@ export async function runControlMember(
     const member = await ControlMember.start({ ...options, connections });
     const stop = (): void => void member.stop();
     signal.addEventListener('abort', stop, { once: true });
+    options.running?.add(member);
     try {
       // If there is a leader, the others refuse, and nothing happens.
       await pause(Math.random() * firstCampaignWithinMs, signal);
       member.raft.campaign();
       if (!signal.aborted) await Promise.race([member.ended, lock.whenLost()]);
     } finally {
+      options.running?.delete(member);
       signal.removeEventListener('abort', stop);
       await member.stop();
     }

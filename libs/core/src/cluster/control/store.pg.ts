@@ -41,6 +41,10 @@ const lookMs = { first: 4, max: 100 };
 /** The name in the history for what pgquorum decides by itself. */
 export const itself = 'pgquorum';
 
+const witnessAdvice =
+  '. Two voters need each other: when both are up again, add a witness (POST /v1/cluster/witness), so that one may ' +
+  'be down';
+
 const proposeSql = `insert into pgquorum.proposal (id, body, expires_at)
   values ($1, $2, clock_timestamp() + $3 * interval '1 millisecond') on conflict do nothing`;
 const decidedSql = `select from pgquorum.topology_part p where p.kind = 'history' and p.name = $1`;
@@ -124,6 +128,13 @@ export class TopologyStore implements AsyncDisposable {
     await this.#withLeader(async () => !latestStatus(await this.#reach())!.voters.includes(member));
   }
 
+  /** Resolves when this member votes. It must run for that, so a stand-in runs it if no replicator does. */
+  async untilVoter(member: number): Promise<void> {
+    const idle = (await this.#reachAll()).filter((one) => one.member === member && !one.isRunning);
+    await this.#standIns.standIn(idle.map(({ address }) => address));
+    await this.#withLeader(async () => latestStatus(await this.#reach())!.voters.includes(member));
+  }
+
   /**
    * Begins a new Raft group with the voters that can be reached, and decides one command in it. This is the way out if
    * a majority is gone for good. What only the missing voters had stored is lost. They must never run as a group again.
@@ -201,7 +212,8 @@ export class TopologyStore implements AsyncDisposable {
       throw new PgquorumError(
         'replicas_unavailable',
         `only ${voting.length} of ${voters.length} voters can be reached, but a decision needs a majority` +
-          this.#whyNot(),
+          this.#whyNot() +
+          (voters.length === 2 ? witnessAdvice : ''),
       );
     const running = reached.filter(({ isRunning }) => isRunning);
     // A member whose server was restarted needs the answers of most others. So all voters must run if none leads.

@@ -47,6 +47,15 @@ const replaceSql = `with ${givenSql}, moved as (
     where (p.kind, p.name) not in (select g.kind, g.name from given g) and exists (select from moved)
   ), ${putPartsSql}`;
 
+/** Does not use to_regclass, because the session may have cached that the table is missing. */
+export async function hasTopologyTables(client: Client): Promise<boolean> {
+  const { rowCount } = await client.query(
+    `select from pg_class c join pg_namespace n on n.oid = c.relnamespace
+     where n.nspname = 'pgquorum' and c.relname = 'topology'`,
+  );
+  return rowCount === 1;
+}
+
 export async function readTopology(client: Client): Promise<Topology> {
   const { rows } = await client.query<{ index: string; parts: TopologyPart[] | null }>(
     'select t.index, (select json_agg(p) from pgquorum.topology_part p) as parts from pgquorum.topology t',

@@ -126,6 +126,9 @@ export const withEntry = <T>(map: ReadonlyMap<string, T>, name: string, value: T
 export const presentNodes = ({ nodes }: Topology): TopologyNode[] =>
   [...nodes.values()].filter(({ removed }) => !removed).toSorted((a, b) => a.member - b.member);
 
+export const witnessesOf = (topology: Topology): TopologyNode[] =>
+  presentNodes(topology).filter(({ role }) => role === 'witness');
+
 export const nodeNamed = (topology: Topology, name: string): TopologyNode | undefined =>
   presentNodes(topology).find((node) => node.name === name);
 

@@ -32,7 +32,7 @@ const servedWithinMs = 30_000;
 export const addReplicaWork =
   (needs: PreflightNeeds): JobWork =>
   async (job, { nodes }) => {
-    const { name, zone, weight, allow } = job.arguments as AddArguments;
+    const { name, zone, weight, allow, ...added } = job.arguments as AddArguments;
     const known = nodes.filter((node) => node.name !== name);
     const others = known.map(({ address }) => address);
     const url = openAddress((job.secret as AddSecret).url, others);
@@ -41,10 +41,10 @@ export const addReplicaWork =
     if (checkpoint === null) {
       const there = nodeNamed(await newestTopology(known), name);
       // Unless this job has already registered the node, and was interrupted.
-      if (there !== undefined && openAddress(there.url!, others) !== url)
+      if (there !== undefined && (there.role === 'witness' || openAddress(there.url!, others) !== url))
         throw new PgquorumError('node_exists', `node ${name}`);
       await checkJoinable({ joiner, nodes: known, needs, allow });
-      const found = await foundCluster({ ...needs, nodes: [...others, joiner], adding: name });
+      const found = await foundCluster({ ...needs, nodes: [...others, joiner], adding: name, added });
       checkpoint = { number: found.find((node) => node.name === name)!.number };
       await job.report({ done: 0, unit: 'keys' }, checkpoint);
     }

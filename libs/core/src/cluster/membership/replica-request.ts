@@ -15,7 +15,13 @@ interface StartedJob {
   readonly takesBack?: boolean;
 }
 
-export interface AddArguments {
+/** Who adds a node, for the history, and as what. By default it may vote. */
+export interface AddedBy {
+  readonly by?: string;
+  readonly role?: 'learner';
+}
+
+export interface AddArguments extends AddedBy {
   readonly name: string;
   readonly zone: string;
   readonly weight: number;
@@ -50,9 +56,9 @@ export type AddRequest = z.infer<typeof addRequest>;
 export const parseAdd = (body: unknown): AddRequest => parseWith(addRequest, body);
 
 /** The URL must already be sealed. */
-export const addJob = ({ name, url, zone, weight, allow }: AddRequest): StartedJob => ({
+export const addJob = ({ name, url, zone, weight, allow }: AddRequest, added: AddedBy = {}): StartedJob => ({
   kind: addReplicaJob,
-  arguments: { name, zone, weight, allow } satisfies AddArguments,
+  arguments: { name, zone, weight, allow, ...added } satisfies AddArguments,
   secret: { url } satisfies AddSecret,
   unit: 'keys',
 });

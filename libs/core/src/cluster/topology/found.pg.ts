@@ -33,6 +33,7 @@ import { noteOwn } from './identity.pg.ts';
 import { makeSlot, type SlotWait } from '../../changelog/wal/make-slot.pg.ts';
 import { edgeSlot, logSlot, publicationName } from '../../model/names.ts';
 import { joinNode } from '../membership/join.pg.ts';
+import type { AddedBy } from '../membership/replica-request.ts';
 import { sameNames } from '../membership/members.ts';
 import { sealAddress } from '../membership/seal-address.process.ts';
 import { assignNumbers, type FoundNode } from '../../model/node-numbers.ts';
@@ -49,6 +50,8 @@ import {
 
 export interface FoundOptions extends SurveyOptions {
   readonly signal?: AbortSignal;
+  /** About the node that `adding` names. */
+  readonly added?: AddedBy;
   /** Called if the creation of a slot takes long, with what it waits for. */
   readonly onWaiting?: SlotWait['onWaiting'];
 }
@@ -152,7 +155,7 @@ async function admit(
   known: Topology,
 ): Promise<ClusterNode[]> {
   await using store = new TopologyStore(listed.map(({ address }) => address));
-  const { topology, refusal } = await register(store, listed, known);
+  const { topology, refusal } = await register(store, listed, { ...options, known });
   const places = listed.filter(({ name }) => nodeNamed(topology, name) !== undefined);
   const nodes = await answered(places, async () => {
     const found: ClusterNode[] = [];
@@ -179,7 +182,7 @@ async function admit(
 async function register(
   store: TopologyStore,
   places: readonly Place[],
-  known: Topology,
+  { known, adding, added }: FoundOptions & { readonly known: Topology },
 ): Promise<{ topology: Topology; refusal: unknown }> {
   let topology = known;
   for (const {
@@ -204,8 +207,9 @@ async function register(
         'node_misfit',
         `node ${place.name} was set up with other nodes than those of this cluster`,
       );
+    const { role = 'voter', by } = (place.name === adding ? added : undefined) ?? {};
     try {
-      topology = await store.propose({ kind: 'add-node', ...describe(place, places) });
+      topology = await store.propose({ kind: 'add-node', ...describe(place, places), role }, by);
     } catch (refusal) {
       return { topology, refusal };
     }

@@ -19,6 +19,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { CatchingUp } from './catching-up.ts';
 import { Node, type KnownNode } from './node.pg.ts';
 import type { WaitingNode } from './open-cluster.pg.ts';
+import type { WitnessName } from './probe.pg.ts';
 import { Revisions } from './revisions.ts';
 
 export interface NodesOptions {
@@ -36,6 +37,8 @@ export interface NodesOptions {
   readonly probeEveryMs?: number;
   /** Listed nodes that could not join yet. */
   readonly waiting?: readonly WaitingNode[];
+  /** The witnesses that the caller knows of. */
+  readonly witnesses?: readonly WitnessName[];
 }
 
 const firstLookMs = 500;
@@ -59,11 +62,13 @@ export class Nodes {
   readonly #closing = new Set<Promise<void>>();
   /** Listed nodes that could not join yet, and why. They are used as soon as the other nodes know them as members. */
   waiting: readonly WaitingNode[];
+  #witnesses: { readonly all: readonly WitnessName[]; readonly index: number };
   #turn = 0;
 
   constructor(nodes: readonly ClusterNode[], options: NodesOptions) {
     this.#options = options;
     this.waiting = options.waiting ?? [];
+    this.#witnesses = { all: options.witnesses ?? [], index: 0 };
     this.#all = nodes.map((node) => this.#open({ joining: false, ...node }));
     this.#byName = new Map(this.#all.map((node) => [node.name, node]));
     this.#nameByNumber = new Map(
@@ -81,7 +86,11 @@ export class Nodes {
       othersMax,
       application,
       probeEveryMs,
-      onAnswer: (from, { members, followed, decided, carriedOut, revisions }, { wasAway, askedAtMs }) => {
+      onAnswer: (
+        from,
+        { members, followed, decided, carriedOut, revisions, witnesses },
+        { wasAway, askedAtMs },
+      ) => {
         if (!this.#all.includes(from)) return;
         if (isRemovedNumber(followed.number, this.members))
           throw new PgquorumError(
@@ -93,6 +102,7 @@ export class Nodes {
         this.#decided.set(from.name, decided);
         this.#carriedOut.set(from.name, carriedOut);
         this.#learnMembers(from, members);
+        this.#learnWitnesses(witnesses, decided);
       },
     });
   }
@@ -126,7 +136,19 @@ export class Nodes {
     return this.#byName.get(name);
   }
 
-  /** Calls the listener whenever nodes are added or removed. */
+  /** They hold no data, so they are not among the nodes. */
+  get witnesses(): readonly WitnessName[] {
+    return this.#witnesses.all;
+  }
+
+  #learnWitnesses(all: readonly WitnessName[], index: number): void {
+    if (index <= this.#witnesses.index) return;
+    const [before, now] = [this.witnesses, all].map((some) => some.map(({ member }) => member).join());
+    this.#witnesses = { all, index };
+    if (now !== before) for (const listener of this.#listeners) listener();
+  }
+
+  /** Calls the listener whenever nodes or witnesses are added or removed. */
   onChange(listener: () => void): void {
     this.#listeners.add(listener);
   }

@@ -69,8 +69,11 @@ export async function openCluster(options: FoundOptions): Promise<OpenedCluster>
   }
 }
 
-const removedOf = ({ looks }: Survey, { nodes }: FoundOptions): NodeAddress[] =>
-  nodes.filter(({ name }) => !looks.some(({ address }) => address.name === name));
+const removedOf = ({ looks, topology }: Survey, { nodes }: FoundOptions): NodeAddress[] =>
+  nodes.filter(
+    ({ name }) =>
+      !looks.some(({ address }) => address.name === name) && nodeNamed(topology, name)?.role !== 'witness',
+  );
 
 function openWithout(found: Survey, failure: unknown, options: FoundOptions): OpenedCluster {
   const { topology, looks } = found;

@@ -6,8 +6,11 @@ import { changedTablesSql, type ChangedTable } from '../attach/changed-table.ts'
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { MemberRow } from '../membership/members.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
+import type { TopologyNode } from '../control/topology.ts';
 import { graceMs, type Followed } from './catching-up.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+
+export type WitnessName = Pick<TopologyNode, 'name' | 'member'>;
 
 export interface ProbeAnswer {
   readonly joining: boolean;
@@ -20,6 +23,8 @@ export interface ProbeAnswer {
   readonly decided: number;
   /** The index up to which it has carried out everything. */
   readonly carriedOut: number;
+  /** The witnesses in that topology, oldest first. */
+  readonly witnesses: readonly WitnessName[];
   /** Collection -> the revision that the node has carried out. */
   readonly revisions: Readonly<Record<string, number>>;
 }
@@ -31,6 +36,8 @@ const probeSql = `select n.joining_since is not null as joining,
     members,
     ${changedTablesSql} as changed, (select coalesce(max(t.index), 0)::float8 from pgquorum.topology t) as decided,
   (select coalesce(max(t.carried_out), 0)::float8 from pgquorum.topology t) as "carriedOut",
+  (select coalesce(json_agg(json_build_object('name', w.name, 'member', w.member) order by w.member), '[]')
+    from pgquorum.topology_node w where w.role = 'witness' and w.state <> 'removed') as witnesses,
   (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.carried_out o) as revisions,
     json_build_object('number', n.number, 'nowMs', extract(epoch from clock_timestamp()) * 1000, 'position',
     (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end -

@@ -14,7 +14,7 @@ import { migrate } from '../../postgres/migrate.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
 import { type Topology, noTopology, memberRows, nodeNamed } from '../control/topology.ts';
 import { resolveNodes, isRemovedNumber } from '../membership/members.ts';
-import { readTopology } from '../control/tables.pg.ts';
+import { hasTopologyTables, readTopology } from '../control/tables.pg.ts';
 import { takesCollections } from '../collections/carry-out.pg.ts';
 import { checkServer } from './check-server.pg.ts';
 
@@ -70,8 +70,11 @@ export async function survey(options: SurveyOptions): Promise<Survey> {
   }
 }
 
+/** A witness never becomes a node, even if it is listed. */
 export const addressesIn = (topology: Topology, { nodes, adding }: SurveyOptions): readonly NodeAddress[] =>
-  resolveNodes(nodes, memberRows(topology), adding).nodes;
+  resolveNodes(nodes, memberRows(topology), adding).nodes.filter(
+    ({ name }) => nodeNamed(topology, name)?.role !== 'witness',
+  );
 
 const reaching = <T>(address: NodeAddress, work: (client: pg.Client) => Promise<T>): Promise<T> =>
   withConnection(address, connection, (client) => answered([{ node: address, client }], () => work(client)));
@@ -87,22 +90,25 @@ const lookAt = (address: NodeAddress, { cluster }: SurveyOptions): Promise<Look>
 
 /** Null for a database that is no node. */
 export async function readIdentity(client: pg.Client): Promise<Identity | null> {
-  // Not to_regclass: the session may have cached that the table is missing.
-  const schema = await client.query(
-    `select from pg_class c join pg_namespace n on n.oid = c.relnamespace
-     where n.nspname = 'pgquorum' and c.relname = 'topology'`,
-  );
-  if (schema.rowCount === 0) return null;
+  if (!(await hasTopologyTables(client))) return null;
   const { rows } = await client.query<Identity>(
     'select cluster, name, number, spare, zone, log, joining_since is not null as joining from pgquorum.node',
   );
   return rows[0] ?? null;
 }
 
+/** A node gets its identity before its topology. */
+const isWitness = async (client: pg.Client): Promise<boolean> =>
+  (await hasTopologyTables(client)) &&
+  (await client.query('select from pgquorum.topology where not exists (select from pgquorum.node)'))
+    .rowCount === 1;
+
 /** Throws `node_misfit` if the database belongs to another node. */
 export async function readLook(client: pg.Client, address: NodeAddress, cluster: string): Promise<Look> {
   const { name } = address;
   const identity = await readIdentity(client);
+  if (identity === null && (await isWitness(client)))
+    throw new PgquorumError('node_misfit', `node ${name}: the database at its address belongs to a witness`);
   if (identity === null) return { ...unknown, address, problem: null };
   if (identity.cluster !== cluster || identity.name !== name)
     throw new PgquorumError('node_misfit', `node ${name}: ${describeOther(identity, { cluster, name })}`);

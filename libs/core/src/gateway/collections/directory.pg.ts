@@ -205,13 +205,19 @@ export class CollectionDirectory {
 
   create(
     name: string,
-    wanted: Pick<CreateOptions, 'definition' | 'replicas'>,
+    wanted: Pick<CreateOptions, 'definition' | 'replicas' | 'by'>,
   ): Promise<{ created: boolean }> {
     return this.#changing(name, (request) => createCollection({ ...request, ...wanted, check: this.#check }));
   }
 
-  change(name: string, change: (before: CollectionDefinition) => CollectionDefinition): Promise<void> {
-    return this.#changing(name, (request) => changeCollection({ ...request, change, check: this.#check }));
+  change(
+    name: string,
+    change: (before: CollectionDefinition) => CollectionDefinition,
+    by?: string,
+  ): Promise<void> {
+    return this.#changing(name, (request) =>
+      changeCollection({ ...request, by, change, check: this.#check }),
+    );
   }
 
   /** Throws if something prevents this statement from running on all nodes. */
@@ -222,8 +228,8 @@ export class CollectionDirectory {
     );
   }
 
-  drop(name: string): Promise<void> {
-    return this.#changing(name, dropCollection);
+  drop(name: string, by?: string): Promise<void> {
+    return this.#changing(name, (request) => dropCollection({ ...request, by }));
   }
 
   /** Returns what attaching the table would do. */
@@ -231,12 +237,12 @@ export class CollectionDirectory {
     return this.#changing(name, (place) => previewAttach({ ...place, request }));
   }
 
-  attach(name: string, request: AttachRequest): Promise<AttachOutcome> {
-    return this.#changing(name, (place) => attachCollection({ ...place, request }));
+  attach(name: string, request: AttachRequest, by?: string): Promise<AttachOutcome> {
+    return this.#changing(name, (place) => attachCollection({ ...place, request, by }));
   }
 
-  detach(name: string, losers: TableName | null): Promise<void> {
-    return this.#changing(name, (request) => detachCollection({ ...request, losers }));
+  detach(name: string, losers: TableName | null, by?: string): Promise<void> {
+    return this.#changing(name, (request) => detachCollection({ ...request, losers, by }));
   }
 
   async #changing<T>(name: string, change: (request: CollectionRequest) => Promise<T>): Promise<T> {

@@ -162,7 +162,7 @@ export const settingsTable = {
     'PGQUORUM_REPLICATOR_NODES',
     commaList,
     undefined,
-    'Comma-separated list of the nodes that this replicator process serves. If unset, all nodes.',
+    'Comma-separated list of the nodes and witnesses that this replicator process serves. If unset, all.',
   ),
   consistencyLevel: setting(
     'PGQUORUM_CONSISTENCY_LEVEL',

@@ -1,0 +1,155 @@
+/**
+ * Adds, serves and removes witnesses. A witness is a database that votes and holds no rows, so that two nodes can
+ * decide while one of them is down. It gets the same schema as a node, but uses only the tables of the control plane.
+ * So it needs no pgvector, no logical WAL and no REPLICATION. Every step may be repeated.
+ */
+import { randomUUID } from 'node:crypto';
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/turns.process.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { migrate } from '../../postgres/migrate.pg.ts';
+import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { leaveTables } from '../membership/left.pg.ts';
+import { sealAddress } from '../membership/seal-address.process.ts';
+import { openAddress } from '../membership/sealed-address.ts';
+import { newestTopology, TopologyStore } from './store.pg.ts';
+import { beginTopology, hasTopologyTables, latestStatus, readMemberStatus } from './tables.pg.ts';
+import { nodeNamed, type Topology, type TopologyNode } from './topology.ts';
+import { wantedVoters } from './voters.ts';
+
+export interface WitnessOptions {
+  readonly cluster: string;
+  /** The nodes with data. */
+  readonly nodes: readonly NodeAddress[];
+  /** Who asks for it, for the history. */
+  readonly by?: string;
+}
+
+const connection = { application: 'pgquorum witness', connectTimeoutMs: 2000, answerWithinMs: 30_000 };
+/** Replicators notice within this time that a witness was removed. */
+const servedAfterwardsMs = 5000;
+
+/** Resolves when the witness votes, unless the cluster has enough voters without it. */
+export async function addWitness(witness: NodeAddress, options: WitnessOptions): Promise<Topology> {
+  const { cluster, nodes, by } = options;
+  const { name, url } = witness;
+  await using store = new TopologyStore(nodes);
+  let topology = await store.read();
+  const there = nodeNamed(topology, name);
+  if (there !== undefined && (there.role !== 'witness' || openAddress(there.url!, nodes) !== url))
+    throw new PgquorumError('node_exists', `${there.role === 'witness' ? 'witness' : 'node'} ${name}`);
+  if (there !== undefined && there.change !== null)
+    throw new PgquorumError('membership_busy', `witness ${name} is being removed`);
+  const member = await withConnection(witness, connection, async (client) => {
+    await prepare(client, name, { cluster, topology });
+    if (there === undefined)
+      topology = await store.propose(
+        { kind: 'add-node', ...witness, url: sealAddress(url, nodes), role: 'witness' },
+        by,
+      );
+    const { member } = nodeNamed(topology, name)!;
+    await beginTopology(client, topology, { cluster, name, member });
+    return member;
+  });
+  const { voters } = latestStatus(await store.members())!;
+  if (wantedVoters(topology, voters).includes(member)) await store.untilVoter(member);
+  return topology;
+}
+
+/**
+ * For the replicator that serves a witness: brings its schema up to date, and sets it up again if its database is new.
+ * That is safe, because the member then asks the others what it may have promised. Returns its address.
+ */
+export async function openWitness(
+  { member, name }: Pick<TopologyNode, 'member' | 'name'>,
+  { cluster, nodes }: WitnessOptions,
+): Promise<NodeAddress> {
+  const topology = await newestTopology(nodes);
+  const witness = nodeNamed(topology, name);
+  if (witness?.member !== member) throw new PgquorumError('not_ready', `witness ${name} was removed`);
+  const address = addressOf(witness, nodes);
+  await withConnection(address, connection, async (client) => {
+    await prepare(client, name, { cluster, topology });
+    await beginTopology(client, topology, { cluster, name, member });
+  });
+  return address;
+}
+
+const addressOf = (
+  { name, zone, weight, url }: TopologyNode,
+  nodes: readonly NodeAddress[],
+): NodeAddress => ({
+  name,
+  zone,
+  weight,
+  url: openAddress(url!, nodes),
+});
+
+/** Throws `preflight_failed` if the database cannot be this witness. */
+async function prepare(
+  client: pg.Client,
+  name: string,
+  { cluster, topology }: { readonly cluster: string; readonly topology: Topology },
+): Promise<void> {
+  const unfit = (what: string): PgquorumError =>
+    new PgquorumError('preflight_failed', `witness ${name}: ${what}`);
+  const { rows } = await client.query<{ version: number; standby: boolean; creates: boolean }>(
+    `select current_setting('server_version_num')::int as version, pg_is_in_recovery() as standby,
+      has_database_privilege(current_database(), 'create') as creates`,
+  );
+  const { version, standby, creates } = rows[0]!;
+  if (version < 150000) throw unfit(`Postgres 15 or newer is needed, but this server has ${version}`);
+  if (standby) throw unfit('the server is a standby, but a witness must be able to write');
+  if (!creates)
+    throw unfit('the role may not create a schema: grant create on database <database> to <role>');
+  const status = (await hasTopologyTables(client)) ? await readMemberStatus(client) : null;
+  if (status !== null) {
+    const owner = status.cluster === cluster ? topology.nodes.get(String(status.member)) : undefined;
+    const isOurs = owner?.role === 'witness' && owner.name === status.name;
+    if (isOurs && owner.removed) await leaveTables(client, cluster, name);
+    else if (!isOurs || owner.name !== name)
+      throw unfit(`the database belongs to ${status.name} of cluster ${status.cluster}: create another one`);
+  }
+  await migrate(client);
+}
+
+/** The witness does not have to be reachable. If it is, the schema pgquorum is dropped from its database. */
+export async function removeWitness(name: string, options: WitnessOptions): Promise<void> {
+  const witness = await retire(name, options);
+  try {
+    await withConnection(addressOf(witness, options.nodes), connection, async (client) => {
+      const status = await readMemberStatus(client);
+      if (status?.member !== witness.member || status.name !== name) return;
+      const isIdle = async (): Promise<boolean> => (await readMemberStatus(client))?.isRunning !== true;
+      await until(isIdle, { everyMs: 100, withinMs: servedAfterwardsMs });
+      await leaveTables(client, options.cluster, name);
+    });
+  } catch (cause) {
+    // The schema does no harm, and is replaced if the database becomes a witness again.
+    const isBusy = isPgquorumError(cause) && cause.code === 'table_busy';
+    if (!isBusy && !isUnreachable(cause) && sqlStateOf(cause) === null) throw cause;
+  }
+}
+
+async function retire(name: string, { nodes, by }: WitnessOptions): Promise<TopologyNode> {
+  await using store = new TopologyStore(nodes);
+  const reached = await store.members();
+  const witness = nodeNamed(await store.read(), name);
+  if (witness?.role !== 'witness') throw new PgquorumError('node_not_found', `witness ${name}`);
+  const others = latestStatus(reached)!.voters.filter((member) => member !== witness.member);
+  const answering = reached.filter(({ member }) => others.includes(member));
+  if (answering.length * 2 <= others.length)
+    throw new PgquorumError(
+      'replicas_unavailable',
+      `only ${answering.length} of the other ${others.length} voters can be reached, so the cluster needs the vote ` +
+        `of witness ${name}`,
+    );
+  const job = randomUUID();
+  await store.propose({ kind: 'begin-removal', name, lost: false, job }, by);
+  await store.untilNoVoter(witness.member);
+  await store.propose({ kind: 'remove-node', name, job }, by);
+  await store.propose({ kind: 'forget-address', name }, by);
+  return witness;
+}
