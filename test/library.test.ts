@@ -23,8 +23,17 @@ test('the example of an embedded replicator prints what its comments say, and th
   expect(await print(code, env)).toEqual(expected);
 });
 
-test('the example of a replicated state machine prints what its comments say', async () => {
+test('the example of a cluster prints what its comments say', async () => {
+  await using fresh = await freshNodes({ count: 3 });
   const { code, expected } = await example(page, 2);
+  expect(expected.length).toBeGreaterThan(4);
+  const [eu, us, asia] = fresh.nodes.map(({ url }) => url);
+  const env = { CLUSTER: fresh.cluster, EU_URL: eu!, US_URL: us!, ASIA_URL: asia! };
+  expect(await print(code, env)).toEqual(expected);
+});
+
+test('the example of a replicated state machine prints what its comments say', async () => {
+  const { code, expected } = await example(page, 3);
   expect(expected).toHaveLength(3);
   expect(await print(code)).toEqual(expected);
 });
