@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { format, resolveConfig } from 'prettier';
 import { settingsDocument } from '#core/platform/config/document.ts';
+import { causes, problemCodes } from '#core/cluster/health/problem.ts';
 import { projectRoot } from '#core/platform/config/project-root.files.ts';
 import { errorsDocument } from '#core/platform/errors/document.ts';
 import { clientTypes } from '../apps/gateway/src/contract/client-types.ts';
@@ -48,14 +49,7 @@ test('the page of the metrics names every metric', () => {
   expect(names.filter((name) => !new RegExp(`^\\| \`${name}\\{`, 'm').test(text))).toEqual([]);
 });
 
-test('the texts by which operators find what to do are those of the code', () => {
-  const table = /^\| the text contains[\s\S]*?\n\n/m.exec(page('docs/operating/README.md'))![0];
-  const texts = [...table.matchAll(/^\| (`[^|]*`) \|/gm)].flatMap(([, cell]) =>
-    [...cell!.matchAll(/`([^`]+)`/g)].map(([, text]) => text!),
-  );
-  const code = projectFiles(projectRoot).filter(({ path }) =>
-    /^libs\/core\/src\/.*(?<!\.test)\.ts$/.test(path),
-  );
-  expect(texts.length).toBeGreaterThan(10);
-  expect(texts.filter((text) => !code.some((file) => file.text.includes(text)))).toEqual([]);
+test('the page of health names every problem and every cause', () => {
+  const text = page('docs/operating/health.md');
+  expect([...problemCodes, ...causes].filter((code) => !text.includes(`\`${code}\``))).toEqual([]);
 });

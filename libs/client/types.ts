@@ -852,7 +852,63 @@ export interface Health {
   readonly status: 'healthy' | 'degraded' | 'unavailable';
   readonly healthyNodes: number;
   readonly totalNodes: number;
-  readonly problems: readonly string[];
+  readonly problems: readonly HealthProblem[];
+}
+
+export interface HealthProblem {
+  readonly code:
+    | 'no_writable_node'
+    | 'node_unreachable'
+    | 'node_silent'
+    | 'node_read_only'
+    | 'node_disk_full'
+    | 'node_unfit'
+    | 'node_cannot_join'
+    | 'clock_drift'
+    | 'too_few_voters'
+    | 'no_leader'
+    | 'member_waiting'
+    | 'topology_behind'
+    | 'node_suspected'
+    | 'node_declared_down'
+    | 'node_returning'
+    | 'edge_down'
+    | 'edge_starting'
+    | 'edge_lagging'
+    | 'edge_resync'
+    | 'changes_parked'
+    | 'wal_over_budget'
+    | 'dead_letters'
+    | 'collection_paused'
+    | 'collection_behind'
+    | 'table_changed'
+    | 'table_inherited'
+    | 'rows_unversioned'
+    | 'index_broken';
+  /** The node that has the problem. For an edge, the node that receives the changes. */
+  readonly node?: string;
+  /** For an edge, the node that the changes come from. */
+  readonly origin?: string;
+  readonly collection?: string;
+  /** What is wrong. */
+  readonly what: string;
+  /** If no database knows the time, when this gateway first saw the problem. */
+  readonly since: string;
+  /** The kind of cause, for programs. */
+  readonly cause:
+    | 'lock'
+    | 'disk_full'
+    | 'read_only'
+    | 'version'
+    | 'clock'
+    | 'permission'
+    | 'connection'
+    | 'no_replicator'
+    | 'other';
+  /** The cause, for people. */
+  readonly why: string;
+  /** What to do next. */
+  readonly next: string;
 }
 
 export interface ShardPage {

@@ -11,6 +11,7 @@ import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
+import type { Health } from '#core/cluster/health/problem.ts';
 
 const found = findFakeClock();
 const missing = 'missing' in found ? found.missing : undefined;
@@ -140,13 +141,13 @@ interface NodeItem {
       );
       // Replication continues.
       await eventually('nothing but the clock is wrong', async () => {
-        const { problems } = (await gateway.send('GET', '/v1/cluster/health')).body as { problems: string[] };
+        const { problems } = (await gateway.send('GET', '/v1/cluster/health')).body as Health;
         return problems.length === 1;
       });
       expect((await gateway.send('GET', '/v1/cluster/health')).body).toMatchObject({
         status: 'degraded',
         healthyNodes: 2,
-        problems: [problem],
+        problems: [{ code: 'clock_drift', node: 'n3', what: problem, cause: 'clock' }],
       });
       expect(await gateway.send('GET', '/readyz')).toMatchObject({
         status: 200,

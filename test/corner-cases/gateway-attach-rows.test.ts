@@ -9,6 +9,7 @@ import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
+import type { Health } from '#core/cluster/health/problem.ts';
 
 let fresh: Awaited<ReturnType<typeof freshNodes>>;
 let gateway: TestGateway;
@@ -122,7 +123,9 @@ test('differences between the tables are conflicts, which a call resolves or res
 });
 
 const health = async (): Promise<string> =>
-  JSON.stringify((await gateway.send('GET', '/v1/cluster/health')).body);
+  ((await gateway.send('GET', '/v1/cluster/health')).body as Health).problems
+    .map(({ what, next }) => `${what}; ${next}`)
+    .join('\n');
 const healthSays = (pattern: RegExp) =>
   eventually(`health says ${pattern}`, async () => pattern.test(await health()));
 

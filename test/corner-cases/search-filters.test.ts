@@ -11,6 +11,7 @@ import { checkIndex, vectorIndexes } from '#core/gateway/search/index-check.pg.t
 import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { freshGateway, settingsFor, type TestGateway } from '../integration/gateway-fixture.ts';
+import type { Health } from '#core/cluster/health/problem.ts';
 
 const dimension = 24;
 const isLarge = process.env['PGQUORUM_TEST_LARGE'] === '1';
@@ -303,7 +304,7 @@ test('an index that misses rows is rebuilt, gives way to other work meanwhile, a
           and p.phase like 'waiting for old%'`,
       );
     const health = async (): Promise<readonly string[]> =>
-      ((await few.send('GET', '/v1/cluster/health')).body as { problems: string[] }).problems;
+      ((await few.send('GET', '/v1/cluster/health')).body as Health).problems.map(({ what }) => what);
     await eventually('it is rebuilt', async () => (await rebuilding()).length === 1, forNow);
     expect(await health()).toContainEqual(
       expect.stringMatching(

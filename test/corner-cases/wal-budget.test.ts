@@ -7,6 +7,7 @@ import { listeningLogger } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { freshGateway, settingsFor } from '../integration/gateway-fixture.ts';
+import type { Health } from '#core/cluster/health/problem.ts';
 
 const budget = 2_000_000;
 
@@ -41,7 +42,7 @@ test('WAL beyond the budget for a dead peer is a problem, or is released; the pe
         from generate_series(1, 60) n)) from generate_series(${rows}) i`,
     );
   const health = async (): Promise<string[]> =>
-    ((await gateway.send('GET', '/v1/cluster/health')).body as { problems: string[] }).problems;
+    ((await gateway.send('GET', '/v1/cluster/health')).body as Health).problems.map(({ what }) => what);
   const replica = async () =>
     ((await gateway.send('GET', '/v1/replication/replicas')).body as { items: { status: string }[] })
       .items[1];

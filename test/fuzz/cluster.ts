@@ -11,6 +11,7 @@ import { supportSql } from './column-types.ts';
 import type { Scenario } from './scenario.ts';
 import type { Table } from './tables.ts';
 import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import type { Health } from '#core/cluster/health/problem.ts';
 
 /** A collection whose writes must never wait for those of other collections. */
 export const controlCollection = 'control';
@@ -113,7 +114,7 @@ export class FuzzCluster implements AsyncDisposable {
    */
   async attachAgain(table: Table, merge: string): Promise<string> {
     await eventually(`health names ${table.name}, whose table was replaced`, async () =>
-      (await this.health()).problems.some((problem) => problem.includes(table.name)),
+      (await this.health()).problems.some(({ what }) => what.includes(table.name)),
     );
     const { status, body } = await this.#request(table, { ...table.attach, merge });
     if (status !== 202)
@@ -137,11 +138,8 @@ export class FuzzCluster implements AsyncDisposable {
     return (await (await fetch(`${this.#http}/v1/jobs/${id}`)).json()) as { state: string; error: unknown };
   }
 
-  async health(): Promise<{ status: string; problems: string[] }> {
-    return (await (await fetch(`${this.#http}/v1/cluster/health`)).json()) as {
-      status: string;
-      problems: string[];
-    };
+  async health(): Promise<Health> {
+    return (await (await fetch(`${this.#http}/v1/cluster/health`)).json()) as Health;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

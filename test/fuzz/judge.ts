@@ -98,7 +98,8 @@ async function troublesIn({ cluster, jobs }: Judged): Promise<string[]> {
     if (state !== 'done') found.push(`the job of an attach is ${state}: ${JSON.stringify(error)}`);
   }
   const { status, problems } = await cluster.health();
-  return status === 'healthy' ? found : [...found, `health says ${status}: ${problems.join('; ')}`];
+  const said = problems.map(({ what, why }) => `${what} (${why})`).join('; ');
+  return status === 'healthy' ? found : [...found, `health says ${status}: ${said}`];
 }
 
 async function differencesOf(nodes: readonly TestServer[], table: Table): Promise<Difference[]> {

@@ -9,6 +9,7 @@ import { eventually } from '#testing/wait.process.ts';
 import { startGateway, type TestGateway } from './gateway-fixture.ts';
 import { GrpcClient } from './grpc-client.ts';
 import { metricIn } from './metric-lines.ts';
+import type { Health } from '#core/cluster/health/problem.ts';
 
 const apiKey = 'the-key';
 const headers = { 'x-api-key': apiKey };
@@ -123,8 +124,10 @@ test('a refused change is kept with its position and all that it carries, shown 
       },
     },
   });
-  const health = (await call('GET', '/v1/cluster/health')).body as { problems: string[] };
-  expect(health.problems).toContainEqual(expect.stringContaining('dead letters'));
+  const health = (await call('GET', '/v1/cluster/health')).body as Health;
+  expect(health.problems).toContainEqual(
+    expect.objectContaining({ code: 'dead_letters', why: expect.stringContaining('SQLSTATE') }),
+  );
   expect(await happened('shown')).toEqual([
     {
       happened: 'buried',

@@ -184,7 +184,7 @@ test('a node without heartbeats is suspect', async () => {
   expect(await body('/v1/cluster/health')).toMatchObject({
     status: 'degraded',
     healthyNodes: 1,
-    problems: [expect.stringContaining('n2')],
+    problems: [{ code: 'node_silent', node: 'n2', cause: 'no_replicator' }],
   });
 });
 

@@ -63,6 +63,12 @@ test('the page shows nodes, edges, writes and conflicts, and asks nobody but its
     expect(cards('conflicts')).toEqual([
       expect.stringMatching(/^docs \/ bothinsert-insert, \d+ m?s ago, \S+$/),
     ]);
+    await cluster.query(
+      1,
+      `insert into pgquorum.migration (number, name, checksum) values (999, 'later', '')`,
+    );
+    const problem = /^node n2: the database has migration 999.*Began .* ago\. Why: a newer .*Next: upgrade/;
+    await eventually('it explains a problem', () => cards('problems').some((text) => problem.test(text)));
     expect(document.querySelector('#live')!.textContent).not.toMatch(/undefined|NaN|Invalid/);
     expect([...asked]).toEqual([origin]);
     expect(document.querySelectorAll('[src], [href]')).toHaveLength(0);

@@ -179,7 +179,13 @@ test('a stuck edge has growing lag, is reported and not ready; when it moves aga
     });
     expect(await get('/v1/cluster/health')).toMatchObject({
       status: 'degraded',
-      problems: [expect.stringContaining('n1 to n2: lags')],
+      problems: [
+        {
+          what: expect.stringContaining('n1 to n2: lags'),
+          cause: 'lock',
+          why: expect.stringContaining('pgquorum.progress'),
+        },
+      ],
     });
     expect((await statuses())[0]).toBe('active');
     // The first changes may already be on their way into the database. The others have to wait behind them.

@@ -15,6 +15,12 @@ const commands: readonly Command[] = [
     load: async () => (await import('./commands/up.ts')).up,
   },
   {
+    name: 'status',
+    about: 'prints the health of the cluster: each problem with its time, its cause and the next step',
+    usage: '[--json]',
+    load: async () => (await import('./commands/status.ts')).status,
+  },
+  {
     name: 'doctor',
     about: 'checks whether the databases can be nodes, and prints how to correct each problem',
     usage: '[--json]',

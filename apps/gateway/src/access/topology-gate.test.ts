@@ -33,6 +33,14 @@ test('fields that name nodes are left out, wherever answers have them, and texts
   expect(gate.show(answer, as('topology:read'))).toBe(answer);
 });
 
+test('a problem of the cluster keeps its code and cause, and names no node', () => {
+  const kept = { code: 'edge_lagging', cause: 'lock' };
+  const texts = (node: string) => ({ what: `to ${node}: lags`, why: `on ${node}`, next: `look at ${node}` });
+  expect(gate.show({ problems: [{ ...kept, node: 'n1', origin: 'n-2', ...texts('n1') }] }, blind)).toEqual({
+    problems: [{ ...kept, ...texts('(hidden)') }],
+  });
+});
+
 test('what callers have stored is left as it is', () => {
   const stored = {
     id: 'a',

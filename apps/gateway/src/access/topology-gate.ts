@@ -45,7 +45,7 @@ const containers: ReadonlySet<string> = new Set([
   'refusals',
 ]);
 /** Texts for people, in which names of nodes are replaced. */
-const texts: ReadonlySet<string> = new Set(['detail', 'reason', 'problem', 'message']);
+const texts: ReadonlySet<string> = new Set(['detail', 'reason', 'problem', 'message', 'what', 'why', 'next']);
 const textLists: ReadonlySet<string> = new Set(['problems', 'reasons', 'warnings']);
 
 type Fields = Readonly<Record<string, unknown>>;
@@ -82,7 +82,7 @@ export class TopologyGate {
       if (containers.has(name)) shown[name] = this.#inside(value, hide);
       else if (texts.has(name) && typeof value === 'string') shown[name] = hide(value);
       else if (textLists.has(name) && Array.isArray(value))
-        shown[name] = value.map((text) => hide(String(text)));
+        shown[name] = value.map((one) => (typeof one === 'string' ? hide(one) : this.#inside(one, hide)));
       else shown[name] = value;
     }
     return shown;

@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import type { JobList } from '#core/gateway/jobs/board.pg.ts';
 import { breakerStates } from '#core/cluster/topology/breaker.ts';
-import type { Health } from '#core/cluster/topology/status.ts';
+import { causes, problemCodes, type Health } from '#core/cluster/health/problem.ts';
 import type { ClusterOperations } from '../operations/cluster.ts';
 import { moveRequest, type MeasuredShardView } from '../operations/shards.ts';
 import { conflict } from './conflicts.ts';
@@ -33,13 +33,29 @@ export const node = shows<Awaited<ReturnType<ClusterOperations['nodes']>>[number
     })
     .meta({ id: 'Node' }),
 );
+const healthProblem = z
+  .object({
+    code: z.enum(problemCodes),
+    node: z
+      .string()
+      .optional()
+      .describe('The node that has the problem. For an edge, the node that receives the changes.'),
+    origin: z.string().optional().describe('For an edge, the node that the changes come from.'),
+    collection: z.string().optional(),
+    what: z.string().describe('What is wrong.'),
+    since: time.describe('If no database knows the time, when this gateway first saw the problem.'),
+    cause: z.enum(causes).describe('The kind of cause, for programs.'),
+    why: z.string().describe('The cause, for people.'),
+    next: z.string().describe('What to do next.'),
+  })
+  .meta({ id: 'HealthProblem' });
 export const health = shows<Health>()(
   z
     .object({
       status: z.enum(['healthy', 'degraded', 'unavailable']),
       healthyNodes: z.int(),
       totalNodes: z.int(),
-      problems: z.array(z.string()),
+      problems: z.array(healthProblem),
     })
     .meta({ id: 'Health' }),
 );

@@ -41,10 +41,12 @@ export class OperatingController {
   /** The gateway accepts writes, and replication brings them to the other nodes. */
   @Get('readyz')
   async readyz(): Promise<object> {
-    const { notReady, health } = await this.#board.readiness();
+    const status = await this.#board.readiness();
+    const { notReady } = status;
     if (notReady.length > 0)
       throw new PgquorumError('not_ready', notReady.join('; '), { extra: { reasons: notReady } });
-    return { status: 'ready', problems: health.problems };
+    // Anybody may ask this, so it names no causes: they contain roles and sessions.
+    return { status: 'ready', problems: this.#board.problemTexts(status) };
   }
 
   @Get('metrics')

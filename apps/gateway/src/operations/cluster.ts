@@ -2,7 +2,8 @@
 import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { replicaStatuses, type ReplicaView } from '#core/cluster/topology/replica-status.ts';
-import type { Edge, Health } from '#core/cluster/topology/status.ts';
+import type { Health } from '#core/cluster/health/problem.ts';
+import type { Edge } from '#core/cluster/topology/status.ts';
 import type { NodeView, StatusBoard } from '#core/cluster/topology/status.pg.ts';
 import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
 import type { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
@@ -41,8 +42,8 @@ export class ClusterOperations {
       .map((view) => ({ ...view, primaryOf: primaries === null ? null : (primaries.get(view.id) ?? 0) }));
   }
 
-  async health(): Promise<Health> {
-    return (await this.#board.read()).health;
+  health(): Promise<Health> {
+    return this.#board.health();
   }
 
   async lag(): Promise<LagView> {

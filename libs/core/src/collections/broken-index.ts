@@ -14,13 +14,16 @@ export const brokenIndexesSql = `(select coalesce(json_agg(json_build_object(
        'collection', k.collection, 'index', k.index, 'reached', k.reached, 'present', k.present, 'state', k.state
      ) order by k.index), '[]') from pgquorum.index_check k where k.state <> 'whole')`;
 
-export function describeIndex(
+export function indexAdvice(
   node: string,
   { collection, index, reached, present, state }: BrokenIndex,
-): string {
+): { readonly what: string; readonly next: string } {
   const found = `searches reach ${reached} of ${present} rows through the index ${index}`;
-  const about = `collection ${collection}: on node ${node} ${found}`;
+  const what = `collection ${collection}: on node ${node} ${found}`;
   return state === 'rebuilt in vain'
-    ? `${about}, even after a rebuild; give the index a greater m, or search with "exact": true`
-    : `${about}; the replicator of the node rebuilds it`;
+    ? {
+        what: `${what}, even after a rebuild`,
+        next: 'give the index a greater m, or search with "exact": true',
+      }
+    : { what, next: 'wait: the replicator of the node rebuilds it' };
 }

@@ -16,10 +16,12 @@ export const noteComparedSql = `update pgquorum.collection c set compared_at = g
 export const unversionedWritesSql = `(select coalesce(json_agg(c.name order by c.name), '[]') from pgquorum.collection c
   where c.unversioned_at >= coalesce(c.compared_at, '-infinity'))`;
 
-export const describeUnversioned = (node: string, collection: string): string =>
-  `collection ${collection}: on node ${node}, rows were written while the triggers of its table were disabled, ` +
-  `so the other nodes do not have them; POST /v1/verify {"collection": "${collection}", "repair": ` +
-  `"prefer:${node}"} sends them`;
+export const unversionedAdvice = (node: string, collection: string) => ({
+  what:
+    `collection ${collection}: on node ${node}, rows were written while the triggers of its table were disabled, ` +
+    'so the other nodes do not have them',
+  next: `POST /v1/verify {"collection": "${collection}", "repair": "prefer:${node}"} sends them`,
+});
 
 export interface ChildTable {
   readonly collection: string;
@@ -37,6 +39,9 @@ export const childTablesSql = `(select coalesce(json_agg(json_build_object('coll
   from pgquorum.collection c join pg_inherits i on i.inhparent = c.relation join pg_class r on r.oid = i.inhrelid
   join pg_namespace n on n.oid = r.relnamespace)`;
 
-export const describeChild = (node: string, { collection, table, parent }: ChildTable): string =>
-  `collection ${collection}: on node ${node}, ${table} inherits from the table of the collection, and the rows ` +
-  `of ${table} are not replicated; move them, or run alter table ${table} no inherit ${parent}`;
+export const childAdvice = (node: string, { collection, table, parent }: ChildTable) => ({
+  what:
+    `collection ${collection}: on node ${node}, ${table} inherits from the table of the collection, and the rows ` +
+    `of ${table} are not replicated`,
+  next: `move the rows, or run alter table ${table} no inherit ${parent}`,
+});

@@ -73,6 +73,13 @@ export function sqlStateOf(error: unknown): string | null {
   return typeof code === 'string' && /^(?!E[A-Z]{4})[0-9A-Z]{5}$/.test(code) ? code : null;
 }
 
+/** The text of an error, to be stored as a problem. Health finds the cause by the SQLSTATE. */
+export function problemText(error: unknown): string {
+  const sqlstate = sqlStateOf(error);
+  const message = (error instanceof Error ? error.message : String(error)).slice(0, 500);
+  return sqlstate === null ? message : `${message} (SQLSTATE ${sqlstate})`;
+}
+
 /**
  * "cached plan must not change result type": the table was altered after the statement was prepared. On this
  * connection, the server will always refuse the statement.

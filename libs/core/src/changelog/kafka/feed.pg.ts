@@ -9,6 +9,7 @@ import { failpoint } from '../../platform/faults/failpoint.process.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { NodeNumber } from '../../model/versioning/version.ts';
+import { problemText } from '../../postgres/sqlstate.ts';
 import { readStart, setProblem } from '../progress.pg.ts';
 import type { LogBatch } from '../../model/changes/change.ts';
 import type { ChangeLogReader, ChangeLogWriter } from '../port.ts';
@@ -77,10 +78,9 @@ async function feedAlone(options: FeedOptions, lock: NodeLock, signal: AbortSign
     }
     await feed.finish();
   } catch (cause) {
-    if (!signal.aborted)
-      await setProblem(control, { ...about, problem: (cause as Error).message.slice(0, 500) }).catch(
-        () => undefined,
-      ); // the origin itself may be down
+    const problem = problemText(cause);
+    // The origin itself may be down.
+    if (!signal.aborted) await setProblem(control, { ...about, problem }).catch(() => undefined);
     throw cause;
   } finally {
     await reader?.close();

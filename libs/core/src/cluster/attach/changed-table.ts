@@ -20,36 +20,43 @@ export interface ChangedTable {
 /** All rows of pgquorum.changed_table as one JSON value. */
 export const changedTablesSql = `(select coalesce(json_agg(t), '[]') from pgquorum.changed_table t)`;
 
-export function describeChange(node: string, { collection, table, ...changed }: ChangedTable): string {
+export function changeAdvice(
+  node: string,
+  { collection, table, ...changed }: ChangedTable,
+): { readonly what: string; readonly next: string } {
   const about = `collection ${collection}: on node ${node}`;
-  const attach = `POST /v1/collections/${collection}/attach`;
+  const attach = `attach it again (POST /v1/collections/${collection}/attach)`;
+  const merge = `${attach} and say in "merge" which rows to keep`;
+  const back = 'rename it back, or detach the collection';
   switch (changed.change) {
     case 'dropped':
-      return (
-        `${about} its table ${table} was dropped; attach it again (${attach}) to restore it from the other ` +
-        'nodes, or drop or detach the collection'
-      );
+      return {
+        what: `${about} its table ${table} was dropped`,
+        next: `${attach} to restore it from the other nodes, or drop or detach the collection`,
+      };
     case 'renamed':
-      return (
-        `${about} its table ${table} was renamed to ${changed.now_named}; rename it back, or ` +
-        'detach the collection'
-      );
+      return { what: `${about} its table ${table} was renamed to ${changed.now_named}`, next: back };
     case 'replaced':
-      return (
-        `${about} another table has replaced ${table}, and writes to it are not replicated; attach it again ` +
-        `(${attach}) and say in "merge" which rows to keep`
-      );
+      return {
+        what: `${about} another table has replaced ${table}, and writes to it are not replicated`,
+        next: merge,
+      };
     case 'key':
-      return (
-        `${about} the key column ${changed.key_column} of ${table} was renamed or dropped; rename it back, or ` +
-        'detach the collection'
-      );
+      return {
+        what: `${about} the key column ${changed.key_column} of ${table} was renamed or dropped`,
+        next: back,
+      };
     case 'triggers':
-      return (
-        `${about} triggers of pgquorum on ${table} are disabled or missing, and writes to it are not ` +
-        `replicated; attach it again (${attach}) and say in "merge" which rows to keep`
-      );
+      return {
+        what: `${about} triggers of pgquorum on ${table} are disabled or missing, and writes to it are not replicated`,
+        next: merge,
+      };
   }
+}
+
+export function describeChange(node: string, changed: ChangedTable): string {
+  const { what, next } = changeAdvice(node, changed);
+  return `${what}; ${next}`;
 }
 
 export const tableChanged = (node: string, changed: ChangedTable): PgquorumError =>

@@ -5,8 +5,15 @@ import { isPgvectorTooOld } from '../preflight/preflight.ts';
 
 /** Throws `preflight_failed` with instructions how to fix the problem. */
 export async function checkServer(client: pg.Client, name: string): Promise<void> {
-  const unfit = (what: string): PgquorumError =>
-    new PgquorumError('preflight_failed', `node ${name}: ${what}`);
+  const { problem, hasExtension } = await readServer(client);
+  if (problem !== null) throw new PgquorumError('preflight_failed', `node ${name}: ${problem}`);
+  if (!hasExtension) await createExtension(client);
+}
+
+/** Changes nothing. `problem` says why the server cannot be a node. */
+export async function readServer(
+  client: Pick<pg.Pool, 'query'>,
+): Promise<{ readonly problem: string | null; readonly hasExtension: boolean }> {
   const rows = await client.query<{
     wal_level: string;
     extension: string | null;
@@ -21,17 +28,18 @@ export async function checkServer(client: pg.Client, name: string): Promise<void
        current_setting('server_version_num')::int as version`,
   );
   const server = rows.rows[0]!;
+  const found = (problem: string | null) => ({ problem, hasExtension: server.extension !== null });
   if (server.version < 150000)
-    throw unfit(`Postgres 15 or newer is needed, but this server has ${server.version}`);
+    return found(`Postgres 15 or newer is needed, but this server has ${server.version}`);
   if (server.wal_level !== 'logical')
-    throw unfit(
+    return found(
       `wal_level is ${server.wal_level}: alter system set wal_level = 'logical', then restart the server`,
     );
-  if (!server.can_replicate) throw unfit('the role lacks REPLICATION: alter role <role> replication');
+  if (!server.can_replicate) return found('the role lacks REPLICATION: alter role <role> replication');
   const extension = server.extension ?? server.available;
   if (extension !== null && isPgvectorTooOld(extension, server.available))
-    throw unfit(`pgvector 0.8.0 or newer is needed, but this database has ${extension}`);
-  if (server.extension === null) await createExtension(client);
+    return found(`pgvector 0.8.0 or newer is needed, but this database has ${extension}`);
+  return found(null);
 }
 
 async function createExtension(client: pg.Client): Promise<void> {

@@ -48,6 +48,9 @@ const momentMs = 3000;
 const lateMs = 1000;
 const tooManyConnections = '53300';
 const readOnly = '25006';
+const diskFull = '53100';
+/** How long a disk counts as full after a statement has failed because of it. Smaller writes may still succeed. */
+const diskFullForMs = 30_000;
 /** SQLSTATE: the node leaves the cluster, or was declared lost. */
 const removedNode = 'PQ013';
 
@@ -121,6 +124,7 @@ export class Node {
   #lateUntilMs = 0;
   /** When the node was last found to be down. */
   #lostAtMs = -Infinity;
+  #diskFull = { sinceMs: 0, untilMs: 0 };
   #timer: NodeJS.Timeout | undefined;
   #clock: TimedSample | null = null;
   #problem: string | null = null;
@@ -178,6 +182,16 @@ export class Node {
   /** The error of the last probe. Null if it succeeded. */
   get problem(): string | null {
     return this.#problem;
+  }
+
+  /** When this process lost the node, in ms since 1970. Undefined while the node is up. */
+  get lostAtMs(): number | undefined {
+    return this.isUp || this.#lostAtMs < 0 ? undefined : performance.timeOrigin + this.#lostAtMs;
+  }
+
+  /** Since when statements fail because the disk is full, in ms since 1970. Undefined if none has failed lately. */
+  get diskFullSinceMs(): number | undefined {
+    return performance.now() < this.#diskFull.untilMs ? this.#diskFull.sinceMs : undefined;
   }
 
   get isUp(): boolean {
@@ -256,6 +270,11 @@ export class Node {
       });
     } catch (cause) {
       if (isConnectionError(cause) && sqlStateOf(cause) !== tooManyConnections) this.noticeLoss();
+      if (sqlStateOf(cause) === diskFull)
+        this.#diskFull = {
+          sinceMs: this.diskFullSinceMs ?? Date.now(),
+          untilMs: performance.now() + diskFullForMs,
+        };
       throw cause;
     }
   }

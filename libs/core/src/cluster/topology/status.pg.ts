@@ -10,27 +10,27 @@ import { childTablesSql, unversionedWritesSql } from '../../collections/unversio
 import { brokenIndexesSql } from '../../collections/broken-index.ts';
 import type { BreakerState } from './breaker.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
+import { msSql } from '../../postgres/time.ts';
+import type { HealthLimits } from '../health/evidence.ts';
+import { Examiner } from '../health/examiner.pg.ts';
+import { findProblems } from '../health/findings.ts';
+import type { Health } from '../health/problem.ts';
 import { drifts } from '../../model/clock-drift.ts';
 import {
   edges,
-  health,
   nodeStatus,
   notReadyReasons,
   withClockOffsets,
   type Edge,
-  type Health,
   type NodeFacts,
   type NodeReport,
   type NodeStatus,
-  type StatusLimits,
 } from './status.ts';
 import type { Node } from './node.pg.ts';
 import type { Nodes } from './nodes.pg.ts';
 
 const keptDefaultMs = 250;
 const countedMax = 10_000;
-
-const ms = (time: string) => `(extract(epoch from ${time}) * 1000)::float8`;
 
 const factsSql = `select json_build_object(
   'number', (select n.number from pgquorum.node n),
@@ -39,14 +39,14 @@ const factsSql = `select json_build_object(
   'identity', (select coalesce(n.identity_problem,
       'its server was restarted, and the other nodes have not yet confirmed that it still has the same database')
     from pgquorum.node n where n.started is distinct from pg_postmaster_start_time()),
-  'nowMs', ${ms('clock_timestamp()')},
+  'nowMs', ${msSql('clock_timestamp()')},
   'copying', (select n.joining_since is not null from pgquorum.node n),
   'goes', exists (select from pgquorum.member m, pgquorum.node n where m.number = n.number and m.change is not null),
   'writable', not pg_is_in_recovery() and current_setting('default_transaction_read_only') = 'off',
   'flushPosition', case when pg_is_in_recovery() then null else (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text end,
-  'heartbeatMs', (select ${ms('h.at')} from pgquorum.heartbeat h, pgquorum.node n where h.number = n.number),
+  'heartbeatMs', (select ${msSql('h.at')} from pgquorum.heartbeat h, pgquorum.node n where h.number = n.number),
   'dot', (select last_value::float8 from pgquorum.dot),
-  'pulses', (select coalesce(json_agg(json_build_array(${ms('p.at')}, p.dot, p.position) order by p.position), '[]')
+  'pulses', (select coalesce(json_agg(json_build_array(${msSql('p.at')}, p.dot, p.position) order by p.position), '[]')
      from pgquorum.pulse p),
   'sources', (select coalesce(json_agg(json_build_object(
        'origin', s.origin, 'log', s.log, 'state', s.state, 'slot', s.slot,
@@ -57,7 +57,7 @@ const factsSql = `select json_build_object(
        'origin', p.origin, 'log', p.log, 'reached', p.reached, 'commitTimeMs', p.commit_time_ms,
        'changes', p.changes)), '[]')
      from (select origin, log, min(${reachedSql('g')})::float8 as reached, sum(changes)::text as changes,
-             case when bool_or(commit_time is null) then null else ${ms('min(commit_time)')} end as commit_time_ms
+             case when bool_or(commit_time is null) then null else ${msSql('min(commit_time)')} end as commit_time_ms
            from pgquorum.progress g group by origin, log) p),
   'slots', (select coalesce(json_agg(json_build_object('name', slot_name, 'active', active, 'kept',
        case when pg_is_in_recovery() then null
@@ -66,7 +66,7 @@ const factsSql = `select json_build_object(
   'pauses', (select coalesce(json_agg(json_build_object(
        'origin', origin, 'collection', collection, 'code', code, 'reason', reason)), '[]') from pgquorum.pause),
   'parked', (select coalesce(json_agg(json_build_object(
-       'origin', o.origin, 'count', o.waiting, 'oldestMs', ${ms('o.oldest')})), '[]')
+       'origin', o.origin, 'count', o.waiting, 'oldestMs', ${msSql('o.oldest')})), '[]')
      from (select p.origin, count(*) as waiting, min(p.at) as oldest
        from (select origin, at from pgquorum.parked order by id limit ${countedMax}) p group by p.origin) o),
   'changedTables', ${changedTablesSql},
@@ -79,7 +79,7 @@ const factsSql = `select json_build_object(
   'openConflicts', (select count(*) from (select from pgquorum.conflict where state = 'open' limit ${countedMax}) c),
   'deadLetters', (select count(*) from (select from pgquorum.dead_letter limit ${countedMax}) d),
   'limits', (${limitsSql}),
-  'clocks', (select json_build_object('atMs', ${ms('c.at')}, 'found', c.found) from pgquorum.clock_view c)
+  'clocks', (select json_build_object('atMs', ${msSql('c.at')}, 'found', c.found) from pgquorum.clock_view c)
 ) as facts, (
   select json_build_object('index', t.index, 'states', (
     select coalesce(json_agg(json_build_array(n.name, n.liveness)), '[]')
@@ -119,22 +119,25 @@ export interface NodeView {
 export interface ClusterStatus {
   readonly reports: readonly NodeReport[];
   readonly edges: readonly Edge[];
-  readonly health: Health;
   readonly notReady: readonly string[];
   readonly readAtMs: number;
 }
 
 export class StatusBoard {
   readonly #nodes: Nodes;
-  readonly #limits: StatusLimits;
+  readonly #limits: HealthLimits;
   readonly #keptMs: number;
   #kept: { readonly status: ClusterStatus; readonly untilMs: number } | null = null;
   #reading: Promise<ClusterStatus> | null = null;
+  readonly #examiner: Examiner;
+  /** Without a time limit while it is being made. */
+  #health: { readonly answer: Promise<Health>; untilMs: number } | null = null;
 
-  constructor(nodes: Nodes, limits: StatusLimits, keptMs = keptDefaultMs) {
+  constructor(nodes: Nodes, limits: HealthLimits, keptMs = keptDefaultMs) {
     this.#nodes = nodes;
     this.#keptMs = keptMs;
     this.#limits = limits;
+    this.#examiner = new Examiner(nodes, limits);
   }
 
   read(): Promise<ClusterStatus> {
@@ -147,6 +150,26 @@ export class StatusBoard {
   async readiness(): Promise<ClusterStatus> {
     const status = await this.read();
     return status.notReady.length === 0 ? status : this.#readNow();
+  }
+
+  /** All problems with their causes. This asks the nodes for more than `read` does. */
+  health(): Promise<Health> {
+    if (this.#health !== null && performance.now() < this.#health.untilMs) return this.#health.answer;
+    let untilMs = 0;
+    const answer = this.read()
+      .then(({ reports, edges }) => {
+        untilMs = this.#kept!.untilMs;
+        return this.#examiner.examine(reports, edges);
+      })
+      .finally(() => (this.#health!.untilMs = untilMs));
+    this.#health = { answer, untilMs: Infinity };
+    return answer;
+  }
+
+  /** The problems that the status alone shows, without their causes. */
+  problemTexts({ reports: nodes, edges }: ClusterStatus): string[] {
+    const evidence = { nodes, edges, limits: this.#limits, waiting: this.#nodes.waiting };
+    return findProblems(evidence).map(({ what }) => what);
   }
 
   nodeViews(status: ClusterStatus): NodeView[] {
@@ -189,7 +212,6 @@ export class StatusBoard {
     const status = {
       reports,
       edges: allEdges,
-      health: health(reports, allEdges, this.#limits, this.#nodes.waiting),
       notReady: notReadyReasons(reports, allEdges),
       readAtMs,
     };

@@ -1,17 +1,32 @@
 import { describe, expect, test } from '@jest/globals';
+import { findProblems, healthOf } from '../health/findings.ts';
+import { FirstSeen } from '../health/problem.ts';
 import { replicaStatuses } from './replica-status.ts';
 import {
   edges,
-  health,
   nodeStatus,
   notReadyReasons,
   withClockOffsets,
+  type Edge,
   type NodeFacts,
   type NodeReport,
 } from './status.ts';
 
-const limits = { failureTimeoutMs: 5000, lagReadyMaxMs: 1000, clockDriftMaxMs: 500, walBudgetBytes: 0 };
+const limits = {
+  failureTimeoutMs: 5000,
+  lagReadyMaxMs: 1000,
+  clockDriftMaxMs: 500,
+  walBudgetBytes: 0,
+  electionTimeoutMaxMs: 2100,
+};
 const nowMs = 1_000_000;
+
+/** With only the first sentence of each problem. */
+function health(nodes: readonly NodeReport[], found: readonly Edge[], given: typeof limits) {
+  const evidence = { nodes, edges: found, limits: given };
+  const all = healthOf(evidence, new FirstSeen().date(findProblems(evidence), nowMs));
+  return { ...all, problems: all.problems.map(({ what }) => what) };
+}
 
 const report = (number: number, facts: Partial<NodeFacts> | null): NodeReport => ({
   name: `n${number}`,
@@ -267,7 +282,7 @@ test('dead letters degrade the cluster: a node differs from the others in their 
   expect(notReadyReasons(reports, [])).toEqual([]);
 });
 
-test('a collection whose table was changed on a node degrades the cluster, with what happened and what to do', () => {
+test('a collection whose table was changed on a node degrades the cluster, with what happened', () => {
   const changed = {
     collection: 'papers',
     table: 'public.papers',
@@ -278,10 +293,7 @@ test('a collection whose table was changed on a node degrades the cluster, with 
   const reports = [report(1, { sources: [wal(2)] }), report(2, { changedTables: [changed] })];
   expect(health(reports, [], limits)).toMatchObject({
     status: 'degraded',
-    problems: [
-      'collection papers: on node n2 its table public.papers was renamed to public.old; rename it back, or detach ' +
-        'the collection',
-    ],
+    problems: ['collection papers: on node n2 its table public.papers was renamed to public.old'],
   });
 });
 

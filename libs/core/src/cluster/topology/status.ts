@@ -1,8 +1,8 @@
 /** Computes the states of nodes and edges, and whether replication works, from what the databases report. Pure. */
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
-import { describeChange, type ChangedTable } from '../attach/changed-table.ts';
-import { describeChild, describeUnversioned, type ChildTable } from '../../collections/unversioned-writes.ts';
-import { describeIndex, type BrokenIndex } from '../../collections/broken-index.ts';
+import type { ChangedTable } from '../attach/changed-table.ts';
+import type { ChildTable } from '../../collections/unversioned-writes.ts';
+import type { BrokenIndex } from '../../collections/broken-index.ts';
 import type { Liveness } from '../control/topology.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
 
@@ -159,13 +159,15 @@ export interface Edge {
 export function nodeStatus(report: NodeReport, limits: StatusLimits): NodeStatus {
   const { facts, clockOffsetMs, liveness = 'up' } = report;
   if (facts === null) return 'down';
-  if (facts.heartbeatMs !== null && Math.abs(facts.nowMs - facts.heartbeatMs) > limits.failureTimeoutMs)
-    return 'suspect';
+  if (isSilent(facts, limits)) return 'suspect';
   if (facts.goes === true) return 'leaving';
   if (facts.copying) return 'joining';
   if (liveness !== 'up') return liveness === 'returning' ? 'returning' : 'suspect';
   return drifts(clockOffsetMs, limits.clockDriftMaxMs) ? 'degraded' : 'alive';
 }
+
+export const isSilent = (facts: NodeFacts | null, { failureTimeoutMs }: StatusLimits): boolean =>
+  facts?.heartbeatMs != null && Math.abs(facts.nowMs - facts.heartbeatMs) > failureTimeoutMs;
 
 /** Clock measurements older than this many failure timeouts are ignored. */
 const clocksKeptTimes = 3;
@@ -284,8 +286,7 @@ function edgeProblem(from: NodeReport, to: NodeReport, source: Source): string |
   const unconfirmed = [from, to].find(({ facts }) => facts !== null && facts.identity !== null);
   if (unconfirmed !== undefined) return `${unconfirmed.name}: ${unconfirmed.facts!.identity}`;
   const pause = to.facts?.pauses.find((one) => one.origin === from.number);
-  const paused =
-    pause === undefined ? null : `collection ${pause.collection} is paused: ${pause.code}: ${pause.reason}`;
+  const paused = pause === undefined ? null : describePause(pause);
   // A resync cannot end while a collection is paused, so report both.
   if (source.problem !== null)
     return source.state === 'resync' && paused !== null ? `${source.problem}; ${paused}` : source.problem;
@@ -336,149 +337,32 @@ const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
  * paused collections: to take every gateway out of service would not repair them.
  */
 export function notReadyReasons(reports: readonly NodeReport[], allEdges: readonly Edge[]): string[] {
-  if (!reports.some((report) => report.facts?.writable === true)) return ['no node accepts writes'];
+  if (!reports.some((report) => report.facts?.writable === true)) return [noWritableNode];
   return stuckEdges(reports, allEdges);
 }
+
+export const noWritableNode = 'no node accepts writes';
 
 /**
  * Returns the edges between running nodes that do not work. Edges of joining and leaving nodes do not count. These
  * nodes serve no requests, so it would not help to take gateways out of service.
  */
-export function stuckEdges(reports: readonly NodeReport[], allEdges: readonly Edge[]): string[] {
-  const aside = new Set(
-    reports.filter(({ facts }) => facts?.copying === true || facts?.goes === true).map(({ name }) => name),
+export function failingEdges(reports: readonly NodeReport[], allEdges: readonly Edge[]): Edge[] {
+  const left = new Set(
+    reports
+      .filter(({ facts }) => facts === null || facts.copying || facts.goes === true)
+      .map(({ name }) => name),
   );
-  const edges = allEdges.filter(({ from, to }) => !aside.has(from) && !aside.has(to));
-  return describeEdges(reports, edges, (state) => state !== 'active' && state !== 'paused');
+  return allEdges.filter(
+    ({ from, to, state }) => !left.has(from) && !left.has(to) && state !== 'active' && state !== 'paused',
+  );
 }
 
-function describeEdges(
-  reports: readonly NodeReport[],
-  allEdges: readonly Edge[],
-  wanted: (state: EdgeState) => boolean,
-): string[] {
-  const down = new Set(reports.filter((report) => report.facts === null).map((report) => report.name));
-  return allEdges
-    .filter((one) => !down.has(one.from) && !down.has(one.to) && wanted(one.state))
-    .map(
-      (one) =>
-        `${one.from} to ${one.to}: ` +
-        `${one.problem ?? (one.ms === null ? 'nothing has been applied yet' : `lags ${one.ms} ms`)}`,
-    );
-}
+export const stuckEdges = (reports: readonly NodeReport[], allEdges: readonly Edge[]): string[] =>
+  failingEdges(reports, allEdges).map(describeEdge);
 
-export interface Health {
-  readonly status: 'healthy' | 'degraded' | 'unavailable';
-  readonly healthyNodes: number;
-  readonly totalNodes: number;
-  readonly problems: readonly string[];
-}
+export const describeEdge = ({ from, to, problem, ms }: Edge): string =>
+  `${from} to ${to}: ${problem ?? (ms === null ? 'nothing has been applied yet' : `lags ${ms} ms`)}`;
 
-export function health(
-  reports: readonly NodeReport[],
-  allEdges: readonly Edge[],
-  limits: StatusLimits,
-  waiting: readonly { readonly name: string; readonly problem: string }[] = [],
-): Health {
-  const healthyNodes = reports.filter((report) => nodeStatus(report, limits) === 'alive').length;
-  const nodeProblems = reports.flatMap((report) => {
-    const status = nodeStatus(report, limits);
-    if (status === 'down')
-      return [`node ${report.name} cannot be reached${report.problem === null ? '' : `: ${report.problem}`}`];
-    if (status === 'returning') return [`node ${report.name} is back, but has not caught up yet`];
-    if (status !== 'suspect') return [];
-    if (nodeStatus({ ...report, liveness: 'up' }, limits) !== 'suspect')
-      return [`node ${report.name} does not answer the leader, or has not answered for long enough`];
-    const silent = `node ${report.name} has had no heartbeat for ${limits.failureTimeoutMs} ms`;
-    return [
-      report.facts?.copying === true ? `${silent}: it is joining, but no replicator serves it` : silent,
-    ];
-  });
-  const paused = describeEdges(reports, allEdges, (state) => state === 'paused');
-  const problems = [
-    ...nodeProblems,
-    ...waiting.map(({ name, problem }) => `node ${name} is listed but cannot join: ${problem}`),
-    ...notReadyReasons(reports, allEdges),
-    ...paused,
-    ...parkedLong(allEdges, limits),
-    ...overBudget(reports, limits),
-    ...deadLetters(reports),
-    ...changedTables(reports),
-    ...brokenIndexes(reports),
-    ...unversionedWrites(reports),
-    ...childTables(reports),
-    ...clockDrifts(reports, limits),
-  ];
-  const unavailable = !reports.some((report) => report.facts?.writable === true);
-  return {
-    status: unavailable ? 'unavailable' : problems.length > 0 ? 'degraded' : 'healthy',
-    healthyNodes,
-    totalNodes: reports.length,
-    problems,
-  };
-}
-
-/**
- * Only for collections that are not paused. Either somebody holds a lock on the row, or the row needs another one
- * first.
- */
-const parkedLong = (allEdges: readonly Edge[], { lagReadyMaxMs }: StatusLimits): string[] =>
-  allEdges.flatMap(({ from, to, state, parked, parkedMs }) =>
-    state !== 'paused' && parkedMs !== null && parkedMs > lagReadyMaxMs
-      ? [`${from} to ${to}: ${parked} changes are parked, the oldest for ${parkedMs} ms`]
-      : [],
-  );
-
-/** Includes the slots of peers that are down, because these are the ones for which WAL piles up. */
-const overBudget = (reports: readonly NodeReport[], { walBudgetBytes }: StatusLimits): string[] =>
-  walBudgetBytes === 0
-    ? []
-    : reports.flatMap(({ name, facts }) =>
-        (facts?.slots ?? []).flatMap(({ name: slot, kept }) =>
-          kept !== null && kept > walBudgetBytes
-            ? [
-                `node ${name} keeps ${kept} bytes of WAL for slot ${slot}, more than the budget of ${walBudgetBytes}`,
-              ]
-            : [],
-        ),
-      );
-
-/** The node could not apply these changes, so it differs from the others in their keys. */
-const deadLetters = (reports: readonly NodeReport[]): string[] =>
-  reports.flatMap(({ name, facts }) =>
-    facts !== null && facts.deadLetters > 0
-      ? [`node ${name} has ${facts.deadLetters} dead letters: changes that it cannot apply`]
-      : [],
-  );
-
-const changedTables = (reports: readonly NodeReport[]): string[] =>
-  reports.flatMap(({ name, facts }) =>
-    (facts?.changedTables ?? []).map((changed) => describeChange(name, changed)),
-  );
-
-const unversionedWrites = (reports: readonly NodeReport[]): string[] =>
-  reports.flatMap(({ name, facts }) =>
-    (facts?.unversioned ?? []).map((collection) => describeUnversioned(name, collection)),
-  );
-
-const childTables = (reports: readonly NodeReport[]): string[] =>
-  reports.flatMap(({ name, facts }) => (facts?.children ?? []).map((child) => describeChild(name, child)));
-
-const brokenIndexes = (reports: readonly NodeReport[]): string[] =>
-  reports.flatMap(({ name, facts }) =>
-    (facts?.brokenIndexes ?? []).map((broken) => describeIndex(name, broken)),
-  );
-
-/**
- * This is only a warning, and nothing is refused. A write always wins against the versions that it has seen, whatever
- * the clocks say. But concurrent writes of a node whose clock is ahead win too often.
- */
-const clockDrifts = (reports: readonly NodeReport[], { clockDriftMaxMs }: StatusLimits): string[] =>
-  reports.flatMap(({ name, clockOffsetMs }) =>
-    clockOffsetMs !== null && drifts(clockOffsetMs, clockDriftMaxMs)
-      ? [
-          `clock_drift: the clock of node ${name} is ${Math.abs(clockOffsetMs)} ms ` +
-            `${clockOffsetMs > 0 ? 'ahead of' : 'behind'} the median of the nodes, more than ${clockDriftMaxMs} ms`,
-        ]
-      : [],
-  );
+export const describePause = ({ collection, code, reason }: NodeFacts['pauses'][number]): string =>
+  `collection ${collection} is paused: ${code}: ${reason}`;

@@ -14,6 +14,7 @@ import type { Logger } from '../../../platform/observability/logger.process.ts';
 import { closeClient, connect } from '../../../postgres/connect.pg.ts';
 import { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import type { ClusterNode } from '../../../postgres/cluster-node.ts';
+import { problemText } from '../../../postgres/sqlstate.ts';
 import { FlushedPositions } from './flushed.pg.ts';
 import { Lane } from './lane.pg.ts';
 import { keepMissed } from '../parking/parking.pg.ts';
@@ -86,7 +87,7 @@ async function runAlone(options: EdgeOptions, lock: NodeLock, signal: AbortSigna
     await Promise.race([work, lock.whenLost()]);
   } catch (cause) {
     if (!signal.aborted)
-      await setProblem(control, { origin: origin.number, log, problem: describe(cause) }).catch(
+      await setProblem(control, { origin: origin.number, log, problem: problemText(cause) }).catch(
         () => undefined,
       ); // the target itself may be down
     throw cause;
@@ -96,9 +97,6 @@ async function runAlone(options: EdgeOptions, lock: NodeLock, signal: AbortSigna
     await closeClient(control);
   }
 }
-
-export const describe = (cause: unknown): string =>
-  (cause instanceof Error ? cause.message : String(cause)).slice(0, 500);
 
 type RunningOptions = EdgeOptions & {
   /** Makes a session a member of the edge's lock. */

@@ -1,0 +1,135 @@
+/**
+ * Explains the text of an error. Errors reach health as texts, because other processes have stored them. The SQLSTATE
+ * in a text decides, since the server may write its messages in any language. Pure.
+ */
+import type { Explanation } from './problem.ts';
+
+export const otherwise = (why: string, next: string): Explanation => ({ cause: 'other', why, next });
+
+export const diskFull = (node: string): Explanation => ({
+  cause: 'disk_full',
+  why: `the disk of node ${node} is full`,
+  next:
+    'free space there or enlarge the disk, and pgquorum continues by itself; "kept" in GET /v1/replication/lag ' +
+    'shows the WAL that is kept for other nodes',
+});
+
+export const readOnly = (node: string, isStandby = false): Explanation => ({
+  cause: 'read_only',
+  why: isStandby
+    ? `the server of node ${node} is a standby`
+    : `default_transaction_read_only is on for node ${node}; some providers set it when the disk is nearly full`,
+  next: isStandby
+    ? 'promote the server, or give pgquorum the address of the primary'
+    : 'check the free disk space, then turn default_transaction_read_only off for the server, database and role',
+});
+
+export const noReplicator = (node: string): Explanation => ({
+  cause: 'no_replicator',
+  why: `no replicator serves node ${node}, or its replicator is frozen or cannot reach it`,
+  next: `start a replicator for node ${node}; if one runs, read its /readyz and its log`,
+});
+
+const state = (...sqlstates: string[]): RegExp => new RegExp(`\\((SQLSTATE )?(${sqlstates.join('|')})\\)`);
+
+const known: readonly (readonly [RegExp, (node: string) => Explanation])[] = [
+  [state('53100'), diskFull],
+  [state('25006'), (node) => readOnly(node)],
+  [
+    /lacks REPLICATION|WAL ?sender.*42501|replication (role|slots).*42501/i,
+    (node) => ({
+      cause: 'permission',
+      why: `the role of pgquorum on node ${node} lacks the attribute REPLICATION`,
+      next: 'as a superuser, run there: alter role <role> replication',
+    }),
+  ],
+  [
+    state('28000', '28P01'),
+    (node) => ({
+      cause: 'permission',
+      why: `node ${node} refuses the login of pgquorum's role`,
+      next: 'correct the password in the address of the node, pg_hba.conf, or the attribute LOGIN of the role',
+    }),
+  ],
+  [
+    state('42501'),
+    (node) => ({
+      cause: 'permission',
+      why: `the role of pgquorum on node ${node} lacks a privilege`,
+      next: 'grant the privilege on the object that the error names, and pgquorum continues by itself',
+    }),
+  ],
+  [
+    /Postgres \d+ or newer is needed/,
+    (node) => ({
+      cause: 'version',
+      why: `Postgres on node ${node} is too old`,
+      next: 'upgrade the server to a version that pgquorum supports',
+    }),
+  ],
+  [
+    /pgvector [\d.]+ or newer is needed/,
+    (node) => ({
+      cause: 'version',
+      why: `pgvector on node ${node} is too old`,
+      next: 'install a newer pgvector on the server, then run in the database: alter extension vector update',
+    }),
+  ],
+  [
+    /but the newest that this program knows is/,
+    (node) => ({
+      cause: 'version',
+      why: `a newer version of pgquorum has updated the schema on node ${node}, so this process is too old`,
+      next: 'upgrade this process, and all other gateways and replicators',
+    }),
+  ],
+  [
+    /lacks migration \d+/,
+    (node) => ({
+      cause: 'version',
+      why: `the schema on node ${node} is older than this process, for example after a restore`,
+      next: 'run: pgquorum migrate',
+    }),
+  ],
+  [
+    state('53300'),
+    (node) => ({
+      cause: 'connection',
+      why: `the server of node ${node} has no free connection`,
+      next: 'close idle sessions, raise max_connections, or lower PGQUORUM_CONNECTIONS_PER_NODE',
+    }),
+  ],
+  [
+    state('57P0[1-3]'),
+    (node) => ({
+      cause: 'connection',
+      why: `the server of node ${node} is starting, stopping or recovering from a crash`,
+      next: 'wait; if this lasts, read the log of the server',
+    }),
+  ],
+  [
+    /\b(ENOTFOUND|EAI_AGAIN)\b/,
+    (node) => ({
+      cause: 'connection',
+      why: `the host name of node ${node} cannot be resolved`,
+      next: 'correct the address of the node, or the DNS',
+    }),
+  ],
+  [
+    /\bECONNREFUSED\b/,
+    (node) => ({
+      cause: 'connection',
+      why: `no server listens at the address of node ${node}`,
+      next: 'start the server; if it does not start, read its log and check its free disk space',
+    }),
+  ],
+];
+
+/** Returns undefined if the cause is not a known one. `node` has had the error, unless the text names another one. */
+export function explain(text: string, node: string): Explanation | undefined {
+  const named = /(?:^|: )node ([\w-]+): /.exec(text)?.[1];
+  return known.find(([pattern]) => pattern.test(text))?.[1](named ?? node);
+}
+
+export const explainState = (sqlstate: string | null | undefined, node: string): Explanation | undefined =>
+  explain(`(${sqlstate})`, node);

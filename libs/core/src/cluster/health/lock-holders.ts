@@ -1,0 +1,78 @@
+/** Decides which of the locks on a node explain a problem, and names their holders. Pure. */
+import type { Explanation, Finding, LockedWork } from './problem.ts';
+
+/** A session that is in the way, and waits for nobody itself. */
+export interface LockHolder {
+  /** 0 for a prepared transaction. */
+  readonly pid: number;
+  readonly role: string | null;
+  readonly application: string | null;
+  /** The start of its transaction. Null if our role may not see it. */
+  readonly sinceMs: number | null;
+  /** Null if the lock is on a row, or is an advisory lock. */
+  readonly table: string | null;
+  readonly collection: string | null;
+  /** The application name of a session of pgquorum that waits for it at this moment. */
+  readonly waiter: string | null;
+  /** Its lock on the table keeps all writers out. */
+  readonly stopsWrites: boolean;
+  /** It had begun to write or lock rows before the changes of the collection were parked. */
+  readonly precedesParked: boolean;
+}
+
+const waiters: Readonly<Record<LockedWork, RegExp>> = {
+  heartbeat: /^pgquorum heartbeat/,
+  apply: /^pgquorum (apply|edge) /,
+  parked: /^pgquorum parked /,
+  topology: /^pgquorum topology/,
+};
+
+/** Our sessions wait only briefly and try again later. So at this moment there may be nobody who waits. */
+function wouldStop(holder: LockHolder, { mayWait, collection }: Finding): boolean {
+  switch (mayWait!) {
+    case 'heartbeat':
+      return false;
+    case 'apply':
+      return holder.collection === null && holder.stopsWrites;
+    case 'parked':
+      return holder.precedesParked;
+    case 'topology':
+      return holder.collection === (collection ?? null) && holder.table !== null;
+  }
+}
+
+const namedMax = 3;
+
+/** Returns undefined if no lock is in the way. */
+export function explainLock(finding: Finding, all: readonly LockHolder[]): Explanation | undefined {
+  const awaited = all.filter(
+    ({ waiter, collection }) =>
+      waiters[finding.mayWait!].test(waiter ?? '') &&
+      (collection === null || collection === (finding.collection ?? collection)),
+  );
+  const found = awaited.length > 0 ? awaited : all.filter((holder) => wouldStop(holder, finding));
+  const holders = [...new Map(found.map((holder) => [holder.pid, holder])).values()].toSorted(
+    (a, b) => (a.sinceMs ?? 0) - (b.sinceMs ?? 0),
+  );
+  const [first] = holders;
+  if (first === undefined) return undefined;
+  const more = holders.length > namedMax ? [`${holders.length - namedMax} more sessions hold locks`] : [];
+  return {
+    cause: 'lock',
+    why: `on node ${finding.node}, ${[...holders.slice(0, namedMax).map(describe), ...more].join('; ')}`,
+    next:
+      first.pid === 0
+        ? 'find the transaction in pg_prepared_xacts, and run commit prepared or rollback prepared'
+        : `let that transaction end, or end it there with select pg_terminate_backend(${first.pid})`,
+  };
+}
+
+function describe({ pid, role, application, sinceMs, table }: LockHolder): string {
+  const holds = `holds a lock${table === null ? '' : ` on table ${table}`}`;
+  if (pid === 0) return `a prepared transaction ${holds}`;
+  const since =
+    sinceMs === null
+      ? ' (grant pg_read_all_stats to the role of pgquorum to see since when)'
+      : `, in a transaction that began at ${new Date(sinceMs).toISOString()}`;
+  return `session ${pid} (role ${role ?? 'unknown'}, application "${application ?? ''}") ${holds}${since}`;
+}

@@ -1,0 +1,100 @@
+/** What health answers: each problem says what is wrong, since when, why, and the next step. Pure. */
+
+/** What is wrong. The codes are stable, and docs/operating/health.md explains each one. */
+export const problemCodes = [
+  'no_writable_node',
+  'node_unreachable',
+  'node_silent',
+  'node_read_only',
+  'node_disk_full',
+  'node_unfit',
+  'node_cannot_join',
+  'clock_drift',
+  'too_few_voters',
+  'no_leader',
+  'member_waiting',
+  'topology_behind',
+  'node_suspected',
+  'node_declared_down',
+  'node_returning',
+  'edge_down',
+  'edge_starting',
+  'edge_lagging',
+  'edge_resync',
+  'changes_parked',
+  'wal_over_budget',
+  'dead_letters',
+  'collection_paused',
+  'collection_behind',
+  'table_changed',
+  'table_inherited',
+  'rows_unversioned',
+  'index_broken',
+] as const;
+
+/** Why it is wrong, for programs. Several problems may have the same cause. */
+export const causes = [
+  'lock',
+  'disk_full',
+  'read_only',
+  'version',
+  'clock',
+  'permission',
+  'connection',
+  'no_replicator',
+  'other',
+] as const;
+
+export interface Explanation {
+  readonly cause: (typeof causes)[number];
+  readonly why: string;
+  readonly next: string;
+}
+
+export interface HealthProblem extends Explanation {
+  readonly code: (typeof problemCodes)[number];
+  /** The node that has the problem. For an edge, the node that receives the changes. */
+  readonly node?: string;
+  /** For an edge, the node that the changes come from. */
+  readonly origin?: string;
+  readonly collection?: string;
+  readonly what: string;
+  readonly since: string;
+}
+
+export interface Health {
+  readonly status: 'healthy' | 'degraded' | 'unavailable';
+  readonly healthyNodes: number;
+  readonly totalNodes: number;
+  readonly problems: readonly HealthProblem[];
+}
+
+/** The work that a lock of another session may hold up. */
+export type LockedWork = 'heartbeat' | 'apply' | 'parked' | 'topology';
+
+/** A problem before its time and its lock are looked up. */
+export interface Finding extends Omit<HealthProblem, 'since'> {
+  /** Undefined if no database knows it. */
+  readonly sinceMs?: number | undefined;
+  /** Tells problems apart that have the same code, nodes and collection. */
+  readonly object?: string;
+  /** Set if a lock on `node` may be the cause. If one is found, it replaces the explanation. */
+  readonly mayWait?: LockedWork | undefined;
+}
+
+/** Gives each finding its time. If no database knows the time, it is when the finding was first seen. */
+export class FirstSeen {
+  #atMs: ReadonlyMap<string, number> = new Map();
+
+  /** Forgets the findings that are gone. */
+  date(findings: readonly Finding[], nowMs: number): HealthProblem[] {
+    const atMs = new Map<string, number>();
+    const problems = findings.map(({ sinceMs, object, mayWait: _, what, cause, why, next, ...about }) => {
+      const key = JSON.stringify([about.code, about.node, about.origin, about.collection, object]);
+      atMs.set(key, sinceMs ?? this.#atMs.get(key) ?? nowMs);
+      return { ...about, what, since: new Date(atMs.get(key)!).toISOString(), cause, why, next };
+    });
+    this.#atMs = atMs;
+    return problems;
+  }
+}

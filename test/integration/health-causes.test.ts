@@ -1,0 +1,291 @@
+/** Health names the cause of each problem. The causes are real, on servers of this test. */
+import { execFile } from 'node:child_process';
+import { existsSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import type { INestApplicationContext } from '@nestjs/common';
+import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
+import pg from 'pg';
+import { decideOn, newestTopology } from '#core/cluster/control/store.pg.ts';
+import { collectionNamed } from '#core/cluster/control/topology.ts';
+import type { Health } from '#core/cluster/health/problem.ts';
+import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { listeningLogger } from '#testing/cluster.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.process.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { settingsFor, startGateway, type TestGateway } from './gateway-fixture.ts';
+import { GrpcClient } from './grpc-client.ts';
+import { healthOf, untilHealthy, untilProblem } from './health-fixture.ts';
+
+const cluster = 'causes';
+const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200', PGQUORUM_LAG_READY_MAX_MS: '2000' };
+let servers: Servers;
+let gateway: TestGateway;
+let replicator: INestApplicationContext;
+
+/** All trouble happens on n2. */
+const asSuper = <R extends object>(sql: string) => query<R>({ url: servers.nodes[1]!.superUrl }, sql);
+const addresses = () => settingsFor(servers.nodes, cluster).nodes!;
+const put = (name: string) =>
+  gateway.send('PUT', `/v1/collections/${name}`, {
+    body: { dimension: 1, shards: 16, index: { type: 'none' } },
+  });
+
+beforeAll(async () => {
+  servers = await startServers({ count: 2 });
+  gateway = await startGateway({ nodes: servers.nodes, cluster, env });
+  replicator = await startReplicator(settingsFor(servers.nodes, cluster, env), listeningLogger().logger);
+  await put('docs');
+  await gateway.sql(0, `insert into docs (id) values ('secret')`);
+  await eventually('n2 has the row', async () => (await gateway.sql(1, 'select from docs')).length === 1);
+});
+
+afterAll(async () => {
+  await replicator.close();
+  await gateway[Symbol.asyncDispose]();
+  await servers[Symbol.asyncDispose]();
+});
+
+beforeEach(() => untilHealthy(gateway));
+
+/** A session of another role on n2, with an open transaction. */
+async function holding(statement: string, application = 'billing') {
+  const client = new pg.Client({
+    connectionString: servers.nodes[1]!.superUrl,
+    application_name: application,
+  });
+  await client.connect();
+  const { rows } = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
+  await client.query(`begin; ${statement}`);
+  const { pid } = rows[0]!;
+  const named = `session ${pid} (role postgres, application "${application}") holds a lock`;
+  return { client, pid, named, [Symbol.asyncDispose]: () => client.end() };
+}
+
+/** Undoes a change at the end of the block. */
+async function changed(change: string, undo: string): Promise<AsyncDisposable> {
+  await asSuper(change);
+  return { [Symbol.asyncDispose]: async () => void (await asSuper(undo)) };
+}
+
+test('nobody looks for the holders of locks while nothing is wrong', async () => {
+  await using _ = await changed(`alter system set log_statement = 'all'`, 'alter system reset log_statement');
+  await asSuper('select pg_reload_conf()');
+  const log = (): string => readFileSync(servers.nodes[1]!.logFile, 'utf8');
+  await eventually('a healthy answer has asked for no lock', async () => {
+    const from = log().length;
+    const { status } = await healthOf(gateway);
+    const statements = log().slice(from);
+    return (
+      status === 'healthy' && /execute details/.test(statements) && !/execute lock holders/.test(statements)
+    );
+  });
+  await asSuper('alter system reset log_statement');
+  await asSuper('select pg_reload_conf()');
+});
+
+test('parked changes name who has locked their row, and never a statement or a row', async () => {
+  await using reader = await holding('select from docs', 'reports');
+  await using user = await holding(`select from docs where id = 'secret' for update`);
+  await gateway.sql(0, `update docs set metadata = '{"a": 1}'`);
+  const about = { code: 'changes_parked', node: 'n2', origin: 'n1' } as const;
+  const problem = await untilProblem(gateway, about);
+  expect(problem).toMatchObject({
+    cause: 'lock',
+    why: expect.stringContaining(user.named),
+    next: expect.stringContaining(`pg_terminate_backend(${user.pid})`),
+  });
+  expect(problem.why).not.toContain(reader.named);
+  expect(problem.why).toContain('grant pg_read_all_stats');
+  const [parked] = await asSuper<{ at: Date }>('select min(at) as at from pgquorum.parked');
+  expect(problem.since).toBe(parked!.at.toISOString());
+
+  await using _ = await changed(
+    'grant pg_read_all_stats to pgquorum',
+    'revoke pg_read_all_stats from pgquorum',
+  );
+  const began = (await user.client.query<{ now: Date }>('select now()')).rows[0]!.now.toISOString();
+  await eventually('it says since when', async () =>
+    (await untilProblem(gateway, about)).why.includes(began),
+  );
+  expect(JSON.stringify(await healthOf(gateway))).not.toMatch(/secret|for update/);
+  // Anybody may ask for readiness.
+  expect(JSON.stringify((await gateway.send('GET', '/readyz')).body)).not.toContain('billing');
+  using grpc = new GrpcClient(gateway.gateway.grpcPort);
+  const { problems } = (await grpc.call('Cluster', 'GetHealth', {})) as unknown as Health;
+  expect(problems).toContainEqual(expect.objectContaining({ ...about, cause: 'lock', since: problem.since }));
+});
+
+test('if the lock in the way is only wanted, the session is named that it waits for', async () => {
+  await using forgotten = await holding('select from docs', 'forgotten');
+  await using migration = await holding('select', 'migration');
+  migration.client.on('error', () => undefined); // it is closed while it waits
+  migration.client.query('lock table docs').catch(() => undefined);
+  await eventually(
+    'it waits',
+    async () =>
+      (await asSuper(`select pg_blocking_pids(${migration.pid}) intersect select array[${forgotten.pid}]`))
+        .length > 0,
+  );
+  await gateway.sql(0, `insert into docs (id) values ('behind')`);
+  const { why } = await untilProblem(gateway, { code: 'changes_parked', cause: 'lock' });
+  expect(why).toContain(forgotten.named);
+  expect(why).not.toContain(migration.named);
+});
+
+test('a lagging edge names the lock that stops it', async () => {
+  await using user = await holding('lock table pgquorum.progress in exclusive mode');
+  const { why } = await untilProblem(gateway, {
+    code: 'edge_lagging',
+    node: 'n2',
+    origin: 'n1',
+    cause: 'lock',
+  });
+  expect(why).toContain(`${user.named} on table pgquorum.progress`);
+});
+
+test('a collection that cannot be brought up to date names the lock on its table', async () => {
+  await using user = await holding('select from docs');
+  const { revision } = collectionNamed(await newestTopology(addresses()), 'docs');
+  const statement = { job: 'a job', sql: 'alter table public.docs add column note text' };
+  await decideOn(addresses(), { kind: 'alter-table', name: 'docs', revision, statement });
+  const problem = await untilProblem(gateway, { code: 'collection_behind', node: 'n2', collection: 'docs' });
+  expect(problem).toMatchObject({
+    cause: 'lock',
+    why: expect.stringContaining(`${user.named} on table docs`),
+  });
+  const [noted] = await asSuper<{ since: Date }>(
+    'select problem_since as since from pgquorum.carried_out where problem is not null',
+  );
+  expect(problem.since).toBe(noted!.since.toISOString());
+});
+
+test('a read-only database is named', async () => {
+  const set = async (to: string): Promise<void> => {
+    await asSuper(`alter system set default_transaction_read_only = ${to}`);
+    await asSuper('select pg_reload_conf()');
+  };
+  await set('on');
+  try {
+    const { why, since } = await untilProblem(gateway, {
+      code: 'node_read_only',
+      node: 'n2',
+      cause: 'read_only',
+    });
+    expect(why).toContain('default_transaction_read_only');
+    await untilProblem(gateway, { code: 'too_few_voters', cause: 'read_only' });
+    await untilProblem(gateway, { node: 'n2', origin: 'n1', cause: 'read_only' });
+    // No database knows when it began.
+    expect(await untilProblem(gateway, { code: 'node_read_only' })).toMatchObject({ since });
+  } finally {
+    await set('off');
+  }
+});
+
+test.each([
+  [
+    'an old pgvector',
+    `update pg_extension set extversion = '0.6.' || extversion where extname = 'vector'`,
+    `update pg_extension set extversion = substr(extversion, 5) where extname = 'vector'`,
+    'alter extension vector update',
+  ],
+  [
+    'a newer schema',
+    `insert into pgquorum.migration (number, name, checksum) values (999, 'later', '')`,
+    'delete from pgquorum.migration where number = 999',
+    'upgrade this process',
+  ],
+  [
+    'a newer schema that this process cannot read',
+    `insert into pgquorum.migration (number, name, checksum) values (999, 'later', '');
+     alter table pgquorum.index_check rename present to found`,
+    'delete from pgquorum.migration where number = 999; alter table pgquorum.index_check rename found to present',
+    'upgrade this process',
+  ],
+  [
+    'an older schema',
+    `create table last as select * from pgquorum.migration order by number desc limit 1;
+     delete from pgquorum.migration where number in (select number from last)`,
+    'insert into pgquorum.migration select * from last; drop table last',
+    'pgquorum migrate',
+  ],
+])('%s is named', async (_, change, undo, next) => {
+  await using _changed = await changed(change, undo);
+  const problem = await untilProblem(gateway, { code: 'node_unfit', node: 'n2', cause: 'version' });
+  expect(problem.next).toContain(next);
+});
+
+test('a missing privilege on a table is named', async () => {
+  await using _ = await changed('revoke insert on docs from pgquorum', 'grant insert on docs to pgquorum');
+  await gateway.sql(0, `insert into docs (id) values ('refused')`);
+  const problem = await untilProblem(gateway, { code: 'collection_paused', node: 'n2', collection: 'docs' });
+  expect(problem).toMatchObject({
+    cause: 'permission',
+    what: expect.stringContaining('denied for table docs'),
+  });
+  const [pause] = await asSuper<{ since: Date }>('select since from pgquorum.pause');
+  expect(problem.since).toBe(pause!.since.toISOString());
+});
+
+test('a role without REPLICATION is named, on the node and on the edge that it stops', async () => {
+  await using _ = await changed('alter role pgquorum noreplication', 'alter role pgquorum replication');
+  await asSuper('select pg_terminate_backend(active_pid) from pg_replication_slots');
+  const why = 'the role of pgquorum on node n2 lacks the attribute REPLICATION';
+  await untilProblem(gateway, { code: 'node_unfit', node: 'n2', cause: 'permission', why });
+  await untilProblem(gateway, { code: 'edge_down', node: 'n1', origin: 'n2', cause: 'permission', why });
+});
+
+test('pgquorum status prints each problem with its cause, and fails while there is one', async () => {
+  const run = (...args: string[]): Promise<{ code: number; out: string }> =>
+    new Promise((resolve) => {
+      execFile(
+        join(projectRoot, 'node_modules/.bin/node'),
+        [join(projectRoot, 'dist/apps/cli/src/main.js'), 'status', ...args],
+        { cwd: tmpdir(), env: { PATH: process.env['PATH'], PGQUORUM_NODES: JSON.stringify(addresses()) } },
+        (error, out) => resolve({ code: error === null ? 0 : Number(error.code), out }),
+      );
+    });
+  const json = await eventually(
+    'it succeeds',
+    async () => {
+      const answer = await run('--json');
+      return answer.code === 0 && answer.out;
+    },
+    { withinMs: 25000 },
+  );
+  expect(JSON.parse(json)).toMatchObject({ status: 'healthy', totalNodes: 2 });
+  await using _ = await changed('alter role pgquorum nologin', 'alter role pgquorum login');
+  const { code, out } = await run();
+  expect(code).toBe(1);
+  expect(out).toMatch(
+    /^degraded: 1 of 2 nodes are alive\n\nnode n2 cannot be reached: .*\n {2}code: +node_unreachable/,
+  );
+  expect(out).toMatch(
+    /since: 2.*Z\n {2}why: +node n2 refuses the login of pgquorum's role\n {2}next: +correct/,
+  );
+});
+
+const fullDevice = existsSync('/dev/full') ? 'available' : 'missing';
+
+// This test comes last, because the disk stays full.
+(fullDevice === 'available' ? test : test.skip)(
+  'a full disk is named, for changes and for requests',
+  async () => {
+    expect(await put('blobs')).toMatchObject({ status: 201 });
+    // A new file, which no session of the server has opened yet.
+    await asSuper('vacuum full blobs');
+    const [file] = await asSuper<{ path: string }>(`select pg_relation_filepath('blobs') as path`);
+    const path = join(servers.nodes[1]!.dataDir, file!.path);
+    rmSync(path);
+    symlinkSync('/dev/full', path);
+    await gateway.sql(0, `insert into blobs (id) values ('a')`);
+    const paused = await untilProblem(gateway, { code: 'collection_paused', collection: 'blobs' });
+    expect(paused).toMatchObject({ cause: 'disk_full', why: 'the disk of node n2 is full' });
+    // Some of these keys are written on n2 first.
+    const vectors = Array.from({ length: 40 }, (_, at) => ({ id: `k${at}`, embedding: [1] }));
+    await gateway.send('POST', '/v1/collections/blobs/vectors', { body: { vectors } });
+    await untilProblem(gateway, { code: 'node_disk_full', node: 'n2', cause: 'disk_full' });
+  },
+);

@@ -1,0 +1,110 @@
+/** What health says about the decisions of the cluster, while replicators and servers come and go. */
+import type { INestApplicationContext } from '@nestjs/common';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import pg from 'pg';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { listeningLogger } from '#testing/cluster.pg.ts';
+import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { settingsFor, startGateway, type TestGateway } from './gateway-fixture.ts';
+import { healthOf, untilHealthy, untilProblem } from './health-fixture.ts';
+
+const cluster = 'control';
+const env = {
+  PGQUORUM_HEARTBEAT_INTERVAL_MS: '300',
+  PGQUORUM_FAILURE_TIMEOUT_MS: '2500',
+  PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '900',
+  PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '1200',
+};
+let servers: Servers;
+let gateway: TestGateway;
+const replicators = new Map<string, INestApplicationContext>();
+
+async function start(...names: string[]): Promise<void> {
+  for (const name of names) {
+    const settings = settingsFor(servers.nodes, cluster, { ...env, PGQUORUM_REPLICATOR_NODES: name });
+    replicators.set(name, await startReplicator(settings, listeningLogger().logger));
+  }
+}
+
+async function stop(...names: string[]): Promise<void> {
+  await Promise.all(names.map((name) => replicators.get(name)!.close()));
+  for (const name of names) replicators.delete(name);
+}
+
+const store = () => new TopologyStore(settingsFor(servers.nodes, cluster).nodes!);
+
+beforeAll(async () => {
+  servers = await startServers({ count: 3 });
+  gateway = await startGateway({ nodes: servers.nodes, cluster, env });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1, shards: 1 } });
+  await start('n1', 'n2', 'n3');
+  await untilHealthy(gateway);
+});
+
+afterAll(async () => {
+  await stop(...replicators.keys());
+  await gateway[Symbol.asyncDispose]();
+  await servers[Symbol.asyncDispose]();
+});
+
+test('a node that cannot carry out a decision for long is named, with the lock in its way', async () => {
+  const user = new pg.Client({ connectionString: servers.nodes[2]!.url, application_name: 'a long write' });
+  await user.connect();
+  try {
+    await user.query('begin; lock table pgquorum.member_lock in row share mode');
+    await using decisions = store();
+    const { history, index } = await decisions.propose({ kind: 'describe-node', name: 'n1', zone: 'moved' });
+    const problem = await untilProblem(gateway, { code: 'topology_behind', node: 'n3', cause: 'lock' });
+    expect(problem.why).toContain('application "a long write") holds a lock on table pgquorum.member_lock');
+    expect(problem.since).toBe([...history.values()].find((decision) => decision.index === index)!.at);
+  } finally {
+    await user.end();
+  }
+  await untilHealthy(gateway);
+});
+
+test('a node that the leader has declared down is named, with the time of that decision', async () => {
+  await stop('n3');
+  await untilProblem(gateway, { code: 'node_silent', node: 'n3' });
+  await using decisions = store();
+  const { liveness } = await decisions.decide({ kind: 'note-liveness', name: 'n3', state: 'down' });
+  const { since } = liveness.get('3')!;
+  await untilProblem(gateway, { code: 'node_declared_down', node: 'n3', cause: 'no_replicator', since });
+});
+
+test('after a restart a member waits for the voter that has no replicator, and nobody leads', async () => {
+  await servers.nodes[1]!.restart();
+  const waiting = await untilProblem(gateway, { code: 'member_waiting', node: 'n2', cause: 'no_replicator' });
+  const [server] = await gateway.sql<{ started: Date }>(1, 'select pg_postmaster_start_time() as started');
+  expect(waiting).toMatchObject({
+    since: server!.started.toISOString(),
+    next: 'start the database and a replicator for n3',
+  });
+  expect(await untilProblem(gateway, { code: 'no_leader' })).toMatchObject({
+    what: expect.stringContaining('writes and reads go on'),
+    next: 'start the database and a replicator for n3',
+  });
+  await start('n3');
+  await using decisions = store();
+  await decisions.decide({ kind: 'note-liveness', name: 'n3', state: 'up' });
+  await untilHealthy(gateway);
+});
+
+test('without a majority of the voters health says that writes go on and decisions do not', async () => {
+  const beforeMs = Date.now();
+  await Promise.all([servers.nodes[1]!.stop(), servers.nodes[2]!.stop()]);
+  const problem = await untilProblem(gateway, { code: 'too_few_voters', cause: 'connection' });
+  expect(problem).toMatchObject({
+    what: expect.stringMatching(
+      /^only 1 of 3 voters can take part: writes and reads go on, but .* cannot be changed/,
+    ),
+    next: expect.stringContaining('bring back n2 or n3'),
+  });
+  expect(Date.parse(problem.since)).toBeGreaterThan(beforeMs - 1000);
+  const vectors = [{ id: 'a', embedding: [1] }];
+  expect(await gateway.send('POST', '/v1/collections/docs/vectors', { body: { vectors } })).toMatchObject({
+    status: 200,
+  });
+  expect((await healthOf(gateway)).status).toBe('degraded');
+});
