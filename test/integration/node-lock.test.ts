@@ -72,3 +72,25 @@ test('locks of a process may share a connection, and each of them is had once', 
   await Promise.all([afresh.release(), second.release()]);
   await eventually('nothing is left open', async () => (await sessions()).length === 0);
 });
+
+test('a shared connection does not keep a lock whose check has failed', async () => {
+  await using fresh = await freshNodes({ count: 1 });
+  const node = { ...fresh.nodes[0]!, weight: 1 };
+  const take = (name: 'watch' | 'control') =>
+    NodeLock.take(node, name, AbortSignal.timeout(60_000), { beside: true });
+  const other = await take('watch');
+  try {
+    await (await take('control'))!.release();
+    // The check locks a row. That needs this privilege, and a database that is not read-only.
+    await query(node, 'revoke update on pgquorum.lock from pgquorum');
+    await expect(take('control')).rejects.toMatchObject({ code: '42501' });
+    const held = await query(
+      node,
+      `select from pg_locks l join pg_database d on d.oid = l.database
+       where l.locktype = 'advisory' and d.datname = current_database()`,
+    );
+    expect(held).toHaveLength(1);
+  } finally {
+    await other!.release();
+  }
+});

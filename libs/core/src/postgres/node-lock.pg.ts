@@ -102,18 +102,19 @@ export class NodeLock {
   /** Returns null if another process has the lock. */
   static async #takeBeside(node: NodeAddress, resource: string): Promise<NodeLock | null> {
     const holder = await LockSession.on(node);
+    let taken: string | undefined;
     try {
       const key = await keyOf(holder, resource);
       if (await holder.tryLock(key)) {
+        taken = key;
         if (await counts(holder, resource, key)) return new NodeLock(holder, resource, key);
-        await holder.leave(key);
-        return null;
       }
     } catch (cause) {
-      await holder.leave();
+      // The session stays open for other locks, so it must not keep this one.
+      await holder.leave(taken);
       throw cause;
     }
-    await holder.leave();
+    await holder.leave(taken);
     return null;
   }
 
