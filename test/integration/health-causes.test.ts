@@ -247,14 +247,10 @@ test('pgquorum status prints each problem with its cause, and fails while there 
         (error, out) => resolve({ code: error === null ? 0 : Number(error.code), out }),
       );
     });
-  const json = await eventually(
-    'it succeeds',
-    async () => {
-      const answer = await run('--json');
-      return answer.code === 0 && answer.out;
-    },
-    { withinMs: 25000 },
-  );
+  const json = await eventually('it succeeds', async () => {
+    const answer = await run('--json');
+    return answer.code === 0 && answer.out;
+  });
   expect(JSON.parse(json)).toMatchObject({ status: 'healthy', totalNodes: 2 });
   await using _ = await changed('alter role pgquorum nologin', 'alter role pgquorum login');
   const { code, out } = await run();

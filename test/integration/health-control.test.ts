@@ -67,10 +67,13 @@ test('a node that cannot carry out a decision for long is named, with the lock i
 test('a node that the leader has declared down is named, with the time of that decision', async () => {
   await stop('n3');
   await untilProblem(gateway, { code: 'node_silent', node: 'n3' });
+  const { since } = await untilProblem(gateway, {
+    code: 'node_declared_down',
+    node: 'n3',
+    cause: 'no_replicator',
+  });
   await using decisions = store();
-  const { liveness } = await decisions.decide({ kind: 'note-liveness', name: 'n3', state: 'down' });
-  const { since } = liveness.get('3')!;
-  await untilProblem(gateway, { code: 'node_declared_down', node: 'n3', cause: 'no_replicator', since });
+  expect((await decisions.read()).liveness.get('3')).toMatchObject({ state: 'down', since });
 });
 
 test('after a restart a member waits for the voter that has no replicator, and nobody leads', async () => {
@@ -86,8 +89,6 @@ test('after a restart a member waits for the voter that has no replicator, and n
     next: 'start the database and a replicator for n3',
   });
   await start('n3');
-  await using decisions = store();
-  await decisions.decide({ kind: 'note-liveness', name: 'n3', state: 'up' });
   await untilHealthy(gateway);
 });
 

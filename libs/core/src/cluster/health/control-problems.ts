@@ -191,11 +191,15 @@ const judgements = {
 } as const;
 
 function judgedByLeader({ nodes }: Evidence, ofNodes: readonly Finding[]): Finding[] {
-  return (newestControl(nodes)?.nodes ?? []).flatMap(({ name, liveness }): Finding[] => {
-    if (liveness === null || liveness.state === 'up') return [];
-    const [code, text] = judgements[liveness.state];
+  // The status alone knows no times and no witnesses.
+  const judged =
+    newestControl(nodes)?.nodes.map(({ name, liveness }) => ({ name, ...liveness })) ??
+    nodes.map(({ name, liveness }) => ({ name, state: liveness, since: undefined }));
+  return judged.flatMap(({ name, state = 'up', since }): Finding[] => {
+    if (state === 'up') return [];
+    const [code, text] = judgements[state];
     const usual: Explanation =
-      liveness.state === 'returning'
+      state === 'returning'
         ? otherwise(
             'it still lacks changes that the other nodes have accepted while it was away',
             'wait; GET /v1/replication/lag shows how far it is',
@@ -207,7 +211,7 @@ function judgedByLeader({ nodes }: Evidence, ofNodes: readonly Finding[]): Findi
           };
     const { cause, why, next } =
       ofNodes.find((own) => own.node === name && absences.includes(own.code)) ?? usual;
-    const sinceMs = Date.parse(liveness.since);
+    const sinceMs = since === undefined ? undefined : Date.parse(since);
     return [{ code, node: name, what: `node ${name} ${text}`, sinceMs, cause, why, next }];
   });
 }
