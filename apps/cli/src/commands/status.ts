@@ -16,7 +16,7 @@ export const status: RunCommand = async (args) => {
     return 2;
   }
   const settings = readSettings();
-  const listed = nodesOf(settings);
+  const listed = await nodesOf(settings);
   const members = memberRows(await newestTopology(listed));
   const known = resolveNodes(listed, members).nodes.flatMap((address) => {
     const numbers = numberOf(address.name, members);
