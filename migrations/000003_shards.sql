@@ -30,7 +30,7 @@ create table pgquorum.shard_map (
 comment on table pgquorum.shard_map is
   'Which nodes hold each shard, for collections that not every node holds in full. Each node has a copy, and replaces'
   ' an entry only by one with a higher epoch.';
-comment on column pgquorum.shard_map.epoch is 'The place in the Raft log of the command that made the entry.';
+comment on column pgquorum.shard_map.epoch is 'Grows with each change of the entry, to its place in the Raft log.';
 comment on column pgquorum.shard_map.replicas is 'Names of nodes, the preferred one first.';
 comment on column pgquorum.shard_map.next is 'The replicas that the shard is moving to. Null while it does not move.';
 

@@ -2999,7 +2999,7 @@ COMMENT ON TABLE pgquorum.shard_map IS 'Which nodes hold each shard, for collect
 -- Name: COLUMN shard_map.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.shard_map.epoch IS 'The place in the Raft log of the command that made the entry.';
+COMMENT ON COLUMN pgquorum.shard_map.epoch IS 'Grows with each change of the entry, to its place in the Raft log.';
 
 --
 -- Name: COLUMN shard_map.replicas; Type: COMMENT; Schema: pgquorum; Owner: -

@@ -81,7 +81,7 @@ const histories = () =>
     return all[0]!.map(({ what }) => what);
   });
 
-test('collections are created, changed and dropped while a node is down, and its late changes enter no new one', async () => {
+test('collections come, change and go while a node is down, and its late changes enter no new one', async () => {
   for (const name of ['reborn', 'gone', 'changed']) expect(await put(name)).toMatchObject({ status: 201 });
   await leaderOf(places);
   // Nobody reads these rows from n3 before it goes down.

@@ -36,13 +36,14 @@ async function makeCollection(scene: Scene): Promise<void> {
   });
   const made = async (place: number): Promise<number> =>
     (await scene.query(place, 'select from pgquorum.collection')).length;
-  expect([await made(0), await made(1)]).toEqual([1, 0]);
+  // It is decided, so the second node may have created it by itself already.
+  expect(await made(0)).toBe(1);
   await scene.query(
     0,
     `insert into ${collection} (id, embedding) values ('early', array_fill(1, array[8])::vector)`,
   );
   gateway.start();
-  expect(await put(gateway)).toBe(201);
+  expect(await put(gateway)).toBe(200);
   await gateway.kill('SIGTERM');
 }
 

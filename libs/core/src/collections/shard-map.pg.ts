@@ -4,6 +4,7 @@ import { locks } from '../postgres/locks.ts';
 import { transactionBegunBy } from '../postgres/transaction.pg.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import { roleAfter, type ShardEntry, type ShardMap, type ShardRole } from '../model/shards/entry.ts';
+import { sqlStateOf, lockNotAvailable } from '../postgres/sqlstate.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -95,32 +96,45 @@ export async function putEntry(client: Client, entry: ShardEntry, role: ShardRol
 }
 
 /**
- * Writes the map in the transaction that creates the collection. The collection is still empty, so its replicas are
- * complete at once.
+ * Writes the map in the transaction that creates the collection. A replica gets all rows, by the change logs or by a
+ * copy of the whole collection. A node to which a shard is moving gets them by that move.
  */
 export async function putMap(client: Client, me: string, map: ShardMap): Promise<void> {
-  for (const entry of map) await putEntry(client, entry, entry.replicas.includes(me) ? 'replica' : 'none');
+  for (const entry of map) {
+    const role = entry.replicas.includes(me)
+      ? 'replica'
+      : entry.next?.includes(me) === true
+        ? 'joining'
+        : 'none';
+    await putEntry(client, entry, role);
+  }
 }
 
 const begin = `begin isolation level read committed; set local lock_timeout = '2s'`;
 
 /**
  * Stores those entries that are newer than the ones on this node, and returns them. Each entry has its own transaction,
- * because writers hold locks on the roles.
+ * because writers hold locks on the roles. If one of them does so for long, this throws after it has done the others.
  */
 export async function adoptEntries(client: Client, me: string, entries: ShardMap): Promise<ShardEntry[]> {
   const known = new Map((await readMaps(client)).map((entry) => [placeOf(entry), entry.epoch]));
   const taken: ShardEntry[] = [];
+  const locked: unknown[] = [];
   for (const entry of entries) {
     if ((known.get(placeOf(entry)) ?? Infinity) >= entry.epoch) continue;
-    await transactionBegunBy(client, begin, async () => {
-      const here = await lockEntry(client, entry);
-      if (here !== null && here.entry.epoch < entry.epoch) {
+    try {
+      await transactionBegunBy(client, begin, async () => {
+        const here = await lockEntry(client, entry);
+        if (here === null || here.entry.epoch >= entry.epoch) return;
         await putEntry(client, entry, roleAfter(me, { role: here.role, epoch: here.entry.epoch }, entry));
         taken.push(entry);
-      }
-    });
+      });
+    } catch (cause) {
+      if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+      locked.push(cause);
+    }
   }
+  if (locked.length > 0) throw locked[0];
   return taken;
 }
 

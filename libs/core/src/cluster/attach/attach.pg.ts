@@ -19,6 +19,7 @@ import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../collections/change.pg.ts';
 import { dropEarlier, sessionRole, noteCarriedOut } from '../collections/carry-out.pg.ts';
+import type { LiveCollection } from '../control/topology.ts';
 import { judge, type Refusal } from './attach-refusals.ts';
 import type { AttachRequest, Merge } from './attach-request.ts';
 import { attachedDefinition, attachedTable } from './attached-definition.ts';
@@ -96,10 +97,13 @@ export async function previewAttach(options: AttachOptions): Promise<AttachPrevi
   return { created: plan.missing, warnings: plan.warnings, rows };
 }
 
-/** Takes no locks, because a request that is refused must not block anybody. */
+/** Changes nothing. Locks no table of users, because a request that is refused must not block anybody. */
 async function examine(options: AttachOptions): Promise<{ plan: Plan; rows: RowReport | null }> {
-  const found = await changing({ ...options, needsAll }, (change) => lookAtAll(change, options));
-  const plan = check(options, found);
+  const { found, plan } = await changing({ ...options, needsAll }, async (change) => {
+    const all = await lookAtAll(change, options);
+    change.discard();
+    return { found: all, plan: check(options, all, change.decided.live) };
+  });
   const compared = comparedNodes(found);
   if (compared.length < 2 || (options.request.merge !== null && !options.request.dryRun))
     return { plan, rows: null };
@@ -135,7 +139,7 @@ async function lookAtAll(change: OpenChange, options: AttachOptions): Promise<Fo
   const found: Found[] = [];
   for (const { name } of options.nodes) {
     const { client, node } = change.open.find((one) => one.name === name)!;
-    await dropEarlier(client, decided);
+    await dropEarlier(client, decided, 'late');
     found.push(await look(client, node, options));
   }
   return found;
@@ -201,7 +205,11 @@ interface Plan {
   readonly warnings: readonly string[];
 }
 
-function check({ name, request }: AttachOptions, found: readonly Found[]): Plan {
+function check(
+  { name, request }: AttachOptions,
+  found: readonly Found[],
+  decided: LiveCollection | null,
+): Plan {
   refuseUnknown(request.merge, found);
   const inspected = found.map((one) => one.inspected);
   const { refusals, warnings } = judge(name, request, inspected);
@@ -226,21 +234,17 @@ function check({ name, request }: AttachOptions, found: readonly Found[]): Plan 
   // If an attach was interrupted, a table that it has created may not have its vector indexes yet. So take a table that
   // has them, if there is one.
   const like = tables.find(({ indexes }) => indexes.some(isVectorIndex)) ?? tables[0]!;
-  const known = found.find(({ existing }) => existing !== null)?.existing?.definition;
+  const known = decided?.definition;
   const definition =
     way === 'refill' ? known! : attachedDefinition(like, request, way === 'anew' ? undefined : known);
-  for (const { existing, node } of found)
-    if (
-      way !== 'anew' &&
-      existing !== null &&
-      (!sameDefinition(existing.definition, definition) ||
-        existing.table.schema !== like.schema ||
-        existing.table.table !== like.name)
-    )
-      throw new PgquorumError(
-        'collection_exists',
-        `collection ${name} has a different definition on node ${node.name}`,
-      );
+  if (
+    way !== 'anew' &&
+    decided !== null &&
+    (!sameDefinition(decided.definition, definition) ||
+      decided.table.schema !== like.schema ||
+      decided.table.table !== like.name)
+  )
+    throw new PgquorumError('collection_exists', `collection ${name} has a different definition`);
   const missing = inspected.filter(({ table }) => table === null).map(({ node }) => node);
   const isOwn = way === 'refill' && definition.attached === undefined;
   const why = missing.length > 0 && !isOwn ? notCreatable(like) : [];
@@ -294,7 +298,7 @@ async function install(
   change: OpenChange,
   found: readonly Found[],
 ): Promise<AttachOutcome> {
-  const plan = check(options, found);
+  const plan = check(options, found, change.decided.live);
   const { way, definition, like, warnings } = plan;
   const { merge } = options.request;
   const table = attachedTable(options.name, like, definition);

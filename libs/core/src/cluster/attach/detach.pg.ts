@@ -17,7 +17,7 @@ import { readCollection } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import type { TableName } from './existing-table.ts';
 import { indexIfEmpty } from './later-indexes.pg.ts';
-import { countOpen, keepLosers } from './losers-table.pg.ts';
+import { countOpen } from './losers-table.pg.ts';
 
 export interface DetachOptions extends CollectionRequest {
   /** A table that is created on each node for the losing rows of open conflicts. */
@@ -34,7 +34,7 @@ export function detachCollection(options: DetachOptions): Promise<void> {
       throw new PgquorumError('not_attached', `collection ${name}`);
     const holders: { client: pg.Client; table: CollectionTable }[] = [];
     for (const { client, node } of change.open) {
-      await dropEarlier(client, change.decided);
+      await dropEarlier(client, change.decided, 'late');
       const table = await lockAttached(client, node, name);
       if (table !== null) holders.push({ client, table });
     }
@@ -43,8 +43,8 @@ export function detachCollection(options: DetachOptions): Promise<void> {
         holders.map(({ client }) => client),
         name,
       );
-    else for (const { client, table } of holders) await keepLosers(client, table, losers);
-    await change.make({ kind: 'drop-collection', epoch: change.nextEpoch });
+
+    await change.make({ kind: 'drop-collection', epoch: change.nextEpoch, losers });
     for (const { client, table } of holders)
       await indexIfEmpty(client, { schema: table.schema, name: table.table });
   });

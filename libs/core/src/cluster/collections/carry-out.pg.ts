@@ -14,18 +14,22 @@ import {
   installStatements,
   createTableStatements,
 } from '../../collections/install.ts';
-import { forgetCollection } from '../../collections/forget.pg.ts';
+import { forgetCollection, beginAnew } from '../../collections/forget.pg.ts';
 import { checkTextSearch, refusedText } from '../../collections/text-search.pg.ts';
 import { triggerFunctions } from '../../collections/trigger.ts';
 import { putMap } from '../../collections/shard-map.pg.ts';
 import { definedIndexes, createIndex } from '../../collections/indexes.ts';
-import { quoteTable } from '../../postgres/identifier.ts';
+import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { DecidedCollection, LiveCollection } from '../control/topology.ts';
 import { runAll, tableLike, additionsOf } from '../membership/own-tables.pg.ts';
+import { keepLosers } from '../attach/losers-table.pg.ts';
+
+/** The reason of the pause while a node copies a collection that it has created late. */
+export const createdLate = 'the collection was created while this node could not take part';
 
 export interface CarriedOut {
   readonly epoch: number;
@@ -74,24 +78,58 @@ export async function carryOutCollection(
   const { name, live } = decided;
   const done = await readCarriedOut(client, name);
   if (done.revision >= decided.revision) return;
-  await dropEarlier(client, decided);
+  await dropEarlier(client, decided, carrying.when);
   const here = await readCollection(client, name);
   if (live !== null) {
     const ran = here === null ? await create(client, { ...decided, live }, carrying) : done.statements;
     if (here !== null && !sameDefinition(here.definition, live.definition))
       await redefine(client, here, live.definition);
-    for (const { sql } of live.statements.slice(ran)) await client.query(sql);
+    const missed = live.statements.slice(ran);
+    if (missed.length > 0 && !(await hasItsTable(client, name)))
+      throw new PgquorumError(
+        'table_changed',
+        `the table of ${name} was dropped, renamed or replaced on node ${carrying.node}`,
+      );
+    for (const { sql } of missed) await client.query(sql);
   }
   await noteCarriedOut(client, decided);
 }
 
-/** Drops or detaches the collection of this node if it is an earlier one of the name. */
-export async function dropEarlier(client: pg.Client, { name, epoch }: DecidedCollection): Promise<void> {
+/**
+ * Drops or detaches the collection of this node if it is an earlier one of the name. Any time may have passed since a
+ * decision that is carried out late. So a table is then dropped only if it is still ours, and not wanted again.
+ */
+export async function dropEarlier(
+  client: pg.Client,
+  decided: DecidedCollection,
+  when: Carrying['when'],
+): Promise<void> {
+  const { name, epoch, live, losers = null } = decided;
   const here = await readCollection(client, name);
   if (here === null || here.epoch >= epoch) return;
-  const isOwn = here.definition.attached === undefined;
-  await runAll(client, isOwn ? dropStatements(here.table) : detachStatements(here.table));
-  await forgetCollection(client, name);
+  const { table, definition } = here;
+  const isAttachedAgain =
+    live?.definition.attached !== undefined &&
+    live.table.schema === table.schema &&
+    live.table.table === table.table;
+  const isDropped =
+    definition.attached === undefined &&
+    !isAttachedAgain &&
+    (when === 'now' || (await hasItsTable(client, name)));
+  if (definition.attached !== undefined && losers !== null && !isAttachedAgain)
+    await keepLosers(client, table, losers);
+  await runAll(client, isDropped ? dropStatements(table) : detachStatements(table));
+  await (isAttachedAgain ? beginAnew(client, name) : forgetCollection(client, name));
+}
+
+/** False if the name of the collection's table leads to another table, or to none. */
+async function hasItsTable(client: pg.Client, name: string): Promise<boolean> {
+  const { rowCount } = await client.query(
+    `select from pgquorum.collection c
+     where c.name = $1 and c.relation = to_regclass(format('%I.%I', c.table_schema, c.table_name))`,
+    [name],
+  );
+  return rowCount === 1;
 }
 
 export const sessionRole = async (client: pg.Client): Promise<string> =>
@@ -130,7 +168,7 @@ async function create(client: pg.Client, decided: Live, carrying: Carrying): Pro
   if (when === 'late')
     await client.query(
       `insert into pgquorum.pause as p (collection, origin, missed, code, reason)
-       select $1, s.origin, true, 'position_lost', 'the collection was created while this node could not take part'
+       select $1, s.origin, true, 'position_lost', ${quoteText(createdLate)}
        from pgquorum.source s where s.log <> 'capture'
        on conflict (collection, origin, missed) do update set times = p.times + 1`,
       [name],

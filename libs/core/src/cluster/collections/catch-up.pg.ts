@@ -20,10 +20,15 @@ export interface CatchUpOptions {
   readonly node: string;
   readonly peers: readonly NodeAddress[];
   readonly logger: Logger;
+  /** For a caller that repeats this: collection and revision -> the time before which it is not tried again. */
+  readonly resting?: Map<string, number> | undefined;
 }
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
 const begin = `begin; set local lock_timeout = '1s'`;
+
+/** A statement that fails may have locked its table for long. It is tried again after so many times that time. */
+const restFactor = 10;
 
 /** Returns false if a collection is still behind. */
 export async function catchUpCollections(
@@ -43,10 +48,17 @@ export async function catchUpCollections(
   await using peers = new Sessions(options.peers, peerConnection);
   let isDone = true;
   for (const decided of behind) {
+    const attempt = `${decided.name} ${decided.revision}`;
+    const beganMs = performance.now();
+    if (beganMs < (options.resting?.get(attempt) ?? 0)) {
+      isDone = false;
+      continue;
+    }
     try {
       await catchUp(client, decided, { ...options, sessions: peers });
     } catch (cause) {
       if (isUnreachable(cause)) throw cause;
+      options.resting?.set(attempt, beganMs + restFactor * (performance.now() - beganMs));
       await noteProblem(client, decided, cause, options);
       isDone = false;
     }

@@ -268,17 +268,26 @@ export class OpenChange {
     return { ...change, name, revision };
   }
 
+  /** Nothing of what was done so far is committed. */
+  discard(): void {
+    this.open = [];
+  }
+
+  /** A node that is lost now does not keep the others from committing what is decided. */
   async commit(): Promise<void> {
-    for (const one of this.open)
-      await this.onEach(
-        async ({ client }) => {
-          await client.query('commit');
-          failpoint('collections-committed');
-          // With this the node knows of the decision, even if its Raft member does not run.
-          await storeTopology(client, this.#topology);
-        },
-        [one],
-      );
+    const failures: unknown[] = [];
+    for (const { client } of this.open)
+      try {
+        await client.query('commit');
+        failpoint('collections-committed');
+        // With this the node knows of the decision, even if its Raft member does not run.
+        await storeTopology(client, this.#topology);
+      } catch (cause) {
+        if (!isConnectionError(cause)) throw cause;
+        failures.push(cause);
+      }
+    const isEnough = this.#options.needsAll === undefined && failures.length < this.open.length;
+    if (failures.length > 0 && !isEnough) throw failures[0];
   }
 }
 

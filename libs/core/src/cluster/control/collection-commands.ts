@@ -28,7 +28,7 @@ export type CollectionChange =
     }
   | { readonly kind: 'change-collection'; readonly definition: CollectionDefinition }
   | { readonly kind: 'alter-table'; readonly statement: DecidedStatement }
-  | { readonly kind: 'drop-collection'; readonly epoch: number };
+  | ({ readonly kind: 'drop-collection'; readonly epoch: number } & Pick<DecidedCollection, 'losers'>);
 
 export type CollectionCommand = CollectionChange & { readonly name: string; readonly revision: number };
 
@@ -58,7 +58,7 @@ export function changedCollection(topology: Topology, command: CollectionCommand
     case 'alter-table':
       return { ...next, live: { ...live, statements: [...live.statements, command.statement] } };
     case 'drop-collection':
-      return { ...next, epoch: command.epoch, live: null };
+      return { ...next, epoch: command.epoch, losers: command.losers ?? null, live: null };
     default:
       return unreachable(command);
   }
@@ -85,6 +85,15 @@ function created(
     throw new PgquorumError(
       'not_ready',
       `node ${preparing.name} does not receive the changes of the others yet`,
+    );
+  // It is being closed to writes, table by table.
+  const leaving = presentNodes(topology).find(
+    ({ role, change }) => change === 'leaving' && role !== 'witness',
+  );
+  if (leaving !== undefined)
+    throw new PgquorumError(
+      'not_ready',
+      `node ${leaving.name} is being removed: create collections afterwards`,
     );
   refuseLeaving(topology, replicas.flat());
   const map = replicas.map((names, shard) => ({

@@ -207,7 +207,7 @@ const anyCommand: fc.Arbitrary<(topology: Topology) => Command> = fc.oneof(
   })),
 );
 
-test('after any commands no number is used twice, a node stays, and snapshots and tables give the same topology', () => {
+test('no number is used twice, a node stays, and snapshots and tables give the same topology', () => {
   fc.assert(
     fc.property(fc.array(anyCommand, { maxLength: 40, size: 'max' }), (commands) => {
       let topology = founded;

@@ -20,6 +20,7 @@ import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
 import { isUnreachable, sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
+import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
 import { type MemberStatus, latestStatus, beginLog, readMemberStatus, readTopology } from './tables.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { StandIns } from './stand-ins.pg.ts';
@@ -51,6 +52,7 @@ const decidedSql = `select from pgquorum.topology_part p where p.kind = 'history
 
 export class TopologyStore implements AsyncDisposable {
   readonly #connections: ControlConnections;
+  readonly #given: readonly string[];
   readonly #standIns: StandIns;
   /** Without the nodes that have failed, so that nothing waits for them twice. */
   readonly #nodes: Map<string, NodeAddress>;
@@ -60,6 +62,7 @@ export class TopologyStore implements AsyncDisposable {
   /** Any node of the cluster is enough. The topology has the addresses of the others. */
   constructor(nodes: readonly (NodeAddress | { readonly address: NodeAddress })[]) {
     const addresses = nodes.map((node) => ('address' in node ? node.address : node));
+    this.#given = addresses.map(({ name }) => name);
     this.#connections = new ControlConnections(addresses);
     this.#standIns = new StandIns(this.#connections);
     this.#nodes = new Map(addresses.map((address) => [address.name, address]));
@@ -138,10 +141,20 @@ export class TopologyStore implements AsyncDisposable {
   /**
    * Begins a new Raft group with the voters that can be reached, and decides one command in it. This is the way out if
    * a majority is gone for good. What only the missing voters had stored is lost. They must never run as a group again.
-   * The caller holds the membership lock of the remaining nodes.
+   * All nodes that the store was given must answer. The caller holds their locks for membership and collections.
    */
   async decideWithoutMajority(command: Command, by = itself): Promise<void> {
+    await this.#standIns.stop();
+    // The old members must decide nothing more that the new group would not know.
+    for (const { client, member } of await this.#reachAll())
+      await new PostgresRaftStorage({ client }, member).open();
     const reached = await this.#reachAll();
+    const missing = this.#given.filter((name) => !reached.some((one) => one.name === name));
+    if (missing.length > 0)
+      throw new PgquorumError(
+        'replicas_unavailable',
+        `a new Raft group needs ${missing.join(', ')} too${this.#whyNot()}`,
+      );
     // Beyond everything that the old group may have in its logs.
     const leap = 1_000_000;
     const proposal = {
@@ -163,10 +176,14 @@ export class TopologyStore implements AsyncDisposable {
       term: Math.max(...reached.map(({ term }) => term)) + leap,
       voters: wanted.length > 0 ? wanted : members,
     };
-    await this.#standIns.stop();
     for (const { client, member } of reached) await beginLog(client, topology, { ...group, member });
     this.#known = topology;
     await this.spread();
+  }
+
+  /** Throws `replicas_unavailable` if too few voters can be reached. For callers that have much to do first. */
+  async requireMajority(): Promise<void> {
+    await this.#voting();
   }
 
   /** The status of all nodes and witnesses that can be reached. */
@@ -201,7 +218,7 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   /** Throws at once if too few voters can be reached. */
-  async #runningMajority(): Promise<ReachedMember[]> {
+  async #voting() {
     const reached = await this.#reachAll();
     const { voters } = latestStatus(reached.filter((one) => one.voters.length > 0)) ?? {
       voters: [] as number[],
@@ -215,6 +232,12 @@ export class TopologyStore implements AsyncDisposable {
           this.#whyNot() +
           (voters.length === 2 ? witnessAdvice : ''),
       );
+    return { reached, voting, isMajority };
+  }
+
+  /** Returns the nodes at which to propose. */
+  async #runningMajority(): Promise<ReachedMember[]> {
+    const { reached, voting, isMajority } = await this.#voting();
     const running = reached.filter(({ isRunning }) => isRunning);
     // A member whose server was restarted needs the answers of most others. So all voters must run if none leads.
     if (isMajority(voting.filter(({ isRunning, leader }) => isRunning && leader !== null))) return running;

@@ -64,12 +64,14 @@ export interface LiveCollection {
 export interface DecidedCollection {
   readonly name: string;
   /**
-   * Tells collections of the same name apart. It is 0 for the first one, and each drop raises it to its own place in
-   * the log. Every version of a row has it, so changes carry it.
+   * Tells collections of the same name apart. It is 0 for the first one, and each drop raises it above the index
+   * of the topology on which the drop was based. Every version of a row has it, so changes carry it.
    */
   readonly epoch: number;
   /** Counts the commands for this name, except those that move shards. */
   readonly revision: number;
+  /** Where each node keeps the losing rows of open conflicts when it detaches the last table of this name. */
+  readonly losers?: { readonly schema: string; readonly name: string } | null;
   /** Null after a drop. */
   readonly live: LiveCollection | null;
 }

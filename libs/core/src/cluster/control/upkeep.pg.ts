@@ -9,12 +9,12 @@ import { type Turns, every } from '../../platform/turns.process.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { answered } from '../../postgres/answered.pg.ts';
-import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
-import { catchUpCollections } from '../collections/catch-up.pg.ts';
+import { sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
+import { catchUpCollections, type CatchUpOptions } from '../collections/catch-up.pg.ts';
 import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
 import { newestTopology, TopologyStore } from './store.pg.ts';
-import { readTopology, readMemberStatus, storeTopology } from './tables.pg.ts';
+import { readTopology, readMemberStatus } from './tables.pg.ts';
 import { type Topology, nodeNamed } from './topology.ts';
 
 export interface UpkeepOptions {
@@ -39,13 +39,15 @@ const afterProblemMs = 2000;
 export async function runTopologyUpkeep(options: UpkeepOptions, turns: Turns): Promise<void> {
   const { node, isBehind } = options;
   await using checks = WorkChecks.on(node.address);
+  const resting = new Map<string, number>();
   await every(turns, async () => {
     if (!isBehind() && !(await checks.isAny(hasWorkSql))) return;
     // A statement may have to rewrite a large table.
     const connection = { application: carryingOut.application, signal: turns.signal };
     const isDone = await withConnection(node.address, connection, (client) =>
-      answered([{ node: node.address, client }], () => catchUp(client, options)),
+      answered([{ node: node.address, client }], () => catchUp(client, options, resting)),
     );
+    if (isDone) resting.clear();
     return isDone ? turns.everyMs : afterProblemMs;
   });
 }
@@ -53,10 +55,11 @@ export async function runTopologyUpkeep(options: UpkeepOptions, turns: Turns): P
 async function catchUp(
   client: pg.Client,
   { node, nodes, isBehind, logger }: UpkeepOptions,
+  resting: Map<string, number>,
 ): Promise<boolean> {
   const topology = isBehind() ? await newestTopology(nodes) : await readTopology(client);
   const peers = nodes.filter(({ name }) => name !== node.name).map(({ address }) => address);
-  const isDone = await carryOutAll(client, topology, { peers, logger });
+  const isDone = await carryOutAll(client, topology, { peers, logger, resting });
   if (isDone)
     await client.query('update pgquorum.topology set carried_out = $1 where carried_out < $1', [
       topology.index,
@@ -69,19 +72,23 @@ async function catchUp(
   return isDone;
 }
 
-/** Returns false if a collection could not be brought up to date. The reason is in pgquorum.carried_out. */
+/** Returns false if something has to wait. For a collection, the reason is in pgquorum.carried_out. */
 export async function carryOutAll(
   client: pg.Client,
   topology: Topology,
-  { peers, logger }: { readonly peers: readonly NodeAddress[]; readonly logger: Logger },
+  options: Omit<CatchUpOptions, 'node'>,
 ): Promise<boolean> {
   const status = await readMemberStatus(client);
   const self = topology.nodes.get(String(status?.member));
   if (self === undefined || self.removed) return true;
-  await storeTopology(client, topology);
-  const isDone = await catchUpCollections(client, topology, { node: self.name, peers, logger });
-  await carryOutPlacement(client, topology, self.member);
-  return isDone;
+  const isPlaced = await carryOutPlacement(client, topology, self.member).then(
+    () => true,
+    (cause: unknown) => {
+      if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+      return false;
+    },
+  );
+  return (await catchUpCollections(client, topology, { ...options, node: self.name })) && isPlaced;
 }
 
 /** Proposes what the topology does not know yet about the node of `client`. */

@@ -14,10 +14,12 @@ import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
-import { newestTopology, TopologyStore } from '../control/store.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { TopologyStore } from '../control/store.pg.ts';
 import { collectionNamed, type DecidedCollection } from '../control/topology.ts';
 import { changedCollection } from '../control/collection-commands.ts';
 import { carryOutCollection } from '../collections/carry-out.pg.ts';
+import { readTopology } from '../control/tables.pg.ts';
 import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
@@ -54,21 +56,28 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
     // Do not wait for parked keys. They may be parked until the statement has run.
     await caughtUp(await markNow(open), open, { collection: name, keys: [], ...patience });
   }
+  {
+    await using store = new TopologyStore(options.nodes);
+    await store.requireMajority();
+  }
   await lockAll(inLockOrder(open), options);
-  const topology = await newestTopology(options.nodes);
+  const topologies = await settled(open.map(({ client }) => readTopology(client)));
+  const topology = topologies.reduce((a, b) => (b.index > a.index ? b : a));
   const decided = collectionNamed(topology, name);
   if (hasStatement(decided, job.id)) return void (await rollBack(open));
   const statement = { job: job.id, sql: options.statement };
   const command = { kind: 'alter-table', name, revision: decided.revision, statement } as const;
   const next = changedCollection(topology, command);
-  await runAll(open, options, async ({ name: node, client }) => {
+  const run = async ({ name: node, client }: OpenNode): Promise<void> => {
     await carryOutCollection(client, decided, { node, when: 'late' });
     await carryOutCollection(client, next, { node, when: 'late' });
+  };
+  await runAll(open, options, run, async () => {
+    job.signal.throwIfAborted();
+    place.committing = true;
+    await using store = new TopologyStore(options.nodes);
+    await store.propose(command);
   });
-  job.signal.throwIfAborted();
-  place.committing = true;
-  await using store = new TopologyStore(options.nodes);
-  await store.propose(command);
   for (const { client } of open) {
     await client.query('commit').catch(() => undefined); // the statement is decided, so the node runs it again
     failpoint('ddl-committed');
@@ -112,6 +121,7 @@ async function runAll(
   todo: readonly OpenNode[],
   options: AlterOptions,
   run: (node: OpenNode) => Promise<void>,
+  decide: () => Promise<void>,
 ): Promise<void> {
   const waiting: NodeJS.Timeout[] = [];
   try {
@@ -123,11 +133,12 @@ async function runAll(
       const stayAwake = (): void => void client.query('select').catch(() => undefined); // checked at the end
       waiting.push(setInterval(stayAwake, options.awakeEveryMs ?? awakeEveryMs));
     });
+    // A node that was lost in the meantime has rolled back. Then no node commits.
+    await onEach(todo, ({ client }) => client.query('select'));
+    await decide();
   } finally {
     for (const timer of waiting) clearInterval(timer);
   }
-  // A node that was lost in the meantime has rolled back. Then no node commits.
-  await onEach(todo, ({ client }) => client.query('select'));
 }
 
 /** Runs `work` on all nodes at once. If it fails on one node, all nodes roll back. */

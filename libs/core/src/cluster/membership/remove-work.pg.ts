@@ -41,6 +41,8 @@ import type { Logger } from '../../platform/observability/logger.process.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
+import { inLockOrder, locks } from '../../postgres/locks.ts';
+import { lockBriefly } from '../../collections/catalog.pg.ts';
 import { emptyNode } from '../shards/empty.pg.ts';
 import { giveShards, takeBackMoves, type SpreadOptions } from '../shards/spread.pg.ts';
 import type { PlacementSettings } from '../topology/shard-placement.ts';
@@ -52,6 +54,7 @@ import { nodeNamed, type TopologyNode } from '../control/topology.ts';
 import { carryOutPlacement } from '../control/carry-out.pg.ts';
 import { storeTopology, readTopology } from '../control/tables.pg.ts';
 import { checkRemovedBy } from '../control/node-commands.ts';
+import type { Command } from '../control/decide.ts';
 import { closeNode, openNode } from './close.pg.ts';
 import { compareAll, hasApplied, nothingAside, type HandOverOptions } from './hand-over.pg.ts';
 import { leaveTables } from './left.pg.ts';
@@ -233,13 +236,29 @@ class Removal {
         await on(one, async (client) => tellNews(store, client, await store.read()));
       await store.decide(command);
     } catch (cause) {
-      if (!lost || !isPgquorumError(cause) || cause.code !== 'replicas_unavailable') throw cause;
-      // All remaining nodes answer, and yet they cannot decide. So the majority was lost with the node.
-      this.#options.logger.warn({ node, err: cause }, 'the remaining nodes begin a new Raft group');
-      await using remaining = new TopologyStore(survivors);
-      await withMembershipLocks(addressesOf(survivors), () => remaining.decideWithoutMajority(command));
+      if (!lost || !isUndecided(cause)) throw cause;
+      await this.#markWithoutMajority(survivors, command);
     }
     failpoint('removal-marked');
+  }
+
+  /** All remaining nodes answer, and yet they could not decide. Unless they were only slow, the majority is lost. */
+  async #markWithoutMajority(survivors: readonly ClusterNode[], command: Command): Promise<void> {
+    await withMembershipLocks(addressesOf(survivors), async (open) => {
+      await using store = new TopologyStore(survivors);
+      try {
+        await store.decide(command);
+      } catch (cause) {
+        if (!isUndecided(cause)) throw cause;
+        this.#options.logger.warn(
+          { node: this.#given.node, err: cause },
+          'the remaining nodes begin a new Raft group',
+        );
+        for (const { client } of inLockOrder(open))
+          await lockBriefly(client, () => client.query(`select pg_advisory_lock(${locks.collections})`));
+        await store.decideWithoutMajority(command);
+      }
+    });
   }
 
   /** The node may not be marked yet, neither by this job nor by another one. */
@@ -356,6 +375,9 @@ async function lockOwnEntry(client: pg.Client, name: string): Promise<TopologyNo
   if (node === undefined) throw new PgquorumError('node_removed', `node ${name}`);
   return node;
 }
+
+const isUndecided = (cause: unknown): boolean =>
+  isPgquorumError(cause) && cause.code === 'replicas_unavailable';
 
 const addressesOf = (nodes: readonly ClusterNode[]): NodeAddress[] => nodes.map(({ address }) => address);
 

@@ -20,7 +20,7 @@ export interface Followed {
   readonly started: string;
   /**
    * Since the last start of the server, the database was confirmed as the one that its peers remember. No resync is
-   * running or needed.
+   * running or needed, and no new collection is being copied.
    */
   readonly whole: boolean;
   /** Its replicator writes heartbeats, which are sent through its change log. */

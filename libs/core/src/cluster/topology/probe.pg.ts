@@ -2,11 +2,13 @@
  * The regular probe of a node: whether it answers, which members it knows, and how far it has applied their changes.
  */
 import type pg from 'pg';
+import { quoteText } from '../../postgres/identifier.ts';
 import { changedTablesSql, type ChangedTable } from '../attach/changed-table.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { MemberRow } from '../membership/members.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import type { TopologyNode } from '../control/topology.ts';
+import { createdLate } from '../collections/carry-out.pg.ts';
 import { graceMs, type Followed } from './catching-up.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 
@@ -44,7 +46,8 @@ const probeSql = `select n.joining_since is not null as joining,
     '0/0'::pg_lsn)::float8,
       'before', (select coalesce(max(b.position), 0)::float8 from pgquorum.pulse b
       where b.at < clock_timestamp() - interval '${graceMs} milliseconds'), 'started', pg_postmaster_start_time(),
-      'whole', ${confirmedSql} and not exists (select from pgquorum.source s where s.state = 'resync'),
+      'whole', ${confirmedSql} and not exists (select from pgquorum.source s where s.state = 'resync')
+      and not exists (select from pgquorum.pause u where u.missed and u.reason = ${quoteText(createdLate)}),
       'beats', exists (select from pgquorum.pulse b where b.at between statement_timestamp() - interval '2 minutes'
       and statement_timestamp() + interval '2 minutes'),
       'applied', (select coalesce(json_object_agg(p.origin, json_build_object('position', p.reached, 'ms', p.at_ms)),

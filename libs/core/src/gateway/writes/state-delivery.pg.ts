@@ -168,6 +168,7 @@ async function apply(session: ApplySession, batch: readonly Waiting[]): Promise<
     changes: batch.flatMap(({ changes }) => changes),
     progress: null,
     whole: true,
+    refusesDropped: true,
     lockTimeoutMs,
     also: ({ client }) => Promise.all([...topologies.values()].map((one) => assertTopology(client, one))),
   });

@@ -7,7 +7,7 @@
  *
  * Every node has a copy of the whole map (pgquorum.shard_map), and a row with its own role for each shard
  * (pgquorum.shard_role). A copy may be behind the log at any time. The rules hold nevertheless:
- * - The epoch of an entry is its place in the log, so it only grows.
+ * - A changed entry has its place in the log as its epoch, so the epoch only grows.
  * - Every change is in the log of its origin, and every node reads that log, whether it holds the shard or not. A node
  * skips a change only in a transaction that holds a shared lock on its role `none`. So from the commit of the role
  * `joining` on, the node applies everything. All changes that it skipped are before the positions of its lanes at

@@ -17,6 +17,7 @@ import type { CollectionTable } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { quoteText } from '../../postgres/identifier.ts';
+import { epochSql } from '../../collections/epoch.ts';
 import { keyArrays, match, readPage, removeStates, wantedKeys, type Here, type Kept } from './cleaner.pg.ts';
 import { emptyClock, includes, join, type Clock } from '../../model/versioning/clock.ts';
 import { purgedSql } from './horizon.pg.ts';
@@ -40,11 +41,11 @@ const againMs = 100;
 /** This can be repeated safely. */
 export async function dropPurged(options: DropPurgedOptions): Promise<void> {
   const { client, peers, logger } = options;
-  for (const { table } of await listCollections(client)) {
+  for (const { table, epoch } of await listCollections(client)) {
     const collection = table.collection;
     const done = new Map<number, Clock>();
     for (const peer of peers)
-      for (const held of await heldShards(peer, collection)) {
+      for (const held of await heldShards(peer, collection, epoch)) {
         const before = done.get(held.shard) ?? emptyClock;
         if (includes(before, held.clock)) continue;
         done.set(held.shard, join(before, held.clock));
@@ -64,13 +65,13 @@ export async function dropPurged(options: DropPurgedOptions): Promise<void> {
   }
 }
 
-/** The purge horizons of the shards that this peer holds. */
-async function heldShards(peer: pg.Client, collection: string): Promise<HeldShard[]> {
+/** The purge horizons of the shards that this peer holds. None if it has another collection of this name. */
+async function heldShards(peer: pg.Client, collection: string, epoch: number): Promise<HeldShard[]> {
   const { rows } = await peer.query<HeldShard & pg.QueryResultRow>(
     `select h.shard, h.clock from pgquorum.horizon h join pgquorum.shard_role r on r.collection = h.collection
       and r.shard = h.shard and r.role = 'replica'
-     where h.collection = $1 and h.clock <> '{}' order by h.shard`,
-    [collection],
+     where h.collection = $1 and h.clock <> '{}' and ${epochSql('$1')} = $2 order by h.shard`,
+    [collection, epoch],
   );
   return rows;
 }

@@ -54,7 +54,15 @@ export class MissedCollections {
   /** The collections that may be tried now. */
   async due(control: pg.Client): Promise<readonly Missed[]> {
     const { rows } = await control.query<Missed>(
-      'select collection, times::text, place from pgquorum.pause where origin = $1 and missed order by collection',
+      // A collection that is dropped here has nothing to copy. If it comes again, it is copied anyway.
+      `with dropped as (
+         delete from pgquorum.pause p using pgquorum.carried_out o
+         where p.origin = $1 and p.missed and o.collection = p.collection and o.revision > 0
+           and not exists (select from pgquorum.collection c where c.name = p.collection)
+         returning p.collection
+       )
+       select p.collection, p.times::text, p.place from pgquorum.pause p
+       where p.origin = $1 and p.missed and p.collection not in (select collection from dropped) order by 1`,
       [this.#origin],
     );
     return rows.filter(

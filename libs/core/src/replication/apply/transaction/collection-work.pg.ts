@@ -65,6 +65,8 @@ export class CollectionWork {
    * rows.
    */
   readonly watched: Watched[] = [];
+  /** Whether writes were skipped because they belong to a dropped collection. */
+  hasDropped = false;
   /** Rows of versions that had lost before and win now. */
   private readonly returning = new Map<KeyWork, RowImage>();
   /** Assignments that give rows temporary unique values before the rows are written. Null if that is not needed. */
@@ -133,6 +135,7 @@ export class CollectionWork {
     const { collection } = this;
     for (const [text, work] of this.keys) {
       const writes = work.writes.filter((write) => !isOfDropped(write.version, collection, epoch));
+      this.hasDropped ||= writes.length < work.writes.length;
       if (writes.length === 0) this.keys.delete(text);
       else work.writes.splice(0, Infinity, ...writes);
     }

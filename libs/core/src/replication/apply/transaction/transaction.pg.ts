@@ -65,6 +65,8 @@ export interface ApplyRequest {
    * Like `copied`, but only for shards that this node is joining: it has not yet merged what its purge horizon covers.
    */
   readonly whole?: boolean;
+  /** Fails with `schema_drift` instead of skipping changes of a dropped collection. */
+  readonly refusesDropped?: boolean;
   /**
    * The commit does not wait for the disk: see early-commits.ts. Without this flag, everything that the transaction
    * wrote or found here is durable when the call returns.
@@ -116,6 +118,12 @@ async function applyOnce(
   try {
     // All statements are sent at once. The server runs them in order, so the locks are taken before the reads.
     await all([started, ...works.map((work) => work.read())]);
+    const dropped = works.find((work) => work.hasDropped);
+    if (request.refusesDropped === true && dropped !== undefined)
+      throw new PgquorumError(
+        'schema_drift',
+        `the write was made in a collection ${dropped.collection} that is dropped`,
+      );
     for (const work of works) await work.prepare(counts);
     const sent: Promise<unknown>[] = [];
     let checked: boolean;
@@ -194,7 +202,9 @@ async function worksOf(
 ): Promise<CollectionWork[]> {
   const works: CollectionWork[] = [];
   for (const [collection, changes] of Map.groupBy(request.changes, (change) => change.collection)) {
-    const table = await findTable(session, collection, changes);
+    const table = await (request.refusesDropped === true
+      ? session.catalog.table(collection)
+      : findTable(session, collection, changes));
     if (table === null) continue;
     works.push(
       new CollectionWork(session, table, changes, {
