@@ -134,6 +134,13 @@ export const witnessesOf = (topology: Topology): TopologyNode[] =>
 export const nodeNamed = (topology: Topology, name: string): TopologyNode | undefined =>
   presentNodes(topology).find((node) => node.name === name);
 
+/** The names of the nodes that the leader has declared down, at the latest at this time. */
+export const downNodes = (topology: Topology, sinceMs = Infinity): string[] =>
+  presentNodes(topology).flatMap(({ name, member }) => {
+    const liveness = topology.liveness.get(String(member));
+    return liveness?.state === 'down' && Date.parse(liveness.since) <= sinceMs ? [name] : [];
+  });
+
 /** The lowest number that was never given out. */
 export const nextNumber = ({ nodes }: Topology): number =>
   Math.max(0, ...[...nodes.values()].map(({ highest }) => highest)) + 1;

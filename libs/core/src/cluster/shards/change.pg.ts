@@ -92,8 +92,8 @@ async function isFree({ nodes, from, to, needed = [], newReplica }: ChangeEntryO
 }
 
 /**
- * Makes sure that the future replicas and a majority of the present ones have carried out the entry. A majority of the
- * voters is not enough: until then, a write may still reach a majority of the old replicas and none of the new ones.
+ * Makes sure that the future replicas and at least half of the present ones have carried out the entry. A majority of
+ * the voters is not enough: until then, a write may reach a majority of the old replicas and none of the new ones.
  */
 export async function requireCarriedOut(nodes: readonly ClusterNode[], entry: ShardEntry): Promise<void> {
   const holders = nodes.filter(({ name }) => holdersOf(entry).includes(name));
@@ -108,7 +108,7 @@ export async function requireCarriedOut(nodes: readonly ClusterNode[], entry: Sh
   const old = holders.filter(({ name }) => entry.replicas.includes(name));
   if (
     lacking.length === 0 ||
-    (lacking.every((name) => entry.replicas.includes(name)) && lacking.length * 2 < old.length)
+    (lacking.every((name) => entry.replicas.includes(name)) && lacking.length * 2 <= old.length)
   )
     return;
   throw new PgquorumError(

@@ -7,10 +7,11 @@
  * taken on each origin now. A source may be used only when it has applied everything up to the marks of all origins,
  * and has no parked changes of the collection.
  *
- * All members are origins. If one cannot be reached, the copy has to wait, because nobody else knows what was read from
- * it. A node that is lost forever is retired, and then it does not count. A source may lack changes that became dead
- * letters, or that were lost because its triggers did not run. The verification finds these, because it merges what any
- * replica has.
+ * All members are origins. If one cannot be reached, the copy waits until the leader has declared it down. Then the
+ * target records that it has missed changes of that origin, and copies them when the origin is back
+ * (docs/internals/decisions.md, "Shards"). A node that is lost forever is retired, and then it does not count. A source
+ * may lack changes that became dead letters, or that were lost because its triggers did not run. The verification finds
+ * these, because it merges what any replica has.
  */
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import type { KeyTexts } from '../../model/changes/change.ts';
@@ -18,7 +19,11 @@ import { keyText } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.process.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
-import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { keepMissed } from '../../replication/apply/parking/parking.pg.ts';
+import { readTopology } from '../control/tables.pg.ts';
+import { downNodes } from '../control/topology.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { caughtUp, markNow, type Reached } from '../../replication/verify/catch-up.pg.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
@@ -128,43 +133,59 @@ async function copyFrom(options: ShardCopyOptions, { source, from, onStep }: Cop
 
 async function usableSource(options: ShardCopyOptions, begun: CopyPlace | null): Promise<ClusterNode> {
   const { place, target, sources, nodes, signal, catchUpMs = catchUpMsDefault } = options;
-  const opened: Reached[] = [];
-  const close: (() => Promise<void>)[] = [];
-  const open = async (node: ClusterNode): Promise<Reached> => {
-    const client = await connect(node.address, shardConnection);
-    close.push(() => closeClient(client));
-    return { node, client };
-  };
-  try {
-    for (const node of nodes) if (node.number !== target.number) opened.push(await open(node));
-    const marks = await markNow(opened);
-    const preferred = sources.toSorted(
-      (a, b) => Number(b.name === begun?.source) - Number(a.name === begun?.source),
-    );
-    let behind: [string, string][] = [];
-    for (const source of preferred) {
-      const reached = opened.find(({ node }) => node.number === source.number);
-      if (reached === undefined) continue;
-      behind = await caughtUp(marks, [reached], {
-        collection: place.collection,
-        withinMs: catchUpMs / preferred.length,
-        signal,
-      });
-      if (behind.length === 0) return source;
-    }
-    throw new PgquorumError(
-      'not_ready',
-      `no replica of shard ${place.shard} of ${place.collection} has yet applied all changes that ` +
-        `${target.name} skipped: ${behind.map(([origin, at]) => `${origin} -> ${at}`).join(', ')}`,
-    );
-  } finally {
-    await Promise.all(close.map((one) => one()));
+  await using sessions = new Sessions(nodes, shardConnection);
+  const { opened, away } = await reachOrigins(options, sessions);
+  const marks = await markNow(opened);
+  const preferred = sources.toSorted(
+    (a, b) => Number(b.name === begun?.source) - Number(a.name === begun?.source),
+  );
+  let behind: [string, string][] = [];
+  for (const source of preferred) {
+    const reached = opened.find(({ node }) => node.number === source.number);
+    if (reached === undefined) continue;
+    behind = await caughtUp(marks, [reached], {
+      collection: place.collection,
+      away,
+      withinMs: catchUpMs / preferred.length,
+      signal,
+    });
+    if (behind.length === 0) return source;
   }
+  throw new PgquorumError(
+    'not_ready',
+    `no replica of shard ${place.shard} of ${place.collection} has yet applied all changes that ` +
+      `${target.name} skipped: ${behind.map(([origin, at]) => `${origin} -> ${at}`).join(', ')}`,
+  );
+}
+
+/** `away` has the numbers of the origins that are down. The target has then recorded that it misses their changes. */
+async function reachOrigins(
+  { place, target, nodes }: ShardCopyOptions,
+  sessions: Sessions<ClusterNode>,
+): Promise<{ opened: Reached[]; away: number[] }> {
+  const origins = nodes.filter(({ number }) => number !== target.number);
+  const clients = await settled(origins.map(({ name }) => sessions.onIfUp(name)));
+  const opened = origins.flatMap((node, at) => (clients[at] ? [{ node, client: clients[at] }] : []));
+  const away = origins.filter((_, at) => clients[at] === null);
+  if (away.length === 0) return { opened, away: [] };
+  const client = await sessions.on(target.name);
+  const down = downNodes(await readTopology(client));
+  const awaited = away.find(({ name }) => !down.includes(name));
+  if (awaited !== undefined)
+    throw new PgquorumError(
+      'node_unreachable',
+      `node ${awaited.name}, whose changes ${target.name} has skipped`,
+    );
+  for (const { name, number } of away) {
+    const reason = `a shard was copied to this node while ${name} was down`;
+    await keepMissed(client, { collection: place.collection, origin: number, reason });
+  }
+  return { opened, away: away.map(({ number }) => number) };
 }
 
 /**
- * Resolves when the target has everything that the reachable replicas have. At least a majority of the replicas must be
- * reachable.
+ * Resolves when the target has everything that the reachable replicas have. At least half of the replicas must be
+ * reachable: then one of them has each write that a majority has acknowledged.
  */
 export async function verifyShard(options: ShardCopyOptions): Promise<void> {
   const { cluster, place, target, sources, paces, logger, signal } = options;
@@ -186,10 +207,10 @@ export async function verifyShard(options: ShardCopyOptions): Promise<void> {
       report,
     );
     const compared = pass.nodes.filter((node) => node.name !== target.name && node.holds(place.shard));
-    if (!pass.nodes.some((node) => node.name === target.name) || compared.length * 2 <= sources.length)
+    if (!pass.nodes.some((node) => node.name === target.name) || compared.length * 2 < sources.length)
       throw new PgquorumError(
         'replicas_unavailable',
-        `the verification of shard ${place.shard} of ${place.collection} needs a majority of its replicas, but ` +
+        `the verification of shard ${place.shard} of ${place.collection} needs half of its replicas, but ` +
           `only ${compared.length} of ${sources.length} can be reached`,
       );
     await pass.compare([place.shard]);

@@ -9,7 +9,7 @@
  * If a shard has too few replicas, for this or any other reason, it gets a new one: the first node in its order of
  * preference that is not a replica yet. That node copies the shard in the background, however long it takes.
  *
- * Jobs also move shards, and a shard can be copied only while all members are reachable. So nothing is started while
+ * Jobs also move shards, and a copy costs more while a member is down (copy-shard.pg.ts). So nothing is started while
  * such a job runs or a member is down. If a node stays down after a shard has begun to move to it, the move is undone,
  * because writes to a moving shard also go to its new replicas.
  */

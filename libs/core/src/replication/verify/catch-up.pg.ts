@@ -45,7 +45,7 @@ const behindSql = `select where not exists
 export const parkedPair = 'parked';
 const parkedSql = `select where exists (select from pgquorum.parked where collection = $1
   and ($2::text[] is null or key = any($2)))
-    or exists (select from pgquorum.pause where collection = $1 and missed)`;
+    or exists (select from pgquorum.pause where collection = $1 and missed and origin <> all($3::int[]))`;
 
 /** Returns the pairs [origin, target] that have not reached the marks. */
 async function behind(marks: readonly Mark[], targets: readonly Reached[]): Promise<[string, string][]> {
@@ -71,18 +71,20 @@ export async function caughtUp(
     readonly collection: string;
     /** Texts of keys. If omitted, all keys of the collection count. */
     readonly keys?: readonly string[];
+    /** Numbers of origins that cannot be reached. What a target has missed of them cannot be copied now. */
+    readonly away?: readonly number[];
     readonly withinMs: number;
     readonly signal: AbortSignal;
   },
 ): Promise<[string, string][]> {
+  const parked = [options.collection, options.keys ?? null, options.away ?? []];
   const deadline = performance.now() + options.withinMs;
   for (let pauseMs = patience.firstMs; ; pauseMs = Math.min(pauseMs * patience.growth, patience.mostMs)) {
     options.signal.throwIfAborted();
     const missing = await behind(marks, targets);
     if (missing.length === 0)
       for (const { node, client } of targets)
-        if ((await client.query(parkedSql, [options.collection, options.keys ?? null])).rows.length > 0)
-          missing.push([parkedPair, node.name]);
+        if ((await client.query(parkedSql, parked)).rows.length > 0) missing.push([parkedPair, node.name]);
     if (missing.length === 0) {
       // An edge does not wait for the disk when it commits (replication/apply/lanes/early-commits.ts). Callers rely on
       // the result to delete data elsewhere, so wait for the disk here.

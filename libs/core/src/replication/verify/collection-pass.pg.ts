@@ -327,7 +327,8 @@ export class CollectionPass implements AsyncDisposable {
     const { collection, signal, catchUpMs = catchUpMsDefault } = this.#options;
     const marks = await markNow(this.nodes);
     const withinMs = this.#lagging ? Math.min(laggingMs, catchUpMs) : catchUpMs;
-    const missing = await caughtUp(marks, this.nodes, { collection, keys, withinMs, signal });
+    const away = [...this.#away];
+    const missing = await caughtUp(marks, this.nodes, { collection, keys, away, withinMs, signal });
     for (const [origin, target] of missing) note(this.#report.behind, `${origin} -> ${target}`);
     this.#lagging = missing.length > 0;
     return missing.length === 0;
