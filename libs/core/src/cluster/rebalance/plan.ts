@@ -1,0 +1,62 @@
+/** What a rebalance is going to do, and why. Users see this as the answer of a dry run. Pure. */
+import type { WeightedNode } from './shares.ts';
+
+export const measures = ['count', 'bytes', 'load'] as const;
+export type Measure = (typeof measures)[number];
+
+export interface PlanNode extends WeightedNode {
+  /** `away`: it keeps its shards, and gets none. `failed`: it has been down for long, and other nodes replace it. */
+  readonly state: 'up' | 'away' | 'failed';
+}
+
+export interface PlanStep {
+  /** `prefer` makes another replica the primary, and copies nothing. */
+  readonly kind: 'move' | 'prefer';
+  readonly collection: string;
+  readonly shard: number;
+  readonly from: string;
+  readonly to: string;
+  /** The replicas before this step. */
+  readonly replicas: readonly string[];
+  /** What this step copies. */
+  readonly rows: number;
+  readonly bytes: number;
+  readonly cause: 'failure' | 'zones' | 'balance';
+  readonly reason: string;
+}
+
+export interface Holdings {
+  readonly shards: number;
+  readonly primaryOf: number;
+  readonly bytes: number;
+  readonly load: number;
+}
+
+export interface PlannedNode extends PlanNode {
+  /** What it should have, in the measure of the plan. */
+  readonly share: number;
+  readonly before: Holdings;
+  readonly after: Holdings;
+}
+
+export interface RebalancePlan {
+  readonly by: Measure;
+  readonly summary: string;
+  /** The least that must move until every node has its share, in the measure of the plan. */
+  readonly needed: number;
+  /** What the steps move, in the same measure. */
+  readonly moved: number;
+  readonly steps: readonly PlanStep[];
+  readonly nodes: readonly PlannedNode[];
+  /** What the plan leaves as it is, and why. */
+  readonly notes: readonly string[];
+}
+
+export const rounded = (amount: number): number => Math.round(amount * 100) / 100;
+
+export function amountText(amount: number, by: Measure): string {
+  if (by === 'count') return `${rounded(amount)} ${rounded(amount) === 1 ? 'shard' : 'shards'}`;
+  if (by === 'load') return `a load of ${rounded(amount)}/s`;
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, amount)) / 10));
+  return `${rounded(amount / 1024 ** power)} ${['bytes', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
+}
