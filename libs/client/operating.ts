@@ -14,6 +14,8 @@ import type {
   Decision,
   DecisionPage,
   Health,
+  HotShard,
+  HotShardPage,
   InspectedDeadLetter,
   Job,
   JobPage,
@@ -28,6 +30,10 @@ import type {
   NodePage,
   NodeRole,
   Overview,
+  RebalanceMode,
+  RebalanceModeRequest,
+  RebalancePlan,
+  RebalanceRequest,
   RemoveQuery,
   Replica,
   ReplicaPage,
@@ -327,6 +333,32 @@ export class Cluster {
       start(`/v1/cluster/shards/${segment(collection)}/${shard}/move`, request),
       options,
     );
+  }
+
+  rebalance(request: Omit<RebalanceRequest, 'dryRun'> = {}, options?: CallOptions): Promise<StartedJob> {
+    return this.#transport.json(start('/v1/cluster/rebalance', request), options);
+  }
+
+  /** Returns what `rebalance` would do, and why. */
+  planRebalance(
+    request: Omit<RebalanceRequest, 'dryRun'> = {},
+    options?: CallOptions,
+  ): Promise<RebalancePlan> {
+    const dryRun = start('/v1/cluster/rebalance', { ...request, dryRun: true });
+    return this.#transport.json({ ...dryRun, repeatable: true }, options);
+  }
+
+  rebalanceMode(options?: CallOptions): Promise<RebalanceMode> {
+    return this.#transport.json(read('/v1/cluster/rebalance/mode'), options);
+  }
+
+  setRebalanceMode(mode: RebalanceModeRequest['mode'], options?: CallOptions): Promise<RebalanceMode> {
+    const path = '/v1/cluster/rebalance/mode';
+    return this.#transport.json({ method: 'PUT', path, body: { mode }, repeatable: true }, options);
+  }
+
+  async hotShards(options?: CallOptions): Promise<readonly HotShard[]> {
+    return (await this.#transport.json<HotShardPage>(read('/v1/cluster/hot-shards'), options)).items;
   }
 
   overview(options?: CallOptions): Promise<Overview> {

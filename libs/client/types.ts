@@ -695,6 +695,7 @@ export type EventType =
   | 'lag-exceeded'
   | 'leader'
   | 'pause'
+  | 'rebalance'
   | 'replica-status'
   | 'resync'
   | 'shard-moved'
@@ -825,6 +826,92 @@ export interface NewWitness {
   readonly name: string;
   readonly url: string;
   readonly zone?: string;
+}
+
+export interface RebalanceRequest {
+  /** Answers with the plan, and changes nothing. */
+  readonly dryRun?: boolean;
+  /** What the nodes should share evenly. Default: count. */
+  readonly by?: 'count' | 'bytes' | 'load';
+}
+
+export interface RebalancePlan {
+  readonly by: 'count' | 'bytes' | 'load';
+  readonly summary: string;
+  /** The least that must move until every node has its share, in the measure `by`. */
+  readonly needed: number;
+  /** What the steps move, in the same measure. At most 1.2 times `needed`. */
+  readonly moved: number;
+  readonly steps: readonly RebalanceStep[];
+  readonly nodes: readonly RebalanceNode[];
+  /** What the plan leaves as it is, and why. */
+  readonly notes: readonly string[];
+}
+
+export interface RebalanceStep {
+  /** `prefer` makes another replica the primary, and copies nothing. */
+  readonly kind: 'move' | 'prefer';
+  readonly collection: string;
+  readonly shard: number;
+  readonly from: string;
+  readonly to: string;
+  /** The replicas before this step. */
+  readonly replicas: readonly string[];
+  readonly rows: number;
+  readonly bytes: number;
+  readonly cause: 'failure' | 'zones' | 'balance';
+  readonly reason: string;
+}
+
+export interface RebalanceNode {
+  readonly name: string;
+  readonly zone: string;
+  readonly weight: number;
+  readonly state: 'up' | 'away' | 'failed';
+  /** What the node should have, in the measure `by`. */
+  readonly share: number;
+  readonly before: Holdings;
+  readonly after: Holdings;
+}
+
+export interface Holdings {
+  readonly shards: number;
+  readonly primaryOf: number;
+  readonly bytes: number;
+  readonly load: number;
+}
+
+export interface RebalanceMode {
+  readonly mode: 'off' | 'suggest' | 'on';
+  /** False if the mode is the setting of the gateway that answers. */
+  readonly overridden: boolean;
+}
+
+export interface RebalanceModeRequest {
+  /** With null, PGQUORUM_REBALANCE applies again. */
+  readonly mode: 'off' | 'suggest' | 'on' | null;
+}
+
+export interface HotShardPage {
+  readonly items: readonly HotShard[];
+  readonly nextCursor?: string;
+}
+
+export interface HotShard {
+  readonly id: number;
+  readonly primary: string | null;
+  readonly replicas: readonly string[];
+  readonly next?: readonly string[];
+  readonly status: 'active' | 'moving' | 'degraded' | 'unavailable';
+  /** This field and the next two are null if they could not be measured. */
+  readonly rows: number | null;
+  readonly bytes: number | null;
+  readonly writesPerSecond: number | null;
+  /** Counts only reads through the gateway that answers this request. */
+  readonly readsPerSecond: number;
+  readonly collection: string;
+  /** The average of reads and writes of the other shards of the collection. */
+  readonly othersPerSecond: number;
 }
 
 export interface NodePage {

@@ -125,6 +125,13 @@ const cases: Case[] = [
   ],
   ['jobs', ['GET', '/v1/jobs'], ['Cluster/ListJobs', {}], ['root', 'watcher', 'seer']],
   ['dead letters', ['GET', '/v1/dead-letters'], ['Replication/ListDeadLetters', {}], ['root']],
+  ['hot shards', ['GET', '/v1/cluster/hot-shards'], ['Cluster/ListHotShards', {}], ['root', 'seer']],
+  [
+    'planning a rebalance',
+    ['POST', '/v1/cluster/rebalance', { dryRun: true }],
+    ['Cluster/Rebalance', { dryRun: true }],
+    ['root'],
+  ],
   [
     'the throttle',
     ['PUT', '/v1/replication/throttle', { bytesPerSecond: null }],

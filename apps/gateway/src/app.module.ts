@@ -35,6 +35,7 @@ import { Writer } from '#core/gateway/writes/writer.pg.ts';
 import { openChangeStreams } from './change-streams.ts';
 import { Dashboard } from './dashboard/dashboard.files.ts';
 import { ChangesController } from './http/changes.controller.ts';
+import { RebalanceController } from './http/rebalance.controller.ts';
 import { ShardsController } from './http/shards.controller.ts';
 import { ClusterController } from './http/cluster.controller.ts';
 import { CollectionsController } from './http/collections.controller.ts';
@@ -63,6 +64,7 @@ import { ImportOperations } from './operations/imports.ts';
 import { JobOperations } from './operations/jobs.ts';
 import { ThrottleOperations } from './operations/throttle.ts';
 import { VectorOperations } from './operations/vectors.ts';
+import { RebalanceOperations } from './operations/rebalance.ts';
 import { ShardOperations } from './operations/shards.ts';
 import { ReplicaOperations } from './operations/replicas.ts';
 import { VerifyOperations } from './operations/verify.ts';
@@ -214,6 +216,17 @@ const cluster = (settings: Settings): FactoryProvider[] => [
       reads: ReadRates,
     ) => new ShardOperations({ nodes, placement, directory, jobs, reads }),
   ),
+  factory(
+    RebalanceOperations,
+    [Nodes, CollectionDirectory, ShardOperations, JobOperations, ReadRates],
+    (
+      nodes: Nodes,
+      directory: CollectionDirectory,
+      shards: ShardOperations,
+      jobs: JobOperations,
+      reads: ReadRates,
+    ) => new RebalanceOperations({ nodes, directory, shards, jobs, reads, settings }),
+  ),
 ];
 
 const lines = (settings: Settings, logger: Logger): FactoryProvider[] => [
@@ -302,6 +315,7 @@ export class AppModule {
         ClusterController,
         ControlController,
         ShardsController,
+        RebalanceController,
         DeadLettersController,
         EventsController,
         JobsController,

@@ -38,6 +38,7 @@ import { JobOperations } from './operations/jobs.ts';
 import { ThrottleOperations } from './operations/throttle.ts';
 import { VectorOperations } from './operations/vectors.ts';
 import { ReplicaOperations } from './operations/replicas.ts';
+import { RebalanceOperations } from './operations/rebalance.ts';
 import { ShardOperations } from './operations/shards.ts';
 import { VerifyOperations } from './operations/verify.ts';
 
@@ -83,6 +84,7 @@ const servicesOf = (app: NestFastifyApplication): Services =>
     verify: app.get(VerifyOperations),
     replicas: app.get(ReplicaOperations),
     shards: app.get(ShardOperations),
+    rebalance: app.get(RebalanceOperations),
     lines: {
       imports: app.get(ImportOperations),
       exports: app.get(ExportOperations),

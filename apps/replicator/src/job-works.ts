@@ -11,6 +11,8 @@ import { removeReplicaWork } from '#core/cluster/membership/remove-work.pg.ts';
 import { moveJob, takeShardsJob } from '#core/cluster/shards/move-request.ts';
 import { moveWork } from '#core/cluster/shards/move.pg.ts';
 import { takeShardsWork } from '#core/cluster/shards/spread.pg.ts';
+import { rebalanceJob } from '#core/cluster/rebalance/state.ts';
+import { rebalanceWork } from '#core/cluster/rebalance/work.pg.ts';
 import { preflightWork } from '#core/cluster/preflight/preflight.pg.ts';
 import { syncWork } from '#core/replication/resync/sync-job.pg.ts';
 import { verifyWork } from '#core/replication/verify/verify-job.pg.ts';
@@ -18,7 +20,7 @@ import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 
 export function jobWorks({ settings, log, paces, logger }: Replication): Readonly<Record<string, JobWork>> {
-  const { cluster, clockDriftMaxMs, connectionsPerNode } = settings;
+  const { cluster, clockDriftMaxMs, connectionsPerNode, rebalance, rebalanceAfterMs } = settings;
   const needs = { cluster, log, clockDriftMaxMs, connectionsPerNode };
   const shards = { cluster, logger, placement: settings, keysPerSecond: settings.resyncKeysPerS, paces };
   return {
@@ -38,7 +40,8 @@ export function jobWorks({ settings, log, paces, logger }: Replication): Readonl
           }
         : {}),
     }),
-    [takeShardsJob]: takeShardsWork(shards),
+    [rebalanceJob]: rebalanceWork({ ...shards, rebalance, rebalanceAfterMs }),
+    [takeShardsJob]: takeShardsWork({ ...shards, rebalance, rebalanceAfterMs }),
     [settleConflictsJob]: settleConflictsWork(settings),
     sync: syncWork(),
     verify: verifyWork({ cluster, logger, paces }),

@@ -21,6 +21,7 @@ import {
   runNodeJobs,
   tellReturned,
   keepShards,
+  rebalanceShards,
   takePart,
   serveWitness,
   followTopology,
@@ -150,6 +151,12 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     everyMs: 500,
     does: 'deletes shards that it does not hold, and keeps enough replicas',
     run: keepShards,
+  },
+  {
+    name: 'rebalance',
+    everyMs: 2000,
+    does: 'while the node leads: plans a rebalance when a node has joined, left, failed or come back',
+    run: rebalanceShards,
   },
   {
     name: 'joining',

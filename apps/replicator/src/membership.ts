@@ -3,6 +3,7 @@ import { runFinishJoin } from '#core/cluster/membership/finish-join.pg.ts';
 import type { MemberRow } from '#core/cluster/membership/members.ts';
 import { removeReplicaJob } from '#core/cluster/membership/replica-request.ts';
 import { watchReturned } from '#core/cluster/membership/returned.pg.ts';
+import { runAutomaticRebalance } from '#core/cluster/rebalance/automatic.pg.ts';
 import { runShardUpkeep } from '#core/cluster/shards/shard-upkeep.pg.ts';
 import { watchIdentity } from '#core/cluster/topology/identity.pg.ts';
 import { admitWaiting } from '#core/cluster/topology/waiting.pg.ts';
@@ -116,6 +117,11 @@ export const keepShards: NodeLoop =
       },
       turns,
     );
+
+export const rebalanceShards: NodeLoop =
+  ({ nodes, settings, logger }) =>
+  (turns, node) =>
+    runAutomaticRebalance({ node, nodes, settings, logger: logger.child({ node: node.name }) }, turns);
 
 /** The number of jobs that one process runs at once for one node. */
 const atOnceMax = 2;

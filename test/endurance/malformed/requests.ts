@@ -37,6 +37,8 @@ const bodies: Readonly<Record<string, object>> = {
   setThrottle: { bytesPerSecond: 100_000 },
   addReplica: { name: 'n9', url: 'postgres://nobody@127.0.0.1:1/none', zone: 'z' },
   verify: { collection: 'docs', deep: true, repair: 'none' },
+  rebalance: { dryRun: true, by: 'bytes' },
+  setRebalanceMode: { mode: 'on' },
   moveShard: { from: 'n1', to: 'n2' },
 };
 const parameters: Readonly<Record<string, string>> = {

@@ -192,6 +192,8 @@ const clusterReads: readonly Operation[] = [
       ['cluster.nodes', 'GET /v1/cluster/nodes', 'Cluster/ListNodes'],
       ['replication.lag', 'GET /v1/replication/lag', 'Replication/Lag'],
       ['replication.replicas', 'GET /v1/replication/replicas', 'Replication/ListReplicas'],
+      ['shards.hot', 'GET /v1/cluster/hot-shards', 'Cluster/ListHotShards'],
+      ['rebalance.mode', 'GET /v1/cluster/rebalance/mode', 'Cluster/GetRebalanceMode'],
       ['throttle.get', 'GET /v1/replication/throttle', 'Replication/GetThrottle'],
     ] as const
   ).map(([name, route, method]) =>
@@ -234,6 +236,12 @@ const clusterOperations: readonly Operation[] = [
     'from',
     'to',
   ]),
+  // A plan names nodes.
+  {
+    ...admin('rebalance.start', 'POST /v1/cluster/rebalance', 'Cluster/Rebalance', ['by', 'dryRun']),
+    topology: true,
+  },
+  admin('rebalance.set', 'PUT /v1/cluster/rebalance/mode', 'Cluster/SetRebalanceMode', ['mode']),
   admin('verify.start', 'POST /v1/verify', 'Replication/Verify', ['collection', 'deep', 'repair']),
   admin('preflight.start', 'POST /v1/preflight', 'Cluster/Preflight', []),
   admin('jobs.cancel', 'DELETE /v1/jobs/:id', 'Cluster/CancelJob', ['id']),

@@ -6,6 +6,7 @@ import { collectionRoutes } from './collections.ts';
 import { conflictRoutes } from './conflicts.ts';
 import { controlRoutes } from './control.ts';
 import { lineRoutes } from './lines.ts';
+import { rebalanceRoutes } from './rebalance.ts';
 import { replicationRoutes } from './replication.ts';
 import type { AnswerContract, RouteContract } from './route.ts';
 import { vectorRoutes } from './vectors.ts';
@@ -18,6 +19,7 @@ export const routeContracts: readonly RouteContract[] = [
   ...conflictRoutes,
   ...replicationRoutes,
   ...controlRoutes,
+  ...rebalanceRoutes,
   ...clusterRoutes,
 ];
 

@@ -41,6 +41,8 @@ import { showJob } from './job-message.ts';
 import { lineMethods, type LineParts } from './lines.ts';
 import { searchMethods } from './search.ts';
 import { changeMethods } from './changes.ts';
+import type { RebalanceOperations } from '../operations/rebalance.ts';
+import { rebalanceMethods } from './rebalance.ts';
 import { shardMethods } from './shards.ts';
 import { throttleMethods } from './throttle.ts';
 import { readPatch, type PatchMessage } from './patch.ts';
@@ -67,6 +69,7 @@ export interface ServiceParts {
   readonly cluster: ClusterOperations;
   readonly control: ControlOperations;
   readonly shards: ShardOperations;
+  readonly rebalance: RebalanceOperations;
   readonly events: EventOperations;
   readonly jobs: JobOperations;
   readonly letters: DeadLetterOperations;
@@ -351,6 +354,7 @@ export function makeServices(parts: ServiceParts): Services {
       ...clusterMethods(cluster, jobs),
       ...controlMethods(parts.control),
       ...shardMethods(parts.shards),
+      ...rebalanceMethods(parts.rebalance),
     },
   } as Services;
 }

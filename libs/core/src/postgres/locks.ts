@@ -32,6 +32,7 @@ export type NodeLockName =
   | 'parked'
   /** Completes a node that has joined. */
   | 'finish join'
+  | 'rebalance'
   /** Compares the node's share of all shards with the other nodes. */
   | 'verify'
   /** Checks vector indexes. */

@@ -19,6 +19,8 @@ import { changeEntry, newestMaps } from './change.pg.ts';
 import type { ShardEntry, ShardMap } from '../../model/shards/entry.ts';
 import { shardConnection } from '../../collections/shard-map.pg.ts';
 import { takeShardsJob, type ShardChange, type TakeArguments } from './move-request.ts';
+import type { CopyPlace } from './copy-shard.pg.ts';
+import { modeOf, rebalanceJob, type RebalanceSettings } from '../rebalance/state.ts';
 import { cancelMove, switchShard } from './move.pg.ts';
 import { inTheWay, movesFrom, movesTo, type Preference } from './spread.ts';
 
@@ -33,6 +35,19 @@ export interface SpreadOptions {
   readonly logger: Logger;
   readonly signal: AbortSignal;
   readonly onSwitched?: (done: number, total: number) => Promise<void>;
+}
+
+export type SpreadWorkOptions = Pick<
+  SpreadOptions,
+  'cluster' | 'placement' | 'keysPerSecond' | 'paces' | 'logger'
+> &
+  RebalanceSettings;
+
+/** For a job that continues the copy of a shard where its last run has stopped. */
+export interface ChangeTracker<C extends ShardChange> {
+  readonly placeOf: (move: C) => CopyPlace | null;
+  readonly onCopied: (move: C, place: CopyPlace) => Promise<void>;
+  readonly onSwitched: (move: C) => Promise<void>;
 }
 
 /** Several moves run at once, because a move spends most of its time waiting for logs. */
@@ -79,7 +94,7 @@ async function repeat(
   }
 }
 
-const undo = (options: SpreadOptions, entry: ShardEntry): Promise<ShardEntry> =>
+export const undo = (options: SpreadOptions, entry: ShardEntry): Promise<ShardEntry> =>
   changeEntry({
     ...options,
 
@@ -87,7 +102,12 @@ const undo = (options: SpreadOptions, entry: ShardEntry): Promise<ShardEntry> =>
     to: { replicas: entry.replicas, next: null },
   });
 
-async function runChanges(options: SpreadOptions, changes: readonly ShardChange[]): Promise<void> {
+/** Each change must be for another shard. */
+export async function runChanges<C extends ShardChange>(
+  options: SpreadOptions,
+  changes: readonly C[],
+  tracker?: ChangeTracker<C>,
+): Promise<void> {
   const waiting = [...changes];
   const failures: unknown[] = [];
   let done = 0;
@@ -95,8 +115,14 @@ async function runChanges(options: SpreadOptions, changes: readonly ShardChange[
     for (let move = waiting.shift(); move !== undefined; move = waiting.shift()) {
       options.signal.throwIfAborted();
       try {
-        await switchShard({ ...options, move, copied: null, onPhase: () => Promise.resolve() });
+        await switchShard({
+          ...options,
+          move,
+          copied: tracker?.placeOf(move) ?? null,
+          onPhase: async (_, place) => (place === null ? undefined : tracker?.onCopied(move, place)),
+        });
         done += 1;
+        await tracker?.onSwitched(move);
         await options.onSwitched?.(done, changes.length);
       } catch (cause) {
         const failure = await failureOf(options, move, cause);
@@ -137,6 +163,13 @@ const mayPass = (cause: unknown): boolean => isPgquorumError(cause) && cause.ent
 const isAway = (cause: unknown): boolean =>
   isUnreachable(cause) || (isPgquorumError(cause) && cause.code === 'replicas_unavailable');
 
+/** Makes a job wait however long a node is down. No other job would continue the shards that have moved halfway. */
+export function waitIfAway(cause: unknown): never {
+  if (!isAway(cause)) throw cause;
+  const detail = 'a node is away: the job continues when that node is back';
+  throw new PgquorumError('not_ready', detail, { cause, extra: { waits: true } });
+}
+
 /** Uses the members that are neither joining nor leaving. */
 async function preferenceOf(
   { nodes, placement }: SpreadOptions,
@@ -164,6 +197,8 @@ export interface MembersLook {
   readonly settled: readonly MemberLook[];
   /** True if a job is moving shards because a node was added or is being removed. */
   readonly moving: boolean;
+  /** The id of a rebalance that has not ended. */
+  readonly rebalancing: string | null;
 }
 
 export async function lookAtMembers(nodes: readonly ClusterNode[]): Promise<MembersLook> {
@@ -172,12 +207,12 @@ export async function lookAtMembers(nodes: readonly ClusterNode[]): Promise<Memb
   return {
     settled: looks.filter(({ settled, node }) => settled && !going.has(node.name)),
     moving: looks.some(({ moving }) => moving),
+    rebalancing: looks.find(({ rebalancing }) => rebalancing !== null)?.rebalancing ?? null,
   };
 }
 
-interface Look extends MemberLook {
+interface Look extends MemberLook, Pick<MembersLook, 'moving' | 'rebalancing'> {
   readonly settled: boolean;
-  readonly moving: boolean;
   /** Names of nodes whose removal was requested on this node. */
   readonly going: readonly string[];
 }
@@ -188,28 +223,36 @@ const lookSql = `
   settled,
     exists (select from pgquorum.job j where j.kind in ('${takeShardsJob}', '${removeReplicaJob}')
     and j.state in ('waiting', 'running')) as moving,
+    (select j.id from pgquorum.job j where j.kind = '${rebalanceJob}' and j.state in ('waiting', 'running') limit 1)
+    as rebalancing,
     array(select j.arguments ->> 'node' from pgquorum.job j where j.kind = '${removeReplicaJob}'
     and j.state in ('waiting', 'running')) as going
   from pgquorum.node n`;
 
 async function lookAt(node: ClusterNode): Promise<Look> {
+  const idle = { moving: false, rebalancing: null, going: [] };
   try {
     return await withConnection(node.address, shardConnection, async (client) => {
-      const { rows } = await client.query<Pick<Look, 'settled' | 'moving' | 'going'>>(lookSql);
-      return { node, isUp: true, ...(rows[0] ?? { settled: false, moving: false, going: [] }) };
+      const { rows } = await client.query<Omit<Look, keyof MemberLook>>(lookSql);
+      return { node, isUp: true, ...(rows[0] ?? { ...idle, settled: false }) };
     });
   } catch (cause) {
-    if (isUnreachable(cause)) return { node, isUp: false, settled: true, moving: false, going: [] };
+    if (isUnreachable(cause)) return { node, isUp: false, settled: true, ...idle };
     throw cause;
   }
 }
 
 /** The job `take-shards`, with TakeArguments. It runs on the node that was added. */
 export const takeShardsWork =
-  (options: Pick<SpreadOptions, 'cluster' | 'placement' | 'keysPerSecond' | 'paces' | 'logger'>): JobWork =>
+  (options: SpreadWorkOptions): JobWork =>
   async (job, { nodes }) => {
     const { node } = job.arguments as TakeArguments;
     let { taken } = (job.checkpoint ?? { taken: 0 }) as { taken: number };
+    // Once it has begun, it finishes in any mode.
+    if (job.checkpoint === null) {
+      if (modeOf(await newestTopology(nodes), options) !== 'on') return { node, shards: 0 };
+      await job.report({ done: 0, unit: 'shards' }, { taken });
+    }
     await takeShards(
       {
         ...options,
@@ -223,12 +266,6 @@ export const takeShardsWork =
         },
       },
       node,
-    ).catch((cause: unknown) => {
-      if (!isAway(cause)) throw cause;
-      // Wait however long the node is down. Shards that have moved halfway would stay so, because no other job
-      // continues them.
-      const detail = 'a node is away: the job continues when that node is back';
-      throw new PgquorumError('not_ready', detail, { cause, extra: { waits: true } });
-    });
+    ).catch(waitIfAway);
     return { node, shards: taken };
   };

@@ -15,6 +15,7 @@ export const eventTypes = [
   'lag-exceeded',
   'leader',
   'pause',
+  'rebalance',
   'replica-status',
   'resync',
   'shard-moved',

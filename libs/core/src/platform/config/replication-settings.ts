@@ -4,6 +4,9 @@ import { integer, MIB, setting } from './setting.ts';
 
 export const changeFormats = ['protobuf', 'cloudevents', 'debezium', 'debezium-schema'] as const;
 
+export const rebalanceModes = ['off', 'suggest', 'on'] as const;
+export type RebalanceMode = (typeof rebalanceModes)[number];
+
 export const replicationSettings = {
   syncIntervalMs: setting(
     'PGQUORUM_SYNC_INTERVAL_MS',
@@ -68,6 +71,20 @@ export const replicationSettings = {
     'How many nodes hold each shard of a new collection, if its definition has no replicationFactor. If unset, ' +
       'or not smaller than the number of nodes, all nodes hold every shard.',
     { unit: 'nodes' },
+  ),
+  rebalance: setting(
+    'PGQUORUM_REBALANCE',
+    z.enum(rebalanceModes),
+    'on',
+    'What happens to shards when a node joins, leaves, or is down for long: they move (`on`), an event has a plan ' +
+      '(`suggest`), or nothing (`off`). PUT /v1/cluster/rebalance/mode overrides this setting.',
+  ),
+  rebalanceAfterMs: setting(
+    'PGQUORUM_REBALANCE_AFTER_MS',
+    integer(0, 2_592_000_000),
+    900_000,
+    'How long a node must be down before a rebalance copies its shards to other nodes.',
+    { unit: 'ms' },
   ),
   applyLanes: setting(
     'PGQUORUM_APPLY_LANES',

@@ -55,6 +55,14 @@ export const nodeCodes = {
     'The last node cannot be removed',
     'No node would hold the rows. Add another node first.',
   ),
+  rebalance_running: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'Another rebalance is running',
+    'The detail names its job. Only one rebalance runs at a time: wait for that job or cancel it, then repeat the ' +
+      'request.',
+  ),
   membership_busy: entry(
     409,
     'FAILED_PRECONDITION',
