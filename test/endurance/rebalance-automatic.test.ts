@@ -85,7 +85,7 @@ test('a node that is down for long is replaced, and its successor later gets wha
 
     // The target skips a write that the other replica never receives.
     await scene.replicators[source]!.kill('SIGKILL');
-    const id = [...'abcdefghijklm'].find((key) => shardOf(key, definition) === 0)!;
+    const id = 'abcdefghijklm'.split('').find((key) => shardOf(key, definition) === 0)!;
     await scene.query(failing, `insert into docs (id, embedding) values ($1, '[3,2,1]')`, [id]);
     const [written] = await scene.query<{ lsn: string }>(
       failing,

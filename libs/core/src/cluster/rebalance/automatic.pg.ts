@@ -47,7 +47,12 @@ export async function runAutomaticRebalance(options: AutomaticOptions, turns: Tu
     )
       return;
     const lock = await NodeLock.take(node.address, 'rebalance', turns.signal);
-    if (lock !== null) await react(options).finally(() => lock.release());
+    if (lock === null) return;
+    try {
+      await react(options);
+    } finally {
+      await lock.release();
+    }
   });
 }
 

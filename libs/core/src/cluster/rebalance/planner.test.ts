@@ -16,7 +16,7 @@ const shardsOn = (texts: readonly string[], more: readonly Partial<PlanShard>[] 
   texts.map((text, shard) => ({
     collection: 'docs',
     shard,
-    replicas: [...text],
+    replicas: text.split(''),
     rows: 10,
     bytes: 1024,
     writesPerSecond: 0,
@@ -169,7 +169,7 @@ test('a plan explains each step, and shows each node before and after', () => {
 
 test('by count, a new node gets shards of every collection', () => {
   const shards = shardsOn(
-    [...'aaaa'],
+    ['a', 'a', 'a', 'a'],
     [{}, {}, { collection: 'big', bytes: 9999 }, { collection: 'big', bytes: 9999 }],
   );
   const { steps } = planRebalance({ by: 'count', nodes: [node('a'), node('b')], shards });

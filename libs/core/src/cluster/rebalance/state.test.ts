@@ -23,7 +23,7 @@ test('a node has failed when it has been down for long, and until it has caught 
     const topology: Topology = {
       ...noTopology,
       nodes: new Map([['1', { member: 1, name: 'a', role: 'voter', joining: null } as TopologyNode]]),
-      liveness: new Map([['1', { state, since: new Date(0).toISOString() }]]),
+      liveness: new Map([['1', { state, since: new Date(0).toISOString(), failures: 1 }]]),
       settings: new Map([
         ['rebalance-situation', { value: { ...usual, failed: before }, revision: 1, by: '' }],
       ]),
