@@ -1,5 +1,6 @@
 /** A replicator with the operations on nodes and shards. Each calls what the route of the same purpose calls. */
 import type { LeaderView, TopologyView } from '#core/cluster/control/views.ts';
+import type { Measure, RebalancePlan } from '#core/cluster/rebalance/plan.ts';
 import { Rights } from '#core/platform/access/rights.ts';
 import type { ClusterOperations } from '../../apps/gateway/src/operations/cluster.ts';
 import type { StableView } from '../../apps/gateway/src/operations/control.ts';
@@ -64,6 +65,14 @@ export class Cluster extends Replicator {
     move: { readonly from: string; readonly to: string },
   ): Promise<void> {
     await this.finished((await this.running()).operations.shards.move(collection, String(shard), move));
+  }
+
+  /** Spreads the shards evenly, and resolves when all have moved. A dry run returns the plan instead. */
+  rebalance(request: { readonly by?: Measure; readonly dryRun: true }): Promise<RebalancePlan>;
+  rebalance(request?: { readonly by?: Measure; readonly dryRun?: false }): Promise<void>;
+  async rebalance(request: object = {}): Promise<RebalancePlan | void> {
+    const answer = await (await this.running()).operations.rebalance.rebalance(request);
+    return 'id' in answer ? this.finished(Promise.resolve(answer)) : answer;
   }
 
   async health(): ReturnType<ClusterOperations['health']> {

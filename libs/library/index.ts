@@ -21,6 +21,7 @@ export type { StateMachine } from '#core/cluster/consensus/state-machine.ts';
 export type { RaftStorage, RaftWrite, StoredRaft } from '#core/cluster/consensus/storage.ts';
 export type { RaftTransport } from '#core/cluster/consensus/transport.ts';
 export { GrpcRaftTransport, type GrpcRaftOptions } from '../../apps/gateway/src/operations/raft-transport.ts';
+export type { RebalancePlan } from '#core/cluster/rebalance/plan.ts';
 export { Cluster, type StableOptions } from './cluster.ts';
 export { Replicator } from './replicator.ts';
 export type {

@@ -12,6 +12,7 @@ import { CollectionOperations } from './operations/collections.ts';
 import { ControlOperations } from './operations/control.ts';
 import { EventOperations } from './operations/events.ts';
 import { JobOperations } from './operations/jobs.ts';
+import { RebalanceOperations } from './operations/rebalance.ts';
 import { ReplicaOperations } from './operations/replicas.ts';
 import { ShardOperations } from './operations/shards.ts';
 import { VectorOperations } from './operations/vectors.ts';
@@ -22,6 +23,7 @@ export interface Operations {
   readonly cluster: ClusterOperations;
   readonly control: ControlOperations;
   readonly shards: ShardOperations;
+  readonly rebalance: RebalanceOperations;
   readonly events: EventOperations;
   readonly jobs: JobOperations;
   readonly replicas: ReplicaOperations;
@@ -43,6 +45,7 @@ export async function openOperations(settings: Settings, logger: Logger): Promis
       cluster: app.get(ClusterOperations),
       control: app.get(ControlOperations),
       shards: app.get(ShardOperations),
+      rebalance: app.get(RebalanceOperations),
       events: app.get(EventOperations),
       jobs: app.get(JobOperations),
       replicas: app.get(ReplicaOperations),
