@@ -6,8 +6,9 @@
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { addReplicaJob, removeReplicaJob } from '../membership/replica-request.ts';
-import { moveJob } from '../shards/move-request.ts';
+import { moveJob, takeShardsJob } from '../shards/move-request.ts';
 import type { Nodes } from '../topology/nodes.pg.ts';
+import { rebalanceJob } from '../rebalance/state.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { memberStatusSql, readTopology, type MemberStatus } from './tables.pg.ts';
 import { nodeNamed, noTopology, witnessesOf, type TopologyNode } from './topology.ts';
@@ -21,7 +22,7 @@ const reportQuery = {
     (select coalesce(json_agg(json_build_object('id', j.id, 'kind', j.kind)), '[]') from pgquorum.job j
      where j.state in ('waiting', 'running') and j.kind = any ($1)) as jobs
   from pgquorum.topology o`,
-  values: [[addReplicaJob, removeReplicaJob, moveJob]],
+  values: [[addReplicaJob, removeReplicaJob, moveJob, takeShardsJob, rebalanceJob]],
 };
 
 type Client = Pick<pg.ClientBase, 'query'>;
