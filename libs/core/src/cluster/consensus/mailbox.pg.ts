@@ -13,6 +13,7 @@ import type pg from 'pg';
 import { pause } from '../../platform/turns.process.ts';
 import { runPrepared } from '../../postgres/prepared.pg.ts';
 import { settled } from '../../postgres/settled.ts';
+import { toCommonMoment } from '../../platform/common-moment.ts';
 import type { NodeId } from './core/message.ts';
 import type { Letter } from './core/recovery.ts';
 import type { RaftTransport } from './transport.ts';
@@ -62,6 +63,11 @@ function isUrgent(letter: Letter): boolean {
   return kind !== 'heartbeat' && kind !== 'heartbeat-answer';
 }
 
+/** It only tells how far the log is committed. While proposals come, the next entries follow in a moment. */
+const mayLinger = (letter: Letter): boolean =>
+  letter.kind === 'message' && letter.message.kind === 'append' && letter.message.entries.length === 0;
+const lingerMs = 5;
+
 /** Sends to one node, one batch after the other. */
 class Outbox {
   readonly #sender: NodeId;
@@ -72,6 +78,8 @@ class Outbox {
   #last = 0;
   #restsUntil = 0;
   #sending: Promise<void> | undefined;
+  #isSending = false;
+  #lingering: NodeJS.Timeout | undefined;
 
   constructor(sender: NodeId, receiver: NodeId, connections: MemberConnections) {
     this.#sender = sender;
@@ -82,11 +90,22 @@ class Outbox {
   send(letter: Letter): void {
     if (performance.now() < this.#restsUntil || this.#waiting.length >= waitingMax) return;
     this.#waiting.push(letter);
-    this.#sending ??= this.#sendAll().finally(() => (this.#sending = undefined));
+    if (mayLinger(letter)) this.#lingering ??= setTimeout(() => this.#flush(), lingerMs);
+    // What the core has to send at this moment goes together.
+    else queueMicrotask(() => this.#flush());
+  }
+
+  #flush(): void {
+    clearTimeout(this.#lingering);
+    this.#lingering = undefined;
+    if (this.#isSending) return;
+    this.#isSending = true;
+    this.#sending = this.#sendAll();
   }
 
   async close(): Promise<void> {
     this.#restsUntil = Infinity;
+    this.#flush();
     await this.#sending;
   }
 
@@ -104,6 +123,7 @@ class Outbox {
         await this.#connections.drop(this.#receiver);
       }
     }
+    this.#isSending = false;
   }
 
   async #write(batch: readonly Letter[]): Promise<void> {
@@ -135,6 +155,8 @@ export class PostgresMailbox implements RaftTransport {
   readonly #outboxes = new Map<NodeId, Outbox>();
   readonly #stopping = new AbortController();
   readonly #started = Promise.withResolvers<void>();
+  /** Resolved when there may be letters. */
+  #hint = Promise.withResolvers<void>();
   #receiving: Promise<void> | undefined;
 
   constructor(options: MailboxOptions) {
@@ -159,6 +181,7 @@ export class PostgresMailbox implements RaftTransport {
 
   async stop(): Promise<void> {
     this.#stopping.abort();
+    this.#hint.resolve();
     await this.#receiving;
     await Promise.all([...this.#outboxes.values()].map((outbox) => outbox.close()));
   }
@@ -182,22 +205,25 @@ export class PostgresMailbox implements RaftTransport {
     const { member, connections, everyMs } = this.#options;
     const { signal } = this.#stopping;
     const client = (await connections.on(member))!;
-    let hint = new AbortController();
-    const onHint = (notice: pg.Notification): void => void (notice.channel === channel && hint.abort());
+    const onHint = (notice: pg.Notification): void =>
+      void (notice.channel === channel && this.#hint.resolve());
     client.on('notification', onHint);
     try {
       await client.query(`listen ${channel}`);
       const positions = new Map<NodeId, Position>();
       let deletedAt = performance.now();
       while (!signal.aborted) {
-        hint = new AbortController();
+        this.#hint = Promise.withResolvers();
         const isMore = await this.#read(client, positions, receive);
         this.#started.resolve();
         if (performance.now() - deletedAt > deleteEveryMs) {
           await this.#delete(client, positions);
           deletedAt = performance.now();
         }
-        if (!isMore) await pause(everyMs, AbortSignal.any([signal, hint.signal]));
+        if (isMore || signal.aborted) continue;
+        const timer = setTimeout(this.#hint.resolve, toCommonMoment(everyMs, Date.now()));
+        await this.#hint.promise;
+        clearTimeout(timer);
       }
     } finally {
       client.off('notification', onHint);

@@ -4,7 +4,7 @@
  * A single loop does everything in order. What happens meanwhile (messages, ticks, calls) waits, and then goes into one
  * write together. If the storage or the state machine fails, the node stops: nobody knows what is written then.
  */
-import { randomBytes } from 'node:crypto';
+import { randomBytes, randomUUID } from 'node:crypto';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { pause } from '../../platform/turns.process.ts';
 import { membersOf, noMembers, type Membership, type MembershipStep } from './core/membership.ts';
@@ -23,6 +23,7 @@ import type { StateMachine } from './state-machine.ts';
 import { nothingStored, type RaftStorage, type StoredRaft } from './storage.ts';
 import type { RaftTransport } from './transport.ts';
 import { Waiters } from './waiters.process.ts';
+import { Ticker } from './ticker.process.ts';
 
 export interface RaftNodeOptions<S extends StateMachine> {
   /** Above 0. A number must not be used again by a node that has lost its storage. */
@@ -68,7 +69,8 @@ function wrap(key: Buffer, term: number, command: Uint8Array): Buffer {
   terms.writeDoubleLE(term);
   return Buffer.concat([key, terms, command]);
 }
-const termOf = (data: Uint8Array): number => Buffer.from(data).readDoubleLE(keyBytes);
+const termOf = (data: Uint8Array): number =>
+  new DataView(data.buffer, data.byteOffset).getFloat64(keyBytes, true);
 
 export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   readonly id: NodeId;
@@ -84,7 +86,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   #letters: Letters;
   #writtenStarts: Starts = {};
   #running: Promise<void> | undefined;
-  #ticking: NodeJS.Timeout | undefined;
+  readonly #ticker: Ticker;
   /** What the state machine contains. */
   #applied: LogPosition & { readonly membership: Membership } = { index: 0, term: 0, membership: noMembers };
   #snapshot: Snapshot | undefined;
@@ -99,6 +101,11 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   constructor(options: RaftNodeOptions<S>) {
     this.#options = options;
     this.#settings = { ...raftNodeDefaults, ...options.settings };
+    this.#ticker = new Ticker(
+      this.#settings,
+      (input) => this.#do(input),
+      (raft) => this.#tick(raft),
+    );
     this.id = options.id;
     this.#letters = this.#lettersOf(nothingStored);
     this.stateMachine = options.stateMachine;
@@ -159,9 +166,12 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
       this.#heardAt.set(letter.from, performance.now());
       if (letter.kind === 'message' && letter.message.kind === 'heartbeat-answer')
         this.#options.onAnswer?.(letter.from);
-      this.#do((raft) => this.#letters.receive(letter, raft));
+      this.#do((raft) => {
+        this.#ticker.beforeLetter(raft, letter.from);
+        this.#letters.receive(letter, raft);
+      });
     });
-    this.#ticking = setInterval(() => this.#do((core) => this.#tick(core)), tickMs(this.#settings));
+    this.#ticker.start();
     this.#running = this.#run(stored);
   }
 
@@ -182,7 +192,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
    * be applied later.
    */
   async propose(command: Uint8Array): Promise<Awaited<ReturnType<S['apply']>>> {
-    const key = randomBytes(keyBytes);
+    const key = Buffer.from(randomUUID().replaceAll('-', ''), 'hex'); // drawn from a cache, unlike randomBytes
     const result = await this.#proposed(key, (raft) => raft.propose(wrap(key, raft.hardState.term, command)));
     return result as Awaited<ReturnType<S['apply']>>;
   }
@@ -289,7 +299,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   #end(cause: Error): void {
-    clearInterval(this.#ticking);
+    this.#ticker.stop();
     this.#stopping.abort();
     this.#waiters.fail(cause);
     this.#wake();

@@ -28,7 +28,7 @@ import { Watcher, type WatchOptions } from './watcher.process.ts';
 
 export const proposalChannel = 'pgquorum_proposal';
 /** A proposal also comes with a hint. So this only bounds how late a silent database is noticed. */
-const lookEveryMs = 1000;
+const lookEveryMs = 2000;
 
 /** What the settings say about Raft. */
 export type ControlSettings = Omit<RaftNodeSettings, 'requestTimeoutMs'>;
@@ -197,7 +197,8 @@ export class ControlMember {
       while (!this.#stopping.signal.aborted) {
         this.#hint = new AbortController();
         await this.#look();
-        await pauseTogether(lookEveryMs, this.#hint.signal);
+        // A leader also waits for learners to catch up.
+        await pauseTogether(this.raft.isLeader ? lookEveryMs / 2 : lookEveryMs, this.#hint.signal);
       }
     } finally {
       this.#end();
