@@ -3,7 +3,7 @@
  *
  * - `idle`: its processor time while nothing is decided, in the processes and in their sessions on the servers.
  * - `kills`: the time from SIGKILL of the leader's process until another node leads.
- * - `decisions`: how long a process waits for a decision.
+ * - `decisions`: how long a process waits for a decision, and how soon the nodes carry one out by themselves.
  *
  *     npx node dist/bench/control-plane.bench.js [idle] [kills] [decisions]
  */
@@ -17,6 +17,8 @@ import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { query } from '#testing/query.pg.ts';
+import { ownTable } from '#core/collections/definition.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
 
 const seconds = size('SECONDS', 40);
 const kills = size('KILLS', 50);
@@ -113,6 +115,22 @@ async function decisions(): Promise<void> {
     took.push(performance.now() - beganMs);
   }
   show({ name: 'until the proposer knows', value: spread(took) });
+  const followed: number[] = [];
+  for (let at = 0; at < 20; at += 1) {
+    const name = `late_${at}`;
+    await sleep(Math.random() * 500);
+    const wanted = { table: ownTable(name, testDefinition), definition: testDefinition, replicas: [] };
+    await store.propose({ kind: 'create-collection', name, revision: 0, ...wanted });
+    const beganMs = performance.now();
+    for (const node of servers.nodes)
+      await eventually('it has the table', () => query(node, `select from ${name}`), { everyMs: 10 });
+    followed.push(performance.now() - beganMs);
+  }
+  show({
+    name: 'until all nodes have a new table',
+    value: spread(followed),
+    goal: { text: 'within 1 s', met: Math.max(...followed) <= 1000 },
+  });
 }
 
 const variants = { idle, kills: killLeaders, decisions };

@@ -73,12 +73,11 @@ test('writes and reads go on while a node is down, and it is used again when it 
     status: 'degraded',
     totalNodes: 3,
   });
-  // Creating a collection needs every node. If one is missing, nothing may be left behind.
+  // The other two are a majority.
   expect(await gateway.send('PUT', '/v1/collections/half', { body: { dimension: 3 } })).toMatchObject({
-    status: 503,
-    body: { code: 'replicas_unavailable' },
+    status: 201,
   });
-  expect((await gateway.send('GET', '/v1/collections/half')).status).toBe(404);
+  expect((await gateway.send('GET', '/v1/collections/half')).status).toBe(200);
 
   await servers.nodes[1]!.start();
   await eventually('n2 is used again', async () =>

@@ -28,6 +28,8 @@ beforeAll(async () => {
       PGQUORUM_NODES: JSON.stringify(addresses()),
       PGQUORUM_CLUSTER: cluster,
       PGQUORUM_REPLICATOR_NODES: name,
+      // So a node that was away gets a snapshot.
+      PGQUORUM_SNAPSHOT_THRESHOLD: '2',
     };
     return new AppProcess('replicator', env, join(servers.folder, `${name}.log`));
   });
@@ -129,6 +131,13 @@ test('collections come, change and go while a node is down, and its late changes
   expect(await histories()).toEqual(
     expect.arrayContaining(['create collection fresh', 'drop or detach collection gone']),
   );
+  await eventually('the log of n3 has caught up', async () => {
+    const [last] = await gateway.sql<{ index: string }>(0, 'select index from pgquorum.topology');
+    return (
+      (await gateway.sql(2, 'select from pgquorum.raft where snapshot_index + 2 >= $1', [last!.index]))
+        .length === 1
+    );
+  });
   expect(await write('reborn', 'all', 'all')).toMatchObject({ status: 200 });
 });
 

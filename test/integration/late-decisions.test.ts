@@ -135,8 +135,14 @@ test('a write into a dropped collection is not acknowledged by a node that has t
   const answer = await gateway.send('POST', '/v1/collections/reborn/vectors?consistency=all&timeoutMs=2000', {
     body: { vectors },
   });
-  expect(answer.status).not.toBe(200);
-  expect(await cluster.query(0, 'select from reborn')).not.toEqual([]);
+  const { results } = answer.body as { results: { id: string; coordinator?: string; error?: object }[] };
+  const failed = results.filter(({ error }) => error !== undefined).map(({ id }) => id);
+  expect(results.filter(({ coordinator, error }) => coordinator === 'n1' && error === undefined)).toEqual([]);
+  // They were written on n1, and n2 has refused them.
+  expect(failed).not.toEqual([]);
+  expect(await cluster.query(0, 'select from reborn where id = any($1)', [failed])).toHaveLength(
+    failed.length,
+  );
 });
 
 test('an interrupted attach can be repeated only with the definition that was decided', async () => {
