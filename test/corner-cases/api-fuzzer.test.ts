@@ -16,8 +16,8 @@ const describeWithFuzzer = python.kind === 'available' ? describe : describe.ski
 /**
  * Requests use the ids of existing objects, because otherwise nearly all responses would be 404. The timeout is fixed,
  * because a request with a very short one gets a 504, which would count as a server error. Streams are left out because
- * they do not end, and readiness because nothing is ready without replicators. `getVectors` returns a separate error
- * for each invalid id, so its rejection of invalid data is not checked.
+ * they do not end, and what needs replicators or a further database, because there are none. `getVectors` returns a
+ * separate error for each invalid id, so its rejection of invalid data is not checked.
  */
 const settings = `
 [checks]
@@ -39,7 +39,7 @@ include-tag = "streams"
 enabled = false
 
 [[operations]]
-include-operation-id = "getReadiness"
+include-operation-id = ["getReadiness", "waitForStable", "transferLeader", "addWitness"]
 enabled = false
 
 [[operations]]

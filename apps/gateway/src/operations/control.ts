@@ -131,7 +131,7 @@ export class ControlOperations implements OnModuleDestroy, OnApplicationShutdown
 
   /** Resolves when the other voter leads. */
   async transfer(body: unknown, caller: Caller): Promise<LeaderView> {
-    const { to } = parseWith(transferRequest, body ?? {});
+    const { to } = parseWith(transferRequest, body === undefined ? {} : body);
     const before = await this.#until(() => true, 0, caller);
     const name = successor(before, to);
     if (name === leaderView(before).leader) return leaderView(before);

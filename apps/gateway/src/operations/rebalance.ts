@@ -58,7 +58,7 @@ export class RebalanceOperations {
   /** Returns the plan for a dry run, and otherwise the job that carries it out. */
   async rebalance(body: unknown): Promise<RebalancePlan | JobView> {
     const { nodes, jobs, reads, settings } = this.#parts;
-    const { dryRun = false, by = 'count' } = parseWith(rebalanceRequest, body ?? {});
+    const { dryRun = false, by = 'count' } = parseWith(rebalanceRequest, body === undefined ? {} : body);
     const survey = await RebalanceSurvey.of(nodes.all);
     const { obstacle } = survey;
     if (!dryRun && obstacle !== null) throw obstacle;
