@@ -64,7 +64,9 @@ export class Cluster extends Replicator {
     shard: number,
     move: { readonly from: string; readonly to: string },
   ): Promise<void> {
-    await this.finished((await this.running()).operations.shards.move(collection, String(shard), move));
+    await this.finished(
+      (await this.running()).operations.shards.move(collection, String(shard), move, principal),
+    );
   }
 
   /** Spreads the shards evenly, and resolves when all have moved. A dry run returns the plan instead. */

@@ -234,6 +234,7 @@ export class Replicator {
         lost,
         despite: despite ?? null,
         topics: deleteTopics ? 'delete' : 'keep',
+        by: principal,
       }),
     );
   }

@@ -65,8 +65,10 @@ export const collectionMethods = (collections: CollectionOperations) => ({
     await collections.drop(request.name ?? '', caller.principal);
     return {};
   },
-  Ddl: async ({ name = '', statement = '' }: { name?: string; statement?: string }) =>
-    showJob(await collections.ddl(name, { statement })),
+  Ddl: async (
+    { name = '', statement = '' }: { name?: string; statement?: string },
+    { caller }: CallContext,
+  ) => showJob(await collections.ddl(name, { statement }, caller.principal)),
   Attach: async ({ name = '', ...request }: AttachMessage, { caller }: CallContext) => {
     const answer = await collections.attach(name, readAttach(request), caller.principal);
     return 'job' in answer ? { ...answer, job: showJob(answer.job) } : answer;

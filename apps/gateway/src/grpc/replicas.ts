@@ -29,12 +29,16 @@ interface RemoveMessage {
 export const replicaMethods = (replicas: ReplicaOperations): Record<string, Method> => ({
   AddReplica: async (message: AddMessage, { caller }: CallContext) =>
     showJob(await replicas.add(addBody(message), { by: caller.principal })),
-  RemoveReplica: async ({ node = '', lost = false, deleteTopics = false, despite = '' }: RemoveMessage) =>
+  RemoveReplica: async (
+    { node = '', lost = false, deleteTopics = false, despite = '' }: RemoveMessage,
+    { caller }: CallContext,
+  ) =>
     showJob(
       await replicas.remove(node, {
         lost,
         despite: despite === '' ? null : despite,
         topics: deleteTopics ? 'delete' : 'keep',
+        by: caller.principal,
       }),
     ),
   SyncReplica: async ({ node = '' }: { node?: string }) => showJob(await replicas.sync(node)),

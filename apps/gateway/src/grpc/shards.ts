@@ -1,6 +1,7 @@
 /** The gRPC methods about shards. */
 import type { ShardOperations } from '../operations/shards.ts';
 import { showJob } from './job-message.ts';
+import type { CallContext } from './services.ts';
 
 const withoutNull = <T extends { readonly primary: string | null }>(view: T) => ({
   ...view,
@@ -18,8 +19,10 @@ export const shardMethods = (shards: ShardOperations) => ({
   ListShards: async ({ collection = '' }: { collection?: string }) => ({
     items: (await shards.list(collection)).map(withoutNull),
   }),
-  MoveShard: async ({ collection = '', shard = 0, from = '', to = '' }: MoveMessage) =>
-    showJob(await shards.move(collection, String(shard), { from, to })),
+  MoveShard: async (
+    { collection = '', shard = 0, from = '', to = '' }: MoveMessage,
+    { caller }: CallContext,
+  ) => showJob(await shards.move(collection, String(shard), { from, to }, caller.principal)),
   FindShard: async ({ collection = '', key = '' }: { collection?: string; key?: string }) =>
     withoutNull(await shards.of(collection, key)),
 });

@@ -72,7 +72,7 @@ export class CollectionsController {
     @Res({ passthrough: true }) reply: FastifyReply,
   ): Promise<object> {
     checkNoQuery(request);
-    return accepted(reply, await this.#collections.ddl(name, bodyOf(request)));
+    return accepted(reply, await this.#collections.ddl(name, bodyOf(request), principalOf(request)));
   }
 
   @Post(':name/detach')

@@ -27,9 +27,13 @@ export class ReplicasController {
   async remove(
     @Param('node') node: string,
     @Query() query: Record<string, unknown>,
+    @Req() request: FastifyRequest,
     @Res({ passthrough: true }) reply: FastifyReply,
   ): Promise<object> {
-    return accepted(reply, await this.#replicas.remove(node, parseRemove(query)));
+    return accepted(
+      reply,
+      await this.#replicas.remove(node, { ...parseRemove(query), by: principalOf(request) }),
+    );
   }
 
   @Post(':node/sync')

@@ -3,7 +3,7 @@ import type { FastifyReply, FastifyRequest } from 'fastify';
 import { pageOf } from '#core/platform/requests/short-list.ts';
 import { ShardOperations } from '../operations/shards.ts';
 import { accepted } from './accepted.ts';
-import { bodyOf, checkNoQuery, queryOf } from './call.ts';
+import { bodyOf, checkNoQuery, queryOf, principalOf } from './call.ts';
 
 @Controller('v1/cluster/shards')
 export class ShardsController {
@@ -26,7 +26,7 @@ export class ShardsController {
     @Res({ passthrough: true }) reply: FastifyReply,
   ): Promise<object> {
     checkNoQuery(request);
-    return accepted(reply, await this.#shards.move(collection, shard, bodyOf(request)));
+    return accepted(reply, await this.#shards.move(collection, shard, bodyOf(request), principalOf(request)));
   }
 
   @Get(':collection/of/:key')

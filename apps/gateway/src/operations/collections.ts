@@ -171,10 +171,10 @@ export class CollectionOperations {
   }
 
   /** Runs a statement on the collection's table on all nodes. Fails at once if something is known to prevent it. */
-  async ddl(name: string, body: unknown): Promise<JobView> {
+  async ddl(name: string, body: unknown, by: string): Promise<JobView> {
     const { statement } = parseWith(ddlRequest, body);
     await this.#directory.checkDdl(name, statement, deadlineIn(defaultTimeoutMs));
-    return this.#jobs.start({ kind: ddlJob, arguments: { collection: name, statement }, unit: 'nodes' });
+    return this.#jobs.start({ kind: ddlJob, arguments: { collection: name, statement, by }, unit: 'nodes' });
   }
 
   async drop(name: string, by: string): Promise<void> {

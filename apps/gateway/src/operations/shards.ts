@@ -119,7 +119,7 @@ export class ShardOperations {
   }
 
   /** Starts a job. The job checks the map again. */
-  async move(name: string, shard: string, body: unknown): Promise<JobView> {
+  async move(name: string, shard: string, body: unknown, by: string): Promise<JobView> {
     const { map, table } = await this.#directory.get(name, deadlineIn(defaultTimeoutMs));
     if (!/^(0|[1-9]\d{0,4})$/.test(shard) || Number(shard) >= table.shards)
       throw invalid(`shard: must be a number from 0 to ${table.shards - 1}`);
@@ -135,7 +135,7 @@ export class ShardOperations {
       throw new PgquorumError('membership_busy', `node ${to} is joining or being removed`);
     return this.#jobs.start({
       kind: moveJob,
-      arguments: { collection: name, shard: Number(shard), from, to } satisfies MoveArguments,
+      arguments: { collection: name, shard: Number(shard), from, to, by } satisfies MoveArguments,
       unit: 'keys',
       takesBack: true,
     });

@@ -118,8 +118,8 @@ export async function lockCollections(client: pg.Client): Promise<void> {
 const lockWithinMs = 5000;
 
 /**
- * Takes the collections lock, through `lock`, for a caller that holds the founding locks. Every process that starts
- * waits for the founding locks, so this waits only briefly. Throws `not_ready` if the lock does not become free in
+ * Takes the collections lock, through `lock`, for a caller that holds the membership locks. Every process that starts
+ * waits for those, so this waits only briefly. Throws `not_ready` if the lock does not become free in
  * time.
  */
 export async function lockBriefly(client: pg.Client, lock: () => Promise<unknown>): Promise<void> {

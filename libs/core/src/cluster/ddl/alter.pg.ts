@@ -35,6 +35,7 @@ const awakeEveryMs = 20_000;
 export interface AlterOptions {
   readonly job: JobHandle;
   readonly collection: string;
+  readonly by?: string | undefined;
   /** All members. */
   readonly nodes: readonly JobNode[];
   /** The statement with the full name of the table. */
@@ -76,7 +77,7 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
     job.signal.throwIfAborted();
     place.committing = true;
     await using store = new TopologyStore(options.nodes);
-    await store.propose(command);
+    await store.propose(command, options.by);
   });
   for (const { client } of open) {
     await client.query('commit').catch(() => undefined); // the statement is decided, so the node runs it again

@@ -15,10 +15,12 @@ export const ddlJob = 'ddl';
 export interface DdlArguments {
   readonly collection: string;
   readonly statement: string;
+  /** Who asked for it, for the history. */
+  readonly by?: string | undefined;
 }
 
 export const ddlWork: JobWork = async (job, { nodes }) => {
-  const { collection: name, statement: asked } = job.arguments as DdlArguments;
+  const { collection: name, statement: asked, by } = job.arguments as DdlArguments;
   const statement = parseDdl(asked);
   const result = { collection: name, statement: asked, nodes: nodes.map((node) => node.name) };
   const decided = collectionNamed(await newestTopology(nodes), name);
@@ -35,6 +37,7 @@ export const ddlWork: JobWork = async (job, { nodes }) => {
         const { additive } = statement;
         return alterOnAll(place, {
           job,
+          by,
           nodes,
           collection: name,
           statement: alterSql(statement, table),

@@ -1,5 +1,5 @@
 /**
- * Lets a node join a cluster that has collections. Founding calls this under the founding locks, after all nodes know
+ * Lets a node join a cluster that has collections. Founding calls this under the membership locks, after all nodes know
  * the identity of the new node.
  *
  * The steps run in this order. Each can be repeated, so after a kill at any point the next start of any process

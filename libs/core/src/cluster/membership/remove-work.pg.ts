@@ -234,7 +234,7 @@ class Removal {
       // A node may have finished joining a moment ago.
       for (const one of survivors)
         await on(one, async (client) => tellNews(store, client, await store.read()));
-      await store.decide(command);
+      await store.decide(command, this.#given.by);
     } catch (cause) {
       if (!lost || !isUndecided(cause)) throw cause;
       await this.#markWithoutMajority(survivors, command);
@@ -247,7 +247,7 @@ class Removal {
     await withMembershipLocks(addressesOf(survivors), async (open) => {
       await using store = new TopologyStore(survivors);
       try {
-        await store.decide(command);
+        await store.decide(command, this.#given.by);
       } catch (cause) {
         if (!isUndecided(cause)) throw cause;
         this.#options.logger.warn(
@@ -256,7 +256,7 @@ class Removal {
         );
         for (const { client } of inLockOrder(open))
           await lockBriefly(client, () => client.query(`select pg_advisory_lock(${locks.collections})`));
-        await store.decideWithoutMajority(command);
+        await store.decideWithoutMajority(command, this.#given.by);
       }
     });
   }
@@ -321,7 +321,7 @@ class Removal {
     const leaver = nodeNamed(await store.read(), name);
     // Nobody runs the member of a removed node. Of two voters, the other one could never decide again.
     if (leaver !== undefined) await store.untilNoVoter(leaver.member);
-    const topology = await store.propose({ kind: 'remove-node', name, job: this.#job.id });
+    const topology = await store.propose({ kind: 'remove-node', name, job: this.#job.id }, this.#given.by);
     for (const node of survivors) {
       await on(node, (client) => carryOutPlacement(client, topology, nodeNamed(topology, node.name)!.member));
       failpoint('removal-retired');

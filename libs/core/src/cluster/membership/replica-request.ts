@@ -45,6 +45,8 @@ export interface RemoveArguments {
   /** An answer at the address of a lost node that does not count as a sign of life. */
   readonly despite: string | null;
   readonly topics: 'keep' | 'delete';
+  /** Who asked for it, for the history. */
+  readonly by?: string | undefined;
 }
 
 export const addRequest = z.strictObject({

@@ -33,6 +33,8 @@ export interface ChangeEntryOptions {
   readonly needed?: readonly string[];
   /** A node that has copied the shard under `from`, and was verified. It becomes a replica. */
   readonly newReplica?: string;
+  /** Who asked for it, for the history. */
+  readonly by?: string | undefined;
 }
 
 /** How long to wait for writers. Short, because new writers wait behind this. */
@@ -57,7 +59,7 @@ export async function changeEntry(options: ChangeEntryOptions): Promise<ShardEnt
   const copied = newReplica === undefined ? {} : { copied: { node: newReplica, epoch } };
   const { replicas, next } = to;
   const command = { kind: 'change-shard', collection, shard, epoch, replicas, next, ...copied } as const;
-  return entryOf(await decideOn(nodes, command), from);
+  return entryOf(await decideOn(nodes, command, options.by), from);
 }
 
 async function isFree({ nodes, from, to, needed = [], newReplica }: ChangeEntryOptions): Promise<boolean> {

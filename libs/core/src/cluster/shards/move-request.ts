@@ -13,6 +13,8 @@ export interface ShardChange {
 export interface MoveArguments extends ShardChange {
   readonly from: string;
   readonly to: string;
+  /** Who asked for it, for the history. */
+  readonly by?: string | undefined;
 }
 
 /** The job in which a new node gets the shards that placement assigns to it. */

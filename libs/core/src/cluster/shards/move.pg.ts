@@ -36,6 +36,7 @@ export interface MoveOptions {
   /** All members. */
   readonly nodes: readonly ClusterNode[];
   readonly move: ShardChange;
+  readonly by?: string | undefined;
 
   readonly logger: Logger;
   readonly signal: AbortSignal;
@@ -195,7 +196,7 @@ export const moveWork =
     readonly paces: Paces;
   }): JobWork =>
   async (job, { nodes }) => {
-    const move = job.arguments as MoveArguments;
+    const { by, ...move } = job.arguments as MoveArguments;
     const before = job.checkpoint as Checkpoint | null;
     const { signal } = job;
     const onPhase = (phase: MovePhase, copied: CopyPlace | null): Promise<void> =>
@@ -205,6 +206,7 @@ export const moveWork =
     else
       await moveShard({
         ...options,
+        by,
         nodes,
         move,
 
