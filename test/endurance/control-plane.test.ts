@@ -120,6 +120,12 @@ test('collections come, change and go while a node is down, and its late changes
   await settles('reborn', ['new', ...keys]);
   await settles('fresh', ['new']);
   await settles('changed', ['late']);
+  // Each collection catches up by itself, in any order.
+  await eventually(
+    'n3 has carried out everything',
+    async () =>
+      (await gateway.sql(2, 'select from pgquorum.topology where carried_out = index')).length === 1,
+  );
   await expect(idsOn(2, 'gone')).rejects.toMatchObject({ code: '42P01' });
   expect(
     await gateway.sql(

@@ -1,6 +1,6 @@
 /** Decisions whose proposer died before any node had committed, and which each node carries out by itself. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { TestCluster, foundTestCluster, listeningLogger, testDefinition } from '#testing/cluster.pg.ts';
+import { type TestCluster, foundTestCluster, listeningLogger, testDefinition } from '#testing/cluster.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { CollectionChange } from '#core/cluster/control/collection-commands.ts';
 import { TopologyStore, newestTopology, decideOn } from '#core/cluster/control/store.pg.ts';

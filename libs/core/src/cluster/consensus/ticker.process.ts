@@ -5,7 +5,7 @@
  */
 import { toCommonMoment } from '../../platform/common-moment.ts';
 import { type RaftNodeSettings, tickMs, coreSettings } from './raft-node-settings.ts';
-import { Raft } from './core/raft.ts';
+import type { Raft } from './core/raft.ts';
 import type { NodeId } from './core/message.ts';
 
 export class Ticker {
