@@ -49,9 +49,7 @@ const overHttp = (sender: HttpSender) => async () => {
   const request = malformedHttp(prng);
   const { status, text } = await sender.send(request);
   count(status);
-  // No replicator runs here, so a transfer that is well-formed finds no leader.
-  const hasNoLeader = request.path.startsWith('/v1/cluster/leader/transfer') && text.includes('"not_ready"');
-  if ((status >= 500 && !hasNoLeader) || (status >= 400 && !/"code":"[a-z_]+"/.test(text)))
+  if (status >= 500 || (status >= 400 && !/"code":"[a-z_]+"/.test(text)))
     wrong.push(
       `${request.method} ${request.path} ${JSON.stringify(request.headers)} ` +
         `${request.body?.toString('latin1') ?? ''}: ${status} ${text}`,

@@ -146,9 +146,10 @@ const oddHeaders: readonly Record<string, string>[] = [
   { 'content-encoding': 'gzip' },
 ];
 
-/** Valid requests for streams do not end, so streams are left out. */
+/** Left out are streams, whose valid requests do not end, and the transfer, which needs replicators. */
 const routes = routeContracts.filter(
-  ({ tag, body, path }) => tag !== 'streams' && (body !== undefined || path.includes('{')),
+  ({ id, tag, body, path }) =>
+    tag !== 'streams' && id !== 'transferLeader' && (body !== undefined || path.includes('{')),
 );
 
 export function malformedHttp(prng: Prng): HttpRequest {

@@ -87,6 +87,8 @@ export const grpcMethods: readonly GrpcMethod[] = Object.values(definition)
   .filter((one) => !('format' in one))
   .flatMap((service) => Object.values(service as Record<string, MethodDefinition<object, object>>))
   .filter(({ responseStream }) => !responseStream)
+  // Valid requests of these wait for replicators, and none runs here.
+  .filter(({ path }) => !/\/(WaitForStable|GetTopology|TransferLeader)$/.test(path))
   .map(({ path, requestSerialize }) => ({ path, encode: requestSerialize }));
 
 export class GrpcSender implements Disposable {

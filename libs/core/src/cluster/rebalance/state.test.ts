@@ -33,3 +33,16 @@ test('a node has failed when it has been down for long, and until it has caught 
   expect([failed('down', 999), failed('down', 1000), failed('suspect', 1000)]).toEqual([[], ['a'], []]);
   expect([failed('returning', 0, ['a']), failed('up', 0, ['a'])]).toEqual([['a'], []]);
 });
+
+test('a node that has joined is a reason to plan only when it is up', () => {
+  const nodes = (state: Liveness['state']) => {
+    const topology: Topology = {
+      ...noTopology,
+      nodes: new Map([['3', { member: 3, name: 'c', role: 'voter', joining: null } as TopologyNode]]),
+      liveness: new Map([['3', { state, since: new Date(0).toISOString(), failures: 1 }]]),
+      settings: new Map([['rebalance-situation', { value: usual, revision: 1, by: '' }]]),
+    };
+    return situationOf(topology, { rebalance: 'on', rebalanceAfterMs: 1000 }, 0).nodes;
+  };
+  expect([nodes('returning'), nodes('up')]).toEqual([[], ['c']]);
+});

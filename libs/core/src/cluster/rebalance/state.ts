@@ -67,9 +67,12 @@ export const isUp = (topology: Topology, name: string): boolean =>
   );
 
 export function situationOf(topology: Topology, settings: RebalanceSettings, nowMs: number): Situation {
+  // A new node may still count as silent when it has joined. A plan could give it nothing then, and none would follow.
+  const before = stored(topology, 'rebalance-situation')?.nodes;
   const nodes = presentNodes(topology)
     .filter(({ role, joining }) => role !== 'witness' && joining === null)
-    .map(({ name }) => name);
+    .map(({ name }) => name)
+    .filter((name) => (before?.includes(name) ?? true) || isUp(topology, name));
   // A failed node counts as back only when it has caught up.
   const known = [
     ...(stored(topology, 'rebalance-situation')?.failed ?? []),
