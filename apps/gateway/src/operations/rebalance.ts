@@ -4,7 +4,7 @@ import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts
 import type { Topology } from '#core/cluster/control/topology.ts';
 import { hotShards, requestsOf } from '#core/cluster/rebalance/hot.ts';
 import { measures, type RebalancePlan } from '#core/cluster/rebalance/plan.ts';
-import { modeOf, stored, storing, type RebalanceSettings } from '#core/cluster/rebalance/state.ts';
+import { modeOf, stored, type RebalanceSettings } from '#core/cluster/rebalance/state.ts';
 import { RebalanceSurvey } from '#core/cluster/rebalance/survey.pg.ts';
 import type { ReadRates } from '#core/cluster/shards/read-rates.ts';
 import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
@@ -91,16 +91,8 @@ export class RebalanceOperations {
   async setMode(body: unknown, principal: string): Promise<ModeView> {
     const { mode } = parseWith(modeRequest, body);
     await using store = new TopologyStore(this.#parts.nodes.all);
-    for (;;) {
-      try {
-        return this.#modeView(
-          await store.decide(storing(await store.read(), 'rebalance-mode', mode), principal),
-        );
-      } catch (cause) {
-        // Somebody else was first. The later request wins.
-        if (!isPgquorumError(cause) || cause.code !== 'version_mismatch') throw cause;
-      }
-    }
+    const { topology } = await store.set('rebalance-mode', () => mode, principal);
+    return this.#modeView(topology);
   }
 
   #modeView(topology: Topology): ModeView {

@@ -196,3 +196,7 @@ export function mergePages(
     ...(all.length > limit ? { nextCursor: makeCursor(items.at(-1)!.createdAt, items.at(-1)!.id) } : {}),
   };
 }
+
+/** The error for a job that has not failed. The job runs again in a few seconds, however often that takes. */
+export const jobWaits = (detail: string, cause?: unknown): PgquorumError =>
+  new PgquorumError('not_ready', detail, { cause, extra: { waits: true } });

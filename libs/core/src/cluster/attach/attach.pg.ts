@@ -18,7 +18,7 @@ import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../collections/change.pg.ts';
-import { dropEarlier, sessionRole, noteCarriedOut } from '../collections/carry-out.pg.ts';
+import { dropEarlier, noteCarriedOut } from '../collections/carry-out.pg.ts';
 import type { LiveCollection } from '../control/topology.ts';
 import { judge, type Refusal } from './attach-refusals.ts';
 import type { AttachRequest, Merge } from './attach-request.ts';
@@ -40,6 +40,7 @@ import { keySequences, type KeySequences } from './key-sequences.ts';
 import { putOffIndexes } from './later-indexes.pg.ts';
 import { isSame, rowsDiffer, type RowReport } from './row-report.ts';
 import { createLikeStatements, isVectorIndex, notCreatable, type SequenceStart } from './table-ddl.ts';
+import { sessionRole } from '../../postgres/session-role.pg.ts';
 
 export interface AttachOptions extends CollectionRequest {
   readonly request: AttachRequest;

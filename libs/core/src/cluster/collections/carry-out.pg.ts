@@ -27,6 +27,7 @@ import { attempt } from '../../postgres/transaction.pg.ts';
 import type { DecidedCollection, LiveCollection } from '../control/topology.ts';
 import { runAll, tableLike, additionsOf } from '../membership/own-tables.pg.ts';
 import { keepLosers } from '../attach/losers-table.pg.ts';
+import { sessionRole } from '../../postgres/session-role.pg.ts';
 
 /** The reason of the pause while a node copies a collection that it has created late. */
 export const createdLate = 'the collection was created while this node could not take part';
@@ -132,9 +133,6 @@ async function hasItsTable(client: pg.Client, name: string): Promise<boolean> {
   return rowCount === 1;
 }
 
-export const sessionRole = async (client: pg.Client): Promise<string> =>
-  (await client.query<{ role: string }>('select session_user::text as role')).rows[0]!.role;
-
 async function redefine(
   client: pg.Client,
   here: CollectionRow,
@@ -183,16 +181,15 @@ async function createTable(client: pg.Client, decided: Live, carrying: Carrying)
   const there = like === undefined ? undefined : await readCarriedOut(like, decided.name);
   const isSame = there?.epoch === decided.epoch && there.revision <= decided.revision;
   const model = isSame ? await readCollection(like!, decided.name) : null;
-  const failure =
-    model === null
-      ? 'no model'
-      : await attempt(client, async () => runAll(client, await tableLike(like!, table)));
+  const isCopied =
+    model !== null &&
+    (await attempt(client, async () => runAll(client, await tableLike(like!, table)))) === null;
   // If that failed, the copy of the collection waits later, and names the missing column.
-  if (failure !== null) await runAll(client, createTableStatements(table, withoutIndex(definition)));
+  if (!isCopied) await runAll(client, createTableStatements(table, withoutIndex(definition)));
   if (when !== 'joining')
     for (const index of definedIndexes(table, definition, 0)) await client.query(createIndex(table, index));
-  if (failure === null && when === 'late') await addAsThere(client, model!, carrying);
-  return failure === null ? there!.statements : 0;
+  if (isCopied && when === 'late') await addAsThere(client, model, carrying);
+  return isCopied ? there!.statements : 0;
 }
 
 /** Foreign keys are left to the owner, because copied rows do not arrive in the order that they need. */

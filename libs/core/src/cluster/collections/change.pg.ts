@@ -244,28 +244,28 @@ export class OpenChange {
       );
   }
 
-  /** The collection as it will be. Throws if the change is not allowed. */
-  predict(change: CollectionChange): DecidedCollection {
-    return changedCollection(this.#topology, this.#command(change));
-  }
-
   /** Makes the change on the nodes, and has it decided. */
-  async make(change: CollectionChange): Promise<void> {
-    const next = this.predict(change);
-    await this.onEach(({ client, name }) => carryOutCollection(client, next, { node: name, when: 'now' }));
-    await this.decide(change);
+  make(change: CollectionChange): Promise<void> {
+    return this.#decideAfter(change, ({ client, name }, next) =>
+      carryOutCollection(client, next, { node: name, when: 'now' }),
+    );
   }
 
   /** For a caller that has made the change on the nodes itself. */
-  async decide(change: CollectionChange): Promise<void> {
-    const next = this.predict(change);
-    await this.onEach(({ client }) => noteCarriedOut(client, next));
-    this.#topology = await this.#store.propose(this.#command(change), this.#options.by);
+  decide(change: CollectionChange): Promise<void> {
+    return this.#decideAfter(change, ({ client }, next) => noteCarriedOut(client, next));
   }
 
-  #command(change: CollectionChange): CollectionCommand {
+  /** `work` gets the collection as it will be. Throws before that if the change is not allowed. */
+  async #decideAfter(
+    change: CollectionChange,
+    work: (one: Open, next: DecidedCollection) => Promise<void>,
+  ): Promise<void> {
     const { name, revision } = this.decided;
-    return { ...change, name, revision };
+    const command: CollectionCommand = { ...change, name, revision };
+    const next = changedCollection(this.#topology, command);
+    await this.onEach((one) => work(one, next));
+    this.#topology = await this.#store.propose(command, this.#options.by);
   }
 
   /** Nothing of what was done so far is committed. */

@@ -10,9 +10,10 @@ import { moveJob, takeShardsJob } from '../shards/move-request.ts';
 import type { Nodes } from '../topology/nodes.pg.ts';
 import { rebalanceJob } from '../rebalance/state.ts';
 import { ControlConnections } from './connections.pg.ts';
-import { memberStatusSql, readTopology, type MemberStatus } from './tables.pg.ts';
+import { memberStatusSql, readTopology } from './tables.pg.ts';
 import { nodeNamed, noTopology, witnessesOf, type TopologyNode } from './topology.ts';
 import type { ControlState, MemberReport } from './views.ts';
+import type { MemberStatus } from './member-status.ts';
 
 const keptMs = 250;
 

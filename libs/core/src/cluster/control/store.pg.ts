@@ -21,7 +21,7 @@ import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts'
 import { isUnreachable, sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
 import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
-import { type MemberStatus, latestStatus, beginLog, readMemberStatus, readTopology } from './tables.pg.ts';
+import { beginLog, readMemberStatus, readTopology } from './tables.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { StandIns } from './stand-ins.pg.ts';
 import { noTopology, type Topology, presentNodes, nodeNamed } from './topology.ts';
@@ -29,6 +29,7 @@ import { type Command, type TopologyProposal, decide } from './decide.ts';
 import { proposalChannel } from './member.pg.ts';
 import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
 import { wantedVoters } from './voters.ts';
+import { latestStatus, type MemberStatus } from './member-status.ts';
 
 export interface ReachedMember extends MemberStatus {
   readonly address: NodeAddress;
@@ -40,7 +41,7 @@ const decidedWithinMs = 10_000;
 const askNextMs = 1000;
 const lookMs = { first: 4, max: 100 };
 /** The name in the history for what pgquorum decides by itself. */
-export const itself = 'pgquorum';
+const itself = 'pgquorum';
 
 const witnessAdvice =
   '. Two voters need each other: when both are up again, add a witness (POST /v1/cluster/witness), so that one may ' +
@@ -99,8 +100,7 @@ export class TopologyStore implements AsyncDisposable {
       return this.#known.history.has(proposal.id);
     };
     await this.#withLeader(isDecided, ask);
-    const { refusal } = this.#known.history.get(proposal.id)!;
-    if (refusal !== null) throw new PgquorumError(refusal.code, refusal.detail);
+    throwIfRefused(this.#known, proposal);
     return this.#known;
   }
 
@@ -109,6 +109,25 @@ export class TopologyStore implements AsyncDisposable {
     const topology = await this.propose(command, by);
     await this.spread();
     return topology;
+  }
+
+  /** Changes a setting. If somebody else was first, this calls `valueFor` again with the newer topology. */
+  async set<T>(
+    name: string,
+    valueFor: (before: Topology) => T,
+    by: string,
+  ): Promise<{ value: T; revision: number; topology: Topology }> {
+    for (;;) {
+      const before = await this.read();
+      const revision = before.settings.get(name)?.revision ?? 0;
+      const value = valueFor(before);
+      try {
+        const topology = await this.decide({ kind: 'set', name, revision, value }, by);
+        return { value, revision: revision + 1, topology };
+      } catch (cause) {
+        if (!isPgquorumError(cause) || cause.code !== 'version_mismatch') throw cause;
+      }
+    }
   }
 
   /** Brings the newest topology to all reachable nodes. A node that is busy or lost carries it out later. */
@@ -168,8 +187,7 @@ export class TopologyStore implements AsyncDisposable {
       proposal,
       Math.max(...reached.map(({ applied }) => applied), this.#known.index) + leap,
     );
-    const { refusal } = topology.history.get(proposal.id)!;
-    if (refusal !== null) throw new PgquorumError(refusal.code, refusal.detail);
+    throwIfRefused(topology, proposal);
     const members = reached.map(({ member }) => member).toSorted((a, b) => a - b);
     const wanted = members.filter((member) => wantedVoters(topology).includes(member));
     const group = {
@@ -312,6 +330,11 @@ export class TopologyStore implements AsyncDisposable {
     await this.#standIns.stop();
     await this.#connections[Symbol.asyncDispose]();
   }
+}
+
+function throwIfRefused({ history }: Topology, { id }: TopologyProposal): void {
+  const { refusal } = history.get(id)!;
+  if (refusal !== null) throw new PgquorumError(refusal.code, refusal.detail);
 }
 
 type StoreNodes = ConstructorParameters<typeof TopologyStore>[0];

@@ -18,6 +18,7 @@ import {
   allParts,
   snapshotOf,
 } from './topology.ts';
+import type { MemberStatus } from './member-status.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -75,25 +76,6 @@ export async function storeTopology(client: Client, topology: Topology, before?:
   }
 }
 
-/** What a database says about its part in the control plane. */
-export interface MemberStatus {
-  readonly cluster: string;
-  readonly name: string;
-  readonly member: number;
-  /** The index of the topology in its tables. */
-  readonly index: number;
-  /** Whether a process runs its Raft member. If not, `leader` is out of date. */
-  readonly isRunning: boolean;
-  readonly term: number;
-  /** The last entry of the log that its member had applied when it reported. */
-  readonly applied: number;
-  readonly leader: number | null;
-  /** When its member learned of this leader. */
-  readonly since: string | null;
-  readonly voters: readonly number[];
-  readonly learners: readonly number[];
-}
-
 /** SQL: a MemberStatus, or null if the database has no topology yet. */
 export const memberStatusSql = `(select json_build_object('cluster', t.cluster, 'name', t.name, 'member', t.member,
     'index', t.index, 'term', t.term, 'applied', t.applied, 'leader', t.leader, 'since', t.leader_since,
@@ -105,10 +87,6 @@ export async function readMemberStatus(client: Client): Promise<MemberStatus | n
   const { rows } = await client.query<{ status: MemberStatus | null }>(`select ${memberStatusSql} as status`);
   return rows[0]!.status;
 }
-
-/** The status that knows most about the voters. */
-export const latestStatus = <S extends MemberStatus>(all: readonly S[]): S | undefined =>
-  all.toSorted((a, b) => b.applied - a.applied || b.term - a.term)[0];
 
 /** Gives a database its first topology. May be repeated. */
 export async function beginTopology(

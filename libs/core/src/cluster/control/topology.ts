@@ -121,6 +121,10 @@ export const noTopology: Topology = {
   history: new Map(),
 };
 
+/** The list must not be empty. */
+export const newestOf = (all: readonly Topology[]): Topology =>
+  all.reduce((a, b) => (b.index > a.index ? b : a));
+
 export const withEntry = <T>(map: ReadonlyMap<string, T>, name: string, value: T): Map<string, T> =>
   new Map(map).set(name, value);
 
@@ -133,6 +137,9 @@ export const witnessesOf = (topology: Topology): TopologyNode[] =>
 
 export const nodeNamed = (topology: Topology, name: string): TopologyNode | undefined =>
   presentNodes(topology).find((node) => node.name === name);
+
+export const livenessOf = ({ liveness }: Topology, { member }: TopologyNode): Liveness['state'] =>
+  liveness.get(String(member))?.state ?? 'up';
 
 /** The names of the nodes that the leader has declared down, at the latest at this time. */
 export const downNodes = (topology: Topology, sinceMs = Infinity): string[] =>

@@ -3,19 +3,19 @@
  * stable. Views name their fields one by one, so that no address ever gets into them. Pure.
  */
 import type { ReplicaView } from '../topology/replica-status.ts';
-import { presentNodes, type Decision, type Liveness, type Topology, type TopologyNode } from './topology.ts';
+import {
+  livenessOf,
+  presentNodes,
+  type Decision,
+  type Liveness,
+  type Topology,
+  type TopologyNode,
+} from './topology.ts';
 import { wantedVoters } from './voters.ts';
+import { latestStatus, type MemberStatus } from './member-status.ts';
 
-/** What a node or a witness has answered (board.pg.ts). The fields are those of MemberStatus, and two more. */
-export interface MemberReport {
-  readonly member: number;
-  readonly index: number;
-  readonly isRunning: boolean;
-  readonly term: number;
-  readonly applied: number;
-  readonly leader: number | null;
-  readonly since: string | null;
-  readonly voters: readonly number[];
+/** What a node or a witness has answered (board.pg.ts). */
+export interface MemberReport extends Omit<MemberStatus, 'cluster' | 'name' | 'learners'> {
   /** The node has carried out the topology up to this index. */
   readonly carriedOut: number;
   /** Its unfinished jobs that change nodes or shards. */
@@ -39,8 +39,7 @@ export interface LeaderView {
 export const reportOf = ({ reports }: ControlState, member: number): MemberReport | undefined =>
   reports.find((report) => report.member === member);
 
-export const votersOf = ({ reports }: ControlState): readonly number[] =>
-  reports.toSorted((a, b) => b.applied - a.applied || b.term - a.term)[0]?.voters ?? [];
+export const votersOf = ({ reports }: ControlState): readonly number[] => latestStatus(reports)?.voters ?? [];
 
 /**
  * A member that does not run has only its last words in its tables. So the leader is the running member that says so in
@@ -101,9 +100,6 @@ export interface TopologyView extends LeaderView {
 
 const stateOf = ({ change, joining }: TopologyNode): TopologyNodeView['state'] =>
   change ?? (joining === null ? 'active' : 'joining');
-
-const livenessOf = ({ liveness }: Topology, { member }: TopologyNode): Liveness['state'] =>
-  liveness.get(String(member))?.state ?? 'up';
 
 export function topologyView(state: ControlState, replicas: readonly ReplicaView[]): TopologyView {
   const { topology } = state;

@@ -1,6 +1,6 @@
 /** Who should vote in the Raft group, and the next step towards that. The leader takes one step at a time. Pure. */
 import type { Membership } from '../consensus/core/membership.ts';
-import { type Topology, presentNodes, type TopologyNode } from './topology.ts';
+import { livenessOf, type Topology, presentNodes, type TopologyNode } from './topology.ts';
 
 /** More voters make decisions slower, and hardly safer. */
 export const votersMax = 7;
@@ -20,7 +20,7 @@ export function wantedVoters(topology: Topology, voters: readonly number[] = [])
   const votes = ({ member }: TopologyNode): number => Number(voters.includes(member));
   const inZone = ({ zone }: TopologyNode): number => chosen.filter((node) => node.zone === zone).length;
   const unfit = (node: TopologyNode): number => {
-    const state = topology.liveness.get(String(node.member))?.state ?? 'up';
+    const state = livenessOf(topology, node);
     return votes(node) === 1 ? Number(state === 'down') : 2 * Number(state !== 'up');
   };
   while (chosen.length < votersMax && candidates.length > 0) {

@@ -15,9 +15,10 @@ import { leaveTables } from '../membership/left.pg.ts';
 import { sealAddress } from '../membership/seal-address.process.ts';
 import { openAddress } from '../membership/sealed-address.ts';
 import { newestTopology, TopologyStore } from './store.pg.ts';
-import { beginTopology, hasTopologyTables, latestStatus, readMemberStatus } from './tables.pg.ts';
+import { beginTopology, hasTopologyTables, readMemberStatus } from './tables.pg.ts';
 import { nodeNamed, type Topology, type TopologyNode } from './topology.ts';
 import { wantedVoters } from './voters.ts';
+import { latestStatus } from './member-status.ts';
 
 export interface WitnessOptions {
   readonly cluster: string;

@@ -16,7 +16,7 @@ import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
 import { TopologyStore } from '../control/store.pg.ts';
-import { collectionNamed, type DecidedCollection } from '../control/topology.ts';
+import { newestOf, collectionNamed, type DecidedCollection } from '../control/topology.ts';
 import { changedCollection } from '../control/collection-commands.ts';
 import { carryOutCollection } from '../collections/carry-out.pg.ts';
 import { readTopology } from '../control/tables.pg.ts';
@@ -62,8 +62,7 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
     await store.requireMajority();
   }
   await lockAll(inLockOrder(open), options);
-  const topologies = await settled(open.map(({ client }) => readTopology(client)));
-  const topology = topologies.reduce((a, b) => (b.index > a.index ? b : a));
+  const topology = newestOf(await settled(open.map(({ client }) => readTopology(client))));
   const decided = collectionNamed(topology, name);
   if (hasStatement(decided, job.id)) return void (await rollBack(open));
   const statement = { job: job.id, sql: options.statement };

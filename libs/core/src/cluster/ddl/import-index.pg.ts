@@ -18,7 +18,7 @@ import { buildIndex } from '../../collections/build-index.pg.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { indexesHere } from '../../collections/indexes-here.pg.ts';
 import { createIndex, indexName } from '../../collections/indexes.ts';
-import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
+import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, until } from '../../platform/turns.process.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -53,10 +53,6 @@ const longMs = 5000;
 
 export const importIndexWork: JobWork = (job, { home, nodes }) =>
   withNodes(nodes, job.signal, ({ open }) => new ImportIndex(job, { home, nodes, open }).run(), 'live');
-
-/** Nothing has failed: the job looks again in a few seconds, however often that takes. */
-const waits = (detail: string): PgquorumError =>
-  new PgquorumError('not_ready', detail, { extra: { waits: true } });
 
 interface JobPlace {
   readonly home: JobNode;
@@ -104,7 +100,7 @@ class ImportIndex {
       const when = here.some(({ name }) => name === left)
         ? 'a long transaction there has ended'
         : 'it can be reached';
-      throw waits(`the index is built on ${left} when ${when}`);
+      throw jobWaits(`the index is built on ${left} when ${when}`);
     }
     return { collection: this.#collection };
   }
@@ -122,7 +118,7 @@ class ImportIndex {
     );
     if (rows[0]!.over) return;
     await this.#remove();
-    throw waits('the vector index is built when the import is over');
+    throw jobWaits('the vector index is built when the import is over');
   }
 
   async #remove(): Promise<void> {
@@ -178,12 +174,12 @@ class ImportIndex {
     if (behind.length === 0) return;
     this.#looks += 1;
     await this.#report(0, true);
-    throw waits('the vector index is built when the rows of the import are on all nodes');
+    throw jobWaits('the vector index is built when the rows of the import are on all nodes');
   }
 
   async #build({ name, node, client }: OpenNode): Promise<void> {
     if (!(await isAlone(client, this.#collection)))
-      throw waits(`${name}: another job builds indexes of the collection`);
+      throw jobWaits(`${name}: another job builds indexes of the collection`);
     const collection = await readCollection(client, this.#collection);
     if (collection === null) return;
     const index = (await indexesHere(client, collection)).find(({ part }) => part === 'embedding');

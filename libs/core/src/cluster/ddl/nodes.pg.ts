@@ -3,7 +3,7 @@
  * or end what it had begun.
  */
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import type { JobNode } from '../../jobs/job.ts';
+import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -70,13 +70,7 @@ export function withCurrentNodes<T>(
 export function waitForOthers(nodes: readonly JobNode[], open: readonly OpenNode[]): void {
   const away = nodes.filter(({ name }) => !open.some((one) => one.name === name)).map(({ name }) => name);
   if (away.length > 0)
-    throw new PgquorumError(
-      'not_ready',
-      `${away.join(', ')} cannot take part now: the job continues there later`,
-      {
-        extra: { waits: true },
-      },
-    );
+    throw jobWaits(`${away.join(', ')} cannot take part now: the job continues there later`);
 }
 
 /** The message of such an error may contain values from rows, or from whatever an expression has read. */

@@ -1,19 +1,10 @@
 /** Everything from which problems are found. Times are in ms since 1970, by the clock of the database. Pure. */
 import type { Liveness, TopologyNode } from '../control/topology.ts';
 import type { Edge, NodeReport, StatusLimits } from '../topology/status.ts';
+import type { MemberStatus } from '../control/member-status.ts';
 
 /** What a node or a witness says about its part in the decisions of the cluster. */
-export interface ControlFacts {
-  // These are from its MemberStatus (control/tables.pg.ts).
-  readonly name: string;
-  readonly member: number;
-  readonly index: number;
-  readonly applied: number;
-  readonly isRunning: boolean;
-  readonly leader: number | null;
-  readonly since: string | null;
-  readonly voters: readonly number[];
-
+export interface ControlFacts extends Omit<MemberStatus, 'cluster' | 'term' | 'learners'> {
   readonly nowMs: number;
   readonly writable: boolean;
   /** The index up to which its replicator has carried out the topology. */

@@ -13,6 +13,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
+import { sessionRole } from '../../postgres/session-role.pg.ts';
 
 const lockMs = 1000;
 const triggerName = 'pgquorum_refuse';
@@ -26,7 +27,7 @@ type Step = (client: pg.Client) => Promise<void>;
 export async function closeNode(client: pg.Client, node: string, why: string, check?: Step): Promise<void> {
   await alone(client, `node ${node} cannot be closed to writes yet`, async () => {
     await check?.(client);
-    const role = (await client.query<{ role: string }>('select session_user::text as role')).rows[0]!.role;
+    const role = await sessionRole(client);
     for (const { table } of await listCollections(client)) {
       const versions = versionTable(table);
       const there = await client.query(

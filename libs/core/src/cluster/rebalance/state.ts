@@ -1,6 +1,6 @@
 /** What the topology says about rebalancing. Pure. */
 import type { RebalanceMode } from '../../platform/config/replication-settings.ts';
-import { downNodes, presentNodes, type Topology } from '../control/topology.ts';
+import { livenessOf, downNodes, presentNodes, type Topology } from '../control/topology.ts';
 import type { Command } from '../control/decide.ts';
 import type { Measure, PlanStep } from './plan.ts';
 
@@ -62,9 +62,7 @@ export const failedNodes = (
 ): string[] => downNodes(topology, nowMs - rebalanceAfterMs);
 
 export const isUp = (topology: Topology, name: string): boolean =>
-  presentNodes(topology).some(
-    (node) => node.name === name && (topology.liveness.get(String(node.member))?.state ?? 'up') === 'up',
-  );
+  presentNodes(topology).some((node) => node.name === name && livenessOf(topology, node) === 'up');
 
 export function situationOf(topology: Topology, settings: RebalanceSettings, nowMs: number): Situation {
   // A new node may still count as silent when it has joined. A plan could give it nothing then, and none would follow.

@@ -6,7 +6,7 @@
  * Invariant: only the job that the topology names begins moves. A job whose home is down cannot be asked, so a later
  * job may take its place. The later job then undoes the moves that have begun.
  */
-import type { JobHandle, JobWork } from '../../jobs/job.ts';
+import { jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import { replaced, shardText, type ShardEntry } from '../../model/shards/entry.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { decideOn, newestTopology, TopologyStore } from '../control/store.pg.ts';
@@ -114,9 +114,7 @@ class Rebalance {
     const due = steps.filter((step) => isDue(topology, step, failed));
     if (due.length === 0) return false;
     if ((await lookAtMembers(this.#options.nodes)).moving)
-      throw new PgquorumError('not_ready', 'a node joins or leaves: the job continues afterwards', {
-        extra: { waits: true },
-      });
+      throw jobWaits('a node joins or leaves: the job continues afterwards');
     const preferred = due.filter(({ kind }) => kind === 'prefer');
     for (const step of preferred) {
       this.#job.signal.throwIfAborted();

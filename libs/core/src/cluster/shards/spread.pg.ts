@@ -10,7 +10,7 @@ import { removeReplicaJob } from '../membership/replica-request.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
-import type { JobWork } from '../../jobs/job.ts';
+import { jobWaits, type JobWork } from '../../jobs/job.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { ShardPlacement, type PlacementSettings } from '../topology/shard-placement.ts';
 import { newestTopology } from '../control/store.pg.ts';
@@ -166,8 +166,7 @@ const isAway = (cause: unknown): boolean =>
 /** Makes a job wait however long a node is down. No other job would continue the shards that have moved halfway. */
 export function waitIfAway(cause: unknown): never {
   if (!isAway(cause)) throw cause;
-  const detail = 'a node is away: the job continues when that node is back';
-  throw new PgquorumError('not_ready', detail, { cause, extra: { waits: true } });
+  throw jobWaits('a node is away: the job continues when that node is back', cause);
 }
 
 /** Uses the members that are neither joining nor leaving. */

@@ -1,6 +1,6 @@
 /** The bandwidth limits as a setting of the topology. */
 import { type Limits, type LimitsView, limitsView } from '../../platform/bandwidth/limits.ts';
-import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { type Nodes } from '../topology/nodes.pg.ts';
 import { newestTopology, TopologyStore } from '../control/store.pg.ts';
 import type { Topology } from '../control/topology.ts';
@@ -31,19 +31,14 @@ export class ThrottleStore {
 
   async set({ change, ifMatch, by }: SetLimits): Promise<LimitsView> {
     await using store = new TopologyStore(this.#nodes.all);
-    for (;;) {
-      const { revision, ...limits } = this.#viewOf(await store.read());
+    const changed = (before: Topology): Limits => {
+      const { revision, ...limits } = this.#viewOf(before);
       if (ifMatch !== null && ifMatch.replaceAll('"', '') !== revision)
         throw new PgquorumError('version_mismatch', `the limits already have revision ${revision}`);
-      const value = { ...limits, ...change };
-      try {
-        await store.decide({ kind: 'set', name: 'throttle', revision: Number(revision), value }, by);
-        return { ...value, revision: String(Number(revision) + 1) };
-      } catch (cause) {
-        // Somebody else was first. This change is then based on theirs.
-        if (!isPgquorumError(cause) || cause.code !== 'version_mismatch') throw cause;
-      }
-    }
+      return { ...limits, ...change };
+    };
+    const { value, revision } = await store.set('throttle', changed, by);
+    return { ...value, revision: String(revision) };
   }
 
   #viewOf({ settings }: Topology): LimitsView {

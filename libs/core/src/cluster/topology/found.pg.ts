@@ -22,7 +22,7 @@ import { settled } from '../../postgres/settled.ts';
 import type { NodeNumber } from '../../model/versioning/version.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { newNode } from '../control/node-commands.ts';
-import { type Topology, noTopology, nodeNamed, presentNodes } from '../control/topology.ts';
+import { newestOf, type Topology, noTopology, nodeNamed, presentNodes } from '../control/topology.ts';
 import { wantedVoters } from '../control/voters.ts';
 import { beginTopology, beginLog } from '../control/tables.pg.ts';
 import { TopologyStore } from '../control/store.pg.ts';
@@ -98,7 +98,7 @@ export async function setUp(options: FoundOptions, surveyed: Survey): Promise<Cl
     const found = await answered(open, () =>
       settled(open.map(({ client, node }) => readLook(client, node, options.cluster))),
     );
-    const topology = found.map((look) => look.topology).reduce((a, b) => (b.index > a.index ? b : a));
+    const topology = newestOf(found.map((look) => look.topology));
     if (!sameNames(addressesIn(topology, options), addresses)) return null;
     const places = open.map((one, at) => ({ ...one, ...judged(found[at]!, topology, options) }));
     for (const { problem } of places) if (problem !== null) throw problem;

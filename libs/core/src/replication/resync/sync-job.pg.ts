@@ -6,7 +6,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
+import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { beginResync } from '../../changelog/resync-state.pg.ts';
@@ -96,10 +96,8 @@ async function refuseAway(origins: readonly JobNode[]): Promise<void> {
     ),
   );
   if (asked.every((one) => one.status === 'rejected' && isUnreachable(one.reason)))
-    throw new PgquorumError(
-      'not_ready',
+    throw jobWaits(
       `${origins.map(({ name }) => name).join(', ')} cannot be reached: the copy continues when the connection ` +
         'is back',
-      { extra: { waits: true } },
     );
 }

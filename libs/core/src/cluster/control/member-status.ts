@@ -1,0 +1,24 @@
+/** What a database says about its part in the control plane. tables.pg.ts reads it. Pure. */
+
+export interface MemberStatus {
+  readonly cluster: string;
+  readonly name: string;
+  readonly member: number;
+  /** The index of the topology in its tables. */
+  readonly index: number;
+  /** Whether a process runs its Raft member. If not, `leader` is out of date. */
+  readonly isRunning: boolean;
+  readonly term: number;
+  /** The last entry of the log that its member had applied when it reported. */
+  readonly applied: number;
+  readonly leader: number | null;
+  /** When its member learned of this leader. */
+  readonly since: string | null;
+  readonly voters: readonly number[];
+  readonly learners: readonly number[];
+}
+
+/** The status that knows most about the voters. */
+export const latestStatus = <S extends Pick<MemberStatus, 'applied' | 'term'>>(
+  all: readonly S[],
+): S | undefined => all.toSorted((a, b) => b.applied - a.applied || b.term - a.term)[0];
