@@ -760,7 +760,7 @@ export interface TopologyNode {
   /** Follows the role after a moment. At most seven vote. */
   readonly votes: boolean;
   readonly state: 'joining' | 'active' | 'leaving' | 'lost';
-  /** What the leader has decided. */
+  /** The leader decides this from the answers of the node. */
   readonly liveness: 'up' | 'suspect' | 'down' | 'returning';
   /** Whether its database answers this gateway. */
   readonly reachable: boolean;
@@ -831,7 +831,7 @@ export interface NewWitness {
 export interface RebalanceRequest {
   /** Answers with the plan, and changes nothing. */
   readonly dryRun?: boolean;
-  /** What the nodes should share evenly. Default: count. */
+  /** The plan evens out this measure between the nodes. Default: count. */
   readonly by?: 'count' | 'bytes' | 'load';
 }
 
@@ -840,11 +840,11 @@ export interface RebalancePlan {
   readonly summary: string;
   /** The least that must move until every node has its share, in the measure `by`. */
   readonly needed: number;
-  /** What the steps move, in the same measure. At most 1.2 times `needed`. */
+  /** The steps move this much, in the same measure. At most 1.2 times `needed`. */
   readonly moved: number;
   readonly steps: readonly RebalanceStep[];
   readonly nodes: readonly RebalanceNode[];
-  /** What the plan leaves as it is, and why. */
+  /** Each note names something that the plan leaves as it is, and says why. */
   readonly notes: readonly string[];
 }
 
@@ -868,7 +868,7 @@ export interface RebalanceNode {
   readonly zone: string;
   readonly weight: number;
   readonly state: 'up' | 'away' | 'failed';
-  /** What the node should have, in the measure `by`. */
+  /** The node should hold this much, in the measure `by`. */
   readonly share: number;
   readonly before: Holdings;
   readonly after: Holdings;
@@ -977,7 +977,7 @@ export interface HealthProblem {
   /** For an edge, the node that the changes come from. */
   readonly origin?: string;
   readonly collection?: string;
-  /** What is wrong. */
+  /** Describes the problem for people. */
   readonly what: string;
   /** If no database knows the time, when this gateway first saw the problem. */
   readonly since: string;
@@ -994,7 +994,7 @@ export interface HealthProblem {
     | 'other';
   /** The cause, for people. */
   readonly why: string;
-  /** What to do next. */
+  /** Tells the operator the next step. */
   readonly next: string;
 }
 

@@ -42,11 +42,11 @@ const healthProblem = z
       .describe('The node that has the problem. For an edge, the node that receives the changes.'),
     origin: z.string().optional().describe('For an edge, the node that the changes come from.'),
     collection: z.string().optional(),
-    what: z.string().describe('What is wrong.'),
+    what: z.string().describe('Describes the problem for people.'),
     since: time.describe('If no database knows the time, when this gateway first saw the problem.'),
     cause: z.enum(causes).describe('The kind of cause, for programs.'),
     why: z.string().describe('The cause, for people.'),
-    next: z.string().describe('What to do next.'),
+    next: z.string().describe('Tells the operator the next step.'),
   })
   .meta({ id: 'HealthProblem' });
 export const health = shows<Health>()(

@@ -46,7 +46,9 @@ const node = z
     role,
     votes: z.boolean().describe('Follows the role after a moment. At most seven vote.'),
     state: z.enum(['joining', 'active', 'leaving', 'lost']),
-    liveness: z.enum(['up', 'suspect', 'down', 'returning']).describe('What the leader has decided.'),
+    liveness: z
+      .enum(['up', 'suspect', 'down', 'returning'])
+      .describe('The leader decides this from the answers of the node.'),
     reachable: z.boolean().describe('Whether its database answers this gateway.'),
     served: z.boolean().describe('Whether a process takes part in decisions for it.'),
     index: z.int().nullable().describe('The index of the topology that it has.'),

@@ -32,7 +32,7 @@ const plannedNode = z
     zone: z.string(),
     weight: z.number(),
     state: z.enum(['up', 'away', 'failed']),
-    share: z.number().describe('What the node should have, in the measure `by`.'),
+    share: z.number().describe('The node should hold this much, in the measure `by`.'),
     before: holdings,
     after: holdings,
   })
@@ -45,10 +45,14 @@ const plan = shows<RebalancePlan>()(
       needed: z
         .number()
         .describe('The least that must move until every node has its share, in the measure `by`.'),
-      moved: z.number().describe('What the steps move, in the same measure. At most 1.2 times `needed`.'),
+      moved: z
+        .number()
+        .describe('The steps move this much, in the same measure. At most 1.2 times `needed`.'),
       steps: z.array(step),
       nodes: z.array(plannedNode),
-      notes: z.array(z.string()).describe('What the plan leaves as it is, and why.'),
+      notes: z
+        .array(z.string())
+        .describe('Each note names something that the plan leaves as it is, and says why.'),
     })
     .meta({ id: 'RebalancePlan' }),
 );

@@ -20,7 +20,10 @@ import type { MeasuredShardView, ShardOperations } from './shards.ts';
 
 export const rebalanceRequest = z.strictObject({
   dryRun: z.boolean().optional().describe('Answers with the plan, and changes nothing.'),
-  by: z.enum(measures).optional().describe('What the nodes should share evenly. Default: count.'),
+  by: z
+    .enum(measures)
+    .optional()
+    .describe('The plan evens out this measure between the nodes. Default: count.'),
 });
 
 export const modeRequest = z.strictObject({

@@ -108,7 +108,7 @@ export async function changing<T>(
 ): Promise<T> {
   const { nodes, name, needsAll } = options;
   for (let tries = 1; ; tries += 1) {
-    // What is still open is rolled back with its connection.
+    // When these connections close, the servers roll back all transactions that were not committed.
     await using sessions = new Sessions(inLockOrder(nodes), {
       application: `pgquorum change ${name}`,
       connectTimeoutMs: 3000,

@@ -66,7 +66,7 @@ export interface TopologyNodeView {
   /** Follows the role after a moment. At most seven vote. */
   readonly votes: boolean;
   readonly state: 'joining' | 'active' | 'leaving' | 'lost';
-  /** What the leader has decided. */
+  /** The leader decides this from the answers of the node. */
   readonly liveness: Liveness['state'];
   /** Whether its database answers this process. */
   readonly reachable: boolean;

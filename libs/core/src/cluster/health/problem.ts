@@ -1,6 +1,6 @@
 /** What health answers: each problem says what is wrong, since when, why, and the next step. Pure. */
 
-/** What is wrong. The codes are stable, and docs/operating/health.md explains each one. */
+/** Each code names a kind of problem. The codes are stable, and docs/operating/health.md explains each one. */
 export const problemCodes = [
   'no_writable_node',
   'node_unreachable',

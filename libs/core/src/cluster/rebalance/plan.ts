@@ -33,7 +33,7 @@ export interface Holdings {
 }
 
 export interface PlannedNode extends PlanNode {
-  /** What it should have, in the measure of the plan. */
+  /** The node should hold this much, in the measure of the plan. */
   readonly share: number;
   readonly before: Holdings;
   readonly after: Holdings;
@@ -44,11 +44,11 @@ export interface RebalancePlan {
   readonly summary: string;
   /** The least that must move until every node has its share, in the measure of the plan. */
   readonly needed: number;
-  /** What the steps move, in the same measure. */
+  /** The steps move this much, in the same measure. */
   readonly moved: number;
   readonly steps: readonly PlanStep[];
   readonly nodes: readonly PlannedNode[];
-  /** What the plan leaves as it is, and why. */
+  /** Each note names something that the plan leaves as it is, and says why. */
   readonly notes: readonly string[];
 }
 

@@ -94,7 +94,7 @@ export interface NodeReport {
   readonly problem: string | null;
   /** Offset of its clock from the median of the nodes. Positive if the clock is ahead, null if unknown. */
   readonly clockOffsetMs: number | null;
-  /** What the leader has decided, by the newest topology. Undefined if the node is up. */
+  /** The leader decides this, and the newest topology has it. Undefined if the node is up. */
   readonly liveness?: Liveness['state'] | undefined;
 }
 
