@@ -60,7 +60,7 @@ comment on function pgquorum.shard_lock_key(text, integer) is
   'The key of the advisory lock of this shard. A collection has 16 at most: the server has room for a limited number'
   ' of locks.';
 
-create function pgquorum.shard_lock_sessions(lock_key bigint)
+create function pgquorum.lock_sessions(lock_key bigint)
   returns table (ours boolean, granted boolean, exclusive boolean)
   language sql volatile set search_path = pg_catalog, pg_temp
   begin atomic
@@ -70,27 +70,27 @@ create function pgquorum.shard_lock_sessions(lock_key bigint)
     where l.locktype = 'advisory' and l.objsubid = 1 and ((l.classid::bigint << 32) | l.objid::bigint) = lock_key
       and l.pid <> pg_backend_pid();
   end;
-comment on function pgquorum.shard_lock_sessions(bigint) is
+comment on function pgquorum.lock_sessions(bigint) is
   'The other sessions that hold this advisory lock or wait for it. `ours`: sessions of pgquorum''s own role.';
 
-create function pgquorum.share_shard_lock(lock_key bigint) returns void
+create function pgquorum.share_turn(lock_key bigint) returns void
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
   while not pg_try_advisory_xact_lock_shared(lock_key) loop
-    exit when not exists (select from pgquorum.shard_lock_sessions(lock_key) s where s.ours and s.exclusive);
+    exit when not exists (select from pgquorum.lock_sessions(lock_key) s where s.ours and s.exclusive);
     perform pg_sleep(0.002);
   end loop;
 end
 $$;
-comment on function pgquorum.share_shard_lock(bigint) is
-  'For writers: waits while a change of the shard map has this lock, or waits for it.';
+comment on function pgquorum.share_turn(bigint) is
+  'For writers: waits while a change of pgquorum has this lock alone, or waits for it.';
 
 create function pgquorum.take_shard_lock(lock_key bigint) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = 1500 as $$
 begin
   perform pg_advisory_xact_lock(lock_key);
 exception when lock_not_available then
-  if not exists (select from pgquorum.shard_lock_sessions(lock_key) s where s.granted and not s.ours) then
+  if not exists (select from pgquorum.lock_sessions(lock_key) s where s.granted and not s.ours) then
     raise;
   end if;
 end
@@ -102,7 +102,7 @@ comment on function pgquorum.take_shard_lock(bigint) is
 create function pgquorum.hold_shards(of_collection text, wanted integer[]) returns table (shard integer, role text)
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
-  perform pgquorum.share_shard_lock(k.lock_key) from (
+  perform pgquorum.share_turn(k.lock_key) from (
     select distinct pgquorum.shard_lock_key(of_collection, w.wanted_shard) as lock_key
     from unnest(wanted) w(wanted_shard) order by lock_key
   ) k;

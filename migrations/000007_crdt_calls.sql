@@ -88,13 +88,15 @@ begin
     raise exception 'collection % has no row with this key', crdt_carry_out.collection using errcode = 'PQ002';
   end if;
   execute format(
-    'select k.origin, k.counter, coalesce(k.seen, k.clock) as seen, k.crdt from %s k'
+    'select k.origin, k.counter, coalesce(k.seen, k.clock) as seen, k.crdt, k.shard from %s k'
       ' where %s and not k.deleted for no key update', target.versions, target.matches
   ) into version using target.texts;
   if version.seen is null then
     raise exception 'the row of collection % has no version', crdt_carry_out.collection using errcode = 'PQ007',
       hint = 'The row was written with triggers disabled. Any update of the row gives it a version.';
   end if;
+  perform pgquorum.write_shards(c.name, array[version.shard]) from pgquorum.collection c
+    where c.name = crdt_carry_out.collection and c.definition ->> 'writes' = 'leased';
   select n.number into strict me from pgquorum.identity n;
   if crdt_carry_out.request is not null then
     -- A request may both write the row and operate on its fields. Operations have hlc 0: they order nothing.

@@ -11,6 +11,8 @@ create table pgquorum.topology (
   member integer not null,
   index bigint not null default 0,
   carried_out bigint not null default 0,
+  lease_index bigint not null default 0,
+  current_since timestamptz,
   term bigint not null default 0,
   applied bigint not null default 0,
   leader integer,
@@ -24,6 +26,9 @@ comment on table pgquorum.topology is 'The part of this database in the decision
 comment on column pgquorum.topology.member is 'Its number in the Raft group.';
 comment on column pgquorum.topology.index is 'The place in the log of the last command in pgquorum.topology_part.';
 comment on column pgquorum.topology.carried_out is 'A replicator has found everything up to this index done here.';
+comment on column pgquorum.topology.lease_index is 'The place in the log of the last command in pgquorum.lease.';
+comment on column pgquorum.topology.current_since is
+  'A start of the server after which this node has caught up with the log. After a later one, it may lack leases.';
 comment on column pgquorum.topology.applied is 'How far the member was when it last reported the leader and voters.';
 comment on column pgquorum.topology.leader is 'Out of date while no process runs the member of this node.';
 

@@ -69,6 +69,63 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_holders(of_collection text, wanted integer[], epochs bigint[]) IS 'For writes and reads at QUORUM and ALL, on each node that is counted: raises an error unless it holds all these shards, or is copying them, in exactly these epochs. This stays so until the end of the transaction.';
 
 --
+-- Name: check_leases(text[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_leases(resources text[], epochs bigint[]) RETURNS bigint
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET plan_cache_mode TO 'force_generic_plan'
+    AS $$
+declare
+  known record;
+begin
+  select t.name, t.lease_index, t.current_since = pg_postmaster_start_time() as is_current, w.resource, w.epoch,
+      w.newer, w.holder
+    into known from pgquorum.topology t left join (
+      select w.resource, w.epoch, l.epoch as newer, l.holder from unnest(resources, epochs) w(resource, epoch)
+        left join lateral (select l.epoch, l.holder from pgquorum.lease l where l.resource = w.resource offset 0) l
+        on true
+      where l.epoch is distinct from w.epoch limit 1
+    ) w on true;
+  if known.resource is not null and known.epoch <= known.lease_index then
+    if starts_with(known.resource, 'pgquorum:shard:') then
+      raise exception 'this node no longer writes %', known.resource using errcode = 'PQ022',
+        hint = 'Repeat the transaction on the node that writes the shard now, or through the gateway.';
+    end if;
+    raise exception 'the lease of % is not held with epoch %', known.resource, known.epoch using errcode = 'PQ040',
+      detail = coalesce(known.holder || ' holds it with epoch ' || known.newer || '.', 'Nobody holds it.'),
+      hint = 'Stop the work that needs the lease, or acquire the lease again.';
+  end if;
+  if known.resource is not null then
+    raise exception 'node % does not know epoch % of the lease of %', known.name, known.epoch, known.resource
+      using errcode = 'PQ041', hint = 'If the lease was granted just now, try again, or use another node.';
+  end if;
+  if known.is_current is not true then
+    raise exception 'node % has not caught up with the leases since its server started', known.name
+      using errcode = 'PQ042', hint = 'Try again, or use another node. The node needs its replicator to catch up.';
+  end if;
+  -- An old snapshot does not show a new holder. Locking the row fails then. The lock is given back at once.
+  if current_setting('transaction_isolation') <> 'read committed' and not current_setting('transaction_read_only')::boolean
+  then
+    begin
+      perform from pgquorum.lease l where l.resource = any (resources) for share;
+      raise sqlstate 'PQ000';
+    exception when sqlstate 'PQ000' then
+      return null;
+    end;
+  end if;
+  return known.lease_index;
+end
+$$;
+
+--
+-- Name: FUNCTION check_leases(resources text[], epochs bigint[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_leases(resources text[], epochs bigint[]) IS 'Raises an error unless this node has these leases with these epochs. Returns the index of its leases, or null if the transaction cannot see newer ones.';
+
+--
 -- Name: check_members(text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -118,6 +175,33 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.check_shards(of_collection text, wanted integer[], epochs bigint[]) IS 'For one node that writes or reads: raises an error unless it is a replica of all these shards, in these epochs (null = any). It stays one until the end of the transaction.';
+
+--
+-- Name: check_writer(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_writer(of_collection text, wanted integer[], lines bigint[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
+  if exists (
+    select from unnest(wanted, lines) w(shard, line) where not exists (
+      select from pgquorum.shard_writer o where o.collection = of_collection and o.shard = w.shard and o.line = w.line
+        and o.started = pg_postmaster_start_time() offset 0
+    )
+  ) then
+    raise exception 'this node is not the writer that the request expects' using errcode = 'PQ022';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION check_writer(of_collection text, wanted integer[], lines bigint[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_writer(of_collection text, wanted integer[], lines bigint[]) IS 'For the gateway, before it reads or writes a row of a leased collection.';
 
 --
 -- Name: clock_includes(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -561,13 +645,15 @@ begin
     raise exception 'collection % has no row with this key', crdt_carry_out.collection using errcode = 'PQ002';
   end if;
   execute format(
-    'select k.origin, k.counter, coalesce(k.seen, k.clock) as seen, k.crdt from %s k'
+    'select k.origin, k.counter, coalesce(k.seen, k.clock) as seen, k.crdt, k.shard from %s k'
       ' where %s and not k.deleted for no key update', target.versions, target.matches
   ) into version using target.texts;
   if version.seen is null then
     raise exception 'the row of collection % has no version', crdt_carry_out.collection using errcode = 'PQ007',
       hint = 'The row was written with triggers disabled. Any update of the row gives it a version.';
   end if;
+  perform pgquorum.write_shards(c.name, array[version.shard]) from pgquorum.collection c
+    where c.name = crdt_carry_out.collection and c.definition ->> 'writes' = 'leased';
   select n.number into strict me from pgquorum.identity n;
   if crdt_carry_out.request is not null then
     -- A request may both write the row and operate on its fields. Operations have hlc 0: they order nothing.
@@ -998,6 +1084,78 @@ $$;
 COMMENT ON FUNCTION pgquorum.empty_number_cache() IS 'Runs when the node gets another number, or the start of the server is no longer confirmed.';
 
 --
+-- Name: fence(text, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.fence(resource text, epoch bigint) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  if resource is null or epoch is null then
+    raise exception 'pgquorum.fence needs a resource and an epoch' using errcode = 'null_value_not_allowed';
+  end if;
+  perform pgquorum.fence_all(array[resource], array[epoch]);
+end
+$$;
+
+--
+-- Name: FUNCTION fence(resource text, epoch bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.fence(resource text, epoch bigint) IS 'Call this in a transaction that needs a lease. It raises an error unless the lease is held with this epoch, and so does the commit. It asks only this node.';
+
+--
+-- Name: fence_all(text[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.fence_all(resources text[], epochs bigint[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET jit TO 'off'
+    SET plan_cache_mode TO 'force_generic_plan'
+    AS $$
+declare
+  checked bigint := pgquorum.check_leases(resources, epochs);
+  place tid;
+begin
+  if current_setting('transaction_read_only')::boolean then return; end if;
+  insert into pgquorum.fenced (resources, epochs, index) values (resources, epochs, checked) returning ctid into place;
+  delete from pgquorum.fenced f where f.ctid = place;
+end
+$$;
+
+--
+-- Name: FUNCTION fence_all(resources text[], epochs bigint[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.fence_all(resources text[], epochs bigint[]) IS 'Like pgquorum.fence, for many leases.';
+
+--
+-- Name: fence_commit(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.fence_commit() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  perform pgquorum.share_turn(pgquorum.lease_turn_key());
+  if new.index is distinct from (select t.lease_index from pgquorum.topology t) then
+    perform pgquorum.check_leases(new.resources, new.epochs);
+  end if;
+  return null;
+end
+$$;
+
+--
+-- Name: FUNCTION fence_commit(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.fence_commit() IS 'The second check of a fence.';
+
+--
 -- Name: fill_number_cache(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1074,7 +1232,7 @@ CREATE FUNCTION pgquorum.hold_shards(of_collection text, wanted integer[]) RETUR
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
-  perform pgquorum.share_shard_lock(k.lock_key) from (
+  perform pgquorum.share_turn(k.lock_key) from (
     select distinct pgquorum.shard_lock_key(of_collection, w.wanted_shard) as lock_key
     from unnest(wanted) w(wanted_shard) order by lock_key
   ) k;
@@ -1172,6 +1330,20 @@ CREATE FUNCTION pgquorum.key_text(VARIADIC texts text[]) RETURNS text
 COMMENT ON FUNCTION pgquorum.key_text(VARIADIC texts text[]) IS 'The canonical text of a key: that of its column, or the JSON array of the texts of its columns.';
 
 --
+-- Name: lease_turn_key(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.lease_turn_key() RETURNS bigint
+    LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN hashtextextended('pgquorum leases'::text, (0)::bigint);
+
+--
+-- Name: FUNCTION lease_turn_key(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.lease_turn_key() IS 'The key of the advisory lock that is the turn.';
+
+--
 -- Name: lock_members(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1190,6 +1362,64 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.lock_members() IS 'Makes a change of the members wait for the transactions that rely on them.';
+
+SET default_tablespace = '';
+
+SET default_table_access_method = heap;
+
+--
+-- Name: shard_role; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.shard_role (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    shard integer NOT NULL,
+    role text DEFAULT 'replica'::text NOT NULL COLLATE pg_catalog."C",
+    epoch bigint DEFAULT 1 NOT NULL,
+    CONSTRAINT shard_role_role CHECK ((role = ANY (ARRAY['replica'::text, 'joining'::text, 'leaving'::text, 'none'::text])))
+);
+
+--
+-- Name: TABLE shard_role; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.shard_role IS 'What this node is for each shard. Every transaction that writes to a shard, or applies changes to it, checks this.';
+
+--
+-- Name: COLUMN shard_role.role; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.shard_role.role IS 'replica: holds the shard. joining: is copying it. leaving: still has rows of it, and deletes them. none: has nothing.';
+
+--
+-- Name: COLUMN shard_role.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.shard_role.epoch IS 'The epoch of the entry in the shard map by which the node got this role.';
+
+--
+-- Name: lock_sessions(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.lock_sessions(lock_key bigint) RETURNS TABLE(ours boolean, granted boolean, exclusive boolean)
+    LANGUAGE sql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    BEGIN ATOMIC
+ SELECT (a.usesysid = ( SELECT c.relowner
+            FROM pg_class c
+           WHERE (c.oid = ('pgquorum.shard_role'::regclass)::oid))),
+     l.granted,
+     (l.mode = 'ExclusiveLock'::text)
+    FROM (pg_locks l
+      JOIN pg_stat_get_activity(NULL::integer) a(datid, pid, usesysid, application_name, state, query, wait_event_type, wait_event, xact_start, query_start, backend_start, state_change, client_addr, client_hostname, client_port, backend_xid, backend_xmin, backend_type, ssl, sslversion, sslcipher, sslbits, ssl_client_dn, ssl_client_serial, ssl_issuer_dn, gss_auth, gss_princ, gss_enc, gss_delegation, leader_pid, query_id) ON ((a.pid = l.pid)))
+   WHERE ((l.locktype = 'advisory'::text) AND (l.objsubid = 1) AND ((((l.classid)::bigint << 32) | (l.objid)::bigint) = lock_sessions.lock_key) AND (l.pid <> pg_backend_pid()));
+END;
+
+--
+-- Name: FUNCTION lock_sessions(lock_key bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.lock_sessions(lock_key bigint) IS 'The other sessions that hold this advisory lock or wait for it. `ours`: sessions of pgquorum''s own role.';
 
 --
 -- Name: merge_patch(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1381,6 +1611,35 @@ $$;
 COMMENT ON FUNCTION pgquorum.refuse_model(key text, named smallint, present smallint) IS 'A write names an embedding model that is older than the model of the row. Places are those in conflicts.models of the collection.';
 
 --
+-- Name: refuse_other_writer(text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.refuse_other_writer(of_collection text, of_shard integer) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  writer text;
+begin
+  select l.holder into writer from pgquorum.lease l, pgquorum.carried_out c, pgquorum.topology t
+    where c.collection = of_collection and l.holder <> t.name
+      and l.resource = format('pgquorum:shard:%s:%s:%s', of_collection, c.epoch, of_shard);
+  if found then
+    raise exception 'shard % of collection % is written on node %', of_shard, of_collection, writer
+      using errcode = 'PQ022', hint = format('Write on node %s, or through the gateway.', writer);
+  end if;
+  raise exception 'shard % of collection % is changing its writer', of_shard, of_collection
+    using errcode = 'PQ022', hint = 'Try again in a moment, or write through the gateway, which waits.';
+end
+$$;
+
+--
+-- Name: FUNCTION refuse_other_writer(of_collection text, of_shard integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.refuse_other_writer(of_collection text, of_shard integer) IS 'Raises the error that names the writer of a shard.';
+
+--
 -- Name: refuse_renamed(text, text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1526,64 +1785,6 @@ CREATE FUNCTION pgquorum.shard_lock_key(of_collection text, of_shard integer) RE
 
 COMMENT ON FUNCTION pgquorum.shard_lock_key(of_collection text, of_shard integer) IS 'The key of the advisory lock of this shard. A collection has 16 at most: the server has room for a limited number of locks.';
 
-SET default_tablespace = '';
-
-SET default_table_access_method = heap;
-
---
--- Name: shard_role; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.shard_role (
-    collection text NOT NULL COLLATE pg_catalog."C",
-    shard integer NOT NULL,
-    role text DEFAULT 'replica'::text NOT NULL COLLATE pg_catalog."C",
-    epoch bigint DEFAULT 1 NOT NULL,
-    CONSTRAINT shard_role_role CHECK ((role = ANY (ARRAY['replica'::text, 'joining'::text, 'leaving'::text, 'none'::text])))
-);
-
---
--- Name: TABLE shard_role; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.shard_role IS 'What this node is for each shard. Every transaction that writes to a shard, or applies changes to it, checks this.';
-
---
--- Name: COLUMN shard_role.role; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.shard_role.role IS 'replica: holds the shard. joining: is copying it. leaving: still has rows of it, and deletes them. none: has nothing.';
-
---
--- Name: COLUMN shard_role.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.shard_role.epoch IS 'The epoch of the entry in the shard map by which the node got this role.';
-
---
--- Name: shard_lock_sessions(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
---
-
-CREATE FUNCTION pgquorum.shard_lock_sessions(lock_key bigint) RETURNS TABLE(ours boolean, granted boolean, exclusive boolean)
-    LANGUAGE sql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    BEGIN ATOMIC
- SELECT (a.usesysid = ( SELECT c.relowner
-            FROM pg_class c
-           WHERE (c.oid = ('pgquorum.shard_role'::regclass)::oid))),
-     l.granted,
-     (l.mode = 'ExclusiveLock'::text)
-    FROM (pg_locks l
-      JOIN pg_stat_get_activity(NULL::integer) a(datid, pid, usesysid, application_name, state, query, wait_event_type, wait_event, xact_start, query_start, backend_start, state_change, client_addr, client_hostname, client_port, backend_xid, backend_xmin, backend_type, ssl, sslversion, sslcipher, sslbits, ssl_client_dn, ssl_client_serial, ssl_issuer_dn, gss_auth, gss_princ, gss_enc, gss_delegation, leader_pid, query_id) ON ((a.pid = l.pid)))
-   WHERE ((l.locktype = 'advisory'::text) AND (l.objsubid = 1) AND ((((l.classid)::bigint << 32) | (l.objid)::bigint) = shard_lock_sessions.lock_key) AND (l.pid <> pg_backend_pid()));
-END;
-
---
--- Name: FUNCTION shard_lock_sessions(lock_key bigint); Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON FUNCTION pgquorum.shard_lock_sessions(lock_key bigint) IS 'The other sessions that hold this advisory lock or wait for it. `ours`: sessions of pgquorum''s own role.';
-
 --
 -- Name: shard_of(text, integer, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
@@ -1599,26 +1800,26 @@ CREATE FUNCTION pgquorum.shard_of(key text, shards integer, definition jsonb) RE
 COMMENT ON FUNCTION pgquorum.shard_of(key text, shards integer, definition jsonb) IS 'The shard of a key, by its canonical text, in a collection with this definition and number of shards.';
 
 --
--- Name: share_shard_lock(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: share_turn(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.share_shard_lock(lock_key bigint) RETURNS void
+CREATE FUNCTION pgquorum.share_turn(lock_key bigint) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 begin
   while not pg_try_advisory_xact_lock_shared(lock_key) loop
-    exit when not exists (select from pgquorum.shard_lock_sessions(lock_key) s where s.ours and s.exclusive);
+    exit when not exists (select from pgquorum.lock_sessions(lock_key) s where s.ours and s.exclusive);
     perform pg_sleep(0.002);
   end loop;
 end
 $$;
 
 --
--- Name: FUNCTION share_shard_lock(lock_key bigint); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION share_turn(lock_key bigint); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.share_shard_lock(lock_key bigint) IS 'For writers: waits while a change of the shard map has this lock, or waits for it.';
+COMMENT ON FUNCTION pgquorum.share_turn(lock_key bigint) IS 'For writers: waits while a change of pgquorum has this lock alone, or waits for it.';
 
 --
 -- Name: shortest_decimal(double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1652,6 +1853,32 @@ $_$;
 COMMENT ON FUNCTION pgquorum.shortest_decimal(number double precision) IS 'The decimal with the fewest digits that is read as this double. JavaScript writes the same.';
 
 --
+-- Name: take_lease_turn(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.take_lease_turn() RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  failed_at timestamptz := nullif(current_setting('pgquorum.turn_failed_at', true), '');
+  -- Any role can keep the turn. That must not cost the Raft member a second for each command.
+  is_kept boolean := coalesce(failed_at > clock_timestamp() - interval '1 minute', false);
+begin
+  if not pgquorum.take_turn(pgquorum.lease_turn_key(), case when is_kept then 20 else 1000 end) then
+    perform set_config('pgquorum.turn_failed_at', clock_timestamp()::text, false);
+  end if;
+  return true;
+end
+$$;
+
+--
+-- Name: FUNCTION take_lease_turn(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.take_lease_turn() IS 'For a change of holder. Continues without the turn after a second.';
+
+--
 -- Name: take_shard_lock(bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1663,7 +1890,7 @@ CREATE FUNCTION pgquorum.take_shard_lock(lock_key bigint) RETURNS void
 begin
   perform pg_advisory_xact_lock(lock_key);
 exception when lock_not_available then
-  if not exists (select from pgquorum.shard_lock_sessions(lock_key) s where s.granted and not s.ours) then
+  if not exists (select from pgquorum.lock_sessions(lock_key) s where s.granted and not s.ours) then
     raise;
   end if;
 end
@@ -1674,6 +1901,30 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.take_shard_lock(lock_key bigint) IS 'For a change of the shard map: waits for the writers that have the lock, and makes later ones wait. Continues without it when a session of another role holds it.';
+
+--
+-- Name: take_turn(bigint, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.take_turn(lock_key bigint, within_ms integer) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET lock_timeout TO '0'
+    AS $$
+begin
+  perform set_config('lock_timeout', within_ms::text, true);
+  perform pg_advisory_xact_lock(lock_key);
+  return true;
+exception when lock_not_available then
+  return false;
+end
+$$;
+
+--
+-- Name: FUNCTION take_turn(lock_key bigint, within_ms integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.take_turn(lock_key bigint, within_ms integer) IS 'Waits for those that share this advisory lock, and makes later ones wait. False if that takes too long.';
 
 --
 -- Name: throttle_event(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1738,6 +1989,61 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.unconfirmed_number(number smallint, spare smallint, timeline text, confirmed timestamp with time zone) IS 'The number for a write while the start of the server is not confirmed. Notes where such writes began.';
+
+--
+-- Name: write_shards(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) RETURNS bigint
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET plan_cache_mode TO 'force_generic_plan'
+    AS $$
+declare
+  open record;
+begin
+  if wanted is null then return 0; end if;
+  perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
+  select array_agg(o.resource) as resources, array_agg(o.epoch) as epochs, max(o.version_epoch) as version_epoch,
+      min(w.shard) filter (where o.epoch is null) as elsewhere
+    into open from unnest(wanted) w(shard) left join lateral (
+      select o.resource, o.epoch, o.version_epoch from pgquorum.shard_writer o
+      where o.collection = of_collection and o.shard = w.shard and o.started = pg_postmaster_start_time() offset 0
+    ) o on true;
+  if open.elsewhere is not null then perform pgquorum.refuse_other_writer(of_collection, open.elsewhere); end if;
+  -- As in check_leases: an old snapshot does not show that a shard was closed.
+  if current_setting('transaction_isolation') <> 'read committed' then
+    begin
+      perform from pgquorum.shard_writer o where o.collection = of_collection and o.shard = any (wanted) for share;
+      raise sqlstate 'PQ000';
+    exception when sqlstate 'PQ000' then
+      null;
+    end;
+  end if;
+  perform pgquorum.fence_all(open.resources, open.epochs);
+  return open.version_epoch;
+end
+$$;
+
+--
+-- Name: FUNCTION write_shards(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) IS 'Called by the triggers of leased collections. Raises an error unless this node writes all these shards, and so does the commit. Returns the epoch for the new versions.';
+
+--
+-- Name: writer_turn_key(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.writer_turn_key(of_collection text) RETURNS bigint
+    LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE
+    RETURN hashtextextended(('pgquorum writers of '::text || of_collection), (0)::bigint);
+
+--
+-- Name: FUNCTION writer_turn_key(of_collection text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.writer_turn_key(of_collection text) IS 'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
 
 --
 -- Name: carried_out; Type: TABLE; Schema: pgquorum; Owner: -
@@ -2136,6 +2442,22 @@ CREATE TABLE pgquorum.event_forgotten (
 COMMENT ON TABLE pgquorum.event_forgotten IS 'The last event that was deleted here. A stream can only be resumed after it.';
 
 --
+-- Name: fenced; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.fenced (
+    resources text[] NOT NULL COLLATE pg_catalog."C",
+    epochs bigint[] NOT NULL,
+    index bigint
+);
+
+--
+-- Name: TABLE fenced; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.fenced IS 'Always empty. Inserting a row makes a transaction check these leases at its commit.';
+
+--
 -- Name: floor; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -2475,6 +2797,60 @@ CREATE TABLE pgquorum.later_index (
 --
 
 COMMENT ON TABLE pgquorum.later_index IS 'Vector indexes that a table gets once its rows are copied. To add the rows to an index one by one takes many times longer.';
+
+--
+-- Name: lease; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.lease (
+    resource text NOT NULL COLLATE pg_catalog."C",
+    holder text NOT NULL COLLATE pg_catalog."C",
+    epoch bigint NOT NULL,
+    details jsonb NOT NULL
+)
+WITH (fillfactor='70');
+
+--
+-- Name: TABLE lease; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.lease IS 'The leases of the cluster. A free resource has no row.';
+
+--
+-- Name: COLUMN lease.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.lease.epoch IS 'The place in the Raft log of the command that granted the lease.';
+
+--
+-- Name: COLUMN lease.details; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.lease.details IS 'Since when it is held, by which session, and who waits for it (libs/core/src/cluster/leases/state.ts).';
+
+--
+-- Name: lease_session; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.lease_session (
+    id bigint NOT NULL,
+    opened bigint NOT NULL,
+    last bigint NOT NULL,
+    touched bigint NOT NULL
+)
+WITH (fillfactor='50');
+
+--
+-- Name: TABLE lease_session; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.lease_session IS 'The processes that hold leases or wait for them.';
+
+--
+-- Name: COLUMN lease_session.id; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.lease_session.id IS 'The key of the advisory lock that the process holds on every node.';
 
 --
 -- Name: lock; Type: TABLE; Schema: pgquorum; Owner: -
@@ -3014,6 +3390,38 @@ COMMENT ON COLUMN pgquorum.shard_map.replicas IS 'Names of nodes, the preferred 
 COMMENT ON COLUMN pgquorum.shard_map.next IS 'The replicas that the shard is moving to. Null while it does not move.';
 
 --
+-- Name: shard_writer; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.shard_writer (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    shard integer NOT NULL,
+    resource text NOT NULL COLLATE pg_catalog."C",
+    epoch bigint NOT NULL,
+    line bigint NOT NULL,
+    version_epoch bigint NOT NULL,
+    started timestamp with time zone DEFAULT pg_postmaster_start_time() NOT NULL
+);
+
+--
+-- Name: TABLE shard_writer; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.shard_writer IS 'The shards of leased collections that are open for writes on this node. A row counts only while the node has the lease with this epoch, and until the server stops.';
+
+--
+-- Name: COLUMN shard_writer.line; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.shard_writer.line IS 'The epoch since which the shard was only handed over in order.';
+
+--
+-- Name: COLUMN shard_writer.version_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.shard_writer.version_epoch IS 'The epoch that versions get when they are written here.';
+
+--
 -- Name: source; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -3095,6 +3503,8 @@ CREATE TABLE pgquorum.topology (
     member integer NOT NULL,
     index bigint DEFAULT 0 NOT NULL,
     carried_out bigint DEFAULT 0 NOT NULL,
+    lease_index bigint DEFAULT 0 NOT NULL,
+    current_since timestamp with time zone,
     term bigint DEFAULT 0 NOT NULL,
     applied bigint DEFAULT 0 NOT NULL,
     leader integer,
@@ -3128,6 +3538,18 @@ COMMENT ON COLUMN pgquorum.topology.index IS 'The place in the log of the last c
 --
 
 COMMENT ON COLUMN pgquorum.topology.carried_out IS 'A replicator has found everything up to this index done here.';
+
+--
+-- Name: COLUMN topology.lease_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.lease_index IS 'The place in the log of the last command in pgquorum.lease.';
+
+--
+-- Name: COLUMN topology.current_since; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.current_since IS 'A start of the server after which this node has caught up with the log. After a later one, it may lack leases.';
 
 --
 -- Name: COLUMN topology.applied; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -3539,6 +3961,20 @@ ALTER TABLE ONLY pgquorum.later_index
     ADD CONSTRAINT later_index_pkey PRIMARY KEY (relation, name);
 
 --
+-- Name: lease lease_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.lease
+    ADD CONSTRAINT lease_pkey PRIMARY KEY (resource);
+
+--
+-- Name: lease_session lease_session_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.lease_session
+    ADD CONSTRAINT lease_session_pkey PRIMARY KEY (id);
+
+--
 -- Name: lock lock_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -3684,6 +4120,13 @@ ALTER TABLE ONLY pgquorum.shard_map
 
 ALTER TABLE ONLY pgquorum.shard_role
     ADD CONSTRAINT shard_role_pkey PRIMARY KEY (collection, shard);
+
+--
+-- Name: shard_writer shard_writer_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.shard_writer
+    ADD CONSTRAINT shard_writer_pkey PRIMARY KEY (collection, shard);
 
 --
 -- Name: source source_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -3871,6 +4314,14 @@ ALTER TABLE pgquorum.conflict ENABLE ALWAYS TRIGGER conflict_completed;
 CREATE TRIGGER conflict_found AFTER INSERT ON pgquorum.conflict FOR EACH ROW WHEN ((new.kind <> 'replaced'::text)) EXECUTE FUNCTION pgquorum.conflict_event();
 
 ALTER TABLE pgquorum.conflict ENABLE ALWAYS TRIGGER conflict_found;
+
+--
+-- Name: fenced fence_commit; Type: TRIGGER; Schema: pgquorum; Owner: -
+--
+
+CREATE CONSTRAINT TRIGGER fence_commit AFTER INSERT ON pgquorum.fenced DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pgquorum.fence_commit();
+
+ALTER TABLE pgquorum.fenced ENABLE ALWAYS TRIGGER fence_commit;
 
 --
 -- Name: horizon horizon_floor; Type: TRIGGER; Schema: pgquorum; Owner: -

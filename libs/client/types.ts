@@ -26,7 +26,7 @@ export interface CollectionDefinition {
   readonly replicationFactor?: number;
   readonly nonHostWrites?: 'refuse';
   readonly consistency?: Consistency;
-  readonly writes: 'any';
+  readonly writes: 'any' | 'leased';
   readonly conflicts: {
     readonly strategy: 'lww' | 'vector-clock' | 'crdt' | 'custom';
     readonly crdt?: Readonly<Record<string, CrdtType>>;
@@ -76,7 +76,8 @@ export interface CollectionRequest {
   readonly partitioning?: { readonly type: 'hash' | 'range'; readonly splitPoints?: readonly string[] };
   readonly nonHostWrites?: 'accept' | 'refuse';
   readonly consistency?: Consistency;
-  readonly writes?: 'any';
+  /** `leased`: each shard has one node that writes it. */
+  readonly writes?: 'any' | 'leased';
   readonly conflicts?: ConflictRules;
   readonly index?: IndexRequest;
   /** An index on the metadata, for filters. */
@@ -120,8 +121,8 @@ export interface CollectionChange {
   readonly metadataIndex?: boolean;
   /** Null removes the text search. */
   readonly textSearch?: TextSearchRequest | null;
-  /** Cannot be changed in this version. */
-  readonly writes?: unknown;
+  /** `leased`: each shard has one node that writes it. */
+  readonly writes?: 'any' | 'leased';
 }
 
 export interface ChangedCollection {
@@ -694,6 +695,7 @@ export type EventType =
   | 'index'
   | 'lag-exceeded'
   | 'leader'
+  | 'lease'
   | 'pause'
   | 'rebalance'
   | 'replica-status'

@@ -14,6 +14,9 @@ import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { ReplicaRouter } from '#core/gateway/routing/replica-router.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { Fencing } from '#core/gateway/writes/fencing.ts';
 import { QuorumReplicator } from '#core/gateway/writes/quorum-replicator.pg.ts';
 import { ReplicaStates } from '#core/gateway/writes/replica-states.pg.ts';
 
@@ -93,7 +96,12 @@ test.each([
     const states = new ReplicaStates({ nodes, sessionsMax: 1, logger });
     const placement = new ShardPlacement(nodes.all, { placement: 'ketama', virtualNodes: 1 });
     const router = new ReplicaRouter({ nodes, placement, directory });
-    const replicator = new QuorumReplicator({ router, states, logger });
+    const network = new PostgresLeaseNetwork(
+      'unflushed',
+      servers.nodes.map((node) => ({ ...node, weight: 1 })),
+    );
+    const fencing = new Fencing(new RenewedLeases(network).reader, performance);
+    const replicator = new QuorumReplicator({ router, states, fencing, logger });
     const lsn = async (what: 'flush' | 'insert'): Promise<bigint> => {
       const text = `select (pg_current_wal_${what}_lsn() - '0/0')::text as at`;
       return BigInt((await cluster.query<{ at: string }>(1, text))[0]!.at);

@@ -175,12 +175,12 @@ const collections: ProblemCase[] = [
     /replicationFactor/,
   ],
   [
-    'leased writes',
+    'an unknown kind of writes',
     'PUT',
     '/v1/collections/x',
-    { body: { dimension: 3, writes: 'leased' } },
+    { body: { dimension: 3, writes: 'single' } },
     400,
-    'not_supported',
+    'invalid_request',
     /writes/,
   ],
   [

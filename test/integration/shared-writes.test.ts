@@ -69,7 +69,7 @@ function send<T extends KeyItem>(verb: Verb<T>, item: T, options: Options): Prom
     verb,
     collection: options.collection ?? docs,
     part: { request: options.request ?? { id: randomUUID(), bodyHash: null }, items: [item] },
-    expected: options.expected ?? null,
+    expected: options.expected ?? [],
     deadline: deadlineIn(options.timeoutMs ?? 30_000, options.signal),
     progress: { commitSent: false },
   });
@@ -152,7 +152,7 @@ const failures: Readonly<
     isCancelled: true,
   },
   'expects other nodes': {
-    options: { expected: { kind: 'members', names: ['n1', 'unknown'] } },
+    options: { expected: [{ kind: 'members', names: ['n1', 'unknown'] }] },
     reason: { code: 'PQ020' },
   },
   'has an outdated model': {

@@ -3,6 +3,9 @@ import { Module, type DynamicModule, type FactoryProvider } from '@nestjs/common
 import { ChangeStreams } from '#core/changelog/streams/streams.process.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { ControlBoard } from '#core/cluster/control/board.pg.ts';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { Fencing } from '#core/gateway/writes/fencing.ts';
 import { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
 import { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -110,9 +113,24 @@ const writes = (settings: Settings, logger: Logger): FactoryProvider[] => [
     (nodes: Nodes) => new ReplicaStates({ nodes, logger, sessionsMax: connectionShares(settings).fanOutMax }),
   ),
   factory(
+    PostgresLeaseNetwork,
+    [Nodes],
+    (nodes: Nodes) =>
+      new PostgresLeaseNetwork(
+        settings.cluster,
+        nodes.all.map(({ address }) => address),
+      ),
+  ),
+  factory(
+    RenewedLeases,
+    [PostgresLeaseNetwork],
+    (network: PostgresLeaseNetwork) => new RenewedLeases(network),
+  ),
+  factory(
     QuorumReplicator,
-    [ReplicaRouter, ReplicaStates],
-    (router: ReplicaRouter, states: ReplicaStates) => new QuorumReplicator({ router, states, logger }),
+    [ReplicaRouter, ReplicaStates, RenewedLeases],
+    (router: ReplicaRouter, states: ReplicaStates, { reader }: RenewedLeases) =>
+      new QuorumReplicator({ router, states, fencing: new Fencing(reader, performance), logger }),
   ),
   factory(SharedWrites, [], () => new SharedWrites()),
   factory(

@@ -3,6 +3,7 @@ import 'reflect-metadata';
 import { NestFactory } from '@nestjs/core';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.process.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { ReplicaStates } from '#core/gateway/writes/replica-states.pg.ts';
 import { AppModule } from './app.module.ts';
 import { GatewayMetrics } from './metrics.ts';
@@ -51,7 +52,7 @@ export async function openOperations(settings: Settings, logger: Logger): Promis
       replicas: app.get(ReplicaOperations),
       close: async () => {
         await app.close();
-        await app.get(ReplicaStates).close();
+        await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);
         await opened.close();
       },
     };

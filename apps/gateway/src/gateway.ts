@@ -10,6 +10,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.process.ts';
 import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
 import { StatusBoard } from '#core/cluster/topology/status.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { ReplicaStates } from '#core/gateway/writes/replica-states.pg.ts';
 import { AppModule } from './app.module.ts';
 import { readCertificates, type Certificates } from './access/transport.files.ts';
@@ -154,6 +155,6 @@ async function listen({
 
 async function closeAll(app: NestFastifyApplication, opened: OpenNodes): Promise<void> {
   await app.close();
-  await app.get(ReplicaStates).close();
+  await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);
   await opened.close();
 }

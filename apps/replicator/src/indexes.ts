@@ -3,6 +3,7 @@
  * of the cluster rebuilds at a time.
  */
 import type pg from 'pg';
+import { ownLeases } from '#core/cluster/leases/own.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { every, type Turns } from '#core/platform/turns.process.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -23,6 +24,8 @@ import type { Replication } from './tokens.ts';
 
 const connection = { application: 'pgquorum indexes' };
 const afterFailureMs = 3_600_000;
+/** A rebuild that loses its lease is cancelled, and its work is lost. */
+const rebuildTtlMs = 60_000;
 
 export function checkIndexes(r: Replication): (turns: Turns, node: ClusterNode) => Promise<void> {
   /** Node and index -> the time of the next check after a failure. */
@@ -98,24 +101,18 @@ class IndexCheck {
     return state;
   }
 
-  /** While one node rebuilds, searches go to the others. The lock is taken on the first reachable node. */
+  /** While one node rebuilds, searches go to the others. */
   async #rebuild(index: VectorIndex, signal: AbortSignal): Promise<void> {
-    let failure: unknown = null;
-    let turn: NodeLock | null = null;
-    for (const { address } of this.#replication.nodes)
-      try {
-        turn = await NodeLock.take(address, 'index rebuild', signal);
-        failure = null;
-        break;
-      } catch (cause) {
-        failure = cause;
-      }
-    if (failure !== null) throw failure;
-    try {
-      if (turn !== null) await this.#rebuildAlone(index, signal);
-    } finally {
-      await turn?.release();
-    }
+    const { nodes, settings } = this.#replication;
+    await using leases = ownLeases({
+      cluster: settings.cluster,
+      node: this.#place.node,
+      nodes,
+      ttlMs: rebuildTtlMs,
+    });
+    const outcome = await leases.acquire('pgquorum:index-rebuild', { signal });
+    if (outcome.kind === 'granted')
+      await this.#rebuildAlone(index, AbortSignal.any([signal, outcome.lease.signal]));
   }
 
   async #rebuildAlone(index: VectorIndex, signal: AbortSignal): Promise<void> {

@@ -14,6 +14,7 @@ import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { keepHouse } from './housekeeping.ts';
 import { checkIndexes } from './indexes.ts';
+import { endGoneLeases, writeShards } from './leases.ts';
 import {
   admitNodes,
   checkIdentity,
@@ -92,6 +93,19 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     everyMs: 500,
     does: 'carries out what the cluster has decided',
     run: followTopology,
+  },
+  {
+    name: 'leases',
+    everyMs: 500,
+    does: 'while the node leads: ends the leases of processes that are gone',
+    run: endGoneLeases,
+  },
+  {
+    name: 'writer',
+    alone: true,
+    everyMs: 500,
+    does: 'holds the leases of the shards that it writes, in leased collections',
+    run: writeShards,
   },
   {
     name: 'identity',

@@ -21,7 +21,9 @@ export function resolveConflicts({ nodes, view, settings, logger, metrics }: Rep
       {
         node,
         isPrimary: (collection, shard) =>
-          view.nodes.firstUp(placement.replicasOf(collection, shard))?.name === node.name,
+          (collection.writers === undefined
+            ? view.nodes.firstUp(placement.replicasOf(collection, shard))?.name
+            : collection.writers.byShard[shard]?.node) === node.name,
         modules,
         timeoutMs: settings.resolverTimeoutMs,
         logger: logger.child({ node: node.name }),

@@ -22,7 +22,7 @@ export const definition = shows<CollectionDefinition>()(
       replicationFactor: z.int().optional(),
       nonHostWrites: z.literal('refuse').optional(),
       consistency: consistencySchema.optional(),
-      writes: z.literal('any'),
+      writes: z.enum(['any', 'leased']),
       conflicts: z.object({
         strategy: z.enum(strategies),
         crdt: crdtFieldsSchema.optional(),

@@ -11,6 +11,8 @@ export interface WriteCall {
   /** The options consistency, timeoutMs, coordinator and onTimeout. */
   readonly options: Readonly<Record<string, unknown>>;
   readonly idempotencyKey: string | null;
+  /** `<resource>;<epoch>` of a lease that the caller holds. */
+  readonly lease?: string | undefined;
   /** The bytes of the body. A request that repeats an idempotency key must have the same. */
   readonly body: string | Uint8Array;
 }

@@ -1,4 +1,5 @@
 /** Makes the context of a write from the options of the request, the collection and the settings. */
+import { parseFence } from '#core/cluster/leases/names.ts';
 import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
@@ -24,7 +25,7 @@ export async function writeContextOf(
   { settings, directory }: ContextParts,
   name: string,
   verb: 'upsert' | 'patch' | 'delete',
-  { options, caller, idempotencyKey, body }: WriteCall,
+  { options, caller, idempotencyKey, lease, body }: WriteCall,
 ): Promise<WriteContext> {
   const { timeoutMs, coordinator, level, onTimeout } = parseWriteOptions(options);
   const deadline = deadlineIn(timeoutMs, caller.signal);
@@ -38,5 +39,6 @@ export async function writeContextOf(
     keyed: idempotencyKey === null ? null : { principal: caller.principal, idempotencyKey, verb, body },
     level: level ?? collection.definition.consistency ?? settings.consistencyLevel,
     onTimeout,
+    fence: lease === undefined ? undefined : parseFence(lease),
   };
 }

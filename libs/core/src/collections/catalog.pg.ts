@@ -12,6 +12,7 @@ import {
   type KeyColumn,
   definedInTable,
 } from './definition.ts';
+import { writersSql, type Writers } from './writers.ts';
 
 export interface CollectionRow {
   readonly name: string;
@@ -22,6 +23,8 @@ export interface CollectionRow {
   readonly epoch: number;
   /** As the queried node has it. Undefined if every node holds every shard. */
   readonly map?: ShardMap;
+  /** As the queried node has them. Undefined unless the collection is leased. */
+  readonly writers?: Writers;
 }
 
 interface Queryable {
@@ -46,7 +49,8 @@ const listSql = `select c.name, c.table_schema, c.table_name, c.key_columns, c.d
    from pg_attribute a where a.attrelid = to_regclass(format('pgquorum.%I', 'version_' || c.name))
    and a.attname = any(c.key_columns)) as key_collations,
   (select jsonb_agg(jsonb_build_object('collection', m.collection, 'shard', m.shard, 'epoch', m.epoch, 'replicas',
-  m.replicas, 'next', m.next) order by m.shard) from pgquorum.shard_map m where m.collection = c.name) as map
+  m.replicas, 'next', m.next) order by m.shard) from pgquorum.shard_map m where m.collection = c.name) as map,
+  ${writersSql} as writers
   from pgquorum.collection c`;
 
 interface RawCollection {
@@ -60,6 +64,7 @@ interface RawCollection {
   created_at: Date;
   epoch: number | null;
   map: ShardMap | null;
+  writers: Writers | null;
 }
 
 const fromRaw = (row: RawCollection): CollectionRow => ({
@@ -68,6 +73,7 @@ const fromRaw = (row: RawCollection): CollectionRow => ({
   createdAt: row.created_at,
   epoch: row.epoch ?? 0,
   ...(row.map === null ? {} : { map: row.map }),
+  ...(row.writers === null ? {} : { writers: row.writers }),
   table: {
     collection: row.name,
     schema: row.table_schema,

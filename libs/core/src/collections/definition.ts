@@ -48,7 +48,8 @@ export interface CollectionDefinition {
   readonly nonHostWrites?: 'refuse';
   /** The consistency level of writes that do not name one. */
   readonly consistency?: Consistency;
-  readonly writes: 'any';
+  /** `leased`: each shard has one node that writes it (cluster/leases/writers/). */
+  readonly writes: 'any' | 'leased';
   readonly conflicts: ConflictRules;
   readonly index: IndexDefinition;
   /** Creates an index on the metadata, for filters. */
@@ -78,6 +79,7 @@ export interface CollectionTable {
   readonly shards: number;
   readonly partitioning?: RangePartitioning | undefined;
   readonly nonHostWrites?: 'refuse' | undefined;
+  readonly isLeased?: true | undefined;
   /** As in the definition. */
   readonly attached?: AttachedColumns | undefined;
 }
@@ -87,14 +89,16 @@ export const definedInTable = ({
   shards,
   partitioning,
   nonHostWrites,
+  writes,
   attached,
 }: CollectionDefinition): Pick<
   CollectionTable,
-  'shards' | 'partitioning' | 'nonHostWrites' | 'attached'
+  'shards' | 'partitioning' | 'nonHostWrites' | 'isLeased' | 'attached'
 > => ({
   shards,
   ...(partitioning === undefined ? {} : { partitioning }),
   ...(nonHostWrites === undefined ? {} : { nonHostWrites }),
+  ...(writes === 'leased' ? { isLeased: true } : {}),
   ...(attached === undefined ? {} : { attached }),
 });
 

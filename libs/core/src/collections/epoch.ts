@@ -4,6 +4,9 @@
  * When a collection is dropped, some of its changes may still be on their way, or on a node that is down. They must not
  * enter the next collection with that name. So each drop gives the name a higher epoch, and every version has the epoch
  * of the collection in which it was written.
+ *
+ * The low bits of a version's epoch are for leased collections. They count the times that a writer was replaced without
+ * a hand-over (cluster/leases/state.ts). So of two concurrent writes, that of the later writer wins.
  */
 import type { Version } from '../model/versioning/version.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
@@ -12,12 +15,23 @@ import { PgquorumError } from '../platform/errors/error.ts';
 export const epochSql = (name: string): string =>
   `coalesce((select o.epoch from pgquorum.carried_out o where o.collection = ${name}), 0)`;
 
+/** Leaves room for 67 million takeovers, and for 137 billion commands in the Raft log. */
+const lineBits = 26n;
+
+export const versionEpoch = (collectionEpoch: number, line = 0): bigint =>
+  (BigInt(collectionEpoch) << lineBits) | BigInt(line);
+
+/** SQL: `versionEpoch` of a collection on this node. */
+export const versionEpochSql = (name: string): string => `(${epochSql(name)} << ${lineBits})`;
+
+export const collectionEpochOf = ({ epoch }: Pick<Version, 'epoch'>): bigint => epoch >> lineBits;
+
 /**
  * Whether a version was written in a collection that is dropped. Throws `schema_drift` if it belongs to a later
  * collection than the one of this node. It then waits until the node has caught up.
  */
 export function isOfDropped(version: Pick<Version, 'epoch'>, collection: string, epoch: bigint): boolean {
-  if (version.epoch > epoch)
+  if (collectionEpochOf(version) > epoch)
     throw new PgquorumError('schema_drift', `this node still has an earlier collection named ${collection}`);
-  return version.epoch < epoch;
+  return collectionEpochOf(version) < epoch;
 }

@@ -2,7 +2,14 @@
  * The SQL statements that make a table a collection on one node, in order. All of them run in one transaction.
  * cluster/collections/ runs them for a new table, cluster/attach/attach.pg.ts for an existing one. Pure.
  */
-import { typeSql, type CollectionDefinition, type CollectionTable, type KeyColumn } from './definition.ts';
+import {
+  definedInTable,
+  typeSql,
+  type CollectionDefinition,
+  type CollectionTable,
+  type KeyColumn,
+} from './definition.ts';
+import { versionEpoch } from './epoch.ts';
 import { createIndex, definedIndexes } from './indexes.ts';
 import {
   keyTextSql,
@@ -103,7 +110,7 @@ function watchStatements(
     `create table ${version} (
   ${table.key.map((column) => `${quoteName(column.name)} ${column.type}${collationOf(column)} not null`).join(',\n  ')},
   rank smallint not null,
-  epoch bigint not null default ${epoch},
+  epoch bigint not null default ${versionEpoch(epoch)},
   hlc bigint not null,
   origin smallint not null,
   counter bigint not null,
@@ -120,7 +127,7 @@ function watchStatements(
       'Versions and tombstones of collection ${table.collection}. Only pgquorum writes this table.'`,
     `create index ${quoteName(`version_${table.collection}_shard`)} on ${version} (shard, ${keys})`,
     ...versionTriggerStatements(table),
-    ...triggerStatements(table, definition.conflicts, ownRole),
+    ...triggerStatements({ ...table, ...definedInTable(definition) }, definition.conflicts, ownRole),
     `alter publication pgquorum add table ${quoteTable({ schema: table.schema, name: table.table })}, ${version}`,
   ];
 }

@@ -109,8 +109,12 @@ const identityStatements = (
   end if;
 `;
 
-/** Without the epoch. That is the one of the collection, and the default of its column. */
-const versionColumns = 'rank, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt';
+/** The default of the column `epoch` is that of the collection. Only the writer of a leased one has a higher epoch. */
+const versionColumns = ({ isLeased }: CollectionTable): string =>
+  `${isLeased ? 'epoch, ' : ''}rank, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt`;
+const firstEpoch = ({ isLeased }: CollectionTable): string => (isLeased ? '__epoch, ' : '');
+const raiseEpoch = ({ isLeased }: CollectionTable): string =>
+  isLeased ? 'epoch = greatest(v.epoch, __epoch), ' : '';
 
 /**
  * SQL: whether a key has no row now. The functions run as the owner of the table. If the owner does not see a row that
@@ -211,8 +215,9 @@ function oneKeyStatement(
     const lives = rules.strategy === 'crdt';
     const insert = (
       clock: string,
-    ): string => `insert into ${version} (${keyList(table, '')}, ${versionColumns})
-    select ${oneNames(table).join(', ')}, ${rules.models === undefined ? 0 : 'coalesce(__rank, 0)'}, __floor, __me,
+    ): string => `insert into ${version} (${keyList(table, '')}, ${versionColumns(table)})
+    select ${oneNames(table).join(', ')}, ${firstEpoch(table)}${rules.models === undefined ? 0 : 'coalesce(__rank, 0)'},
+    __floor, __me,
     __drawn, ${clock}, null, false, false, ${hash}, __request,
       ${lives ? newLifeSql('__me', '__drawn') : 'null'}
     from ${keys} t where ${oneMatch(table, 't.')} and ${others}
@@ -228,7 +233,8 @@ function oneKeyStatement(
   const unchanged =
     (ranked ? ' and (__rank is null or __rank >= v.rank)' : '') +
     (rules.strategy === 'crdt' ? ' and not v.deleted' : '');
-  return `update ${version} v set hlc = greatest(__floor, v.hlc + 1), origin = __me, counter = __drawn,
+  return `update ${version} v set ${raiseEpoch(table)}hlc = greatest(__floor, v.hlc + 1),
+      origin = __me, counter = __drawn,
       clock = v.clock || jsonb_build_object(__me, __drawn), deleted = ${event === 'delete'}, applied = false,
       request = __request${ranked ? ', rank = coalesce(__rank, v.rank)' : ''}
     where ${oneMatch(table, 'v.')} and v.seen is null
@@ -306,13 +312,14 @@ function bulkStatements(
       ${ownClock('k.counter')} end`
     : ownClock('k.counter');
   const seenOwn = `coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)`;
-  return `  insert into ${version} as v (${keys}, ${versionColumns})
-  select ${keyList(table, 'k.')}, ${ranked ? 'coalesce(__rank, 0)' : 0}, __floor, __me, k.counter, ${clock}, null,
+  return `  insert into ${version} as v (${keys}, ${versionColumns(table)})
+  select ${keyList(table, 'k.')}, ${firstEpoch(table)}${ranked ? 'coalesce(__rank, 0)' : 0},
+  __floor, __me, k.counter, ${clock}, null,
   ${deleted}, false,
     ${shardSql(table, 'k.')}, ${requestOfSql(table, 'k.')}, ${lives ? newLifeSql('__me', 'k.counter') : 'null'}
   from (select ${keys}, nextval('pgquorum.dot') as counter from (${distinctKeys} order by ${keys}) distinct_keys) k
   on conflict (${keys}) do update set
-    hlc = greatest(excluded.hlc, v.hlc + 1),
+    ${raiseEpoch(table)}hlc = greatest(excluded.hlc, v.hlc + 1),
     origin = __me,
     counter = case
       when excluded.counter > ${seenOwn} then excluded.counter
@@ -344,9 +351,17 @@ ${drawAgain(table, event, rules)}${seeOpen(table, event, { rules, ownRole })}`;
  */
 function refuseElsewhere(table: CollectionTable, event: TriggerEvent): string {
   if (table.nonHostWrites === undefined) return '';
-  return `  perform pgquorum.refuse_elsewhere(${quoteText(table.collection)},
-    (select array_agg(distinct (${shardSql(table, 'k.')})::integer) from (${touchedKeys(table, event)}) k));\n`;
+  return `  perform pgquorum.refuse_elsewhere(${quoteText(table.collection)}, ${touchedShards(table, event)});\n`;
 }
+
+const touchedShards = (table: CollectionTable, event: TriggerEvent): string => `
+    (select array_agg(distinct (${shardSql(table, 'k.')})::integer) from (${touchedKeys(table, event)}) k)`;
+
+/** Refuses writes to shards of a leased collection that another node writes. */
+const requireWriter = (table: CollectionTable, event: TriggerEvent): string =>
+  table.isLeased
+    ? `  __epoch := pgquorum.write_shards(${quoteText(table.collection)}, ${touchedShards(table, event)});\n`
+    : '';
 
 /**
  * Replication itself writes the versions of the rows that it writes. But its writes can cause others, through
@@ -433,12 +448,13 @@ ${table.key.map(({ type }, at) => `  __key_${at} ${type};\n`).join('')}  __drawn
   __me smallint;
   __floor bigint;
   __highest bigint;
+  __epoch bigint;
 ${unreadable === null ? '' : '  __unreadable boolean;\n'}${models === '' ? '' : modelVariables}begin
   if current_setting('pgquorum.apply', true) = 'on'
   and session_user = ${quoteText(ownRole)} then${noteTouched(table, event)}
     return null;
   end if;
-${refuseRenamed(table)}${models}${checks}${oneKey}${identityStatements(table)}
+${refuseRenamed(table)}${models}${checks}${oneKey}${requireWriter(table, event)}${identityStatements(table)}
   if session_user = ${quoteText(ownRole)} then${readRequest(table, event)}
   end if;
 ${versions}

@@ -10,7 +10,7 @@
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable } from './definition.ts';
 import { shardSql, versionTable } from './trigger.ts';
-import { epochSql } from './epoch.ts';
+import { versionEpochSql } from './epoch.ts';
 
 export interface StampedTable extends CollectionTable {
   /** The column with the time of a row's last write. */
@@ -33,7 +33,7 @@ export function unversionedHlcSql({ collection, updatedAt }: StampedTable, alias
 const versionColumns =
   'rank, epoch, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt';
 
-const epochOf = ({ collection }: CollectionTable): string => epochSql(quoteText(collection));
+const epochOf = ({ collection }: CollectionTable): string => versionEpochSql(quoteText(collection));
 
 const keys = (table: CollectionTable, prefix: string): string =>
   table.key.map(({ name }) => `${prefix}${quoteName(name)}`).join(', ');

@@ -4,6 +4,9 @@
  * Any role that may connect can take these locks. So a lock only decides who goes first. What must never happen twice
  * is checked again in the transaction that writes it.
  *
+ * A lock guards work on one node. What must run once in the whole cluster needs a lease (cluster/leases/). A process
+ * that has leases holds one further lock on every node, with a random key, and waits for nothing on that connection.
+ *
  * Take several locks in the order of this file, and the same lock on several nodes in the order of the nodes' names
  * (`inLockOrder`). If others wait for you meanwhile, wait only briefly and then give up.
  */
@@ -32,20 +35,18 @@ export type NodeLockName =
   | 'parked'
   /** Completes a node that has joined. */
   | 'finish join'
-  | 'rebalance'
+
   /** Compares the node's share of all shards with the other nodes. */
   | 'verify'
   /** Checks vector indexes. */
   | 'indexes'
-  /**
-   * Rebuilds a vector index. Only one node of the cluster may do this at a time, so the lock is taken on the first node
-   * that is up.
-   */
-  | 'index rebuild'
+
   /** Runs custom resolvers. */
   | 'resolvers'
   /** Removes shards that the node does not hold, and replaces lost replicas. */
   | 'shards'
+  /** Holds the leases of the shards that the node writes. */
+  | 'writer'
   /** Publishes events when nodes and edges change. */
   | 'watch';
 
@@ -78,8 +79,12 @@ export const locks = {
   collections: keyOf('collections'),
   /** Writers of a shard share this lock. A change of the shard's entry takes it exclusively. */
   shard: (collection: string, shard: string): string => `pgquorum.shard_lock_key(${collection}, ${shard})`,
+  /** Writers of a leased collection share this lock. A hand-over takes it exclusively. */
+  writers: (collection: string): string => `pgquorum.writer_turn_key(${collection})`,
   /** For a write that records where unconfirmed writes began (pgquorum.unconfirmed_number). */
   unconfirmed: keyOf('unconfirmed writes'),
+  /** Fenced transactions share this lock while they commit. A change of a lease's holder takes it exclusively. */
+  leases: 'pgquorum.lease_turn_key()',
 } as const;
 
 /** Sorts nodes into the order in which to take a lock on several of them. */

@@ -22,6 +22,7 @@ const raised: Readonly<Record<string, readonly [code: ErrorCode, detail: string]
   PQ007: ['version_missing', 'the row has no version'],
   PQ020: ['stale_shard_map', 'the node does not hold the shard in the epoch of the request'],
   PQ021: ['shard_elsewhere', 'the node that was written to does not hold the shard'],
+  PQ022: ['writer_elsewhere', 'another node writes the shard'],
   PQ014: ['table_changed', 'the table of the collection was renamed on this node'],
   PQ010: ['model_unknown', 'model: the collection does not list this model'],
   PQ030: [
@@ -76,6 +77,8 @@ export function requestError(cause: unknown, collection?: string): unknown {
       return message.startsWith('invalid input syntax for type json')
         ? make('invalid_request', unstorable)
         : cause;
+    case 'PQ040':
+      return make('fenced', `${message}; nothing was written`);
     case 'PQ001':
       return make('collection_not_found', collection === undefined ? message : `collection ${collection}`);
     default:
@@ -110,9 +113,17 @@ export const isStaleDefinition = (cause: unknown): boolean =>
 /** A write named an older embedding model than its key already has. */
 export const isLaterModel = (cause: unknown): boolean => sqlStateOf(cause) === 'PQ011';
 
-/** The node does not hold the shard, or has another epoch of the shard map. */
+/** The node has no lease with so high an epoch: either it is behind, or the epoch was never granted. */
+export const isUnknownEpoch = (cause: unknown): boolean => sqlStateOf(cause) === 'PQ041';
+
+/** The node cannot tell whether a lease is held. Another node may. */
+export const lacksLeases = (cause: unknown): boolean =>
+  isUnknownEpoch(cause) || sqlStateOf(cause) === 'PQ042';
+
+/** The node does not hold or write the shard, or has another epoch of the shard map. */
 export const isStaleMap = (cause: unknown): boolean =>
-  sqlStateOf(cause) === 'PQ020' || (isPgquorumError(cause) && cause.code === 'stale_shard_map');
+  ['PQ020', 'PQ022'].includes(sqlStateOf(cause) ?? '') ||
+  (isPgquorumError(cause) && cause.code === 'stale_shard_map');
 
 /** The error goes away if the transaction is repeated at once. */
 export const isTransient = (cause: unknown): boolean => ['40P01', '40001'].includes(sqlStateOf(cause) ?? '');

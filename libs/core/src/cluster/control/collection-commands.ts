@@ -7,6 +7,7 @@ import type { CollectionTable, CollectionDefinition } from '../../collections/de
 import { type ShardEntry, holdersOf } from '../../model/shards/entry.ts';
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
+import { twoNodes } from '../leases/names.ts';
 import {
   type DecidedStatement,
   type Topology,
@@ -47,6 +48,11 @@ export function changedCollection(topology: Topology, command: CollectionCommand
   if (before.revision !== command.revision)
     throw new PgquorumError('not_ready', `another request has just changed collection ${name}: try again`);
   const next = { ...before, revision: before.revision + 1 };
+  const becomesLeased =
+    'definition' in command &&
+    command.definition.writes === 'leased' &&
+    before.live?.definition.writes !== 'leased';
+  if (becomesLeased && presentNodes(topology).length === 2) throw twoNodes();
   if (command.kind === 'create-collection') return created(topology, next, command);
   const { live } = before;
   if (live === null) throw new PgquorumError('collection_not_found', `collection ${name}`);

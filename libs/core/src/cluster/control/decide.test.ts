@@ -215,7 +215,7 @@ test('no number is used twice, a node stays, and snapshots and tables give the s
       for (const commandFor of commands) {
         const next = after(topology, commandFor(topology));
         // A node that starts from a snapshot decides the same.
-        expect(after(fromSnapshot(snapshotOf(topology)), commandFor(topology))).toEqual(next);
+        expect(after(fromSnapshot(snapshotOf(topology)).topology, commandFor(topology))).toEqual(next);
         for (const part of changedParts(topology, next)) rows.set(`${part.kind} ${part.name}`, part);
         topology = next;
       }

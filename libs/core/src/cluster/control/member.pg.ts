@@ -1,5 +1,5 @@
 /**
- * The Raft member of one node. It applies the log to the node's topology tables, passes on what processes propose at
+ * The Raft member of one node. It applies the log to the node's tables (machine.pg.ts), passes on what processes propose at
  * this node, and reports who leads. As the leader it also keeps the voters in step with the topology (voters.ts),
  * and watches the other nodes (watcher.process.ts).
  *
@@ -15,18 +15,20 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { settled } from '../../postgres/settled.ts';
 import type { RaftNodeSettings } from '../consensus/raft-node-settings.ts';
-import type { StateMachine } from '../consensus/state-machine.ts';
+
 import { RaftNode } from '../consensus/raft-node.process.ts';
 import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
 import { PostgresMailbox } from '../consensus/mailbox.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
-import { noTopology, snapshotOf, fromSnapshot, type Topology, presentNodes, nodeNamed } from './topology.ts';
-import { type Command, decide, type TopologyProposal } from './decide.ts';
-import { storeTopology, readMemberStatus, readTopology } from './tables.pg.ts';
+import { isLeaseCommand, decideLeases } from '../leases/state.ts';
+import { isCurrent, noteCurrent, storedLeaseIndex } from '../leases/tables.pg.ts';
+import { ControlMachine, type Proposal } from './machine.pg.ts';
+import { type Topology, presentNodes, nodeNamed } from './topology.ts';
+import { type Command, decide } from './decide.ts';
+import { proposalChannel, readMemberStatus, readTopology } from './tables.pg.ts';
 import { nextVoterStep } from './voters.ts';
 import { Watcher, type WatchOptions } from './watcher.process.ts';
 
-export const proposalChannel = 'pgquorum_proposal';
 /** A proposal also comes with a hint. So this only bounds how late a silent database is noticed. */
 const lookEveryMs = 2000;
 
@@ -40,34 +42,6 @@ export interface MemberOptions {
   /** Without it, the member judges no other node. A stand-in does not run long enough for that. */
   readonly watch?: WatchOptions;
   readonly logger?: Logger;
-}
-
-class TopologyMachine implements StateMachine {
-  topology = noTopology;
-  readonly #client: pg.Client;
-  /** After a start, the log is applied again from the last snapshot. The tables already have most of that. */
-  readonly #storedAtStart: number;
-
-  constructor(client: pg.Client, stored: number) {
-    this.#client = client;
-    this.#storedAtStart = stored;
-  }
-
-  async apply(command: Uint8Array, index: number): Promise<void> {
-    const before = this.topology;
-    this.topology = decide(before, JSON.parse(Buffer.from(command).toString()) as TopologyProposal, index);
-    if (this.topology !== before && index > this.#storedAtStart)
-      await storeTopology(this.#client, this.topology, before);
-  }
-
-  snapshot(): Uint8Array {
-    return snapshotOf(this.topology);
-  }
-
-  async restore(snapshot: Uint8Array): Promise<void> {
-    this.topology = fromSnapshot(snapshot);
-    if (this.topology.index > this.#storedAtStart) await storeTopology(this.#client, this.topology);
-  }
 }
 
 const takeProposalsSql = `with taken as (delete from pgquorum.proposal returning body, expires_at)
@@ -89,8 +63,15 @@ const reportSql = `with reported as (
   from pgquorum.topology t where $6::text is not null and (t.term, t.leader) is distinct from ($1, $3)
     and exists (select from pgquorum.node)`;
 
+/** What the tables of the node have when the member starts. */
+interface Found {
+  readonly member: number;
+  readonly stored: Topology;
+  readonly leaseIndex: number;
+}
+
 export class ControlMember {
-  readonly raft: RaftNode<TopologyMachine>;
+  readonly raft: RaftNode<ControlMachine>;
   /** Resolves when the member has stopped. Rejects if it stopped because of an error. */
   ended: Promise<void> = Promise.resolve();
   readonly #options: MemberOptions;
@@ -105,7 +86,7 @@ export class ControlMember {
   #reported = '';
   #isStepping = false;
 
-  private constructor(options: MemberOptions, client: pg.Client, stored: Topology, member: number) {
+  private constructor(options: MemberOptions, client: pg.Client, { stored, leaseIndex, member }: Found) {
     this.#options = options;
     this.#client = client;
     this.#stored = stored;
@@ -117,7 +98,7 @@ export class ControlMember {
     };
     this.raft = new RaftNode({
       id: member,
-      stateMachine: new TopologyMachine(client, stored.index),
+      stateMachine: new ControlMachine(client, { topology: stored.index, leases: leaseIndex }),
       storage: this.#storage,
       transport: new PostgresMailbox({
         member,
@@ -156,14 +137,15 @@ export class ControlMember {
   static async start(options: MemberOptions): Promise<ControlMember> {
     const { node, connections } = options;
     const client = await connections.on(node);
-    const [status, stored] = await settled([
+    const [status, stored, leaseIndex] = await settled([
       readMemberStatus(client),
       readTopology(client),
+      storedLeaseIndex(client),
       client.query(`listen ${proposalChannel}`),
     ]);
     if (status?.name !== node.name)
       throw new PgquorumError('not_ready', `the database at the address of node ${node.name} is not set up`);
-    const member = new ControlMember(options, client, stored, status.member);
+    const member = new ControlMember(options, client, { stored, leaseIndex, member: status.member });
     client.on('notification', ({ channel }) => channel === proposalChannel && member.#hint.abort());
     client.once('end', () =>
       member.#end(new PgquorumError('node_unreachable', `node ${node.name}: the connection was lost`)),
@@ -193,6 +175,7 @@ export class ControlMember {
 
   async #run(): Promise<void> {
     const watching = this.#watcher?.run(this.#stopping.signal).catch((cause: Error) => this.#end(cause));
+    const catchingUp = this.#becomeCurrent().catch((cause: Error) => this.#end(cause));
     try {
       while (!this.#stopping.signal.aborted) {
         this.#hint = new AbortController();
@@ -204,15 +187,28 @@ export class ControlMember {
       this.#end();
       await watching;
       await this.raft.stop();
+      await catchingUp;
     }
     if (this.#failure !== undefined) throw this.#failure;
+  }
+
+  /** After a start of its server the node may lack leases, because it was restored or was a standby (leases/reader.ts). */
+  async #becomeCurrent(): Promise<void> {
+    const { signal } = this.#stopping;
+    if (await isCurrent(this.#client)) return;
+    while (!signal.aborted) {
+      const read = this.raft.waitForLeader().then(() => this.raft.readIndex());
+      // Without a majority this fails. Health reports that.
+      if ((await read.catch(() => null)) !== null) return noteCurrent(this.#client);
+      await pause(this.#options.settings.heartbeatIntervalMs, signal);
+    }
   }
 
   async #look(): Promise<void> {
     const { rows } = await this.#client.query<{
       index: string;
       epoch: string;
-      proposals: TopologyProposal[];
+      proposals: Proposal[];
     }>({
       name: 'proposals',
       text: takeProposalsSql,
@@ -230,9 +226,15 @@ export class ControlMember {
   }
 
   /** The proposer waits for the decision in the history, and asks again if there is none. */
-  async #propose(proposal: TopologyProposal): Promise<void> {
+  async #propose(proposal: Proposal): Promise<void> {
     try {
-      // A command that cannot be applied would stop every member for good.
+      // A command that cannot be applied would stop every member for good. So it is tried first.
+      if (isLeaseCommand(proposal)) {
+        const { leases } = this.raft.stateMachine;
+        decideLeases(leases, proposal, leases.index + 1);
+        await this.raft.propose(Buffer.from(JSON.stringify(proposal)));
+        return;
+      }
       decide(this.#topology, proposal, this.#topology.index + 1);
       const { id, command } = proposal;
       const isRepeated = this.#topology.history.has(id);
@@ -242,7 +244,10 @@ export class ControlMember {
         await this.raft.transferLeadership(nodeNamed(topology, command.name)!.member);
     } catch (cause) {
       if (this.#stopping.signal.aborted) return;
-      this.#options.logger?.warn({ err: cause, by: proposal.by }, 'a proposal was not decided');
+      this.#options.logger?.warn(
+        { err: cause, by: isLeaseCommand(proposal) ? 'leases' : proposal.by },
+        'a proposal was not decided',
+      );
     }
   }
 

@@ -18,7 +18,11 @@ import {
 } from './topology.ts';
 
 export type NodeCommand =
-  | ({ readonly kind: 'add-node' } & Pick<TopologyNode, 'name' | 'zone' | 'weight' | 'url' | 'role'>)
+  /** With `after`, it is refused unless the cluster has had so many nodes (TopologyStore.add). */
+  | ({ readonly kind: 'add-node'; readonly after?: number } & Pick<
+      TopologyNode,
+      'name' | 'zone' | 'weight' | 'url' | 'role'
+    >)
   /** The node has finished joining. */
   | { readonly kind: 'activate-node'; readonly name: string }
   | {
@@ -112,6 +116,8 @@ function added(topology: Topology, command: Of<'add-node'>): TopologyNode {
   const { name, role } = command;
   if (nodeNamed(topology, name) !== undefined) throw new PgquorumError('node_exists', `node ${name}`);
   refuseLostName(name, memberRows(topology));
+  if ((command.after ?? topology.nodes.size) !== topology.nodes.size)
+    throw new PgquorumError('membership_busy', 'another node was added just now');
   const number = nextNumber(topology);
   if (role === 'witness') return newNode(command, { number, spare: null });
   const copies = [...topology.collections.values()].some(({ live }) => live !== null);

@@ -21,12 +21,12 @@ import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts'
 import { isUnreachable, sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
 import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
-import { beginLog, readMemberStatus, readTopology } from './tables.pg.ts';
+import { beginLog, readMemberStatus, readTopology, sendProposal, storeTopology } from './tables.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { StandIns } from './stand-ins.pg.ts';
-import { noTopology, type Topology, presentNodes, nodeNamed } from './topology.ts';
+import { noTopology, type Topology, presentNodes, nodeNamed, isKnownWidely } from './topology.ts';
 import { type Command, type TopologyProposal, decide } from './decide.ts';
-import { proposalChannel } from './member.pg.ts';
+import { storedLeaseIndex } from '../leases/tables.pg.ts';
 import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
 import { wantedVoters } from './voters.ts';
 import { latestStatus, type MemberStatus } from './member-status.ts';
@@ -47,8 +47,6 @@ const witnessAdvice =
   '. Two voters need each other: when both are up again, add a witness (POST /v1/cluster/witness), so that one may ' +
   'be down';
 
-const proposeSql = `insert into pgquorum.proposal (id, body, expires_at)
-  values ($1, $2, clock_timestamp() + $3 * interval '1 millisecond') on conflict do nothing`;
 const decidedSql = `select from pgquorum.topology_part p where p.kind = 'history' and p.name = $1`;
 
 export class TopologyStore implements AsyncDisposable {
@@ -86,12 +84,7 @@ export class TopologyStore implements AsyncDisposable {
       );
       if (next === undefined) return;
       asked.push(next);
-      await this.#on(next, (client) =>
-        settled([
-          client.query(proposeSql, [proposal.id, JSON.stringify(proposal), askNextMs * 2]),
-          client.query(`select pg_notify('${proposalChannel}', '')`),
-        ]),
-      );
+      await this.#on(next, (client) => sendProposal(client, proposal.id, proposal));
     };
     const isDecided = async (): Promise<boolean> => {
       for (const one of asked)
@@ -102,6 +95,34 @@ export class TopologyStore implements AsyncDisposable {
     await this.#withLeader(isDecided, ask);
     throwIfRefused(this.#known, proposal);
     return this.#known;
+  }
+
+  /** Proposes a new node or witness, after enough of the others have learned of the one before it. */
+  async add(
+    node: Omit<Extract<Command, { kind: 'add-node' }>, 'kind' | 'after'>,
+    by = itself,
+  ): Promise<Topology> {
+    const reached = await this.#reachAll();
+    const topology = this.#known;
+    const having = await settled(
+      reached.map((one) =>
+        this.#on(one, async (client) => {
+          await storeTopology(client, topology);
+          return one.member;
+        }),
+      ),
+    );
+    if (
+      !isKnownWidely(
+        topology,
+        having.filter((member) => member !== undefined),
+      )
+    )
+      throw new PgquorumError(
+        'replicas_unavailable',
+        `too few nodes can be reached to add ${node.name}${this.#whyNot()}`,
+      );
+    return this.propose({ ...node, kind: 'add-node', after: topology.nodes.size }, by);
   }
 
   /** Like `propose`. Afterwards the nodes that can be reached have the new members and shard maps. */
@@ -174,6 +195,7 @@ export class TopologyStore implements AsyncDisposable {
         'replicas_unavailable',
         `a new Raft group needs ${missing.join(', ')} too${this.#whyNot()}`,
       );
+    const leaseIndexes = await settled(reached.map(({ client }) => storedLeaseIndex(client)));
     // Beyond everything that the old group may have in its logs.
     const leap = 1_000_000;
     const proposal = {
@@ -185,7 +207,7 @@ export class TopologyStore implements AsyncDisposable {
     const topology = decide(
       this.#known,
       proposal,
-      Math.max(...reached.map(({ applied }) => applied), this.#known.index) + leap,
+      Math.max(...reached.map(({ applied }) => applied), this.#known.index, ...leaseIndexes) + leap,
     );
     throwIfRefused(topology, proposal);
     const members = reached.map(({ member }) => member).toSorted((a, b) => a - b);

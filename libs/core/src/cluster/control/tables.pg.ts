@@ -7,6 +7,9 @@
 import type pg from 'pg';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { noLeases } from '../leases/state.ts';
+import { storeLeases } from '../leases/tables.pg.ts';
 import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
 import { noMembers } from '../consensus/core/membership.ts';
 import {
@@ -76,6 +79,20 @@ export async function storeTopology(client: Client, topology: Topology, before?:
   }
 }
 
+export const proposalChannel = 'pgquorum_proposal';
+
+/** A proposal that no member has taken by then is dropped, because its proposer has asked elsewhere. */
+const proposeSql = `insert into pgquorum.proposal (id, body, expires_at)
+  values ($1, $2, clock_timestamp() + interval '2 seconds') on conflict do nothing`;
+
+/** Gives a proposal to the Raft member of the node. */
+export async function sendProposal(client: Client, id: string, proposal: object): Promise<void> {
+  await settled([
+    client.query({ name: 'propose', text: proposeSql, values: [id, JSON.stringify(proposal)] }),
+    client.query(`select pg_notify('${proposalChannel}', '')`),
+  ]);
+}
+
 /** SQL: a MemberStatus, or null if the database has no topology yet. */
 export const memberStatusSql = `(select json_build_object('cluster', t.cluster, 'name', t.name, 'member', t.member,
     'index', t.index, 'term', t.term, 'applied', t.applied, 'leader', t.leader, 'since', t.leader_since,
@@ -125,6 +142,7 @@ export async function beginLog(
     floor: position,
   });
   await storeTopology(client, topology);
+  await storeLeases(client, { ...noLeases, index: topology.index });
   await client.query(
     `update pgquorum.topology set term = $1, applied = $2, leader = null, voters = $3, learners = '{}'`,
     [term, topology.index, voters],

@@ -6,6 +6,13 @@ import type { CollectionTable, CollectionDefinition } from '../../collections/de
 import type { ShardMap } from '../../model/shards/entry.ts';
 import type { Clock } from '../../model/versioning/clock.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
+import {
+  noLeases,
+  restoredLeases,
+  storedLeases,
+  type LeaseState,
+  type StoredLeases,
+} from '../leases/state.ts';
 import type { MemberChange, MemberRow } from '../membership/members.ts';
 
 export interface TopologyNode {
@@ -148,6 +155,18 @@ export const downNodes = (topology: Topology, sinceMs = Infinity): string[] =>
     return liveness?.state === 'down' && Date.parse(liveness.since) <= sinceMs ? [name] : [];
   });
 
+/**
+ * Whether another node may be added, if these members have stored the topology. The others must be no majority of the
+ * nodes before the last one came. Otherwise they could confirm a lease that the larger cluster has given to somebody
+ * else (leases/links.ts).
+ */
+export function isKnownWidely(topology: Topology, having: readonly number[]): boolean {
+  const earlier = presentNodes(topology)
+    .filter(({ change }) => change !== 'lost')
+    .slice(0, -1);
+  return earlier.filter(({ member }) => !having.includes(member)).length * 2 <= earlier.length;
+}
+
 /** The lowest number that was never given out. */
 export const nextNumber = ({ nodes }: Topology): number =>
   Math.max(0, ...[...nodes.values()].map(({ highest }) => highest)) + 1;
@@ -209,8 +228,17 @@ export function topologyOf(index: number, parts: readonly TopologyPart[]): Topol
   return { index, ...Object.fromEntries(kinds.map((kind) => [kind, of(kind)])) } as Topology;
 }
 
-export const snapshotOf = (topology: Topology): Buffer =>
-  Buffer.from(JSON.stringify([topology.index, allParts(topology)]));
+/** Without leases, it is the snapshot of a new Raft group. All leases of an earlier group end with that. */
+export const snapshotOf = (
+  topology: Topology,
+  leases: LeaseState = { ...noLeases, index: topology.index },
+): Buffer => Buffer.from(JSON.stringify([topology.index, allParts(topology), storedLeases(leases)]));
 
-export const fromSnapshot = (data: Uint8Array): Topology =>
-  topologyOf(...(JSON.parse(Buffer.from(data).toString()) as [number, TopologyPart[]]));
+export function fromSnapshot(data: Uint8Array): { topology: Topology; leases: LeaseState } {
+  const [index, parts, leases] = JSON.parse(Buffer.from(data).toString()) as [
+    number,
+    TopologyPart[],
+    StoredLeases,
+  ];
+  return { topology: topologyOf(index, parts), leases: restoredLeases(leases) };
+}

@@ -46,10 +46,7 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
   const member = await withConnection(witness, connection, async (client) => {
     await prepare(client, name, { cluster, topology });
     if (there === undefined)
-      topology = await store.propose(
-        { kind: 'add-node', ...witness, url: sealAddress(url, nodes), role: 'witness' },
-        by,
-      );
+      topology = await store.add({ ...witness, url: sealAddress(url, nodes), role: 'witness' }, by);
     const { member } = nodeNamed(topology, name)!;
     await beginTopology(client, topology, { cluster, name, member });
     return member;

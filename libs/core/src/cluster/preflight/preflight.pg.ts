@@ -10,7 +10,7 @@ import { othersSql } from './preflight-rights.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
-import { withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
+import { withConnection, type ConnectOptions, type Server } from '../../postgres/connect.pg.ts';
 import { freeDisk } from '../../postgres/free-disk.os.ts';
 import {
   lookedAtSettings,
@@ -195,11 +195,8 @@ async function readFacts(client: pg.Client, node: NodeAddress, needs: PreflightN
  * it needs one to find the session that a cancel request means. In transaction mode, the process behind a session
  * changes as soon as another session has taken it.
  */
-async function poolerBetween(client: pg.Client, node: NodeAddress): Promise<Pooler> {
-  const pidOf = async (of: pg.Client): Promise<number> =>
-    (await of.query<{ pid: number }>('select pg_backend_pid() as pid')).rows[0]!.pid;
-  const told = (client as unknown as { processID: number | null }).processID;
-  if (told === (await pidOf(client))) return 'none';
+async function poolerBetween(client: pg.Client, node: Server): Promise<Pooler> {
+  if (await hasOwnProcess(client)) return 'none';
   try {
     return await withConnection(node, connection, async (other) => {
       for (let tries = 0; tries < poolerTries; tries++) {
@@ -216,6 +213,16 @@ async function poolerBetween(client: pg.Client, node: NodeAddress): Promise<Pool
     return 'session'; // a second session was not possible, so this one is not shared
   }
 }
+
+export const poolerAt = (node: Server): Promise<Pooler> =>
+  withConnection(node, connection, (client) => poolerBetween(client, node));
+
+const pidOf = async (client: pg.Client): Promise<number> =>
+  (await client.query<{ pid: number }>('select pg_backend_pid() as pid')).rows[0]!.pid;
+
+/** False behind a connection pooler. */
+export const hasOwnProcess = async (client: pg.Client): Promise<boolean> =>
+  (client as unknown as { processID: number | null }).processID === (await pidOf(client));
 
 async function replicationRefused(node: NodeAddress): Promise<string | null> {
   try {

@@ -9,19 +9,20 @@ import { peerConnection } from '../../collections/shard-map.pg.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { every, type Turns } from '../../platform/turns.process.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { NodeLock } from '../../postgres/node-lock.pg.ts';
+
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { decideOn } from '../control/store.pg.ts';
 import { readTopology } from '../control/tables.pg.ts';
 import { noTopology } from '../control/topology.ts';
+import { ownLeases } from '../leases/own.pg.ts';
 import { occasionOf, situationOf, stored, storing, type Occasion, type RebalanceSettings } from './state.ts';
 import { RebalanceSurvey } from './survey.pg.ts';
 
 export interface AutomaticOptions {
   readonly node: ClusterNode;
   readonly nodes: readonly ClusterNode[];
-  readonly settings: RebalanceSettings;
+  readonly settings: RebalanceSettings & { readonly cluster: string };
   readonly logger: Logger;
 }
 
@@ -46,13 +47,9 @@ export async function runAutomaticRebalance(options: AutomaticOptions, turns: Tu
       null
     )
       return;
-    const lock = await NodeLock.take(node.address, 'rebalance', turns.signal);
-    if (lock === null) return;
-    try {
-      await react(options);
-    } finally {
-      await lock.release();
-    }
+    // A former leader may not have noticed yet that it no longer leads.
+    await using leases = ownLeases({ ...options, cluster: settings.cluster });
+    if ((await leases.tryAcquire('pgquorum:rebalance-plan')).kind === 'granted') await react(options);
   });
 }
 

@@ -209,7 +209,7 @@ async function register(
       );
     const { role = 'voter', by } = (place.name === adding ? added : undefined) ?? {};
     try {
-      topology = await store.propose({ kind: 'add-node', ...describe(place, places), role }, by);
+      topology = await store.add({ ...describe(place, places), role }, by);
     } catch (refusal) {
       return { topology, refusal };
     }

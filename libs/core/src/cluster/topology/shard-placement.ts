@@ -2,6 +2,7 @@
  * Computes the nodes of a shard in order of preference. The first live node is the primary of the shard. Every process
  * computes the same order from the same nodes. Pure.
  */
+import type { Writers } from '../../collections/writers.ts';
 import type { ShardMap } from '../../model/shards/entry.ts';
 import type { PlacementKind } from '../../platform/config/placement-kinds.ts';
 import { makePlacement } from '../../model/placement/kind.ts';
@@ -21,6 +22,7 @@ export interface PlacedCollection {
   readonly name: string;
   readonly definition: { readonly replicationFactor?: number };
   readonly map?: ShardMap;
+  readonly writers?: Writers;
 }
 
 export interface PlacementSettings {
@@ -52,11 +54,16 @@ export class ShardPlacement {
     this.#zones = new Map(nodes.map(({ name, address }) => [name, address.zone]));
   }
 
-  /** Returns the names of the nodes that hold a shard, the preferred one first. */
-  replicasOf({ name, definition, map }: PlacedCollection, shard: ShardNumber): readonly string[] {
-    return definition.replicationFactor === undefined
-      ? this.nodesOf(name, shard)
-      : (map?.find((entry) => entry.shard === shard)?.replicas ?? []);
+  /** Returns the names of the nodes that hold a shard, the preferred one first. In a leased collection that is its writer. */
+  replicasOf({ name, definition, map, writers }: PlacedCollection, shard: ShardNumber): readonly string[] {
+    const names =
+      definition.replicationFactor === undefined
+        ? this.nodesOf(name, shard)
+        : (map?.find((entry) => entry.shard === shard)?.replicas ?? []);
+    const writer = writers?.byShard[shard]?.node;
+    return writer === undefined
+      ? names
+      : names.toSorted((a, b) => Number(b === writer) - Number(a === writer));
   }
 
   /** Returns the names of all nodes, the preferred one first. The first n names are always spread over the zones. */

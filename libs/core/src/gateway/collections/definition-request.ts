@@ -4,14 +4,7 @@
  */
 import { z } from 'zod';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import {
-  choice,
-  invalid,
-  isObject,
-  notSupported,
-  notSupportedMark,
-  parseWith,
-} from '../../platform/requests/fields.ts';
+import { choice, invalid, isObject, notSupported, parseWith } from '../../platform/requests/fields.ts';
 import { splitPointsProblem, type RangePartitioning } from '../../model/placement/partitioning.ts';
 import { checkAttachedRules } from '../../cluster/attach/attach-request.ts';
 import {
@@ -65,11 +58,7 @@ const textSearchRequest = z
     description: 'The text that searches with `text` use: a field of the metadata, or a column.',
   });
 
-/** For `leased`, the error says that this version does not have it yet. */
-const writesRequest = z.literal('any', {
-  error: ({ input }) =>
-    input === 'leased' ? `${notSupportedMark}this version supports only any, not leased` : 'must be any',
-});
+const writesRequest = choice(['any', 'leased']).describe('`leased`: each shard has one node that writes it.');
 
 export const definitionRequest = z.strictObject({
   dimension: integer(1, Math.max(...Object.values(dimensionMax))),
@@ -186,7 +175,7 @@ export const changeRequest = z.strictObject({
   index: indexRequest.optional().describe('Replaces the whole index definition. The index is then rebuilt.'),
   metadataIndex: z.boolean().optional().describe('An index on the metadata, for filters.'),
   textSearch: textSearchRequest.nullable().optional().describe('Null removes the text search.'),
-  writes: z.unknown().optional().describe('Cannot be changed in this version.'),
+  writes: writesRequest.optional(),
 });
 
 /** Returns the definition after a change. Refuses changes of fields that are fixed. */
@@ -194,7 +183,7 @@ export function parseChange(body: unknown, before: CollectionDefinition): Collec
   if (!isObject(body))
     throw new PgquorumError('invalid_request', 'the body must be an object with the fields to change');
   const change = parseWith(changeRequest, body);
-  if (change.writes !== undefined) throw notSupported('writes', 'they cannot be changed in this version');
+
   for (const field of ['index', 'metadataIndex'] as const)
     if (before.attached !== undefined && change[field] !== undefined)
       throw notSupported(field, 'the owner of an attached table manages its indexes');
@@ -211,6 +200,7 @@ export function parseChange(body: unknown, before: CollectionDefinition): Collec
     ...((change.metadataIndex ?? hadIndex) === true ? { metadataIndex: true as const } : {}),
     ...(textSearch === undefined ? {} : { textSearch }),
     ...(change.consistency === undefined ? {} : { consistency: change.consistency }),
+    writes: change.writes ?? before.writes,
     conflicts: changedRules(before.conflicts, change.conflicts ?? {}),
     ...(before.replicationFactor === undefined ? {} : ranked(change.conflicts?.models)),
   };

@@ -146,7 +146,7 @@ export class CollectionDirectory {
   }
 
   /**
-   * Caches the collection with the newest entry of each shard: one node's map may be older than what another node said
+   * Caches the collection with the newest entry of each shard, and the newest writers: one node may have older ones than what another node said
    * before.
    */
   #keep(name: string, rows: readonly (CollectionRow | null)[]): CollectionRow {
@@ -158,7 +158,14 @@ export class CollectionDirectory {
       row?.epoch === found.epoch && row.map !== undefined ? [row.map] : [],
     );
     const map = newest(maps).filter(({ shard }) => shard < found.table.shards);
-    const row = found.map === undefined ? found : { ...found, map };
+    const [writers] = [...rows, before]
+      .flatMap((row) => (row?.epoch === found.epoch ? (row.writers ?? []) : []))
+      .toSorted((a, b) => b.index - a.index);
+    const row = {
+      ...found,
+      ...(found.map === undefined ? {} : { map }),
+      ...(found.writers === undefined ? {} : { writers: writers! }),
+    };
     this.#entries.set(name, { row, untilMs: performance.now() + keptMs });
     return row;
   }

@@ -23,6 +23,7 @@ import {
 } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
+import { lineOf } from '../../collections/writers.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type LevelOptions } from '../writes/acknowledgement.ts';
@@ -126,6 +127,7 @@ export class RecordTransactions {
     await router.run([place], {
       collection: context.collection,
       deadline,
+      writes: true,
       order: (_, { collection }) => router.replicasOf(collection, shard),
       work: async (node, items, { collection }) => {
         const current = { ...context, collection };
@@ -165,7 +167,14 @@ export class RecordTransactions {
     const { router, replicator } = this.#parts;
     const { key: id, shard } = place;
     const dot = dotOf(done.version);
-    const written = { id, shard, dots: [dot], coordinator: node.name, fresh: done.fresh };
+    const written = {
+      id,
+      shard,
+      dots: [dot],
+      coordinator: node.name,
+      fresh: done.fresh,
+      line: lineOf(context.collection, place),
+    };
     const acknowledged = (await replicator.replicate(context, [written])).get(id)!;
     const version = versionView(done.version, (number) => router.nodes.nameOf(number));
     const told = withAcks({ ...context, keyed: null }, { id, version }, acknowledged);
@@ -218,7 +227,7 @@ interface Attempt {
   readonly id: string;
   readonly deadline: Deadline;
   readonly progress: CommitProgress;
-  readonly expected: ExpectedTopology | null;
+  readonly expected: readonly ExpectedTopology[];
 }
 
 /** Repeats the transaction until it gets its locks. Returns null if the record is not on this node. */
@@ -252,8 +261,8 @@ const once = <T>(
     const record = await readRecord(client, id, '');
     if (record === null) return null;
     const { collection, shard } = record;
-    if (expected?.kind !== 'replicas')
+    if (!expected.some(({ kind }) => kind === 'replicas'))
       await assertTopology(client, { kind: 'replicas', collection, shards: [shard], epochs: [null] });
-    if (expected !== null) await assertTopology(client, expected);
+    for (const one of expected) await assertTopology(client, one);
     return { done: await work(client, record) };
   });

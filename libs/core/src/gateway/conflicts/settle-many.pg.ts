@@ -139,7 +139,7 @@ class Settling {
       id,
       deadline: deadlineIn(keyWithinMs, this.#parts.job.signal),
       progress,
-      expected: null,
+      expected: [],
     };
     try {
       const done = await patiently(client, attempt, (on, record) => this.#work(on, record));

@@ -8,6 +8,7 @@
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
+import type { Fence } from '../../cluster/leases/names.ts';
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
@@ -18,13 +19,18 @@ import { inOneAnswer } from '../../postgres/together.pg.ts';
 
 export type ExpectedTopology =
   | {
-      /** `replicas`: the node holds the shards. `holders`: it holds them, or is still copying them. */
-      readonly kind: 'replicas' | 'holders';
+      /**
+       * `replicas`: the node holds the shards. `holders`: it holds them, or is still copying them. `writer`: it writes
+       * them, and the epochs are those of their lines (collections/writers.ts).
+       */
+      readonly kind: 'replicas' | 'holders' | 'writer';
       readonly collection: string;
       readonly shards: readonly number[];
       /** Null: any epoch. */
       readonly epochs: readonly (number | null)[];
     }
+  /** The lease is held with this epoch, now and at the commit. If not, the node refuses with PQ040. */
+  | ({ readonly kind: 'lease' } & Fence)
   /** The cluster has exactly these nodes. */
   | { readonly kind: 'members'; readonly names: readonly string[] };
 
@@ -42,14 +48,27 @@ export function replicaSets({ map }: CollectionRow, shard: ShardNumber, nodes: N
 export const expectHolders = (collection: CollectionRow, items: Sharded, nodes: Nodes): ExpectedTopology =>
   collection.map === undefined ? allNodes(nodes) : shardsOf(collection, items, 'holders');
 
-/** For the node that commits a write first. At ONE, nothing is checked for a collection without a map. */
-export function expectReplicas(
+/** For the node that commits a write first. At ONE, the nodes are not checked for a collection without a map. */
+export function expectWriting(
   collection: CollectionRow,
-  items: Sharded,
-  { level, nodes }: { readonly level: Consistency; readonly nodes: Nodes },
-): ExpectedTopology | null {
-  if (collection.map !== undefined) return shardsOf(collection, items, 'replicas');
-  return level === 'one' ? null : allNodes(nodes);
+  items: readonly { readonly shard: ShardNumber }[],
+  {
+    level,
+    nodes,
+    fence,
+  }: { readonly level: Consistency; readonly nodes: Nodes; readonly fence: Fence | undefined },
+): ExpectedTopology[] {
+  const { name, map, writers } = collection;
+  const expected: ExpectedTopology[] = [];
+  if (map !== undefined) expected.push(shardsOf(collection, items, 'replicas'));
+  else if (level !== 'one') expected.push(allNodes(nodes));
+  if (writers !== undefined) {
+    const shards = [...new Set(items.map(({ shard }) => shard))];
+    const epochs = shards.map((shard) => writers.byShard[shard]?.line ?? -1);
+    expected.push({ kind: 'writer', collection: name, shards, epochs });
+  }
+  if (fence !== undefined) expected.push({ kind: 'lease', ...fence });
+  return expected;
 }
 
 const allNodes = (nodes: Nodes): ExpectedTopology => ({
@@ -68,17 +87,16 @@ function shardsOf(
 }
 
 /** What several requests expect of one node, in as few checks as possible. */
-export function expectAll(all: readonly (ExpectedTopology | null)[]): ExpectedTopology[] {
+export function expectAll(all: readonly ExpectedTopology[]): ExpectedTopology[] {
   const joined = new Map<string, ExpectedTopology>();
   for (const one of all) {
-    if (one === null) continue;
-    if (one.kind === 'members') {
-      joined.set(one.names.join(), one);
+    if (!('shards' in one)) {
+      joined.set(one.kind === 'members' ? one.names.join() : `${one.resource};${one.epoch}`, one);
       continue;
     }
     const name = `${one.kind} ${one.collection}`;
     const before = joined.get(name);
-    if (before === undefined || before.kind === 'members') joined.set(name, one);
+    if (before === undefined || !('shards' in before)) joined.set(name, one);
     else
       joined.set(name, {
         ...one,
@@ -92,6 +110,8 @@ export function expectAll(all: readonly (ExpectedTopology | null)[]): ExpectedTo
 const checks = {
   replicas: statement('select pgquorum.check_shards($1, $2, $3)'),
   holders: statement('select pgquorum.check_holders($1, $2, $3)'),
+  writer: statement('select pgquorum.check_writer($1, $2, $3)'),
+  lease: statement('select pgquorum.fence($1, $2)'),
   members: statement('select pgquorum.check_members($1)'),
 };
 
@@ -102,7 +122,9 @@ export const assertTopology = (client: Querying, expected: ExpectedTopology): Pr
     values:
       expected.kind === 'members'
         ? [expected.names]
-        : [expected.collection, expected.shards, expected.epochs],
+        : expected.kind === 'lease'
+          ? [expected.resource, expected.epoch]
+          : [expected.collection, expected.shards, expected.epochs],
   });
 
 /** Checks the topology and reads, in one transaction. `send` must send all of its statements at once. */

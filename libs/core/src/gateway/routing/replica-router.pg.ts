@@ -5,6 +5,7 @@
  * - Items with the same first node are sent there together.
  * - If a node fails, its items go to the next nodes of their shards.
  * - If a node refuses the shard map (`isStaleMap`), the gateway reads the map again and retries.
+ * - A write in a leased collection goes only to the writer of its shard. It waits while the shard changes its writer.
  * - Any other error fails only the items that were sent to that node.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -13,8 +14,9 @@ import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
 import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
-import { isStaleDefinition, isStaleMap } from '../../postgres/request-error.ts';
+import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { isOver } from '../../postgres/session.pg.ts';
+import { isStaleDefinition, isStaleMap, isUnknownEpoch, lacksLeases } from '../../postgres/request-error.ts';
 import { staleMapTries, type CollectionDirectory } from '../collections/directory.pg.ts';
 
 export interface Routed {
@@ -37,6 +39,7 @@ export interface Journey {
 export interface Route<T extends Routed> {
   readonly collection: CollectionRow;
   readonly deadline: Deadline;
+  readonly writes?: true;
   /** The nodes that may serve an item, the best one first. */
   readonly order: (item: T, journey: Journey) => readonly Node[];
   /** Resolves with the items for which the next node must be asked. */
@@ -87,12 +90,20 @@ export class ReplicaRouter {
   }
 
   async #go<T extends Routed>(items: readonly T[], route: Route<T>, journey: Journey): Promise<void> {
+    const writers = route.writes && journey.collection.writers;
+    const orderOf = (item: T): readonly Node[] => {
+      if (writers === undefined) return route.order(item, journey);
+      const writer = this.nodes.byName(writers.byShard[item.shard]?.node ?? '');
+      return writer === undefined ? [] : [writer];
+    };
     const nextOf = (item: T): Node | undefined =>
-      route
-        .order(item, journey)
-        .find((node) => !journey.tried.has(node) && !this.nodes.lacks(node, journey.collection.name));
+      orderOf(item).find(
+        (node) => !journey.tried.has(node) && !this.nodes.lacks(node, journey.collection.name),
+      );
     await Promise.all(
       [...Map.groupBy(items, nextOf)].flatMap(([node, group]): unknown[] => {
+        if (node === undefined && writers !== undefined && journey.tried.size === 0)
+          return [this.#awaitWriter(group, route, journey)];
         if (node === undefined) return [route.failed(group, noneLeft(journey.cause), null)];
         const apart = route.partsRefused === true && journey.refused.has(node);
         const parts = apart ? [...Map.groupBy(group, ({ shard }) => shard).values()] : [group];
@@ -112,13 +123,32 @@ export class ReplicaRouter {
     try {
       left = await route.work(node, items, journey);
     } catch (cause) {
+      const isElsewhere = isNodeFailure(cause) || lacksLeases(cause);
+      if (route.writes && journey.collection.writers !== undefined && (isStaleMap(cause) || isElsewhere))
+        return this.#awaitWriter(items, route, { ...journey, cause });
       if (isStaleMap(cause) && journey.refusals < staleMapTries)
         return this.#goByNewerMap(node, items, route, journey);
-      if (isNodeFailure(cause)) return this.#go(items, route, { ...next, cause });
+      if (isElsewhere) return this.#go(items, route, { ...next, cause });
       if (isStaleDefinition(cause)) this.directory.forget(journey.collection.name);
       return route.failed(items, cause, node);
     }
     if (left.length > 0) await this.#go(left, route, next);
+  }
+
+  /** Tries again with the newest writers, until the deadline. */
+  async #awaitWriter<T extends Routed>(
+    items: readonly T[],
+    route: Route<T>,
+    journey: Journey,
+  ): Promise<void> {
+    let collection: CollectionRow;
+    try {
+      if (isOver(route.deadline)) throw timeOver(route.deadline);
+      collection = await this.directory.newerThan(journey.collection, route.deadline);
+    } catch (cause) {
+      return route.failed(items, isOver(route.deadline) ? noWriter(journey, items[0]!) : cause, null);
+    }
+    await this.#go(items, route, { ...journey, collection, tried: new Set() });
   }
 
   async #goByNewerMap<T extends Routed>(
@@ -138,7 +168,23 @@ export class ReplicaRouter {
   }
 }
 
-const noneLeft = (cause: unknown): PgquorumError | null =>
-  cause === null
-    ? null
+function noneLeft(cause: unknown): PgquorumError | null {
+  if (cause === null) return null;
+  return isUnknownEpoch(cause)
+    ? new PgquorumError(
+        'fenced',
+        'no node with the shard knows this epoch of the lease; nothing was written',
+        { cause },
+      )
     : new PgquorumError('replicas_unavailable', 'no node with the shard could serve the request', { cause });
+}
+
+function noWriter({ collection: { name, writers }, cause }: Journey, { shard }: Routed): PgquorumError {
+  if (isUnknownEpoch(cause)) return noneLeft(cause)!;
+  const writer = writers?.byShard[shard]?.node;
+  const why =
+    writer === undefined ? 'no node holds its lease' : `${writer} holds its lease, but is down or not ready`;
+  return new PgquorumError('writer_elsewhere', `shard ${shard} of ${name} got no writer in time: ${why}`, {
+    cause,
+  });
+}

@@ -20,6 +20,8 @@ export interface Acknowledgement {
   readonly reached: Consistency;
   readonly met: boolean;
   readonly required: number;
+  /** Set if the write must not be acknowledged, because its lease is over. */
+  readonly refusal?: PgquorumError;
 }
 
 export function acknowledgedBy(
@@ -58,9 +60,10 @@ interface Reached {
 export function withAcks<T extends Pick<Receipt, 'id' | 'version'>>(
   { level, onTimeout, keyed }: LevelOptions & { readonly keyed: object | null },
   result: T,
-  { acks, met, reached, required }: Acknowledgement,
+  { acks, met, reached, required, refusal }: Acknowledgement,
   isRepeatable = true,
 ): (T & Reached) | { readonly id: string; readonly error: PgquorumError } {
+  if (refusal !== undefined) return { id: result.id, error: refusal };
   if (met) return { ...result, acks };
   if (onTimeout === 'degrade') return { ...result, acks, reached };
   const { id, version } = result;

@@ -6,6 +6,7 @@
  * twice.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { lineOf } from '../../collections/writers.ts';
 import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
 import {
   clockView,
@@ -71,6 +72,7 @@ export class Patcher {
 
   async patch(context: WriteContext, item: PatchItem): Promise<PatchResult> {
     const request = identify(context);
+    await this.#replicator.checkFence(context);
     const unreachable = await this.#replicator.unreachable(context, item.shard);
     if (unreachable !== null) throw unreachable;
     if (request.bodyHash !== null) {
@@ -110,7 +112,14 @@ export class Patcher {
   ): Promise<PatchResult> {
     const { id, shard, coordinator } = result;
     const acknowledged = await this.#replicator.replicate(context, [
-      { id, shard, dots: dots.map(dotOf), coordinator, fresh },
+      {
+        id,
+        shard,
+        dots: dots.map(dotOf),
+        coordinator,
+        fresh,
+        line: fresh ? lineOf(context.collection, item) : undefined,
+      },
     ]);
     const told = withAcks(context, result, acknowledged.get(id)!, item.operations === null);
     if ('error' in told) throw told.error;
@@ -133,6 +142,7 @@ export class Patcher {
     await this.#router.run([item], {
       collection,
       deadline,
+      writes: true,
       order: (_, journey) => writeOrder(this.#router, journey.collection, item, context),
       work: async (node, _, journey) => {
         const current = { ...context, collection: journey.collection };

@@ -8,6 +8,8 @@
  * its first commit. If too few replicas answer in time, the change log still brings it to the others.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { shardLease } from '../../collections/writers.ts';
+import type { Fence } from '../../cluster/leases/names.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
 import { keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
@@ -21,15 +23,18 @@ import { isStaleMap } from '../../postgres/request-error.ts';
 import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';
 import { pause, until } from '../../platform/turns.process.ts';
 import { staleMapTries } from '../collections/directory.pg.ts';
-import { expectHolders, expectReplicas, replicaSets } from '../routing/expected-topology.pg.ts';
+import { expectHolders, expectWriting, replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { acknowledgedBy, type Acknowledgement, type LevelOptions } from './acknowledgement.ts';
+import type { Fencing } from './fencing.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
 
 export interface LevelContext extends LevelOptions {
   readonly collection: CollectionRow;
   readonly deadline: Deadline;
+  /** The lease that the request names. */
+  readonly fence?: Fence | undefined;
 }
 
 /** A write that one node has committed. */
@@ -41,6 +46,8 @@ export interface CommittedWrite {
   readonly coordinator: string;
   /** True if this request committed it. False if an earlier request with the same idempotency key did. */
   readonly fresh: boolean;
+  /** For a fresh write in a leased collection: the line of the writer that committed it. */
+  readonly line?: number | undefined;
 }
 
 /** A key whose state is sent to its replicas. */
@@ -68,16 +75,24 @@ export const keyOf = ({ table }: CollectionRow, id: string): KeyTexts =>
 export class QuorumReplicator {
   readonly #router: ReplicaRouter;
   readonly #states: ReplicaStates;
+  readonly #fencing: Fencing;
   readonly #logger: Logger;
 
   constructor(parts: {
     readonly router: ReplicaRouter;
     readonly states: ReplicaStates;
+    readonly fencing: Fencing;
     readonly logger: Logger;
   }) {
+    this.#fencing = parts.fencing;
     this.#router = parts.router;
     this.#states = parts.states;
     this.#logger = parts.logger;
+  }
+
+  /** Called before anything is written. Throws `fenced` if most nodes say that the lease of the request is over. */
+  async checkFence({ fence, level }: LevelContext): Promise<void> {
+    if (fence !== undefined && level !== 'one') await this.#fencing.before(fence);
   }
 
   /**
@@ -115,11 +130,11 @@ export class QuorumReplicator {
    */
   committingOn(
     node: Node,
-    { collection, level, deadline }: LevelContext,
+    { collection, level, deadline, fence }: LevelContext,
     items: readonly { readonly shard: ShardNumber }[],
     into: ReadBack | null = null,
   ): CommitChecks {
-    const expected = expectReplicas(collection, items, { level, nodes: this.#router.nodes });
+    const expected = expectWriting(collection, items, { level, fence, nodes: this.#router.nodes });
     if (level === 'one' || into === null) return { expected };
     const [first] = items;
     if (first !== undefined) {
@@ -148,8 +163,8 @@ export class QuorumReplicator {
    * Called beyond ONE before a row is changed on a node. Brings the node what a majority of the replicas has of the
    * row. Otherwise the change could merge into an old row, and undo writes that were acknowledged since.
    *
-   * The first replica of a shard has all of its writes, unless another node has stood in for it. Any other node may
-   * lack the last ones.
+   * The first replica of a shard has all of its writes, unless another node has stood in for it. So has the writer
+   * of a leased collection. Any other node may lack the last ones.
    */
   async catchUp(
     { collection, level, deadline }: LevelContext,
@@ -157,7 +172,7 @@ export class QuorumReplicator {
     item: { readonly id: string; readonly shard: ShardNumber; readonly isFirst: boolean },
   ): Promise<void> {
     const { nodes } = this.#router;
-    if (level === 'one' || (item.isFirst && nodes.isSteady(node))) return;
+    if (level === 'one' || collection.writers !== undefined || (item.isFirst && nodes.isSteady(node))) return;
     const sets = replicaSets(collection, item.shard, nodes);
     const told = new Set([node.name]);
     let refusal: unknown;
@@ -277,12 +292,41 @@ export class QuorumReplicator {
         ),
       );
     }
-    return new Map(
+    const acknowledged = new Map(
       writes.map(({ id, coordinator }) => {
         const { holders, sets } = spreading.get(id)!;
         return [id, acknowledgedBy(holders, { level, sets, coordinator })];
       }),
     );
+    if (level !== 'one' && (context.fence !== undefined || collection.writers !== undefined))
+      await this.#confirmLeases(context, writes, acknowledged);
+    return acknowledged;
+  }
+
+  /** Adds a refusal to the acknowledgements of writes whose lease is over (fencing.ts). */
+  async #confirmLeases(
+    { collection, fence, deadline, onTimeout }: LevelContext,
+    writes: readonly CommittedWrite[],
+    acknowledged: Map<string, Acknowledgement>,
+  ): Promise<void> {
+    const done = writes.filter(({ id }) => acknowledged.get(id)!.met || onTimeout === 'degrade');
+    if (done.length === 0) return;
+    const refusalsIn = ({ writers }: CollectionRow) =>
+      this.#fencing.after(
+        fence,
+        done.map(({ id, shard, line }) => ({
+          acks: acknowledged.get(id)!.acks,
+          writer: writers === undefined ? undefined : { resource: shardLease(collection, shard), line },
+        })),
+      );
+    let refusals = await refusalsIn(collection);
+    if (collection.writers !== undefined && refusals.some((refusal) => refusal !== null)) {
+      // The leases also end when the collection stops being leased.
+      const now = await this.#newerThan(collection, deadline);
+      if (now.writers === undefined) refusals = await refusalsIn(now);
+    }
+    for (const [at, { id }] of done.entries())
+      if (refusals[at] !== null) acknowledged.set(id, { ...acknowledged.get(id)!, refusal: refusals[at]! });
   }
 
   /** Brings writes of one coordinator to the other replicas. If one cannot be reached, tries until the deadline. */

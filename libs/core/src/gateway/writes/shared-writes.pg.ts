@@ -164,7 +164,7 @@ function runOn(
     verb.writeOn(node, collection, {
       client,
       parts: group.map(({ part }) => part),
-      expected: expectAll(group.map(({ expected }) => expected)),
+      expected: expectAll(group.flatMap(({ expected }) => expected)),
       timeoutMs: Math.min(remainingMs(deadline), isGroup ? groupStatementMs : Infinity),
       progress,
       lockTimeoutMs,

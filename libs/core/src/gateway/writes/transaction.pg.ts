@@ -100,7 +100,7 @@ export type ReadWritten = (client: pg.PoolClient, written: readonly WrittenKey[]
 /** What the transaction must do for a request beside the write. */
 export interface CommitChecks {
   /** The topology that the node must agree with. */
-  readonly expected: ExpectedTopology | null;
+  readonly expected: readonly ExpectedTopology[];
   readonly readBack?: ReadWritten;
 }
 

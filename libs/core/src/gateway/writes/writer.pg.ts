@@ -13,6 +13,7 @@ import { randomUUID } from 'node:crypto';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
+import { lineOf } from '../../collections/writers.ts';
 import type { Node } from '../../cluster/topology/node.pg.ts';
 import {
   clockView,
@@ -109,6 +110,7 @@ export class Writer {
     verb: Verb<T>,
   ): Promise<WriteResults> {
     const request = identify(context);
+    await this.#replicator.checkFence(context);
     const outcomes: Outcomes = { results: new Map(), committed: new Map(), readBack: new Map() };
     const items = parsed.flatMap((one) => (one.ok ? [one.item] : []));
     for (const { id, shard } of items) {
@@ -151,6 +153,7 @@ export class Writer {
       {
         collection,
         deadline,
+        writes: true,
         order: (item, journey) => writeOrder(this.#router, journey.collection, item, context),
         work: async (node, items, journey) => {
           collection = journey.collection;
@@ -171,7 +174,12 @@ export class Writer {
               progress,
             });
             for (const item of items)
-              this.#note(outcomes, item, { node, outcome, mayStand: mayStand.has(item) });
+              this.#note(outcomes, item, {
+                node,
+                outcome,
+                mayStand: mayStand.has(item),
+                line: lineOf(journey.collection, item),
+              });
             return [];
           } catch (cause) {
             if (progress.commitSent) for (const item of items) mayStand.add(item);
@@ -215,11 +223,17 @@ export class Writer {
       node,
       outcome,
       mayStand,
-    }: { readonly node: Node; readonly outcome: NodeOutcome; readonly mayStand: boolean },
+      line,
+    }: {
+      readonly node: Node;
+      readonly outcome: NodeOutcome;
+      readonly mayStand: boolean;
+      readonly line: number | undefined;
+    },
   ): void {
     const { id } = item;
     const row = outcome.written.get(id);
-    if (row !== undefined) return this.#noteWritten(outcomes, item, node, row);
+    if (row !== undefined) return this.#noteWritten(outcomes, item, { node, line }, row);
     const before = outcome.recorded.get(id);
     if (before !== undefined) return this.#noteRecorded(outcomes, item, before);
     // Perhaps an earlier try on another node has deleted the row already.
@@ -228,10 +242,15 @@ export class Writer {
     outcomes.results.set(id, { id, error: mayStand ? outcomeUnknown() : error });
   }
 
-  #noteWritten({ results, committed }: Outcomes, { id, shard }: KeyItem, node: Node, row: WrittenKey): void {
+  #noteWritten(
+    { results, committed }: Outcomes,
+    { id, shard }: KeyItem,
+    { node, line }: { readonly node: Node; readonly line: number | undefined },
+    row: WrittenKey,
+  ): void {
     const version = versionView(row, (number) => this.#router.nodes.nameOf(number));
     results.set(id, { id, shard, version, coordinator: node.name, acks: [node.name] });
-    committed.set(id, { id, shard, dots: dotsOf(row), coordinator: node.name, fresh: true });
+    committed.set(id, { id, shard, dots: dotsOf(row), coordinator: node.name, fresh: true, line });
   }
 
   #noteRecorded({ results, committed }: Outcomes, { id, shard }: KeyItem, row: RecordedKey): void {

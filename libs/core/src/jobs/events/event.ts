@@ -14,6 +14,7 @@ export const eventTypes = [
   'index',
   'lag-exceeded',
   'leader',
+  'lease',
   'pause',
   'rebalance',
   'replica-status',

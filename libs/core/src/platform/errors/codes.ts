@@ -5,6 +5,7 @@
 import { accessCodes } from './access-codes.ts';
 import { entry, type CodeEntry } from './code-entry.ts';
 import { jobCodes } from './job-codes.ts';
+import { leaseCodes } from './lease-codes.ts';
 import { nodeCodes } from './node-codes.ts';
 import { vectorCodes } from './vector-codes.ts';
 
@@ -239,6 +240,7 @@ export const errorCodes = {
   ),
   // jobs and statements on all nodes
   ...jobCodes,
+  ...leaseCodes,
   // availability
   replicas_unavailable: entry(
     503,

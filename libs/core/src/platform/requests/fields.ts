@@ -4,16 +4,10 @@ import { PgquorumError } from '../errors/error.ts';
 
 export const invalid = (detail: string): PgquorumError => new PgquorumError('invalid_request', detail);
 
-/** Begins the message of a schema for values that are known but not supported yet. */
-export const notSupportedMark = 'not supported: ';
-
 export const isObject = (value: unknown): value is Readonly<Record<string, unknown>> =>
   typeof value === 'object' && value !== null && !Array.isArray(value) && !ArrayBuffer.isView(value);
 
-/**
- * Parses a value with a schema. If there are several errors, reports the first unknown field, else the first
- * unsupported value, else the first invalid value.
- */
+/** Parses a value with a schema. If there are several errors, reports an unknown field first. */
 export function parseWith<T extends z.ZodType>(schema: T, value: unknown): z.infer<T> {
   const parsed = schema.safeParse(value);
   if (parsed.success) return parsed.data;
@@ -21,10 +15,8 @@ export function parseWith<T extends z.ZodType>(schema: T, value: unknown): z.inf
   const unknown = issues.find((issue) => issue.code === 'unrecognized_keys');
   if (unknown?.code === 'unrecognized_keys')
     throw unknownField([...unknown.path.map(String), unknown.keys[0]!].join('.'));
-  const issue = issues.find((one) => one.message.startsWith(notSupportedMark)) ?? issues[0]!;
+  const issue = issues[0]!;
   const where = issue.path.length > 0 ? issue.path.map(String).join('.') : 'the body';
-  if (issue.message.startsWith(notSupportedMark))
-    throw notSupported(where, issue.message.slice(notSupportedMark.length));
   throw invalid(`${where}: ${issue.message}`);
 }
 

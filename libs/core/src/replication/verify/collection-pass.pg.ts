@@ -22,7 +22,7 @@ import {
   type BucketDigest,
   type KeyViews,
 } from './compare.ts';
-import { lookAt, repairKeys, type FoundDifference } from './repair.pg.ts';
+import { lookAt, mergeKeys, repairKeys, type FoundDifference } from './repair.pg.ts';
 import { addDifference, note, reportedViews, type Report } from './report.ts';
 import type { Repair } from './request.ts';
 import { VerifyNode, type Horizons } from './verify-node.pg.ts';
@@ -150,6 +150,29 @@ export class CollectionPass implements AsyncDisposable {
     for (const shard of some) {
       this.#options.signal.throwIfAborted();
       await this.shard(shard);
+    }
+  }
+
+  /**
+   * Brings one node everything that the others had of these shards when this was called. Unlike a repair, it waits for
+   * no change log, and reports nothing: what differs is merged.
+   */
+  async gather(name: string, shards: readonly number[]): Promise<void> {
+    const target = this.nodes.find((node) => node.name === name);
+    if (target === undefined) throw new PgquorumError('node_unreachable', `node ${name}`);
+    await this.digest(shards);
+    const even = !shards.some((shard) => this.#uneven.has(shard));
+    for (const source of this.nodes.filter((node) => node !== target)) {
+      const found: KeyTexts[] = [];
+      const merge = (): Promise<void> =>
+        mergeKeys({ paces: undefined, ...this.#options, even }, { source, target }, found.splice(0));
+      for (const shard of shards) {
+        const buckets = this.#differing.get(shard);
+        if (buckets === undefined || !source.holds(shard)) continue;
+        for await (const keys of this.#differingKeys({ shard, buckets }, [target, source]))
+          if (found.push(...keys) >= this.#pageKeys) await merge();
+      }
+      if (found.length > 0) await merge();
     }
   }
 

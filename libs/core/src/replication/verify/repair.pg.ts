@@ -128,8 +128,30 @@ async function mergeAll(
       );
 }
 
+type CopyOptions = Pick<RepairOptions, 'cluster' | 'collection' | 'paces' | 'logger' | 'signal'>;
+
+/** Merges the states of these keys into the target. Rows that its table refuses are left to the change log. */
+export async function mergeKeys(
+  options: CopyOptions & Pick<RepairOptions, 'even'>,
+  pair: { readonly source: VerifyNode; readonly target: VerifyNode },
+  keys: readonly KeyTexts[],
+): Promise<void> {
+  const views = await pair.target.views(keys);
+  const refused = new Map<string, Repaired>();
+  for (const [lost, some] of Map.groupBy(
+    keys,
+    (key) => options.even && views.get(keyText(key))!.version === null,
+  ))
+    await copy(options, { ...pair, lost }, some, refused);
+  if (refused.size > 0)
+    options.logger.warn(
+      { from: pair.source.name, to: pair.target.name, rows: refused.size },
+      'a table refuses rows that another node has',
+    );
+}
+
 async function copy(
-  { cluster, collection, paces, logger, signal }: RepairOptions,
+  { cluster, collection, paces, logger, signal }: CopyOptions,
   {
     source,
     target,

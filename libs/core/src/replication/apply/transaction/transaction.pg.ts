@@ -34,6 +34,7 @@ import { begin, commit, hold } from '../../../postgres/together.pg.ts';
 import { progressAloneSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 import { CollectionWork } from './collection-work.pg.ts';
+import { collectionEpochOf } from '../../../collections/epoch.ts';
 import { readEpoch } from './forgotten-data.pg.ts';
 
 export interface ProgressWrite {
@@ -236,7 +237,7 @@ async function findTable(
     const versions = changes.map((change) =>
       change.kind === 'write' ? change.version : change.record.loser,
     );
-    if (versions.every((version) => version.epoch < epoch)) return null;
+    if (versions.every((version) => collectionEpochOf(version) < epoch)) return null;
     throw cause;
   }
 }

@@ -1,0 +1,47 @@
+/** The loops that work with leases, configured by the settings. */
+import { ownLeases } from '#core/cluster/leases/own.pg.ts';
+import { runLeaseUpkeep } from '#core/cluster/leases/upkeep.pg.ts';
+import { runWriter } from '#core/cluster/leases/writers/writer.pg.ts';
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import type { Turns } from '#core/platform/turns.process.ts';
+import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import type { Replication } from './tokens.ts';
+
+export const endGoneLeases =
+  ({ nodes, settings: { cluster } }: Replication) =>
+  async (turns: Turns, node: ClusterNode): Promise<void> => {
+    await using store = ownLeases({ cluster, node, nodes });
+    await runLeaseUpkeep(node, store, turns);
+  };
+
+/** With a shorter one, a busy machine would lose its shards again and again. */
+const writerTtlMsMin = 3000;
+
+/** This loop goes on when nodes come or go, because it would lose its leases otherwise. */
+export const writeShards =
+  (r: Replication) =>
+  (turns: Turns, node: ClusterNode): Promise<void> => {
+    const { settings } = r;
+    let placed = { nodes: r.nodes, placement: new ShardPlacement(r.nodes, settings) };
+    return runWriter(
+      {
+        cluster: settings.cluster,
+        node,
+        get nodes() {
+          return r.nodes;
+        },
+        get placement() {
+          if (placed.nodes !== r.nodes)
+            placed = { nodes: r.nodes, placement: new ShardPlacement(r.nodes, settings) };
+          return placed.placement;
+        },
+        canServe: (name, collection) => {
+          const peer = r.view.nodes.byName(name);
+          return peer?.isUp === true && !r.view.nodes.lacks(peer, collection);
+        },
+        ttlMs: Math.max(writerTtlMsMin, settings.failureTimeoutMs),
+        logger: r.logger.child({ node: node.name }),
+      },
+      turns,
+    );
+  };

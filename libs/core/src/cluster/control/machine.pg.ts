@@ -1,0 +1,54 @@
+/**
+ * The state machine of a node's Raft member: the topology and the leases. It keeps both in memory, and writes each
+ * change to the node's tables. They are apart because leases change far more often: those who follow the topology do
+ * not wake for them, and they do not push decisions out of the history.
+ */
+import type pg from 'pg';
+import type { StateMachine } from '../consensus/state-machine.ts';
+import { decideLeases, isLeaseCommand, noLeases, type LeaseCommand } from '../leases/state.ts';
+import { storeLeases } from '../leases/tables.pg.ts';
+import { decide, type TopologyProposal } from './decide.ts';
+import { storeTopology } from './tables.pg.ts';
+import { fromSnapshot, noTopology, snapshotOf } from './topology.ts';
+
+export type Proposal = TopologyProposal | LeaseCommand;
+
+/** The indexes that the tables have. */
+export interface Stored {
+  readonly topology: number;
+  readonly leases: number;
+}
+
+export class ControlMachine implements StateMachine {
+  topology = noTopology;
+  leases = noLeases;
+  readonly #client: pg.Client;
+  /** After a start, the log is applied again from the last snapshot. The tables already have most of that. */
+  readonly #atStart: Stored;
+
+  constructor(client: pg.Client, stored: Stored) {
+    this.#client = client;
+    this.#atStart = stored;
+  }
+
+  async apply(command: Uint8Array, index: number): Promise<void> {
+    const proposal = JSON.parse(Buffer.from(command).toString()) as Proposal;
+    const { topology, leases } = this;
+    if (isLeaseCommand(proposal)) this.leases = decideLeases(leases, proposal, index);
+    else this.topology = decide(topology, proposal, index);
+    if (this.leases !== leases && index > this.#atStart.leases)
+      await storeLeases(this.#client, this.leases, leases);
+    if (this.topology !== topology && index > this.#atStart.topology)
+      await storeTopology(this.#client, this.topology, topology);
+  }
+
+  snapshot(): Uint8Array {
+    return snapshotOf(this.topology, this.leases);
+  }
+
+  async restore(snapshot: Uint8Array): Promise<void> {
+    ({ topology: this.topology, leases: this.leases } = fromSnapshot(snapshot));
+    if (this.topology.index > this.#atStart.topology) await storeTopology(this.#client, this.topology);
+    if (this.leases.index > this.#atStart.leases) await storeLeases(this.#client, this.leases);
+  }
+}

@@ -1,0 +1,60 @@
+/**
+ * Finds sessions whose process has died, is frozen or is cut off. Pure.
+ *
+ * A session is gone when its lock is free on a majority of the nodes at one moment. The answers of the nodes come at
+ * different moments, and a living session takes its lock again on a node that has restarted. So the caller takes each
+ * free lock, and lets go only when it has all answers. A node counts if its link was still open then.
+ */
+import type { Links } from './links.ts';
+import type { SessionState } from './state.ts';
+
+const answeredWithinMs = 1000;
+
+/** Node -> the sessions whose locks are free there. */
+type Free = ReadonlyMap<string, readonly SessionState[]>;
+
+const isFreeOn = (free: Free, name: string, id: string): boolean =>
+  free.get(name)?.some((session) => session.id === id) === true;
+const sessionsIn = (free: Free): SessionState[] => [
+  ...new Map([...free.values()].flat().map((one) => [`${one.id} ${one.opened}`, one])).values(),
+];
+
+/** `own` is the session to which the links belong. */
+export async function goneSessions(links: Links, own: string): Promise<SessionState[]> {
+  const isGone = (free: Free, id: string): boolean => links.isMajority((name) => isFreeOn(free, name, id));
+  const mayBeGone = (free: Free, id: string): boolean =>
+    links.isMajority((name) => !free.has(name) || isFreeOn(free, name, id));
+  const allSeized = Promise.withResolvers<void>();
+  /** Node -> the locks that the caller still had when it let go. */
+  const kept = new Map<string, Promise<readonly SessionState[]>>();
+  const seized = await links.ask(
+    async (link, name) => {
+      const free = await link.seize(own);
+      const letGo = async (): Promise<readonly SessionState[]> => {
+        await allSeized.promise;
+        if (free.length > 0) await link.letGo(free.map(({ id }) => id));
+        return free;
+      };
+      // If this fails, the link is lost, and it may have lost the locks at any time.
+      kept.set(
+        name,
+        letGo().catch(() => []),
+      );
+      return free;
+    },
+    {
+      withinMs: answeredWithinMs,
+      isEnough: (free) =>
+        links.isMajority((name) => free.has(name)) &&
+        sessionsIn(free).every(({ id }) => isGone(free, id) || !mayBeGone(free, id)),
+    },
+  );
+  allSeized.resolve();
+  const suspects = sessionsIn(seized).filter(({ id }) => isGone(seized, id));
+  if (suspects.length === 0) return [];
+  const confirmed = await links.ask(async (_, name) => (seized.has(name) ? kept.get(name)! : []), {
+    withinMs: answeredWithinMs,
+    isEnough: (free) => suspects.every(({ id }) => isGone(free, id)),
+  });
+  return suspects.filter(({ id }) => isGone(confirmed, id));
+}

@@ -1,0 +1,199 @@
+/**
+ * One link to each node and witness, and the majorities among them. It learns from their reports who the nodes are.
+ * Pure.
+ *
+ * Majorities of two processes overlap even if one of them has missed a change of the nodes: a node is added only when
+ * the one before it is known to enough of the others (control/store.pg.ts).
+ */
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import {
+  orAfter,
+  type LeaseLink,
+  type LeaseNetwork,
+  type LeaseNode,
+  type Question,
+  type Report,
+} from './port.ts';
+
+/** A node that has refused a link is left alone for this time. */
+const restMs = 200;
+/** A link gets no further calls while so many wait for their answers. */
+const pendingMax = 16;
+
+interface Place {
+  readonly link: Promise<LeaseLink>;
+  pending: number;
+}
+
+export interface LinksOptions {
+  /** Runs on each new link before anything else. */
+  readonly prepare?: (link: LeaseLink) => Promise<void>;
+  /** Called for each report of a node, also for one that comes too late for its caller. */
+  readonly onReport?: (name: string, report: Report, askedAtMs: number) => void;
+  readonly onLost?: (name: string) => void;
+}
+
+export interface Patience<T> {
+  readonly withinMs: number;
+  readonly isEnough: (answers: ReadonlyMap<string, T>) => boolean;
+}
+
+export class Links {
+  readonly #network: LeaseNetwork;
+  readonly #options: LinksOptions;
+  readonly #places = new Map<string, Place>();
+  readonly #failures = new Map<string, { readonly cause: unknown; readonly atMs: number }>();
+  readonly #closing = new Set<Promise<void>>();
+  #topology: NonNullable<Report['topology']> = { index: 0, nodes: [] };
+  #isClosed = false;
+
+  constructor(network: LeaseNetwork, options: LinksOptions = {}) {
+    this.#network = network;
+    this.#options = options;
+  }
+
+  /** Empty until a node has answered. */
+  get nodes(): readonly LeaseNode[] {
+    return this.#topology.nodes;
+  }
+
+  /** How many of the nodes fulfil this. */
+  count(isMeant: (name: string) => boolean): number {
+    return this.nodes.filter(({ name }) => isMeant(name)).length;
+  }
+
+  isMajority(isMeant: (name: string) => boolean): boolean {
+    return this.count(isMeant) * 2 > this.nodes.length;
+  }
+
+  /** Returns the reports that have come when there are enough, when no more can come, or when the time is over. */
+  async read(question: Question, patience: Patience<Report>): Promise<Map<string, Report>> {
+    const reports = await this.ask(async (link, name) => {
+      const askedAtMs = this.#network.timers.now();
+      const report = await link.read(question, this.#topology.index);
+      if (report.topology !== null && report.topology.index > this.#topology.index)
+        this.#follow(report.topology);
+      if (!this.#isNode(name, report)) throw new PgquorumError('node_removed', `node ${name}`);
+      this.#options.onReport?.(name, report, askedAtMs);
+      return report;
+    }, patience);
+    return new Map([...reports].filter(([name, report]) => this.#isNode(name, report)));
+  }
+
+  /** Runs `work` on all links at once. A link on which it fails is closed, and gives no answer. */
+  async ask<T>(
+    work: (link: LeaseLink, name: string) => Promise<T>,
+    { withinMs, isEnough }: Patience<T>,
+  ): Promise<Map<string, T>> {
+    const answers = new Map<string, T>();
+    const asked = new Set<string>();
+    const over = Promise.withResolvers<void>();
+    let open = 0;
+    // An answer may name further nodes.
+    const askOthers = (): void => {
+      for (const name of this.#names().filter((one) => !asked.has(one))) {
+        asked.add(name);
+        open += 1;
+        void this.on(name, async (link) => void answers.set(name, await work(link, name))).then(() => {
+          open -= 1;
+          askOthers();
+        });
+      }
+      if (open === 0 || isEnough(answers)) over.resolve();
+    };
+    askOthers();
+    await orAfter(this.#network.timers, withinMs, over.promise);
+    return new Map(answers);
+  }
+
+  /** Runs `work` on one link, if the node can be asked now. Never rejects. */
+  async on(name: string, work: (link: LeaseLink) => Promise<void>): Promise<void> {
+    const place = this.#placeOf(name);
+    if (place === undefined || place.pending >= pendingMax) return;
+    place.pending += 1;
+    try {
+      await work(await place.link);
+      this.#failures.delete(name);
+    } catch (cause) {
+      this.#failures.set(name, { cause, atMs: this.#network.timers.now() });
+      this.#drop(name, place);
+    } finally {
+      place.pending -= 1;
+    }
+  }
+
+  /** The error for a caller whose answers came from too few nodes. */
+  tooFew(answers: ReadonlyMap<string, Pick<Report, 'isCurrent'>>): PgquorumError {
+    const refusal = [...this.#failures.values()].find(
+      ({ cause }) => isPgquorumError(cause) && cause.code === 'lease_unsupported',
+    );
+    if (refusal !== undefined) return refusal.cause as PgquorumError;
+    const reasons = this.#names().flatMap((name) => {
+      if (answers.get(name)?.isCurrent === true) return [];
+      if (answers.has(name)) return `no replicator has brought ${name} up to date since its server started`;
+      const { cause } = this.#failures.get(name) ?? {};
+      return isPgquorumError(cause) ? cause.detail : `${name} does not answer`;
+    });
+    const all = this.#names().length;
+    return new PgquorumError(
+      'replicas_unavailable',
+      `leases need a majority of the nodes, but only ${all - reasons.length} of ${all} take part ` +
+        `(${reasons.join('; ')})`,
+    );
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    for (const [name, place] of this.#places) this.#drop(name, place);
+    await Promise.all(this.#closing);
+  }
+
+  #names(): readonly string[] {
+    return this.nodes.length === 0 ? this.#network.seeds : this.nodes.map(({ name }) => name);
+  }
+
+  /** The old database of a removed node may answer under the name of a new one. */
+  #isNode(name: string, { member }: Report): boolean {
+    return this.nodes.some((node) => node.name === name && node.member === member);
+  }
+
+  #follow(topology: NonNullable<Report['topology']>): void {
+    this.#topology = topology;
+    for (const [name, place] of this.#places) if (!this.#names().includes(name)) this.#drop(name, place);
+  }
+
+  #placeOf(name: string): Place | undefined {
+    const open = this.#places.get(name);
+    if (open !== undefined || this.#isClosed) return open;
+    if (this.#network.timers.now() < (this.#failures.get(name)?.atMs ?? -Infinity) + restMs) return undefined;
+    const place: Place = { pending: 0, link: this.#open(name, () => this.#drop(name, place)) };
+    this.#places.set(name, place);
+    return place;
+  }
+
+  async #open(name: string, onLost: () => void): Promise<LeaseLink> {
+    const link = await this.#network.open(name, onLost);
+    try {
+      await this.#options.prepare?.(link);
+      return link;
+    } catch (cause) {
+      await link.close();
+      throw cause;
+    }
+  }
+
+  #drop(name: string, place: Place): void {
+    if (this.#places.get(name) !== place) return;
+    this.#places.delete(name);
+    this.#options.onLost?.(name);
+    const closing: Promise<void> = place.link
+      .then((link) => link.close())
+      .catch(() => undefined) // it never opened
+      .finally(() => this.#closing.delete(closing));
+    this.#closing.add(closing);
+  }
+}
+
+/** The report that has most of the log. There must be one. */
+export const newestReport = (reports: ReadonlyMap<string, Report>): Report =>
+  [...reports.values()].reduce((a, b) => (b.index > a.index ? b : a));

@@ -1,0 +1,196 @@
+/** The links of leases (port.ts) as connections to Postgres, with the timers of the process. */
+import { randomBytes, randomUUID } from 'node:crypto';
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { closeClient, connect, describeOther } from '../../postgres/connect.pg.ts';
+import { runPrepared } from '../../postgres/prepared.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { sendProposal } from '../control/tables.pg.ts';
+import { openAddress } from '../membership/sealed-address.ts';
+import { hasOwnProcess, poolerAt } from '../preflight/preflight.pg.ts';
+import type { LeaseLink, LeaseNetwork, LeaseNode, LeaseTimers, Question, Report } from './port.ts';
+import type { LeaseCommand, SessionState } from './state.ts';
+import { leaseJsonSql, sessionJsonSql } from './tables.pg.ts';
+
+const connection = {
+  application: 'pgquorum leases',
+  connectTimeoutMs: 2000,
+  answerWithinMs: 5000,
+  pipeline: true,
+  byKey: true,
+};
+
+const timers: LeaseTimers = {
+  now: () => performance.now(),
+  after: (ms, work) => {
+    const timer = setTimeout(work, Math.max(0, Math.min(Math.ceil(ms), 2 ** 31 - 1)));
+    return () => clearTimeout(timer);
+  },
+  date: () => new Date().toISOString(),
+};
+
+type Address = ClusterNode['address'];
+
+export class PostgresLeaseNetwork implements LeaseNetwork {
+  readonly timers = timers;
+  readonly #cluster: string;
+  readonly #listed: readonly Address[];
+  /** The addresses of nodes and witnesses that only the topology has. Their passwords are sealed. */
+  #urls = { index: 0, byName: new Map<string, string>() };
+
+  /** Any node of the cluster is enough. */
+  constructor(cluster: string, nodes: readonly Address[]) {
+    this.#cluster = cluster;
+    this.#listed = nodes;
+  }
+
+  get seeds(): readonly string[] {
+    return this.#urls.index === 0 ? this.#listed.map(({ name }) => name) : [...this.#urls.byName.keys()];
+  }
+
+  newSession(): string {
+    return String(randomBytes(8).readBigInt64BE());
+  }
+
+  async open(name: string, onLost: () => void): Promise<LeaseLink> {
+    const listed = this.#listed.find((node) => node.name === name);
+    // These connections do not count towards the limit of a gateway: a lease must not wait for other work.
+    const server = { name, url: listed?.url ?? openAddress(this.#urls.byName.get(name)!, this.#listed) };
+    const client = await connect(server, connection).catch(async (cause: Error) => {
+      // A pooler refuses the settings with which the connection begins.
+      if (sqlStateOf(cause.cause) === protocolViolation) await refusePooler(server);
+      throw cause;
+    });
+    try {
+      if (!(await hasOwnProcess(client))) await refusePooler(server);
+      await this.#checkIdentity(client, name);
+    } catch (cause) {
+      await closeClient(client);
+      throw cause;
+    }
+    client.once('end', onLost);
+    return new PostgresLink(client, ({ index, nodes }) => {
+      if (index > this.#urls.index)
+        this.#urls = { index, byName: new Map(nodes.map((node) => [node.name, node.url])) };
+    });
+  }
+
+  async #checkIdentity(client: pg.Client, name: string): Promise<void> {
+    const [, { rows }] = await settled([
+      // For arrays, the server would otherwise plan each question anew.
+      client.query('set plan_cache_mode = force_generic_plan'),
+      client
+        .query<{ cluster: string; name: string }>('select t.cluster, t.name from pgquorum.topology t')
+        .catch((cause: unknown) => {
+          if (sqlStateOf(cause) !== undefinedTable) throw cause;
+          return { rows: [] };
+        }),
+    ]);
+    const cluster = this.#cluster;
+    if (rows[0]?.cluster !== cluster || rows[0].name !== name)
+      throw new PgquorumError(
+        'node_unreachable',
+        `node ${name}: ${describeOther(rows[0] ?? null, { cluster, name })}`,
+      );
+  }
+}
+
+const protocolViolation = '08P01';
+const undefinedTable = '42P01';
+
+async function refusePooler(server: Pick<NodeAddress, 'name' | 'url'>): Promise<void> {
+  if ((await poolerAt(server)) === 'transaction')
+    throw new PgquorumError(
+      'lease_unsupported',
+      `a connection pooler in transaction mode, such as PgBouncer, answers for node ${server.name}. It would keep ` +
+        'the lock of a holder that has died: give the address of the server itself',
+    );
+}
+
+/** `tcp_user_timeout` ends a session that is not idle because its frozen client takes no more of an answer. */
+const holdSql = `select pg_try_advisory_lock($1) as held,
+  set_config('idle_session_timeout', $2, false), set_config('tcp_user_timeout', $2, false)`;
+
+const readSql = (condition: string): string => `select t.member, t.lease_index::float8 as index, t.leader,
+    t.current_since is not distinct from pg_postmaster_start_time() as "isCurrent",
+    array(select ${leaseJsonSql} from pgquorum.lease l where ${condition}) as leases,
+    (select ${sessionJsonSql} from pgquorum.lease_session s where s.id = $1) as session,
+    case when t.index > $2 then json_build_object('index', t.index, 'nodes', array(
+      select json_build_object('name', p.value -> 'name', 'member', p.value -> 'member', 'url', p.value -> 'url')
+      from pgquorum.topology_part p where p.kind = 'nodes' and not (p.value ->> 'removed')::boolean
+        and p.value ->> 'change' is distinct from 'lost')) end as topology
+  from pgquorum.topology t`;
+const readNamed = { name: 'leases', text: readSql('l.resource = any ($3)') };
+const readPage = {
+  name: 'page of leases',
+  text: readSql(
+    'l.resource > $3 and l.resource >= $4 and starts_with(l.resource, $4) order by l.resource limit $5',
+  ),
+};
+
+/** Any role may take an advisory lock. One that could not be a holder must not keep a dead one alive. */
+const seizeSql = `select ${sessionJsonSql} as session from pgquorum.lease_session s
+  where case when s.id = $1 then false when pg_try_advisory_lock_shared(s.id) then true
+    else s.id in (select (l.classid::bigint << 32) | l.objid::bigint from pg_locks l
+      join pg_stat_get_activity(null) a on a.pid = l.pid
+      where l.locktype = 'advisory' and l.objsubid = 1 and l.granted and l.mode = 'ExclusiveLock'
+        and l.database = (select d.oid from pg_database d where d.datname = current_database())
+        and not has_table_privilege(a.usesysid, 'pgquorum.proposal', 'insert')) end`;
+
+interface AddressedNodes {
+  readonly index: number;
+  readonly nodes: readonly (LeaseNode & { readonly url: string })[];
+}
+
+class PostgresLink implements LeaseLink {
+  readonly #client: pg.Client;
+  readonly #onNodes: (topology: AddressedNodes) => void;
+
+  constructor(client: pg.Client, onNodes: (topology: AddressedNodes) => void) {
+    this.#client = client;
+    this.#onNodes = onNodes;
+  }
+
+  async hold(session: string, ttlMs: number): Promise<void> {
+    const { rows } = await this.#client.query<{ held: boolean }>(holdSql, [session, ttlMs]);
+    if (!rows[0]!.held)
+      throw new PgquorumError('lock_lost', 'an earlier connection still has the lock of the session');
+  }
+
+  async read({ resources, page, session }: Question, topologyIndex: number): Promise<Report> {
+    const common = [session ?? null, topologyIndex];
+    const { rows } = await runPrepared<Report & { topology: AddressedNodes | null }>(
+      this.#client,
+      page === undefined
+        ? { ...readNamed, values: [...common, resources] }
+        : { ...readPage, values: [...common, page.after, page.prefix, page.limit] },
+    );
+    const report = rows[0]!;
+    if (report.topology !== null) this.#onNodes(report.topology);
+    return report;
+  }
+
+  async propose(command: LeaseCommand): Promise<void> {
+    await sendProposal(this.#client, randomUUID(), command);
+  }
+
+  async seize(own: string): Promise<SessionState[]> {
+    const query = { name: 'seize', text: seizeSql, values: [own] };
+    return (await runPrepared<{ session: SessionState }>(this.#client, query)).rows.map(
+      ({ session }) => session,
+    );
+  }
+
+  async letGo(sessions: readonly string[]): Promise<void> {
+    await this.#client.query('select pg_advisory_unlock_shared(s.id) from unnest($1::bigint[]) s(id)', [
+      sessions,
+    ]);
+  }
+
+  close(): Promise<void> {
+    return closeClient(this.#client);
+  }
+}

@@ -1,0 +1,93 @@
+/**
+ * What leases need from the outside: connections to the nodes, timers, and random numbers. network.pg.ts implements it
+ * with Postgres, and the simulation in memory. Pure.
+ *
+ * Contract of a link:
+ * - It is one session on the database of a node or witness. Calls are answered in their order.
+ * - When the session ends, the database frees its locks at once. `onLost` may be called later than that, or never.
+ * - A call that has rejected may have been executed.
+ */
+import type { Lease, LeaseCommand, SessionState } from './state.ts';
+
+/** A node or a witness. */
+export interface LeaseNode {
+  readonly name: string;
+  readonly member: number;
+}
+
+export interface Question {
+  readonly resources: readonly string[];
+  /** Also asks for the leases whose resources begin with `prefix`, in the order of their resources. */
+  readonly page?: { readonly prefix: string; readonly after: string; readonly limit: number } | undefined;
+  readonly session?: string | undefined;
+}
+
+/** What one node has, in one snapshot. */
+export interface Report {
+  readonly member: number;
+  /** The index of its leases. */
+  readonly index: number;
+  /** False after its server has started, until it has caught up. It may have been restored, and have lost leases. */
+  readonly isCurrent: boolean;
+  /** The member that it takes for the leader. */
+  readonly leader: number | null;
+  /** Of those that were asked for. */
+  readonly leases: readonly Lease[];
+  readonly session: SessionState | null;
+  /** All nodes and witnesses that are neither removed nor lost. Null if its topology is not newer than the caller's. */
+  readonly topology: { readonly index: number; readonly nodes: readonly LeaseNode[] } | null;
+}
+
+export interface LeaseLink {
+  /** Takes the lock of a session. From now on the database ends the link if it is not used for `ttlMs`. */
+  hold(session: string, ttlMs: number): Promise<void>;
+  read(question: Question, topologyIndex: number): Promise<Report>;
+  /** Gives a command to the Raft member of the node. The command may get lost, or be decided much later. */
+  propose(command: LeaseCommand): Promise<void>;
+  /** Returns the other sessions whose locks are free. They cannot take them again until `letGo`. */
+  seize(own: string): Promise<SessionState[]>;
+  letGo(sessions: readonly string[]): Promise<void>;
+  close(): Promise<void>;
+}
+
+export interface LeaseTimers {
+  /** Milliseconds on a clock that never goes back. Only differences count. */
+  now(): number;
+  /** Returns a function that cancels the timer. */
+  after(ms: number, work: () => void): () => void;
+  /** The time of day, for people. */
+  date(): string;
+}
+
+export interface LeaseNetwork {
+  /** The names of some nodes. They know the others. */
+  readonly seeds: readonly string[];
+  open(name: string, onLost: () => void): Promise<LeaseLink>;
+  /** A new random id for a session. */
+  newSession(): string;
+  readonly timers: LeaseTimers;
+}
+
+/** Resolves after this time, or when the signal aborts. */
+export function pauseOn(timers: LeaseTimers, ms: number, signal?: AbortSignal): Promise<void> {
+  return orAfter(timers, ms, new Promise<void>(() => undefined), signal);
+}
+
+/** Like `work`, but resolves with undefined after this time, or when the signal aborts. */
+export function orAfter<T>(
+  timers: LeaseTimers,
+  ms: number,
+  work: Promise<T>,
+  signal?: AbortSignal,
+): Promise<T | undefined> {
+  const { promise, resolve, reject } = Promise.withResolvers<T | undefined>();
+  const giveUp = (): void => resolve(undefined);
+  const cancel = ms === Infinity ? undefined : timers.after(ms, giveUp);
+  work.then(resolve, reject);
+  signal?.addEventListener('abort', giveUp, { once: true });
+  if (signal?.aborted === true) giveUp();
+  return promise.finally(() => {
+    cancel?.();
+    signal?.removeEventListener('abort', giveUp);
+  });
+}

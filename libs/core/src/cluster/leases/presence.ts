@@ -1,0 +1,125 @@
+/**
+ * Shows the nodes that a process is alive: it holds one advisory lock on each of them. Pure.
+ *
+ * A database frees the lock when the link ends, and ends a link that was not used for the TTL. So the lock is safe until
+ * one TTL after the last question that the node has answered. The process measures that time on its own clock, and
+ * gives up a little earlier. When most of its locks may be free, others may declare it gone (gone.ts). Then it is over
+ * for good.
+ */
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { Links } from './links.ts';
+import type { LeaseNetwork, LeaseTimers, Question, Report } from './port.ts';
+import { readMajority } from './reader.ts';
+
+/** Leaves room for clocks that run at different speeds, and for the holder to stop. */
+const trustedShare = 0.9;
+/** The links are used four times in each TTL, and an answer may take twice as long as usual. */
+const roundTripsPerTtl = 8;
+const measurements = 3;
+
+/** The last report of a node. */
+interface Heard extends Pick<Report, 'index' | 'leader'> {
+  readonly askedAtMs: number;
+  readonly roundTripMs: number;
+}
+
+export class Presence {
+  readonly id: string;
+  readonly ttlMs: number;
+  readonly links: Links;
+  /** Only of nodes whose link is open. */
+  readonly heard = new Map<string, Heard>();
+  readonly #timers: LeaseTimers;
+  readonly #over = new AbortController();
+  #cancelTimer: (() => void) | undefined;
+  #hasBegun = false;
+
+  private constructor(network: LeaseNetwork, ttlMs: number) {
+    this.id = network.newSession();
+    this.ttlMs = ttlMs;
+    this.#timers = network.timers;
+    this.links = new Links(network, {
+      prepare: (link) => link.hold(this.id, ttlMs),
+      onReport: (name, { index, leader }, askedAtMs) => {
+        // A late answer does not bring back what was already over.
+        if (!this.isAlive()) return;
+        this.heard.set(name, { index, leader, askedAtMs, roundTripMs: this.#timers.now() - askedAtMs });
+      },
+      onLost: (name) => {
+        this.heard.delete(name);
+        this.#watch();
+      },
+    });
+  }
+
+  /** Resolves when a majority of the nodes has the lock. */
+  static async begin(network: LeaseNetwork, ttlMs: number): Promise<Presence> {
+    const presence = new Presence(network, ttlMs);
+    try {
+      await presence.#measure();
+    } catch (cause) {
+      await presence.links.close();
+      throw cause;
+    }
+    presence.#hasBegun = true;
+    presence.#watch();
+    return presence;
+  }
+
+  /** Its reason is an error that says why. */
+  get over(): AbortSignal {
+    return this.#over.signal;
+  }
+
+  /** Does not wait for a timer, so it is right at once after a freeze. */
+  isAlive(): boolean {
+    if (this.#hasBegun && !this.over.aborted && this.#safeUntilMs() <= this.#timers.now())
+      this.end(`the connections to most nodes were lost, or were not used for ${this.ttlMs} ms`);
+    return !this.over.aborted;
+  }
+
+  /** The owner must call this at least four times in each TTL. */
+  async read(question: Question): Promise<Map<string, Report>> {
+    const reports = await this.links.read(question, {
+      withinMs: this.ttlMs / 4,
+      isEnough: (some) => this.links.isMajority((name) => some.has(name)),
+    });
+    this.#watch();
+    return reports;
+  }
+
+  end(why: string): void {
+    this.#cancelTimer?.();
+    this.#over.abort(new PgquorumError('lease_lost', why));
+  }
+
+  /** Until then, half of the locks are safe. So no majority is free. */
+  #safeUntilMs(): number {
+    const asked = this.links.nodes.map(({ name }) => this.heard.get(name)?.askedAtMs ?? -Infinity);
+    const half = Math.ceil(asked.length / 2);
+    return asked.toSorted((a, b) => (a > b ? -1 : 1))[half - 1]! + trustedShare * this.ttlMs;
+  }
+
+  #watch(): void {
+    this.#cancelTimer?.();
+    if (!this.#hasBegun || !this.isAlive()) return;
+    this.#cancelTimer = this.#timers.after(this.#safeUntilMs() - this.#timers.now(), () => this.#watch());
+  }
+
+  /** Throws `lease_ttl_too_short` if the majority answers too slowly each time. */
+  async #measure(): Promise<void> {
+    let fastestMs = Infinity;
+    for (let times = 0; times < measurements; times += 1) {
+      await readMajority(this.links, this.#timers, { resources: [] });
+      const trips = [...this.heard.values()].map(({ roundTripMs }) => roundTripMs).toSorted((a, b) => a - b);
+      fastestMs = Math.min(fastestMs, trips[this.links.nodes.length >> 1] ?? Infinity);
+      if (fastestMs * roundTripsPerTtl <= this.ttlMs) return;
+    }
+    if (fastestMs === Infinity) throw this.links.tooFew(new Map());
+    throw new PgquorumError(
+      'lease_ttl_too_short',
+      `a majority of the nodes needs ${Math.ceil(fastestMs)} ms to answer, so a TTL of ${this.ttlMs} ms would end ` +
+        `leases by accident: use at least ${Math.ceil(fastestMs * roundTripsPerTtl)} ms`,
+    );
+  }
+}

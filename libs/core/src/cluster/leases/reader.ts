@@ -1,0 +1,80 @@
+/**
+ * Reads leases from a majority of all nodes. Pure.
+ *
+ * A holder learns of its lease only when a majority of the nodes has it (session.ts). So a read that begins later meets
+ * one of them, and never returns an earlier holder. This is what fencing rests on. A node counts only if it is current:
+ * one that was restored may have forgotten a lease for which it was counted.
+ */
+import { newestReport, type Links } from './links.ts';
+import { pauseOn, type LeaseTimers, type Question, type Report } from './port.ts';
+import type { Lease } from './state.ts';
+
+/** Enough for a node whose server has restarted to catch up. */
+const answeredWithinMs = 3000;
+const againMs = 50;
+
+/** Throws `replicas_unavailable` if no majority answers in time. */
+export async function readMajority(links: Links, timers: LeaseTimers, question: Question): Promise<Report> {
+  const isEnough = (reports: ReadonlyMap<string, Report>): boolean =>
+    links.isMajority((name) => reports.get(name)?.isCurrent === true);
+  const untilMs = timers.now() + answeredWithinMs;
+  for (;;) {
+    const reports = await links.read(question, { withinMs: untilMs - timers.now(), isEnough });
+    if (isEnough(reports)) return newestReport(reports);
+    const error = links.tooFew(reports);
+    if (!error.entry.retry || timers.now() + 2 * againMs > untilMs) throw error;
+    await pauseOn(timers, againMs);
+  }
+}
+
+export type LeasesRead = ReadonlyMap<string, Lease>;
+
+/** Callers that ask while a read is under way share the next one. */
+export class LeaseReader {
+  readonly #links: Links;
+  readonly #timers: LeaseTimers;
+  #next: ({ readonly resources: Set<string> } & PromiseWithResolvers<LeasesRead>) | undefined;
+  #isReading = false;
+
+  constructor(links: Links, timers: LeaseTimers) {
+    this.#links = links;
+    this.#timers = timers;
+  }
+
+  /** The result may have further resources. A resource that was asked for and is missing is free. */
+  read(resources: Iterable<string>): Promise<LeasesRead> {
+    const next = (this.#next ??= { resources: new Set(), ...Promise.withResolvers<LeasesRead>() });
+    for (const resource of resources) next.resources.add(resource);
+    if (!this.#isReading) void this.#readAll();
+    return next.promise;
+  }
+
+  /** Returns null if the resource is free. */
+  async get(resource: string): Promise<Lease | null> {
+    return (await this.read([resource])).get(resource) ?? null;
+  }
+
+  /** The leases whose resources begin with the prefix, in the order of their resources. */
+  async list(page: NonNullable<Question['page']>): Promise<readonly Lease[]> {
+    return (await readMajority(this.#links, this.#timers, { resources: [], page })).leases;
+  }
+
+  close(): Promise<void> {
+    return this.#links.close();
+  }
+
+  async #readAll(): Promise<void> {
+    this.#isReading = true;
+    // The writes of one transaction ask at the same moment.
+    await Promise.resolve();
+    for (let round = this.#next; round !== undefined; round = this.#next) {
+      this.#next = undefined;
+      const { resources, resolve, reject } = round;
+      await readMajority(this.#links, this.#timers, { resources: [...resources] }).then(
+        ({ leases }) => resolve(new Map(leases.map((lease) => [lease.resource, lease]))),
+        reject,
+      );
+    }
+    this.#isReading = false;
+  }
+}

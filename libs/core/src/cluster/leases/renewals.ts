@@ -1,0 +1,118 @@
+/**
+ * Holds leases for clients that have no session of their own, as long as they renew them. Gateways use it. Pure.
+ *
+ * A client may renew at any gateway. A gateway that does not hold the lease yet adopts it, and the earlier one forgets
+ * it. The sessions of a gateway have their own TTL, which is never longer than that of a lease in them: so a lease also
+ * ends in time if the gateway is frozen. There is one session for each of a few TTLs, so that a client with a short TTL
+ * does not make the leases of all others fragile.
+ */
+import { Links } from './links.ts';
+import { checkResource, checkTtl, leaseInfo, parseEpoch, type LeaseInfo } from './names.ts';
+import type { LeaseNetwork } from './port.ts';
+import { LeaseReader } from './reader.ts';
+import { LeaseStore, lost, type Held, type Lost, type Released, type WriterLease } from './store.ts';
+
+const sessionTtlsMs = [16_000, 8000, 4000, 2000, 1000];
+
+export interface RenewedAcquire {
+  readonly holder: string;
+  readonly ttlMs: number;
+  readonly waitMs: number;
+  /** The same for all repeats of one request, and not to be guessed by others. */
+  readonly request?: string | undefined;
+  readonly signal?: AbortSignal | undefined;
+}
+
+export type Renewed = { readonly kind: 'granted'; readonly lease: LeaseInfo };
+
+interface Kept {
+  readonly lease: WriterLease;
+  cancel?: () => void;
+}
+
+export class RenewedLeases {
+  /** Needs no session. */
+  readonly reader: LeaseReader;
+  readonly #network: LeaseNetwork;
+  readonly #stores = new Map<number, LeaseStore>();
+  /** By resource. */
+  readonly #kept = new Map<string, Kept>();
+
+  constructor(network: LeaseNetwork) {
+    this.#network = network;
+    this.reader = new LeaseReader(new Links(network), network.timers);
+  }
+
+  async acquire(resource: string, { ttlMs, request, ...options }: RenewedAcquire): Promise<Renewed | Held> {
+    checkResource(resource);
+    checkTtl(ttlMs);
+    const before = request === undefined ? null : await this.reader.get(resource);
+    if (before !== null && before.request === request && before.holder === options.holder) {
+      const repeated = await this.renew(resource, String(before.epoch));
+      if (repeated.kind === 'granted') return repeated;
+    }
+    const outcome = await this.#storeFor(ttlMs).acquire(resource, {
+      ...options,
+      onBehalf: { ttlMs, request },
+    });
+    if (outcome.kind === 'held') return outcome;
+    const { holder, epoch, since } = outcome.lease;
+    this.#keep(outcome.lease, ttlMs);
+    return { kind: 'granted', lease: { resource, holder, epoch, since, ttlMs, waiting: [] } };
+  }
+
+  async renew(resource: string, epoch: string): Promise<Renewed | Lost> {
+    checkResource(resource);
+    const wanted = parseEpoch(epoch);
+    const now = await this.reader.get(resource);
+    if (now?.epoch !== wanted) return lost(now);
+    const own = this.#kept.get(resource)?.lease;
+    if (own?.isHeld === true && own.keeps(now)) this.#keep(own, now.ttlMs);
+    else {
+      const adopted = await this.#storeFor(now.ttlMs).adopt(resource, epoch);
+      if (adopted.kind === 'lost') return adopted;
+      this.#keep(adopted.lease, now.ttlMs);
+    }
+    return { kind: 'granted', lease: leaseInfo(now) };
+  }
+
+  release(resource: string, epoch: string): Promise<Released | Lost> {
+    return this.#anyStore().release(resource, epoch);
+  }
+
+  transfer(resource: string, epoch: string, to: string): Promise<Held | Lost> {
+    return this.#anyStore().transfer(resource, epoch, to);
+  }
+
+  /** Ends the leases that this process holds. */
+  async close(): Promise<void> {
+    await Promise.all([this.reader.close(), ...[...this.#stores.values()].map((store) => store.close())]);
+  }
+
+  /** Releases the lease if this is not called again within the TTL. */
+  #keep(lease: WriterLease, ttlMs: number): void {
+    const { resource, signal } = lease;
+    if (signal.aborted) return;
+    const before = this.#kept.get(resource);
+    const kept = before?.lease === lease ? before : { lease };
+    kept.cancel?.();
+    kept.cancel = this.#network.timers.after(ttlMs, () => void lease.release());
+    if (kept === before) return;
+    this.#kept.set(resource, kept);
+    signal.addEventListener('abort', () => {
+      kept.cancel?.();
+      if (this.#kept.get(resource) === kept) this.#kept.delete(resource);
+    });
+  }
+
+  #storeFor(leaseTtlMs: number): LeaseStore {
+    const ttlMs = sessionTtlsMs.find((ms) => ms <= leaseTtlMs)!;
+    const store = this.#stores.get(ttlMs) ?? new LeaseStore(this.#network, { holder: 'gateway', ttlMs });
+    this.#stores.set(ttlMs, store);
+    return store;
+  }
+
+  #anyStore(): LeaseStore {
+    return this.#storeFor(this.#stores.size === 0 ? Infinity : Math.max(...this.#stores.keys()));
+  }
+}

@@ -1,0 +1,309 @@
+/**
+ * The claims of one process, and its commands. Pure.
+ *
+ * One loop does everything. Each round asks all nodes, which also keeps the locks (presence.ts). Steps that come while
+ * a command is on its way go together in the next one. While nothing happens, a round reads one row, however many
+ * leases the session holds: that row tells whether another session has changed one of them.
+ *
+ * Invariant: a claim is granted only when a majority of the nodes has the lease (reader.ts says why).
+ */
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { goneSessions } from './gone.ts';
+import { newestReport } from './links.ts';
+import { orAfter, pauseOn, type LeaseTimers, type Report } from './port.ts';
+import type { Presence } from './presence.ts';
+import type { Lease, LeaseCommand, LeaseStep, SessionState } from './state.ts';
+
+type Claiming = Extract<LeaseStep, { kind: 'claim' | 'adopt' }>;
+type WithoutTicket<S> = S extends unknown ? Omit<S, 'ticket'> : never;
+
+/** A claim as its own session knows it. */
+export class OwnClaim {
+  readonly resource: string;
+  readonly ticket: number;
+  /** The log has the claim. */
+  readonly placed = Promise.withResolvers<void>();
+  /** Null if the claim has ended before it was granted. */
+  readonly granted = Promise.withResolvers<Lease | null>();
+  readonly ended = new AbortController();
+  isPlaced = false;
+  /** The lease of the resource when it was last read, whoever held it. */
+  seen: Lease | null = null;
+
+  constructor(resource: string, ticket: number) {
+    this.resource = resource;
+    this.ticket = ticket;
+  }
+}
+
+interface Queued {
+  readonly step: LeaseStep;
+  readonly claim?: OwnClaim;
+  readonly stored?: () => void;
+}
+
+/** Waits until the nodes have the log up to an index. */
+interface Storing {
+  readonly index: number;
+  readonly done: () => void;
+  /** For a new holder: until when it waits for the nodes beyond the majority. */
+  readonly allUntilMs: number;
+}
+
+const stepsMax = 1000;
+const claimsMax = 20_000;
+/** If a command is not decided in this time, the next node is asked. */
+const askNextMs = 400;
+const lookMs = { first: 3, growth: 1.3, max: 100 };
+/** How often a session that waits for a lease looks whether its holder is gone. */
+const judgeEveryMs = 200;
+/** A node fences with what it has itself. So a new holder waits this long for the nodes that usually keep up. */
+const allWithinMs = 300;
+const goodbyeWithinMs = 1000;
+
+export class LeaseSession {
+  readonly presence: Presence;
+  /** Resolves when the links are closed. */
+  readonly closed: Promise<void>;
+  readonly #timers: LeaseTimers;
+  readonly #claims = new Map<number, OwnClaim>();
+  /** The claims that the log has, and that do not hold their lease. */
+  readonly #waiting = new Set<OwnClaim>();
+  readonly #queue: Queued[] = [];
+  #sent: {
+    readonly command: LeaseCommand;
+    readonly batch: readonly Queued[];
+    asked: number;
+    askAtMs: number;
+  } | null = null;
+  #storing: Storing[] = [];
+  /** Node -> an index that it did not reach in time. Nobody waits for it until it has. */
+  readonly #late = new Map<string, number>();
+  #state: SessionState | null = null;
+  /** Another session has changed a claim, and it is not known yet which one. */
+  #isTouched = false;
+  #index = 0;
+  #tickets = 0;
+  #commands = 0;
+  #pauseMs = lookMs.first;
+  #wake = new AbortController();
+  #judging: Promise<readonly string[]> | null = null;
+  #judgedAtMs = -Infinity;
+  #endings = 0;
+
+  constructor(presence: Presence, timers: LeaseTimers) {
+    this.presence = presence;
+    this.#timers = timers;
+    presence.over.addEventListener('abort', () => this.#endAll(), { once: true });
+    this.closed = this.#run();
+  }
+
+  get claims(): number {
+    return this.#claims.size;
+  }
+
+  /** Throws `lease_lost` if the session is over. */
+  claim(step: WithoutTicket<Claiming>): OwnClaim {
+    this.presence.over.throwIfAborted();
+    if (this.#claims.size >= claimsMax)
+      throw new PgquorumError('overloaded', `this process holds or waits for ${claimsMax} leases`);
+    const claim = new OwnClaim(step.resource, (this.#tickets += 1));
+    this.#claims.set(claim.ticket, claim);
+    this.#enqueue({ step: { ...step, ticket: claim.ticket }, claim });
+    return claim;
+  }
+
+  /** Ends a claim at once. Resolves when the nodes know that, or the session is over. */
+  async drop(claim: OwnClaim, why: string): Promise<void> {
+    if (claim.ended.signal.aborted) return;
+    this.#end(claim, new PgquorumError('lease_lost', why));
+    const unsent = this.#queue.findIndex((queued) => queued.claim === claim);
+    if (unsent >= 0) this.#queue.splice(unsent, 1);
+    else await this.send({ kind: 'drop', resource: claim.resource, ticket: claim.ticket });
+  }
+
+  /** Resolves when a majority of the nodes has the step, or the session is over. */
+  async send(step: Exclude<LeaseStep, Claiming>): Promise<void> {
+    const stored = new Promise<void>((resolve) => this.#enqueue({ step, stored: resolve }));
+    await orAfter(this.#timers, Infinity, stored, this.presence.over);
+  }
+
+  /** Proposes the end of all sessions that are gone, and returns their ids. Callers share one look. */
+  endGone(): Promise<readonly string[]> {
+    this.#judging ??= this.#judge().finally(() => (this.#judging = null));
+    return this.#judging;
+  }
+
+  close(): Promise<void> {
+    this.presence.end('the lease store was closed');
+    return this.closed;
+  }
+
+  async #judge(): Promise<readonly string[]> {
+    this.#judgedAtMs = this.#timers.now();
+    const sessions = await goneSessions(this.presence.links, this.presence.id);
+    if (sessions.length === 0) this.#endings = 0;
+    else {
+      void this.#propose(this.#ending(sessions), this.#endings++);
+      this.#hurry();
+    }
+    return sessions.map(({ id }) => id);
+  }
+
+  #ending(sessions: readonly SessionState[]): LeaseCommand {
+    return {
+      kind: 'end-sessions',
+      at: this.#timers.date(),
+      sessions: sessions.map(({ id, opened }) => ({ id, opened })),
+    };
+  }
+
+  #enqueue(queued: Queued): void {
+    this.#queue.push(queued);
+    if (this.#sent === null) this.#hurry();
+  }
+
+  #hurry(): void {
+    this.#pauseMs = lookMs.first;
+    this.#wake.abort();
+  }
+
+  async #run(): Promise<void> {
+    const { presence } = this;
+    try {
+      while (presence.isAlive()) {
+        this.#wake = new AbortController();
+        const beganMs = this.#timers.now();
+        this.#sendNext();
+        if (this.#waiting.size > 0 && beganMs >= this.#judgedAtMs + judgeEveryMs) void this.endGone();
+        await this.#look();
+        this.#tellStored();
+        if (this.#sent === null && this.#queue.length > 0) continue;
+        const isBusy =
+          this.#sent !== null || this.#isTouched || this.#storing.length + this.#waiting.size > 0;
+        const beatMs = beganMs + presence.ttlMs / 4 - this.#timers.now();
+        await pauseOn(this.#timers, Math.min(beatMs, isBusy ? this.#pauseMs : Infinity), this.#wake.signal);
+        this.#pauseMs = Math.min(lookMs.max, this.#pauseMs * lookMs.growth);
+      }
+      // Without this, the others would find out a moment later.
+      if (this.#state !== null)
+        await orAfter(this.#timers, goodbyeWithinMs, this.#propose(this.#ending([this.#state]), 0));
+    } finally {
+      presence.end('the session has failed');
+      await presence.links.close();
+    }
+  }
+
+  #sendNext(): void {
+    if (this.#sent === null && this.#queue.length > 0) {
+      const batch = this.#queue.splice(0, stepsMax);
+      const command: LeaseCommand = {
+        kind: 'lease-steps',
+        at: this.#timers.date(),
+        session: this.presence.id,
+        number: (this.#commands += 1),
+        steps: batch.map(({ step }) => step),
+      };
+      this.#sent = { command, batch, asked: 0, askAtMs: 0 };
+      this.#pauseMs = lookMs.first;
+    }
+    if (this.#sent === null || this.#timers.now() < this.#sent.askAtMs) return;
+    this.#sent.askAtMs = this.#timers.now() + askNextMs;
+    void this.#propose(this.#sent.command, this.#sent.asked++);
+  }
+
+  /** The first attempt goes to the leader, and further ones to each node in turn. */
+  async #propose(command: LeaseCommand, attempt: number): Promise<void> {
+    const { links, heard } = this.presence;
+    const votes = (member: number): number =>
+      [...heard.values()].filter(({ leader }) => leader === member).length;
+    const order = links.nodes
+      .filter(({ name }) => heard.has(name))
+      .toSorted((a, b) => votes(b.member) - votes(a.member));
+    if (order.length > 0)
+      await links.on(order[attempt % order.length]!.name, (link) => link.propose(command));
+  }
+
+  async #look(): Promise<void> {
+    const readsAll = this.#isTouched;
+    const claims = readsAll ? [...this.#claims.values()] : [...this.#waiting];
+    const resources = new Set(
+      [...claims, ...(this.#sent?.batch ?? []).map(({ step }) => step)].map((one) => one.resource),
+    );
+    const reports = await this.presence.read({ resources: [...resources], session: this.presence.id });
+    if (reports.size === 0 || !this.presence.isAlive()) return;
+    const report = newestReport(reports);
+    if (report.index < this.#index) return;
+    this.#index = report.index;
+    const { session } = report;
+    if (this.#state !== null && session?.opened !== this.#state.opened)
+      return this.presence.end('the other processes have found the connections of this one closed');
+    if (session === null) return;
+    this.#isTouched = !readsAll && session.touched !== (this.#state?.touched ?? 0);
+    if (this.#isTouched) this.#hurry();
+    this.#state = session;
+    if (this.#sent !== null && session.last === this.#commands) this.#noteDecided(this.#sent.batch);
+    this.#follow(report, resources);
+  }
+
+  #noteDecided(batch: readonly Queued[]): void {
+    this.#sent = null;
+    for (const { claim, stored } of batch) {
+      if (stored !== undefined) this.#storing.push({ index: this.#index, done: stored, allUntilMs: 0 });
+      if (claim === undefined || claim.ended.signal.aborted) continue;
+      claim.isPlaced = true;
+      claim.placed.resolve();
+      this.#waiting.add(claim);
+    }
+  }
+
+  /** Compares the claims for these resources with their leases. */
+  #follow(report: Report, resources: ReadonlySet<string>): void {
+    if (resources.size === 0) return;
+    const leases = new Map(report.leases.map((lease) => [lease.resource, lease]));
+    for (const claim of this.#claims.values()) {
+      if (!claim.isPlaced || !resources.has(claim.resource)) continue;
+      const lease = (claim.seen = leases.get(claim.resource) ?? null);
+      const isOwn = ({ session, ticket }: Pick<Lease, 'session' | 'ticket'>): boolean =>
+        session === this.presence.id && ticket === claim.ticket;
+      if (lease !== null && isOwn(lease)) {
+        if (!this.#waiting.delete(claim)) continue;
+        const done = (): void => claim.granted.resolve(lease);
+        this.#storing.push({ index: this.#index, done, allUntilMs: this.#timers.now() + allWithinMs });
+        this.#pauseMs = lookMs.first;
+      } else if (lease?.waiting.some(isOwn) !== true)
+        this.#end(
+          claim,
+          new PgquorumError('lease_lost', `the lease of ${claim.resource} was released or handed over`),
+        );
+    }
+  }
+
+  #tellStored(): void {
+    if (!this.presence.isAlive()) return;
+    const { links, heard } = this.presence;
+    this.#storing = this.#storing.filter(({ index, done, allUntilMs }) => {
+      if (!links.isMajority((name) => (heard.get(name)?.index ?? 0) >= index)) return true;
+      const behind = [...heard].filter(
+        ([name, has]) => has.index < index && has.index >= (this.#late.get(name) ?? 0),
+      );
+      if (behind.length > 0 && this.#timers.now() < allUntilMs) return true;
+      if (allUntilMs > 0) for (const [name] of behind) this.#late.set(name, index);
+      done();
+      return false;
+    });
+  }
+
+  #end(claim: OwnClaim, reason: unknown): void {
+    this.#claims.delete(claim.ticket);
+    this.#waiting.delete(claim);
+    claim.placed.resolve();
+    claim.granted.resolve(null);
+    claim.ended.abort(reason);
+  }
+
+  #endAll(): void {
+    for (const claim of this.#claims.values()) this.#end(claim, this.presence.over.reason);
+    this.#wake.abort();
+  }
+}

@@ -1,0 +1,218 @@
+/**
+ * Who holds which lease. This is a state machine of the Raft log, beside the topology. Pure.
+ *
+ * A session (session.ts) has one command on its way at a time, and numbers its commands. So a command counts once,
+ * however often it is in the log. The state does not know whether a session is alive: advisory locks tell that
+ * (gone.ts), and then a command ends the session.
+ */
+import { shardLeasePrefix } from '../../collections/writers.ts';
+import { unreachable } from '../../platform/errors/error.ts';
+
+/** The wish of one holder to have one resource. */
+export interface Claim {
+  /** The name that the holder has given itself. */
+  readonly holder: string;
+  /** The session that keeps the claim alive. */
+  readonly session: string;
+  /** Tells the claims of one session apart. */
+  readonly ticket: number;
+  readonly ttlMs: number;
+  /** Names the request of a client, so that a repeat of it finds its own lease. */
+  readonly request?: string | undefined;
+}
+
+/** The holders of a shard's lease that have handed it to each other, with all their writes (writers/changing.pg.ts). */
+export interface Line {
+  /** The epoch of the first of them. */
+  readonly epoch: number;
+  /** Counts the lines of the cluster. The versions of rows have it (collections/epoch.ts). */
+  readonly number: number;
+}
+
+export interface Lease extends Claim {
+  readonly resource: string;
+  /** The index of the command that granted it. */
+  readonly epoch: number;
+  /** By the clock of the process that proposed that command. It is only shown. */
+  readonly since: string;
+  /** The first of them gets the lease next. */
+  readonly waiting: readonly Claim[];
+  readonly line: Line | null;
+}
+
+export interface SessionState {
+  /** The key of its advisory lock. */
+  readonly id: string;
+  /** The index of its first command. */
+  readonly opened: number;
+  /** The number of its last command. */
+  readonly last: number;
+  /** The index at which a command of another session has last given it a lease, or taken one. */
+  readonly touched: number;
+}
+
+export interface LeaseState {
+  /** The place of the last command in the log that has changed something. */
+  readonly index: number;
+  /** The number of the last line. */
+  readonly lines: number;
+  /** By resource. A free resource has no entry. */
+  readonly leases: ReadonlyMap<string, Lease>;
+  readonly sessions: ReadonlyMap<string, SessionState>;
+}
+
+export const noLeases: LeaseState = { index: 0, lines: 0, leases: new Map(), sessions: new Map() };
+
+export type LeaseStep = { readonly resource: string } & (
+  | ({ readonly kind: 'claim'; readonly waits: boolean } & Omit<Claim, 'session'>)
+  /** Withdraws a claim of this session, whether it holds the lease or waits. */
+  | { readonly kind: 'drop'; readonly ticket: number }
+  /** This session keeps the lease alive from now on. Holder and epoch stay. */
+  | { readonly kind: 'adopt'; readonly epoch: number; readonly ticket: number }
+  | { readonly kind: 'release'; readonly epoch: number }
+  /** Does nothing unless `to` waits for the lease. */
+  | { readonly kind: 'transfer'; readonly epoch: number; readonly to: string }
+);
+
+export type LeaseCommand = { readonly at: string } & (
+  | {
+      readonly kind: 'lease-steps';
+      readonly session: string;
+      readonly number: number;
+      readonly steps: readonly LeaseStep[];
+    }
+  | { readonly kind: 'end-sessions'; readonly sessions: readonly Pick<SessionState, 'id' | 'opened'>[] }
+);
+
+export const isLeaseCommand = (entry: object): entry is LeaseCommand => 'kind' in entry;
+
+/** The resources of pgquorum itself begin with this. */
+export const ownPrefix = 'pgquorum:';
+
+/** Every change of a lease writes all its claims. */
+export const waitingMax = 256;
+
+export function decideLeases(state: LeaseState, command: LeaseCommand, index: number): LeaseState {
+  if (command.kind === 'end-sessions') {
+    const ids = command.sessions.flatMap(({ id, opened }) =>
+      state.sessions.get(id)?.opened === opened ? id : [],
+    );
+    if (ids.length === 0) return state;
+    const next = new NextState(state, command, index);
+    for (const id of ids) next.sessions.delete(id);
+    for (const lease of state.leases.values()) next.withdraw(lease, ({ session }) => ids.includes(session));
+    return next.state;
+  }
+  const { session: id, number, steps } = command;
+  const before = state.sessions.get(id) ?? { id, opened: index, last: 0, touched: 0 };
+  if (number <= before.last) return state;
+  const next = new NextState(state, command, index);
+  for (const step of steps) next.take(step, id);
+  next.sessions.set(id, { ...before, last: number });
+  return next.state;
+}
+
+const claimOf = ({ holder, session, ticket, ttlMs, request }: Claim): Claim => ({
+  holder,
+  session,
+  ticket,
+  ttlMs,
+  ...(request === undefined ? {} : { request }),
+});
+
+/** The state while one command changes it. */
+class NextState {
+  readonly sessions: Map<string, SessionState>;
+  readonly #leases: Map<string, Lease>;
+  readonly #newLine: Line;
+  readonly #at: string;
+  readonly #index: number;
+  #lines: number;
+
+  constructor(before: LeaseState, { at }: LeaseCommand, index: number) {
+    this.sessions = new Map(before.sessions);
+    this.#leases = new Map(before.leases);
+    this.#lines = before.lines;
+    this.#newLine = { epoch: index, number: before.lines + 1 };
+    this.#at = at;
+    this.#index = index;
+  }
+
+  get state(): LeaseState {
+    return { index: this.#index, lines: this.#lines, leases: this.#leases, sessions: this.sessions };
+  }
+
+  take(step: LeaseStep, session: string): void {
+    const lease = this.#leases.get(step.resource);
+    if (step.kind === 'claim') {
+      const claim = claimOf({ ...step, session });
+      if (lease === undefined) this.#grant(step.resource, [claim]);
+      else if (step.waits && lease.waiting.length < waitingMax)
+        this.#leases.set(step.resource, { ...lease, waiting: [...lease.waiting, claim] });
+      return;
+    }
+    if (lease === undefined || (step.kind !== 'drop' && step.epoch !== lease.epoch)) return;
+    switch (step.kind) {
+      case 'drop':
+        return this.withdraw(lease, (claim) => claim.session === session && claim.ticket === step.ticket);
+      case 'release':
+        return this.withdraw(lease, (claim) => claim === lease);
+      case 'adopt':
+        this.#touch(lease);
+        this.#leases.set(lease.resource, { ...lease, session, ticket: step.ticket });
+        return;
+      case 'transfer': {
+        const next = lease.waiting.find(({ holder }) => holder === step.to);
+        if (next === undefined) return;
+        this.#touch(lease);
+        return this.#grant(
+          lease.resource,
+          [next, ...lease.waiting.filter((one) => one !== next)],
+          lease.line,
+        );
+      }
+      default:
+        return unreachable(step);
+    }
+  }
+
+  /** Removes claims. If the holder is among them, the first one that waits gets the lease. */
+  withdraw(lease: Lease, isMeant: (claim: Claim) => boolean): void {
+    const waiting = lease.waiting.filter((claim) => !isMeant(claim));
+    if (isMeant(lease)) {
+      this.#touch(lease);
+      this.#grant(lease.resource, waiting);
+    } else if (waiting.length < lease.waiting.length) this.#leases.set(lease.resource, { ...lease, waiting });
+  }
+
+  #grant(resource: string, [first, ...waiting]: readonly Claim[], handed: Line | null = null): void {
+    if (first === undefined) return void this.#leases.delete(resource);
+    const line = resource.startsWith(shardLeasePrefix) ? (handed ?? this.#newLine) : null;
+    this.#lines = Math.max(this.#lines, line?.number ?? 0);
+    this.#touch(first);
+    this.#leases.set(resource, { ...first, resource, epoch: this.#index, since: this.#at, waiting, line });
+  }
+
+  #touch({ session: id }: Claim): void {
+    const session = this.sessions.get(id);
+    if (session !== undefined) this.sessions.set(id, { ...session, touched: this.#index });
+  }
+}
+
+/** The state as JSON, for snapshots. */
+export interface StoredLeases extends Pick<LeaseState, 'index' | 'lines'> {
+  readonly leases: readonly Lease[];
+  readonly sessions: readonly SessionState[];
+}
+
+export const storedLeases = (state: LeaseState): StoredLeases => ({
+  ...state,
+  leases: [...state.leases.values()],
+  sessions: [...state.sessions.values()],
+});
+
+export const restoredLeases = (stored: StoredLeases): LeaseState => ({
+  ...stored,
+  leases: new Map(stored.leases.map((lease) => [lease.resource, lease])),
+  sessions: new Map(stored.sessions.map((session) => [session.id, session])),
+});

@@ -1,0 +1,252 @@
+-- Leases: who holds what, and the checks that keep an earlier holder from writing.
+--
+-- The Raft member of this node writes pgquorum.lease and pgquorum.lease_session when it applies the log.
+
+create table pgquorum.lease (
+  resource text collate "C" not null,
+  holder text collate "C" not null,
+  epoch bigint not null,
+  details jsonb not null,
+  constraint lease_pkey primary key (resource)
+) with (fillfactor = 70);
+comment on table pgquorum.lease is 'The leases of the cluster. A free resource has no row.';
+comment on column pgquorum.lease.epoch is 'The place in the Raft log of the command that granted the lease.';
+comment on column pgquorum.lease.details is
+  'Since when it is held, by which session, and who waits for it (libs/core/src/cluster/leases/state.ts).';
+
+create table pgquorum.lease_session (
+  id bigint not null,
+  opened bigint not null,
+  last bigint not null,
+  touched bigint not null,
+  constraint lease_session_pkey primary key (id)
+) with (fillfactor = 50);
+comment on table pgquorum.lease_session is 'The processes that hold leases or wait for them.';
+comment on column pgquorum.lease_session.id is 'The key of the advisory lock that the process holds on every node.';
+
+-- Fences
+--
+-- A transaction checks its leases twice: at once, and again when it commits. From the second check until the end of the
+-- commit it shares a turn. A change of holder takes that turn alone. So nothing commits under an old epoch after this
+-- node has the new one, and a transaction that stays open does not delay the next holder.
+-- ---------------------------------------------------------------------------------------------------------------------
+
+create function pgquorum.lease_turn_key() returns bigint
+  language sql immutable parallel safe
+  return hashtextextended('pgquorum leases', 0);
+comment on function pgquorum.lease_turn_key() is 'The key of the advisory lock that is the turn.';
+
+create function pgquorum.take_turn(lock_key bigint, within_ms integer) returns boolean
+  language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = 0 as $$
+begin
+  perform set_config('lock_timeout', within_ms::text, true);
+  perform pg_advisory_xact_lock(lock_key);
+  return true;
+exception when lock_not_available then
+  return false;
+end
+$$;
+comment on function pgquorum.take_turn(bigint, integer) is
+  'Waits for those that share this advisory lock, and makes later ones wait. False if that takes too long.';
+
+create function pgquorum.take_lease_turn() returns boolean
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  failed_at timestamptz := nullif(current_setting('pgquorum.turn_failed_at', true), '');
+  -- Any role can keep the turn. That must not cost the Raft member a second for each command.
+  is_kept boolean := coalesce(failed_at > clock_timestamp() - interval '1 minute', false);
+begin
+  if not pgquorum.take_turn(pgquorum.lease_turn_key(), case when is_kept then 20 else 1000 end) then
+    perform set_config('pgquorum.turn_failed_at', clock_timestamp()::text, false);
+  end if;
+  return true;
+end
+$$;
+comment on function pgquorum.take_lease_turn() is 'For a change of holder. Continues without the turn after a second.';
+
+create function pgquorum.check_leases(resources text[], epochs bigint[]) returns bigint
+  language plpgsql set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan as $$
+declare
+  known record;
+begin
+  select t.name, t.lease_index, t.current_since = pg_postmaster_start_time() as is_current, w.resource, w.epoch,
+      w.newer, w.holder
+    into known from pgquorum.topology t left join (
+      select w.resource, w.epoch, l.epoch as newer, l.holder from unnest(resources, epochs) w(resource, epoch)
+        left join lateral (select l.epoch, l.holder from pgquorum.lease l where l.resource = w.resource offset 0) l
+        on true
+      where l.epoch is distinct from w.epoch limit 1
+    ) w on true;
+  if known.resource is not null and known.epoch <= known.lease_index then
+    if starts_with(known.resource, 'pgquorum:shard:') then
+      raise exception 'this node no longer writes %', known.resource using errcode = 'PQ022',
+        hint = 'Repeat the transaction on the node that writes the shard now, or through the gateway.';
+    end if;
+    raise exception 'the lease of % is not held with epoch %', known.resource, known.epoch using errcode = 'PQ040',
+      detail = coalesce(known.holder || ' holds it with epoch ' || known.newer || '.', 'Nobody holds it.'),
+      hint = 'Stop the work that needs the lease, or acquire the lease again.';
+  end if;
+  if known.resource is not null then
+    raise exception 'node % does not know epoch % of the lease of %', known.name, known.epoch, known.resource
+      using errcode = 'PQ041', hint = 'If the lease was granted just now, try again, or use another node.';
+  end if;
+  if known.is_current is not true then
+    raise exception 'node % has not caught up with the leases since its server started', known.name
+      using errcode = 'PQ042', hint = 'Try again, or use another node. The node needs its replicator to catch up.';
+  end if;
+  -- An old snapshot does not show a new holder. Locking the row fails then. The lock is given back at once.
+  if current_setting('transaction_isolation') <> 'read committed' and not current_setting('transaction_read_only')::boolean
+  then
+    begin
+      perform from pgquorum.lease l where l.resource = any (resources) for share;
+      raise sqlstate 'PQ000';
+    exception when sqlstate 'PQ000' then
+      return null;
+    end;
+  end if;
+  return known.lease_index;
+end
+$$;
+comment on function pgquorum.check_leases(text[], bigint[]) is
+  'Raises an error unless this node has these leases with these epochs. Returns the index of its leases, or null if the'
+  ' transaction cannot see newer ones.';
+revoke execute on function pgquorum.check_leases(text[], bigint[]) from public;
+
+create unlogged table pgquorum.fenced (resources text[] collate "C" not null, epochs bigint[] not null, index bigint);
+comment on table pgquorum.fenced is 'Always empty. Inserting a row makes a transaction check these leases at its commit.';
+
+create function pgquorum.fence_commit() returns trigger
+  language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+begin
+  perform pgquorum.share_turn(pgquorum.lease_turn_key());
+  if new.index is distinct from (select t.lease_index from pgquorum.topology t) then
+    perform pgquorum.check_leases(new.resources, new.epochs);
+  end if;
+  return null;
+end
+$$;
+comment on function pgquorum.fence_commit() is 'The second check of a fence.';
+revoke execute on function pgquorum.fence_commit() from public;
+create constraint trigger fence_commit after insert on pgquorum.fenced deferrable initially deferred
+  for each row execute function pgquorum.fence_commit();
+alter table pgquorum.fenced enable always trigger fence_commit;
+
+create function pgquorum.fence_all(resources text[], epochs bigint[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+  set plan_cache_mode = force_generic_plan as $$
+declare
+  checked bigint := pgquorum.check_leases(resources, epochs);
+  place tid;
+begin
+  if current_setting('transaction_read_only')::boolean then return; end if;
+  insert into pgquorum.fenced (resources, epochs, index) values (resources, epochs, checked) returning ctid into place;
+  delete from pgquorum.fenced f where f.ctid = place;
+end
+$$;
+comment on function pgquorum.fence_all(text[], bigint[]) is 'Like pgquorum.fence, for many leases.';
+revoke execute on function pgquorum.fence_all(text[], bigint[]) from public;
+
+create function pgquorum.fence(resource text, epoch bigint) returns void
+  language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+begin
+  if resource is null or epoch is null then
+    raise exception 'pgquorum.fence needs a resource and an epoch' using errcode = 'null_value_not_allowed';
+  end if;
+  perform pgquorum.fence_all(array[resource], array[epoch]);
+end
+$$;
+comment on function pgquorum.fence(text, bigint) is
+  'Call this in a transaction that needs a lease. It raises an error unless the lease is held with this epoch, and so'
+  ' does the commit. It asks only this node.';
+
+-- Leased collections: one node writes each shard
+-- ---------------------------------------------------------------------------------------------------------------------
+
+create unlogged table pgquorum.shard_writer (
+  collection text collate "C" not null,
+  shard integer not null,
+  resource text collate "C" not null,
+  epoch bigint not null,
+  line bigint not null,
+  version_epoch bigint not null,
+  started timestamptz not null default pg_postmaster_start_time(),
+  constraint shard_writer_pkey primary key (collection, shard)
+);
+comment on table pgquorum.shard_writer is
+  'The shards of leased collections that are open for writes on this node. A row counts only while the node has the'
+  ' lease with this epoch, and until the server stops.';
+comment on column pgquorum.shard_writer.line is 'The epoch since which the shard was only handed over in order.';
+comment on column pgquorum.shard_writer.version_epoch is 'The epoch that versions get when they are written here.';
+
+create function pgquorum.writer_turn_key(of_collection text) returns bigint
+  language sql immutable strict parallel safe
+  return hashtextextended('pgquorum writers of ' || of_collection, 0);
+comment on function pgquorum.writer_turn_key(text) is
+  'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
+
+create function pgquorum.refuse_other_writer(of_collection text, of_shard integer) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  writer text;
+begin
+  select l.holder into writer from pgquorum.lease l, pgquorum.carried_out c, pgquorum.topology t
+    where c.collection = of_collection and l.holder <> t.name
+      and l.resource = format('pgquorum:shard:%s:%s:%s', of_collection, c.epoch, of_shard);
+  if found then
+    raise exception 'shard % of collection % is written on node %', of_shard, of_collection, writer
+      using errcode = 'PQ022', hint = format('Write on node %s, or through the gateway.', writer);
+  end if;
+  raise exception 'shard % of collection % is changing its writer', of_shard, of_collection
+    using errcode = 'PQ022', hint = 'Try again in a moment, or write through the gateway, which waits.';
+end
+$$;
+comment on function pgquorum.refuse_other_writer(text, integer) is 'Raises the error that names the writer of a shard.';
+
+create function pgquorum.write_shards(of_collection text, wanted integer[]) returns bigint
+  language plpgsql set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan as $$
+declare
+  open record;
+begin
+  if wanted is null then return 0; end if;
+  perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
+  select array_agg(o.resource) as resources, array_agg(o.epoch) as epochs, max(o.version_epoch) as version_epoch,
+      min(w.shard) filter (where o.epoch is null) as elsewhere
+    into open from unnest(wanted) w(shard) left join lateral (
+      select o.resource, o.epoch, o.version_epoch from pgquorum.shard_writer o
+      where o.collection = of_collection and o.shard = w.shard and o.started = pg_postmaster_start_time() offset 0
+    ) o on true;
+  if open.elsewhere is not null then perform pgquorum.refuse_other_writer(of_collection, open.elsewhere); end if;
+  -- As in check_leases: an old snapshot does not show that a shard was closed.
+  if current_setting('transaction_isolation') <> 'read committed' then
+    begin
+      perform from pgquorum.shard_writer o where o.collection = of_collection and o.shard = any (wanted) for share;
+      raise sqlstate 'PQ000';
+    exception when sqlstate 'PQ000' then
+      null;
+    end;
+  end if;
+  perform pgquorum.fence_all(open.resources, open.epochs);
+  return open.version_epoch;
+end
+$$;
+comment on function pgquorum.write_shards(text, integer[]) is
+  'Called by the triggers of leased collections. Raises an error unless this node writes all these shards, and so does'
+  ' the commit. Returns the epoch for the new versions.';
+revoke execute on function pgquorum.write_shards(text, integer[]) from public;
+
+create function pgquorum.check_writer(of_collection text, wanted integer[], lines bigint[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
+  if exists (
+    select from unnest(wanted, lines) w(shard, line) where not exists (
+      select from pgquorum.shard_writer o where o.collection = of_collection and o.shard = w.shard and o.line = w.line
+        and o.started = pg_postmaster_start_time() offset 0
+    )
+  ) then
+    raise exception 'this node is not the writer that the request expects' using errcode = 'PQ022';
+  end if;
+end
+$$;
+comment on function pgquorum.check_writer(text, integer[], bigint[]) is
+  'For the gateway, before it reads or writes a row of a leased collection.';
