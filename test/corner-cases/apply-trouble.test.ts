@@ -203,6 +203,28 @@ const replay = (batches: readonly LogBatch[], origin: NodeNumber): ChangeLogRead
   close: () => Promise.resolve(),
 });
 
+test('changes of a dropped collection do not pause a successor that has other columns', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using reading = await SlotReading.start(cluster);
+  await cluster.query(0, `insert into docs select 'old' || i, '[1,2,3]' from generate_series(1, 5) i`);
+  await reading.until('the old rows', ({ writes }) => writes.length === 5);
+  await dropCollection({ nodes: cluster.nodes.map(({ address }) => address), name: 'docs' });
+  await cluster.create('docs', { vectorType: 'halfvec' });
+  await cluster.query(0, `insert into docs values ('new', '[1,2,3]')`);
+  await reading.until('the new row', ({ writes }) => writes.length === 6);
+  await reading.stop();
+  cluster.edge(0, 1, {
+    openReader: () => Promise.resolve(replay(reading.batches, cluster.nodes[0]!.number)),
+  });
+  await eventually('all of it was taken', async () => {
+    const sql = 'select from pgquorum.progress having min(position) >= $1';
+    return (await cluster.query(1, sql, [String(reading.position)])).length === 1;
+  });
+  expect(await pauses(cluster)).toEqual([]);
+  expect(await parked(cluster)).toBe(0);
+  expect(await ids(cluster, 1, 'docs')).toEqual(['new']);
+});
+
 test('changes of a collection that was dropped meanwhile stop nothing, and never reach its successor', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['docs', 'others'] });
   const addresses = cluster.nodes.map((node) => node.address);

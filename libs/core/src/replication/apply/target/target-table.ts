@@ -37,6 +37,8 @@ export type Missing =
 
 export interface TargetTable extends StampedTable {
   readonly columns: readonly TargetColumn[];
+  /** The epoch of the collection that has these columns: see collections/epoch.ts. */
+  readonly epoch: number;
   /** See columnsMarkSql. */
   readonly columnsMark: string;
   /** Whether rows can be added by `copy`. */

@@ -8,6 +8,7 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 import type { RowImage, TableImage } from '../../../model/changes/change.ts';
 import type { RangePartitioning } from '../../../model/placement/partitioning.ts';
 import { columnsMarkSql } from '../../../collections/columns-mark.ts';
+import { epochSql } from '../../../collections/epoch.ts';
 import { baseTypeNameSql, namesObjectsSql } from '../../../collections/type-name.ts';
 import { whenMissing } from '../transaction/missing-column.ts';
 import type { TargetColumn, TargetTable } from './target-table.ts';
@@ -26,6 +27,7 @@ interface TableRow {
   other_unique: boolean;
   keeps_siblings: boolean;
   updated_at: string | null;
+  epoch: number;
   columns_mark: string;
   columns:
     | {
@@ -46,7 +48,7 @@ interface TableRow {
 
 /** A collection's table on this node, with its columns. */
 const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
-  c.definition -> 'partitioning' as partitioning,
+  c.definition -> 'partitioning' as partitioning, ${epochSql('c.name')}::float8 as epoch,
     r.relkind in ('r', 'p') and not row_security_active(r.oid) as copyable,
      (select count(*) > 1 from pg_index i where i.indrelid = r.oid and i.indisunique and i.indpred is null
      and i.indexprs is null) as other_unique, ${columnsMarkSql('r.oid')} as columns_mark,
@@ -136,6 +138,7 @@ export class TargetCatalog {
         type: columns.find((column) => column.name === name)!.sqlType,
       })),
       columns,
+      epoch: row.epoch,
       columnsMark: row.columns_mark,
       copyable: row.copyable,
       otherUnique: row.other_unique,

@@ -202,11 +202,16 @@ async function worksOf(
   writing: RowWriting,
 ): Promise<CollectionWork[]> {
   const works: CollectionWork[] = [];
-  for (const [collection, changes] of Map.groupBy(request.changes, (change) => change.collection)) {
-    const table = await (request.refusesDropped === true
-      ? session.catalog.table(collection)
-      : findTable(session, collection, changes));
+  const skipsDropped = request.refusesDropped !== true;
+  for (const [collection, given] of Map.groupBy(request.changes, (change) => change.collection)) {
+    const table = await (skipsDropped
+      ? findTable(session, collection, given)
+      : session.catalog.table(collection));
     if (table === null) continue;
+    // A dropped collection may have had other columns, keys and shards, so its changes must not be compared with this
+    // table. The definition may be out of date: CollectionWork checks the epoch again under its locks.
+    const changes = skipsDropped ? given.filter((change) => epochOf(change) >= BigInt(table.epoch)) : given;
+    if (changes.length === 0) continue;
     works.push(
       new CollectionWork(session, table, changes, {
         writing,
@@ -234,13 +239,13 @@ async function findTable(
   } catch (cause) {
     if (!(cause instanceof PgquorumError) || cause.code !== 'schema_drift') throw cause;
     const epoch = await readEpoch(session, collection);
-    const versions = changes.map((change) =>
-      change.kind === 'write' ? change.version : change.record.loser,
-    );
-    if (versions.every((version) => collectionEpochOf(version) < epoch)) return null;
-    throw cause;
+if (changes.every((change) => epochOf(change) < epoch)) return null;
+throw cause;
   }
 }
+
+const epochOf = (change: DataChange): bigint =>
+  collectionEpochOf(change.kind === 'write' ? change.version : change.record.loser);
 
 /**
  * Returns false if the driver refused to send a statement. The server does not know of it and would commit the others.
