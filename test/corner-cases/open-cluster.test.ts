@@ -2,12 +2,13 @@
  * Opens an existing cluster while a node stops and returns. A process that starts then must work with the available
  * nodes. A node that was removed as lost must be told so when it returns.
  */
-import { expect, test } from '@jest/globals';
+import { describe, expect, test } from '@jest/globals';
 import { readMembers } from '#core/cluster/membership/members.pg.ts';
 import { refuseAnswering } from '#core/cluster/membership/removable.pg.ts';
 import { watchReturned } from '#core/cluster/membership/returned.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.process.ts';
-import { foundTestCluster } from '#testing/cluster.pg.ts';
+import type { NodeAddress } from '#core/platform/config/settings.ts';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
@@ -15,6 +16,7 @@ import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
+import { confirming } from '../integration/identity/confirming.ts';
 import { settingsFor, startGateway } from '../integration/gateway-fixture.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
@@ -245,6 +247,63 @@ test('the old database of a node that has left does not take the place of a new 
   expect(await openCluster({ ...opening, nodes: [first!, second!] })).toMatchObject({
     nodes: [{ number: 1 }, { number: 5 }],
     unreachable: [{ name: 'n2', problem: expect.stringContaining('a removed node') }],
+  });
+});
+
+describe('a new node with the name and the address of a node that has left', () => {
+  const insert = `insert into docs (id, embedding) values ('k', '[1,2,3]')`;
+
+  /** `before` is what n1 knew of the members between the removal and the addition. */
+  async function replaceSecond(cluster: TestCluster, url: string) {
+    const [first, second] = cluster.nodes.map(({ address }) => address);
+    await using store = new TopologyStore([first!]);
+    await store.decide({ kind: 'begin-removal', name: 'n2', lost: false, job: 'a job' });
+    await store.untilNoVoter(2);
+    await store.decide({ kind: 'remove-node', name: 'n2', job: 'a job' });
+    const before = await readMembers(await cluster.client(0));
+    const address = { ...second!, url };
+    await cluster.dropSlot(1, edgeSlot(cluster.cluster, cluster.nodes[1]!.number, cluster.nodes[0]!.number));
+    await foundCluster({ cluster: cluster.cluster, log: 'wal', nodes: [first!, address], adding: 'n2' });
+    return { address, before };
+  }
+
+  test('is not closed by a process that knows only of the removal', async () => {
+    await using cluster = await foundTestCluster({ collections: ['docs'] });
+    await using fresh = await freshNodes({ count: 1 });
+    const { address, before } = await replaceSecond(cluster, fresh.nodes[0]!.url);
+    const lookAt = async (place: NodeAddress): Promise<void> => {
+      const end = new AbortController();
+      let rounds = 0;
+      const known = () => {
+        if ((rounds += 1) > 1) end.abort();
+        return before;
+      };
+      await watchReturned(
+        { listed: [place], members: [cluster.nodes[0]!.address], known, cluster: cluster.cluster, logger },
+        { everyMs: 10, signal: end.signal },
+      );
+    };
+    await lookAt(address);
+    await query(fresh.nodes[0]!, insert);
+    // The old database is still closed.
+    await lookAt(cluster.nodes[1]!.address);
+    await expect(cluster.query(1, insert)).rejects.toMatchObject({ code: 'PQ013' });
+  });
+
+  test('is not closed because a peer knows only of the removal', async () => {
+    await using cluster = await foundTestCluster({ collections: ['docs'] });
+    await using fresh = await freshNodes({ count: 1 });
+    const { address } = await replaceSecond(cluster, fresh.nodes[0]!.url);
+    // A new node gets its identity before its peers are told of it.
+    await cluster.query(0, `delete from pgquorum.member where name = 'n2' and not retired`);
+    {
+      await using _ = confirming({ ...cluster.nodes[1]!, address }, [cluster.nodes[0]!]);
+      await eventually('the peer was asked', async () => {
+        const sql = 'select from pgquorum.node where identity_problem is not null';
+        return (await query(fresh.nodes[0]!, sql)).length === 1;
+      });
+    }
+    await query(fresh.nodes[0]!, insert);
   });
 });
 

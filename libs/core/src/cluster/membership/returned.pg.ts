@@ -4,6 +4,9 @@
  * only this node learn that it is not a member. A node that left normally has no schema any more, and is not touched.
  *
  * This looks at the address in the settings, and at the address that the members used when the node was declared lost.
+ *
+ * A new node may have the name and the address of one that has left, and this process may not have heard of it yet. So
+ * the number in the database decides. Only the name of a lost node is never used again.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -14,7 +17,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { isConnectionError } from '../../postgres/sqlstate.ts';
 import { decideOn } from '../control/store.pg.ts';
 import { closeNode } from './close.pg.ts';
-import type { MemberRow } from './members.ts';
+import { isLost, isRemovedNumber, type MemberRow } from './members.ts';
 import { openAddress } from './sealed-address.ts';
 
 const connection = { application: 'pgquorum membership', connectTimeoutMs: 2000, answerWithinMs: 10_000 };
@@ -38,10 +41,11 @@ export async function watchReturned(options: ReturnedOptions, turns: Turns): Pro
   const { listed, members, cluster, logger } = options;
   const told = new Set<string>();
   await every(turns, async () => {
-    const lost = lostPlaces(await options.known(), members);
+    const known = await options.known();
+    const lost = lostPlaces(known, members);
     const places = [...listed, ...lost].filter(({ name }) => !told.has(name));
     for (const place of places)
-      if (!told.has(place.name) && (await tellReturned(place, cluster))) {
+      if (!told.has(place.name) && (await tellReturned(place, cluster, known))) {
         told.add(place.name);
 
         logger.error(
@@ -74,19 +78,20 @@ export async function closeReturned(client: pg.Client, name: string): Promise<vo
   await client.query('update pgquorum.member set retired = true where name = $1', [name]);
 }
 
-/** Returns false if the node does not answer, or if the database is not a node of the cluster any more. */
-async function tellReturned(node: Place, cluster: string): Promise<boolean> {
+/** Returns false if the node does not answer, or if the database is not that of the removed node. */
+async function tellReturned(node: Place, cluster: string, known: readonly MemberRow[]): Promise<boolean> {
   try {
     return await withConnection(node, connection, async (client) => {
       const { rows } = await client.query<{ can: boolean }>(
         `select to_regclass('pgquorum.node') is not null as can`,
       );
       if (!rows[0]!.can) return false;
-      const found = await client.query('select from pgquorum.node where name = $1 and cluster = $2', [
-        node.name,
-        cluster,
-      ]);
-      if (found.rowCount === 0) return false;
+      const found = await client.query<{ number: number }>(
+        'select number from pgquorum.node where name = $1 and cluster = $2',
+        [node.name, cluster],
+      );
+      const number = found.rows[0]?.number;
+      if (number === undefined || !(isRemovedNumber(number, known) || isLost(node.name, known))) return false;
       await closeReturned(client, node.name);
       return true;
     });

@@ -169,7 +169,8 @@ class IdentityWatch {
     const known = await this.#ask(own);
     await this.#adopt([...known.values()].filter(({ number }) => !own.known.includes(number)));
     if (own.former !== null) return this.#finish(client, own, signal);
-    if ([...known.values()].some(({ removed }) => removed)) return this.#removed(client, own);
+    const removers = [...known.values()].filter(({ removed }) => removed);
+    if (removers.length > 0) return this.#removed(client, own, removers);
     const memories = [...known].map(([peer, facts]) => memoryOf(peer, facts));
     const local = await localOf(client, own, memories);
     const verdict = judge(local, memories, { peers: peers.length, aliveMs });
@@ -214,12 +215,14 @@ class IdentityWatch {
    * The other nodes have removed this node. Another number would not make it a member again, whether or not a new node
    * has its name now.
    */
-  async #removed(client: pg.Client, own: PeerIdentity): Promise<void> {
+  async #removed(client: pg.Client, own: PeerIdentity, peers: readonly PeerFacts[]): Promise<void> {
     const { node, onRenumbered } = this.#options;
     const problem = 'the other nodes have removed this node from the cluster';
     const isNode = own.number === (node.number as number);
+    // If no peer has retired this number, the database may be a new node of which these peers have not heard yet.
+    const isOld = peers.some(({ retired }) => retired);
     // A new node has the name of this one, so only this loop still reaches the old database.
-    if (!isNode && this.#problem !== problem)
+    if (!isNode && isOld && this.#problem !== problem)
       await this.#patiently((patient) => closeReturned(patient, node.name));
     await this.#trouble(client, problem);
     if (isNode) onRenumbered();
