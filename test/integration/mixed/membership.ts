@@ -54,7 +54,11 @@ export async function comeAndGo(options: ComingAndGoing): Promise<void> {
   options.startWriters();
 }
 
-async function until(what: string, signal: AbortSignal, look: () => Promise<Look>): Promise<void> {
+async function until(
+  what: string,
+  { scene, signal }: ComingAndGoing,
+  look: () => Promise<Look>,
+): Promise<void> {
   let sign = '';
   for (let at = performance.now(); ;) {
     signal.throwIfAborted();
@@ -63,17 +67,16 @@ async function until(what: string, signal: AbortSignal, look: () => Promise<Look
     if (seen.sign !== sign) at = performance.now();
     sign = seen.sign;
     if (performance.now() - at > stuckMs)
-      throw new Error(`${what}: nothing has changed for ${stuckMs} ms: ${sign}`);
+      throw new Error(
+        [`${what}: nothing has changed for ${stuckMs} ms: ${sign}`, ...(await scene.trouble())].join('\n'),
+      );
     await sleep(lookEveryMs);
   }
 }
 
-const hasJoined = (
-  { scene, say, numbers, signal }: ComingAndGoing,
-  what: string,
-  ask?: () => Promise<string>,
-) =>
-  until(`n4 ${what}`, signal, async () => {
+const hasJoined = (options: ComingAndGoing, what: string, ask?: () => Promise<string>) =>
+  until(`n4 ${what}`, options, async () => {
+    const { scene, say, numbers } = options;
     const place = await scene.joining();
     if (place !== null) numbers.set('n4', place.number);
     if (place?.joining === false) {
@@ -84,9 +87,10 @@ const hasJoined = (
   });
 
 /** With Kafka, the topic of the node is either deleted, or kept and used by the next node with this name. */
-async function leave({ scene, random, gateway, signal }: ComingAndGoing): Promise<void> {
+async function leave(options: ComingAndGoing): Promise<void> {
+  const { scene, random, gateway } = options;
   const topics = scene.broker !== null && random() < 0.5 ? '?topics=delete' : '';
-  await until('n4 leaves', signal, async () => {
+  await until('n4 leaves', options, async () => {
     const gone = await query<{ gone: boolean }>(
       scene.servers[3]!,
       `select to_regnamespace('pgquorum') is null as gone`,

@@ -2,6 +2,7 @@
  * Four nodes, a replicator for each, and two gateways, all as real processes. Each process connects to each node
  * through a separate proxy. The cluster is created on three of the nodes, and the fourth joins later.
  */
+import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
@@ -135,6 +136,21 @@ export class Scene implements AsyncDisposable {
     return rows[0] ?? null;
   }
 
+  /** What may hold up the fourth node: the problems that it has stored, and the last warnings of its replicator. */
+  async trouble(): Promise<string[]> {
+    const fourth = this.servers[3]!;
+    const stored = await query<{ line: string }>(
+      fourth,
+      `select 'identity: ' || identity_problem as line from pgquorum.node where identity_problem is not null
+       union all select format('edge from %s: %s', origin, problem) from pgquorum.source where problem is not null
+       union all select format('pause of %s from %s: %s', collection, origin, reason) from pgquorum.pause
+       union all select format('collection %s: %s', collection, problem) from pgquorum.carried_out
+         where problem is not null`,
+    ).catch((error: unknown) => [{ line: String(error) }]);
+    const warnings = lastWarnings(this.#logOf('replicator', fourth.name));
+    return [...stored.map(({ line }) => line), ...warnings].map((line) => line.slice(0, 200));
+  }
+
   /** Maps node names to numbers, as read from a node that is up. */
   async numbers(): Promise<ReadonlyMap<string, number>> {
     const rows = await eventually('the nodes are known', async () => {
@@ -191,8 +207,23 @@ export class Scene implements AsyncDisposable {
       ...(this.broker === null ? {} : { PGQUORUM_KAFKA_BROKERS: this.broker.brokers.join(',') }),
       ...env,
     };
-    const log = join(this.#folder, `${kind}-${name}.log`);
+    const log = this.#logOf(kind, name);
     // A process ends if a node is killed while it starts, so it is restarted, as a supervisor does.
     return { process: new AppProcess(kind, settings, log, { restarts: true }), lines };
   }
+
+  #logOf(kind: 'replicator' | 'gateway', name: string): string {
+    return join(this.#folder, `${kind}-${name}.log`);
+  }
+}
+
+/** A loop logs a lasting error only once. So lost connections, which the faults cause all the time, are left out. */
+function lastWarnings(file: string): string[] {
+  const lines = existsSync(file) ? readFileSync(file, 'utf8').split('\n') : [];
+  return lines
+    .filter((line) => /^\{"level":[456]0,.*\}$/.test(line))
+    .map((line) => JSON.parse(line) as { msg: string; loop?: string; err?: { message: string } })
+    .map(({ msg, loop, err }) => (err === undefined ? msg : `${loop ?? msg}: ${err.message}`))
+    .filter((line) => !/connection|ECONN|node_unreachable/i.test(line))
+    .slice(-6);
 }
