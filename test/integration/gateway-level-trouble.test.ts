@@ -176,10 +176,14 @@ test('of a batch, what is written is told when the map can not be had in time fo
     cluster.query(1, `update pgquorum.shard_role set epoch = epoch ${by} where collection = 'spread'`);
   await change('+ 1000');
   try {
-    const answer = await put(ids, '?consistency=one&timeoutMs=400', 'spread');
+    // The gateway asks all nodes for a newer map, and waits for the lock. So the deadline passes there, and not during
+    // one more try of the write, whose outcome would be unknown.
+    const answer = await shut([1], 'pgquorum.shard_map', () =>
+      put(ids, '?consistency=one&timeoutMs=3000', 'spread'),
+    );
     expect(answer.status).toBe(200);
     for (const [at, { error }] of resultsOf(answer).entries())
-      if (places[at] === 1) expect(['stale_shard_map', 'timeout']).toContain(error?.code);
+      if (places[at] === 1) expect(error?.code).toBe('timeout');
       else expect(error).toBeUndefined();
   } finally {
     await change('- 1000');
