@@ -165,7 +165,7 @@ test('operations on CRDT fields are writes too', async () => {
   expect(await scene.gateway.send('PATCH', '/v1/collections/counted/vectors/a', { body })).toMatchObject({
     body: { coordinator: 'n1' },
   });
-  const increment = `select pgquorum.increment('counted', 'a', 'views', 1)`;
+  const increment = `select pgquorum.counter_add('counted', 'a', 'views', 1)`;
   await scene.gateway.sql(0, increment);
   await expect(scene.gateway.sql(1, increment)).rejects.toMatchObject({ code: 'PQ022' });
 });

@@ -13,7 +13,9 @@ beforeAll(async () => {
   scene = await leaseScene();
   await granted(scene.store('first').acquire('ready'));
 }, 300_000);
-afterAll(() => scene[Symbol.asyncDispose]());
+afterAll(async () => {
+  await scene[Symbol.asyncDispose]();
+});
 
 const waitsFor = (resource: string, holders: readonly string[]) =>
   eventually(`${holders.join()} wait for ${resource}`, async () => {

@@ -239,8 +239,8 @@ async function findTable(
   } catch (cause) {
     if (!(cause instanceof PgquorumError) || cause.code !== 'schema_drift') throw cause;
     const epoch = await readEpoch(session, collection);
-if (changes.every((change) => epochOf(change) < epoch)) return null;
-throw cause;
+    if (changes.every((change) => epochOf(change) < epoch)) return null;
+    throw cause;
   }
 }
 
