@@ -40,6 +40,7 @@ function unconditionalCall(request: FastifyRequest): WriteCall {
   return {
     ...readCall(request),
     idempotencyKey: typeof key === 'string' ? key : null,
+    lease: request.headers['lease']?.toString(),
     body: request.rawBody ?? '',
   };
 }
