@@ -95,7 +95,8 @@ begin
       using errcode = 'PQ042', hint = 'Try again, or use another node. The node needs its replicator to catch up.';
   end if;
   -- An old snapshot does not show a new holder. Locking the row fails then. The lock is given back at once.
-  if current_setting('transaction_isolation') <> 'read committed' and not current_setting('transaction_read_only')::boolean
+  if current_setting('transaction_isolation') <> 'read committed'
+    and not current_setting('transaction_read_only')::boolean
   then
     begin
       perform from pgquorum.lease l where l.resource = any (resources) for share;
@@ -113,7 +114,8 @@ comment on function pgquorum.check_leases(text[], bigint[]) is
 revoke execute on function pgquorum.check_leases(text[], bigint[]) from public;
 
 create unlogged table pgquorum.fenced (resources text[] collate "C" not null, epochs bigint[] not null, index bigint);
-comment on table pgquorum.fenced is 'Always empty. Inserting a row makes a transaction check these leases at its commit.';
+comment on table pgquorum.fenced is
+  'Always empty. Inserting a row makes a transaction check these leases at its commit.';
 
 create function pgquorum.fence_commit() returns trigger
   language plpgsql security definer set search_path = pg_catalog, pg_temp as $$

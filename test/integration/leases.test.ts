@@ -12,7 +12,7 @@ let scene: LeaseScene;
 beforeAll(async () => {
   scene = await leaseScene();
   await granted(scene.store('first').acquire('ready'));
-}, 300_000);
+});
 afterAll(async () => {
   await scene[Symbol.asyncDispose]();
 });
@@ -21,7 +21,8 @@ const waitsFor = (resource: string, holders: readonly string[]) =>
   eventually(`${holders.join()} wait for ${resource}`, async () => {
     const rows = await scene.gateway.sql<{ holders: string[] }>(
       0,
-      `select jsonb_path_query_array(details, '$.waiting[*].holder') as holders from pgquorum.lease where resource = $1`,
+      `select jsonb_path_query_array(details, '$.waiting[*].holder') as holders from pgquorum.lease
+       where resource = $1`,
       [resource],
     );
     return rows[0]?.holders.join() === holders.join();
@@ -180,8 +181,12 @@ test('G6: a fence lets only the present epoch pass, for any role', async () => {
       code: 'PQ040',
       detail: `a holds it with epoch ${lease.epoch}.`,
     });
-    await expect(fence(client, { ...lease, resource: 'other' })).rejects.toMatchObject({ code: 'PQ040' });
-    await expect(fence(client, { ...lease, epoch: '999999999' })).rejects.toMatchObject({ code: 'PQ041' });
+    await expect(fence(client, { resource: 'other', epoch: lease.epoch })).rejects.toMatchObject({
+      code: 'PQ040',
+    });
+    await expect(fence(client, { resource: 'sql', epoch: '999999999' })).rejects.toMatchObject({
+      code: 'PQ041',
+    });
     await expect(client.query(`select pgquorum.fence('sql', null)`)).rejects.toMatchObject({ code: '22004' });
     await client.query('begin read only');
     await fence(client, lease);
@@ -239,7 +244,8 @@ test('each node has events for the beginning and the end of a lease', async () =
   const about = { resource: 'told', holder: 'a', epoch: lease.epoch };
   for (const node of scene.fresh.nodes)
     await eventually(`${node.name} has both events`, async () => {
-      const text = `select body from pgquorum.event where type = 'lease' and body ->> 'resource' = 'told' order by arrival`;
+      const text = `select body from pgquorum.event where type = 'lease' and body ->> 'resource' = 'told'
+        order by arrival`;
       expect(await query(node, text)).toEqual(
         ['granted', 'ended'].map((happened) => ({ body: { ...about, happened } })),
       );

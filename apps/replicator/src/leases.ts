@@ -1,5 +1,7 @@
 /** The loops that work with leases, configured by the settings. */
 import { ownLeases } from '#core/cluster/leases/own.pg.ts';
+import { runSqlHolders } from '#core/cluster/leases/sql-holders.pg.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
 import { runLeaseUpkeep } from '#core/cluster/leases/upkeep.pg.ts';
 import { runWriter } from '#core/cluster/leases/writers/writer.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
@@ -14,10 +16,16 @@ export const endGoneLeases =
     await runLeaseUpkeep(node, store, turns);
   };
 
-/** With a shorter one, a busy machine would lose its shards again and again. */
-const writerTtlMsMin = 3000;
+/** With less than three seconds, a busy machine would lose its leases again and again. */
+const ttlMsOf = ({ failureTimeoutMs }: Settings): number => Math.max(3000, failureTimeoutMs);
 
 /** This loop goes on when nodes come or go, because it would lose its leases otherwise. */
+export const serveSqlHolders =
+  (r: Replication) =>
+  (turns: Turns, node: ClusterNode): Promise<void> =>
+    runSqlHolders({ cluster: r.settings.cluster, node, nodes: r.nodes, ttlMs: ttlMsOf(r.settings) }, turns);
+
+/** So does this one. */
 export const writeShards =
   (r: Replication) =>
   (turns: Turns, node: ClusterNode): Promise<void> => {
@@ -39,7 +47,7 @@ export const writeShards =
           const peer = r.view.nodes.byName(name);
           return peer?.isUp === true && !r.view.nodes.lacks(peer, collection);
         },
-        ttlMs: Math.max(writerTtlMsMin, settings.failureTimeoutMs),
+        ttlMs: ttlMsOf(settings),
         logger: r.logger.child({ node: node.name }),
       },
       turns,

@@ -14,7 +14,7 @@ import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { keepHouse } from './housekeeping.ts';
 import { checkIndexes } from './indexes.ts';
-import { endGoneLeases, writeShards } from './leases.ts';
+import { endGoneLeases, serveSqlHolders, writeShards } from './leases.ts';
 import {
   admitNodes,
   checkIdentity,
@@ -99,6 +99,13 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     everyMs: 500,
     does: 'while the node leads: ends the leases of processes that are gone',
     run: endGoneLeases,
+  },
+  {
+    name: 'sql-leases',
+    alone: true,
+    everyMs: 500,
+    does: 'holds leases for its SQL sessions',
+    run: serveSqlHolders,
   },
   {
     name: 'writer',

@@ -10,13 +10,15 @@ import {
   type KeyColumn,
 } from './definition.ts';
 import { versionEpoch } from './epoch.ts';
+import { guardFunctionName } from './guard-trigger.ts';
 import { createIndex, definedIndexes } from './indexes.ts';
 import {
   keyTextSql,
-  triggerFunctionNames,
+  triggerEvents,
+  triggerFunctionName,
   triggerStatements,
   versionTable,
-  versionTriggerStatements,
+  isKeyedSql,
 } from './trigger.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
 
@@ -183,3 +185,22 @@ end`)}`,
     `drop table ${versionTable(table)}`,
   ];
 }
+
+/** Creates the trigger of the version table. */
+function versionTriggerStatements(table: CollectionTable): string[] {
+  const version = versionTable(table);
+  const columns = [table.collection, ...table.key.map(({ name }) => name)];
+  return [
+    `create trigger pgquorum_replaced after update on ${version} for each row when (
+        old.request is distinct from new.request and not ${isKeyedSql('old.request')}
+        and old.hlc > coalesce(pg_sequence_last_value('pgquorum.settled'), 0))
+      execute function pgquorum.keep_request(${columns.map(quoteText).join(', ')})`,
+    `alter table ${version} enable always trigger pgquorum_replaced`,
+  ];
+}
+
+/** The names of all trigger functions of a collection. */
+const triggerFunctionNames = (table: CollectionTable): string[] => [
+  ...triggerEvents.map((event) => triggerFunctionName(table, event)),
+  guardFunctionName(table),
+];

@@ -23,7 +23,7 @@
 import type { ConflictRules } from './conflict-rules.ts';
 import type { CollectionTable } from './definition.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
-import { guardFunctionName, guardStatements, refuseRenamed } from './guard-trigger.ts';
+import { guardStatements, refuseRenamed } from './guard-trigger.ts';
 import { modelRank, modelVariables } from './model-rank.ts';
 import { shardOfKeySql } from './partition-sql.ts';
 import { unreadableMetadata } from './readable-metadata.ts';
@@ -382,7 +382,7 @@ export const isKeyedSql = (id: string): string => `(get_byte(uuid_send(${id}), 6
 
 /**
  * A repeat of a request finds here what this one wrote. Without an idempotency key, requests are repeated for minutes
- * only. For them the version is enough until it is replaced (`versionTriggerStatements`). With CRDT fields, a node must
+ * only. For them the version is enough until it is replaced (see install.ts). With CRDT fields, a node must
  * also remember what the write had seen.
  */
 const rememberRequest = (table: CollectionTable, event: TriggerEvent, rules: ConflictRules): string =>
@@ -463,31 +463,12 @@ end
 $body$`;
 }
 
-/** Creates the trigger of the version table. */
-export function versionTriggerStatements(table: CollectionTable): string[] {
-  const version = versionTable(table);
-  const columns = [table.collection, ...table.key.map(({ name }) => name)];
-  return [
-    `create trigger pgquorum_replaced after update on ${version} for each row when (
-        old.request is distinct from new.request and not ${isKeyedSql('old.request')}
-        and old.hlc > coalesce(pg_sequence_last_value('pgquorum.settled'), 0))
-      execute function pgquorum.keep_request(${columns.map(quoteText).join(', ')})`,
-    `alter table ${version} enable always trigger pgquorum_replaced`,
-  ];
-}
-
 const transitionTables: Readonly<Record<TriggerEvent, string>> = {
   insert: 'referencing new table as new_rows ',
   update: 'referencing old table as old_rows new table as new_rows ',
   delete: 'referencing old table as old_rows ',
   truncate: '',
 };
-
-/** The names of all trigger functions of a collection. */
-export const triggerFunctionNames = (table: CollectionTable): string[] => [
-  ...triggerEvents.map((event) => triggerFunctionName(table, event)),
-  guardFunctionName(table),
-];
 
 /** Only the functions. These must be replaced when the rules change. */
 export const triggerFunctions = (table: CollectionTable, rules: ConflictRules, ownRole: string): string[] =>

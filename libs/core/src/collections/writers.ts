@@ -26,13 +26,17 @@ export interface Writers {
   readonly byShard: Readonly<Record<number, ShardWriter>>;
 }
 
+const prefixSql = `'${shardLeasePrefix}' || o.collection || ':' || o.epoch || ':'`;
+/** SQL: whether the row `l` of pgquorum.lease belongs to the collection of the row `o` of pgquorum.carried_out. */
+export const isShardLeaseSql = `l.resource > ${prefixSql} and l.resource < ${prefixSql} || '~'`;
+export const shardOfLeaseSql = `split_part(l.resource, ':', -1)`;
+
 /** SQL: the Writers of the row `c` of pgquorum.collection. Null unless it is leased. */
 export const writersSql = `(select jsonb_build_object('index', t.lease_index, 'byShard', (
-    select coalesce(jsonb_object_agg(substr(l.resource, length(p.prefix) + 1),
+    select coalesce(jsonb_object_agg(${shardOfLeaseSql},
       jsonb_build_object('node', l.holder, 'line', l.details -> 'line' -> 'epoch')), '{}')
-    from pgquorum.lease l where l.resource > p.prefix and l.resource < p.prefix || '~'))
-  from pgquorum.topology t, pgquorum.carried_out o,
-    lateral (select '${shardLeasePrefix}' || o.collection || ':' || o.epoch || ':' as prefix) p
+    from pgquorum.lease l where ${isShardLeaseSql}))
+  from pgquorum.topology t, pgquorum.carried_out o
   where o.collection = c.name and c.definition ->> 'writes' = 'leased')`;
 
 /** Undefined unless the collection is leased. */

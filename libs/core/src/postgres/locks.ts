@@ -45,6 +45,8 @@ export type NodeLockName =
   | 'resolvers'
   /** Removes shards that the node does not hold, and replaces lost replicas. */
   | 'shards'
+  /** Holds leases for the SQL sessions of the node. */
+  | 'sql leases'
   /** Holds the leases of the shards that the node writes. */
   | 'writer'
   /** Publishes events when nodes and edges change. */

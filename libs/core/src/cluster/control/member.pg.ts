@@ -1,7 +1,7 @@
 /**
- * The Raft member of one node. It applies the log to the node's tables (machine.pg.ts), passes on what processes propose at
- * this node, and reports who leads. As the leader it also keeps the voters in step with the topology (voters.ts),
- * and watches the other nodes (watcher.process.ts).
+ * The Raft member of one node. It applies the log to the node's tables (machine.pg.ts), passes on what processes
+ * propose at this node, and reports who leads. As the leader it also keeps the voters in step with the topology
+ * (voters.ts), and watches the other nodes (watcher.process.ts).
  *
  * The caller holds the node's lock `control`. That only decides who runs the member: if two do, the storage stops the
  * earlier one (consensus/storage.pg.ts).
@@ -192,7 +192,9 @@ export class ControlMember {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
-  /** After a start of its server the node may lack leases, because it was restored or was a standby (leases/reader.ts). */
+  /**
+   * After a start of its server the node may lack leases, because it was restored or was a standby (leases/reader.ts).
+   */
   async #becomeCurrent(): Promise<void> {
     const { signal } = this.#stopping;
     if (await isCurrent(this.#client)) return;

@@ -1,5 +1,6 @@
 /** Reads what health needs beyond the status of a node. Replicators read the status all the time, but never this. */
 import type pg from 'pg';
+import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { pendingMigrations, type AppliedMigration, type Migration } from '../../postgres/migrations.ts';
 import { msSql } from '../../postgres/time.ts';
@@ -22,6 +23,16 @@ const controlSql = `(select ${memberStatusSql}::jsonb || jsonb_build_object(
 const rowsSql = (select: string): string => `(select coalesce(json_agg(found), '[]') from (${select}) found)`;
 const sinceSql = (time: string): string => `${msSql(time)} as "sinceMs"`;
 
+const leasedSql = `select c.name as collection, (c.definition ->> 'shards')::integer as shards, t.lease_index as index,
+    ${msSql('clock_timestamp()')} as "nowMs",
+    ${rowsSql(`select ${shardOfLeaseSql}::integer as shard, l.holder, l.details ->> 'since' as since,
+      l.details -> 'waiting' <> '[]' as "isAwaited" from pgquorum.lease l where ${isShardLeaseSql}`)} as leases,
+    array(select w.shard from pgquorum.shard_writer w
+      join pgquorum.lease l on l.resource = w.resource and l.epoch = w.epoch
+      where w.collection = c.name and w.started = pg_postmaster_start_time()) as open
+  from pgquorum.collection c join pgquorum.carried_out o on o.collection = c.name, pgquorum.topology t
+  where c.definition ->> 'writes' = 'leased'`;
+
 const detailsSql = `select pg_is_in_recovery() as "isStandby", ${controlSql} as control,
   ${rowsSql(`select s.origin, ${sinceSql('coalesce(r.started_at, s.problem_since)')} from pgquorum.source s
     left join pgquorum.resync r on r.origin = s.origin and r.log = s.log and s.state = 'resync'
@@ -31,6 +42,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby", ${controlSql} as 
     where kind = 'edge' and state <> 'active'`)} as watched,
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.carried_out
     where problem is not null order by collection`)} as behind,
+  ${rowsSql(leasedSql)} as leased,
   (select to_json(d) from (select sqlstate, ${sinceSql('at')} from pgquorum.dead_letter order by at, id limit 1) d)
     as "oldestDeadLetter",
   (select coalesce(json_object_agg(c.name, ${msSql('c.unversioned_at')}), '{}') from pgquorum.collection c

@@ -15,6 +15,24 @@ export interface ControlFacts extends Omit<MemberStatus, 'cluster' | 'term' | 'l
   readonly nodes: readonly (TopologyNode & { readonly liveness: Liveness | null })[];
 }
 
+/** What a node knows about the writers of a leased collection. */
+export interface LeasedFacts {
+  readonly collection: string;
+  readonly shards: number;
+  /** The index of its leases. */
+  readonly index: number;
+  readonly nowMs: number;
+  /** `isAwaited`: another node waits for the lease, so the shard may be closed for its hand-over. */
+  readonly leases: readonly {
+    readonly shard: number;
+    readonly holder: string;
+    readonly since: string;
+    readonly isAwaited: boolean;
+  }[];
+  /** The shards that this node writes. */
+  readonly open: readonly number[];
+}
+
 /** What a node reports only when health is asked for. */
 export interface NodeDetails {
   readonly isStandby: boolean;
@@ -41,6 +59,7 @@ export interface NodeDetails {
     readonly problem: string;
     readonly sinceMs: number;
   }[];
+  readonly leased?: readonly LeasedFacts[];
   readonly oldestDeadLetter: { readonly sqlstate: string | null; readonly sinceMs: number } | null;
   /** Collection -> when rows were last written without its triggers. */
   readonly unversionedMs: Readonly<Record<string, number>>;

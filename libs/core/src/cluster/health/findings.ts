@@ -5,6 +5,7 @@ import { edgeFindings } from './edge-problems.ts';
 import type { Evidence } from './evidence.ts';
 import { dataFindings, nodeFindings } from './node-problems.ts';
 import type { Finding, Health } from './problem.ts';
+import { writerFindings } from './writer-problems.ts';
 
 /** Problems that may cause others come first. */
 export function findProblems(evidence: Evidence): Finding[] {
@@ -14,6 +15,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...controlFindings(evidence, ofNodes),
     ...edgeFindings(evidence),
     ...dataFindings(evidence),
+    ...writerFindings(evidence),
   ];
 }
 

@@ -26,6 +26,7 @@ export const problemCodes = [
   'dead_letters',
   'collection_paused',
   'collection_behind',
+  'shards_without_writer',
   'table_changed',
   'table_inherited',
   'rows_unversioned',

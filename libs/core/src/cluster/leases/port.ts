@@ -52,7 +52,7 @@ export interface LeaseLink {
 
 export interface LeaseTimers {
   /** Milliseconds on a clock that never goes back. Only differences count. */
-  now(): number;
+  readonly now: () => number;
   /** Returns a function that cancels the timer. */
   after(ms: number, work: () => void): () => void;
   /** The time of day, for people. */

@@ -1,10 +1,10 @@
 /**
  * Shows the nodes that a process is alive: it holds one advisory lock on each of them. Pure.
  *
- * A database frees the lock when the link ends, and ends a link that was not used for the TTL. So the lock is safe until
- * one TTL after the last question that the node has answered. The process measures that time on its own clock, and
- * gives up a little earlier. When most of its locks may be free, others may declare it gone (gone.ts). Then it is over
- * for good.
+ * A database frees the lock when the link ends, and ends a link that was not used for the TTL. So the lock is safe
+ * until one TTL after the last question that the node has answered. The process measures that time on its own clock,
+ * and gives up a little earlier. When most of its locks may be free, others may declare it gone (gone.ts). Then it is
+ * over for good.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Links } from './links.ts';

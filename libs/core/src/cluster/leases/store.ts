@@ -2,8 +2,8 @@
  * Leases for one process: the interface that programs, gateways and pgquorum's own work use. Pure.
  *
  * What can happen to a lease is a value: granted, held, lost, fenced. Only refusals and an unavailable cluster are
- * errors. The store opens its session when it needs one, and a new one after the last one was lost. docs/guides/leases.md
- * describes it for users.
+ * errors. The store opens its session when it needs one, and a new one after the last one was lost.
+ * docs/guides/leases.md describes it for users.
  */
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';

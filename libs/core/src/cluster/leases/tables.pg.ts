@@ -29,7 +29,8 @@ const storeSql = (gone: { readonly leases: string; readonly sessions: string }):
       offset 0) l
   ), moved as (
     update pgquorum.topology set lease_index = $1
-    where lease_index = $2 and (select case when exists (select from ended) then pgquorum.take_lease_turn() else true end)
+    where lease_index = $2
+      and (select case when exists (select from ended) then pgquorum.take_lease_turn() else true end)
     returning 1
   ), gone as (
     delete from pgquorum.lease l where ${gone.leases} and exists (select from moved)
@@ -42,7 +43,8 @@ const storeSql = (gone: { readonly leases: string; readonly sessions: string }):
   ), opened as (
     insert into pgquorum.lease_session (id, opened, last, touched)
     select g.id, g.opened, g.last, g.touched
-    from jsonb_to_recordset($4) g(id bigint, opened bigint, last bigint, touched bigint) where exists (select from moved)
+    from jsonb_to_recordset($4) g(id bigint, opened bigint, last bigint, touched bigint)
+    where exists (select from moved)
     on conflict (id) do update set opened = excluded.opened, last = excluded.last, touched = excluded.touched
   ), told as (
     insert into pgquorum.event (type, body)

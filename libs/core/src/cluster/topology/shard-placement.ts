@@ -54,7 +54,10 @@ export class ShardPlacement {
     this.#zones = new Map(nodes.map(({ name, address }) => [name, address.zone]));
   }
 
-  /** Returns the names of the nodes that hold a shard, the preferred one first. In a leased collection that is its writer. */
+  /**
+   * Returns the names of the nodes that hold a shard, the preferred one first. In a leased collection that is its
+   * writer.
+   */
   replicasOf({ name, definition, map, writers }: PlacedCollection, shard: ShardNumber): readonly string[] {
     const names =
       definition.replicationFactor === undefined

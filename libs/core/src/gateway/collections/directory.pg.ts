@@ -146,8 +146,8 @@ export class CollectionDirectory {
   }
 
   /**
-   * Caches the collection with the newest entry of each shard, and the newest writers: one node may have older ones than what another node said
-   * before.
+   * Caches the collection with the newest entry of each shard, and the newest writers: one node may have older ones
+   * than what another node said before.
    */
   #keep(name: string, rows: readonly (CollectionRow | null)[]): CollectionRow {
     const found = rows.find((row) => row !== null);

@@ -2,8 +2,8 @@
  * Keeps the writes of an earlier holder from being acknowledged (G6). Pure.
  *
  * The node that commits a write checks the lease in its transaction. That node may not know the next holder yet. So
- * beyond ONE, a majority of all nodes is asked too, after the write has reached its replicas. If they confirm the lease,
- * the next holder is granted later than that, and its reads at QUORUM find the write.
+ * beyond ONE, a majority of all nodes is asked too, after the write has reached its replicas. If they confirm the
+ * lease, the next holder is granted later than that, and its reads at QUORUM find the write.
  *
  * The same holds for the writer of a shard in a leased collection, whose lease the gateway names itself.
  */

@@ -8,7 +8,7 @@
  * its first commit. If too few replicas answer in time, the change log still brings it to the others.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { shardLease } from '../../collections/writers.ts';
+
 import type { Fence } from '../../cluster/leases/names.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
@@ -26,6 +26,7 @@ import { staleMapTries } from '../collections/directory.pg.ts';
 import { expectHolders, expectWriting, replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { acknowledgedBy, type Acknowledgement, type LevelOptions } from './acknowledgement.ts';
+import { confirmLeases } from './confirm-leases.pg.ts';
 import type { Fencing } from './fencing.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
@@ -298,35 +299,10 @@ export class QuorumReplicator {
         return [id, acknowledgedBy(holders, { level, sets, coordinator })];
       }),
     );
-    if (level !== 'one' && (context.fence !== undefined || collection.writers !== undefined))
-      await this.#confirmLeases(context, writes, acknowledged);
-    return acknowledged;
-  }
-
-  /** Adds a refusal to the acknowledgements of writes whose lease is over (fencing.ts). */
-  async #confirmLeases(
-    { collection, fence, deadline, onTimeout }: LevelContext,
-    writes: readonly CommittedWrite[],
-    acknowledged: Map<string, Acknowledgement>,
-  ): Promise<void> {
-    const done = writes.filter(({ id }) => acknowledged.get(id)!.met || onTimeout === 'degrade');
-    if (done.length === 0) return;
-    const refusalsIn = ({ writers }: CollectionRow) =>
-      this.#fencing.after(
-        fence,
-        done.map(({ id, shard, line }) => ({
-          acks: acknowledged.get(id)!.acks,
-          writer: writers === undefined ? undefined : { resource: shardLease(collection, shard), line },
-        })),
-      );
-    let refusals = await refusalsIn(collection);
-    if (collection.writers !== undefined && refusals.some((refusal) => refusal !== null)) {
-      // The leases also end when the collection stops being leased.
-      const now = await this.#newerThan(collection, deadline);
-      if (now.writers === undefined) refusals = await refusalsIn(now);
-    }
-    for (const [at, { id }] of done.entries())
-      if (refusals[at] !== null) acknowledged.set(id, { ...acknowledged.get(id)!, refusal: refusals[at]! });
+    if (level === 'one' || (context.fence === undefined && collection.writers === undefined))
+      return acknowledged;
+    const newer = (): Promise<CollectionRow> => this.#newerThan(collection, context.deadline);
+    return confirmLeases({ ...context, fencing: this.#fencing, newer }, writes, acknowledged);
   }
 
   /** Brings writes of one coordinator to the other replicas. If one cannot be reached, tries until the deadline. */

@@ -1,0 +1,49 @@
+/** Finds shards of leased collections that take no writes. Pure. */
+import { otherwise } from './causes.ts';
+import type { Evidence, LeasedFacts } from './evidence.ts';
+import type { Finding } from './problem.ts';
+
+/** A new writer usually opens its shards within this time. */
+const openingMs = 2000;
+const namedMax = 8;
+
+export function writerFindings({ nodes }: Evidence): Finding[] {
+  const all = nodes.flatMap(({ name, details }) =>
+    (details?.leased ?? []).map((facts) => ({ ...facts, name })),
+  );
+  return [...Map.groupBy(all, ({ collection }) => collection)].flatMap(([collection, reports]): Finding[] => {
+    const newest = reports.reduce((a, b) => (b.index > a.index ? b : a));
+    const leases = new Map(newest.leases.map((lease) => [lease.shard, lease]));
+    const isServed = (lease: LeasedFacts['leases'][number] | undefined): boolean => {
+      const there = reports.find(({ name }) => name === lease?.holder);
+      if (lease === undefined || there === undefined) return false;
+      return (
+        there.open.includes(lease.shard) ||
+        lease.isAwaited ||
+        there.nowMs - Date.parse(lease.since) < openingMs
+      );
+    };
+    const closed = Array.from({ length: newest.shards }, (_, shard) => shard).filter(
+      (shard) => !isServed(leases.get(shard)),
+    );
+    if (closed.length === 0) return [];
+    const holder = leases.get(closed[0]!)?.holder;
+    const named = closed.slice(0, namedMax).join(', ') + (closed.length > namedMax ? ', …' : '');
+    return [
+      {
+        code: 'shards_without_writer',
+        collection,
+        what: `${closed.length} of the ${newest.shards} shards of ${collection} take no writes: ${named}`,
+        ...(holder === undefined
+          ? otherwise(
+              'no node holds their leases, which needs a leader and a replica with its replicator',
+              'wait a moment; if it stays so, bring back a majority of the nodes with their replicators',
+            )
+          : otherwise(
+              `${holder} holds the lease, but does not answer, or has not merged what the other replicas have`,
+              `bring back half of the replicas of these shards, and read the log of the replicator of ${holder}`,
+            )),
+      },
+    ];
+  });
+}
