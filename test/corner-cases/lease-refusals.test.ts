@@ -53,7 +53,7 @@ test('two nodes are refused until they have a witness, and then one of them is e
 
 test('too few nodes, and a TTL that is too short for the way to them, are refused with their figures', async () => {
   await using scene = await leaseScene();
-  await granted(scene.store('near').acquire('ready'));
+
   await using proxy = await FaultProxy.beforeUrl(scene.fresh.nodes[0]!.url);
   const nodes = scene.fresh.nodes.map((node, at) =>
     at === 0 ? node : { ...node, url: proxy.through(node.url) },

@@ -9,7 +9,6 @@ let scene: LeaseScene;
 const clients: pg.Client[] = [];
 beforeAll(async () => {
   scene = await leaseScene();
-  await granted(scene.store('first').acquire('ready'));
 });
 afterAll(async () => {
   await Promise.all(clients.map(closeClient));

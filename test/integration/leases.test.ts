@@ -11,7 +11,6 @@ import { granted, leaseScene, type LeaseScene } from './leases/scene.ts';
 let scene: LeaseScene;
 beforeAll(async () => {
   scene = await leaseScene();
-  await granted(scene.store('first').acquire('ready'));
 });
 afterAll(async () => {
   await scene[Symbol.asyncDispose]();

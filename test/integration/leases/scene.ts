@@ -1,6 +1,9 @@
 /** A cluster with a gateway and a replicator in the test's process, and lease stores for it. */
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore, type Granted, type Held, type WriterLease } from '#core/cluster/leases/store.ts';
+import { isCurrent } from '#core/cluster/leases/tables.pg.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { eventually } from '#testing/wait.process.ts';
 import { createLogger } from '#core/platform/observability/logger.process.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startReplicator } from '../../../apps/replicator/src/app.module.ts';
@@ -25,6 +28,10 @@ export async function leaseScene(count = 3): Promise<LeaseScene> {
   const log: string[] = [];
   const logger = createLogger({ app: 'test', level: 'info', write: (line) => log.push(line) });
   const replicator = await startReplicator(settingsFor(fresh.nodes, cluster), logger);
+  for (const node of fresh.nodes)
+    await eventually(`${node.name} takes part in leases`, () =>
+      withConnection(node, { application: 'a test' }, isCurrent),
+    );
   const stores: LeaseStore[] = [];
   return {
     fresh,

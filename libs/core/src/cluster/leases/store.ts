@@ -52,6 +52,8 @@ export const lost = (lease: Lease | null): Lost => ({ kind: 'lost', by: lease &&
 const held = (lease: Lease): Held => ({ kind: 'held', by: leaseInfo(lease) });
 
 const decidedWithinMs = 10_000;
+/** Enough for a cluster that starts at the same time as its workers. */
+const firstAnswerWithinMs = 30_000;
 const lookEveryMs = 100;
 const idleMs = 10_000;
 
@@ -96,7 +98,8 @@ export class LeaseStore implements AsyncDisposable {
     this.#checkOwn(resource);
     checkHolder(holder);
     if (!(waitMs >= 0)) throw invalid('waitMs: must not be negative');
-    const untilMs = timers.now() + waitMs;
+    const beganMs = timers.now();
+    const untilMs = beganMs + waitMs;
     const wish = { ...options, resource, holder, untilMs, wasInLine: false };
     for (;;) {
       signal?.throwIfAborted();
@@ -105,8 +108,9 @@ export class LeaseStore implements AsyncDisposable {
         if (outcome !== null) return outcome;
         if (timers.now() > untilMs + decidedWithinMs) throw undecided();
       } catch (cause) {
-        // Whoever waits for a lease also waits until the nodes are back.
-        if (!wish.wasInLine || this.#isClosed || timers.now() > untilMs || !isPassing(cause)) throw cause;
+        // Whoever waits for a lease also waits for the nodes. If they have never answered, a setting may be wrong.
+        const patientUntilMs = wish.wasInLine ? untilMs : Math.min(untilMs, beganMs + firstAnswerWithinMs);
+        if (this.#isClosed || timers.now() > patientUntilMs || !isPassing(cause)) throw cause;
         await pauseOn(timers, lookEveryMs, signal);
       }
     }
