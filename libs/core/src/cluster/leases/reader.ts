@@ -7,7 +7,7 @@
  */
 import { newestReport, type Links } from './links.ts';
 import { pauseOn, type LeaseTimers, type Question, type Report } from './port.ts';
-import type { Lease } from './state.ts';
+import { ownPrefix, type Lease } from './state.ts';
 
 /** Enough for a node whose server has restarted to catch up. */
 const answeredWithinMs = 3000;
@@ -57,6 +57,17 @@ export class LeaseReader {
   /** The leases whose resources begin with the prefix, in the order of their resources. */
   async list(page: NonNullable<Question['page']>): Promise<readonly Lease[]> {
     return (await readMajority(this.#links, this.#timers, { resources: [], page })).leases;
+  }
+
+  /** Like `list`, for users. It has pgquorum's own leases only if the prefix asks for them. */
+  async listShown(page: NonNullable<Question['page']>): Promise<readonly Lease[]> {
+    const leases = await this.list(page);
+    if (page.prefix.startsWith(ownPrefix)) return leases;
+    const shown = leases.filter(({ resource }) => !resource.startsWith(ownPrefix));
+    if (shown.length === leases.length || leases.length < page.limit) return shown;
+    // No resource has the character ~, and it sorts behind all that they have.
+    const after = [leases.at(-1)!.resource, `${ownPrefix}~`].toSorted()[1]!;
+    return [...shown, ...(await this.list({ ...page, after, limit: page.limit - shown.length }))];
   }
 
   close(): Promise<void> {

@@ -140,9 +140,9 @@ export class LeaseStore implements AsyncDisposable {
     return lease && leaseInfo(lease);
   }
 
-  /** In the order of their resources. */
+  /** In the order of their resources. The prefix `pgquorum:` lists pgquorum's own leases. */
   async list({ prefix = '', after = '', limit = 1000 } = {}): Promise<LeaseInfo[]> {
-    return (await this.#using(({ reader }) => reader.list({ prefix, after, limit }))).map(leaseInfo);
+    return (await this.#using(({ reader }) => reader.listShown({ prefix, after, limit }))).map(leaseInfo);
   }
 
   /** Asks a majority of the nodes whether this epoch is still the newest. */
