@@ -830,6 +830,75 @@ export interface NewWitness {
   readonly zone?: string;
 }
 
+export interface LeaseQuery {
+  /** The beginning of the resources. `pgquorum:` lists pgquorum's own leases. */
+  readonly prefix?: string;
+  readonly limit?: number;
+  /** The `nextCursor` of the previous page. */
+  readonly cursor?: string;
+}
+
+export interface LeasePage {
+  readonly items: readonly LeaseInfo[];
+  readonly nextCursor?: string;
+}
+
+export interface LeaseInfo {
+  readonly resource: string;
+  readonly holder: string;
+  /** Higher than that of every earlier holder. Writes name it. */
+  readonly epoch: string;
+  readonly since: string;
+  readonly ttlMs: number;
+  /** The holders that wait in line. The first one gets the lease next. */
+  readonly waiting: readonly string[];
+}
+
+export interface LeaseState {
+  readonly resource: string;
+  /** Null while the resource is free. */
+  readonly holder: string | null;
+  readonly epoch: string | null;
+  readonly since: string | null;
+  readonly ttlMs: number | null;
+  /** The holders that wait in line. The first one gets the lease next. */
+  readonly waiting: readonly string[];
+}
+
+export interface AcquireRequest {
+  /** A name for people. Two callers with the same name do not share a lease. */
+  readonly holder: string;
+  /** The lease ends if it is not renewed for this long. Default: 10000. */
+  readonly ttlMs?: number;
+  /** How long to wait in line while somebody else holds the lease. Default: 0. */
+  readonly waitMs?: number;
+}
+
+export interface WriterPage {
+  readonly items: readonly ShardWriter[];
+}
+
+export interface ShardWriter {
+  readonly shard: number;
+  /** Null while no node holds the lease of the shard. */
+  readonly writer: string | null;
+  readonly epoch: string | null;
+  readonly since: string | null;
+  /** False while the writer catches up, hands over, or cannot be reached. */
+  readonly open: boolean;
+  /** The node that a transfer has named. */
+  readonly wished: string | null;
+}
+
+export interface WriterTransfer {
+  /** Null: the order of placement decides again. */
+  readonly to: string | null;
+  /** Default: all shards that the node holds. */
+  readonly shards?: readonly number[];
+  /** How long to wait. Default: 25000. */
+  readonly timeoutMs?: number;
+}
+
 export interface RebalanceRequest {
   /** Answers with the plan, and changes nothing. */
   readonly dryRun?: boolean;
@@ -970,6 +1039,7 @@ export interface HealthProblem {
     | 'dead_letters'
     | 'collection_paused'
     | 'collection_behind'
+    | 'shards_without_writer'
     | 'table_changed'
     | 'table_inherited'
     | 'rows_unversioned'

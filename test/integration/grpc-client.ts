@@ -6,7 +6,7 @@ import protobuf from 'protobufjs';
 import { projectRoot } from '#core/platform/config/project-root.files.ts';
 
 const definition = loadSync(
-  ['vectors', 'collections', 'replication', 'cluster'].map((name) => `pgquorum/v1/${name}.proto`),
+  ['vectors', 'collections', 'replication', 'cluster', 'leases'].map((name) => `pgquorum/v1/${name}.proto`),
   { includeDirs: [join(projectRoot, 'libs/core/proto')], longs: String, defaults: true },
 ) as unknown as Record<string, grpc.ServiceDefinition>;
 
@@ -30,19 +30,29 @@ export interface Failure {
   readonly receipts: readonly Message[];
 }
 
-/** Reads the details in the status of a failed call. */
-export function failureOf(error: grpc.ServiceError): Failure {
+const detailsOf = (error: grpc.ServiceError, name: string): Buffer[] => {
   const bytes = error.metadata.get('grpc-status-details-bin')[0] as Buffer | undefined;
   if (bytes === undefined) throw error;
   const { details } = status.lookupType('Status').decode(bytes) as unknown as {
     readonly details: readonly { readonly type_url: string; readonly value: Buffer }[];
   };
-  const of = (name: string): Buffer[] =>
-    details.flatMap(({ type_url: url, value }) => (url === `type.googleapis.com/${name}` ? [value] : []));
-  const [info] = of('google.rpc.ErrorInfo').map((value) => status.lookupType('ErrorInfo').decode(value));
-  const { reason, domain } = info as unknown as { readonly reason: string; readonly domain: string };
+  return details.flatMap(({ type_url: url, value }) =>
+    url === `type.googleapis.com/${name}` ? [value] : [],
+  );
+};
+
+export const errorInfoOf = (error: grpc.ServiceError) =>
+  status.lookupType('ErrorInfo').decode(detailsOf(error, 'google.rpc.ErrorInfo')[0]!) as unknown as {
+    readonly reason: string;
+    readonly domain: string;
+    readonly metadata: Readonly<Record<string, string>>;
+  };
+
+/** Reads the details in the status of a failed call. */
+export function failureOf(error: grpc.ServiceError): Failure {
+  const { reason, domain } = errorInfoOf(error);
   const receipt = messages.lookupType('pgquorum.v1.Receipt');
-  const receipts = of('pgquorum.v1.Receipt').map((value) =>
+  const receipts = detailsOf(error, 'pgquorum.v1.Receipt').map((value) =>
     receipt.toObject(receipt.decode(value), { longs: String }),
   );
   return { status: grpc.status[error.code]!, reason, domain, receipts };

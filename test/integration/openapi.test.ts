@@ -52,6 +52,7 @@ const parameters: Record<string, string> = {
   node: 'nobody',
   key: 'a',
   shard: '0',
+  resource: 'a',
 };
 /** Some operations check fields only if the object exists, or if there is a body. */
 const special: Record<string, Record<string, string>> = { changeCollection: { name: 'docs' } };

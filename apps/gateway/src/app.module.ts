@@ -47,6 +47,7 @@ import { ControlController } from './http/control.controller.ts';
 import { DeadLettersController } from './http/dead-letters.controller.ts';
 import { EventsController } from './http/events.controller.ts';
 import { JobsController } from './http/jobs.controller.ts';
+import { LeasesController } from './http/leases.controller.ts';
 import { LinesController } from './http/lines.controller.ts';
 import { OperatingController } from './http/operating.controller.ts';
 import { PreflightController } from './http/preflight.controller.ts';
@@ -54,6 +55,7 @@ import { ThrottleController } from './http/throttle.controller.ts';
 import { VectorsController } from './http/vectors.controller.ts';
 import { ReplicasController } from './http/replicas.controller.ts';
 import { VerifyController } from './http/verify.controller.ts';
+import { WritersController } from './http/writers.controller.ts';
 import { GatewayMetrics } from './metrics.ts';
 import { ChangeOperations } from './operations/changes.ts';
 import { ClusterOperations } from './operations/cluster.ts';
@@ -65,12 +67,14 @@ import { EventOperations } from './operations/events.ts';
 import { ExportOperations } from './operations/exports.ts';
 import { ImportOperations } from './operations/imports.ts';
 import { JobOperations } from './operations/jobs.ts';
+import { LeaseOperations } from './operations/leases.ts';
 import { ThrottleOperations } from './operations/throttle.ts';
 import { VectorOperations } from './operations/vectors.ts';
 import { RebalanceOperations } from './operations/rebalance.ts';
 import { ShardOperations } from './operations/shards.ts';
 import { ReplicaOperations } from './operations/replicas.ts';
 import { VerifyOperations } from './operations/verify.ts';
+import { WriterOperations } from './operations/writers.ts';
 
 export interface AppParts {
   readonly settings: Settings;
@@ -247,6 +251,19 @@ const cluster = (settings: Settings): FactoryProvider[] => [
   ),
 ];
 
+const leases: FactoryProvider[] = [
+  factory(
+    LeaseOperations,
+    [RenewedLeases, GatewayMetrics],
+    (leases: RenewedLeases, metrics: GatewayMetrics) => new LeaseOperations({ leases, metrics }),
+  ),
+  factory(
+    WriterOperations,
+    [Nodes, RenewedLeases],
+    (nodes: Nodes, { reader }: RenewedLeases) => new WriterOperations({ nodes, reader }),
+  ),
+];
+
 const lines = (settings: Settings, logger: Logger): FactoryProvider[] => [
   factory(
     ImportOperations,
@@ -277,9 +294,9 @@ const operations = (settings: Settings): FactoryProvider[] => [
   ),
   factory(
     CollectionOperations,
-    [CollectionDirectory, JobBoard, Nodes],
-    (directory: CollectionDirectory, jobs: JobBoard, nodes: Nodes) =>
-      new CollectionOperations({ settings, directory, jobs, nodes }),
+    [CollectionDirectory, JobBoard, Nodes, WriterOperations],
+    (directory: CollectionDirectory, jobs: JobBoard, nodes: Nodes, writers: WriterOperations) =>
+      new CollectionOperations({ settings, directory, jobs, nodes, writers }),
   ),
   factory(
     ConflictOperations,
@@ -343,6 +360,8 @@ export class AppModule {
         VerifyController,
         ReplicasController,
         ThrottleController,
+        LeasesController,
+        WritersController,
       ],
       providers: [
         { provide: Nodes, useValue: nodes },
@@ -352,6 +371,7 @@ export class AppModule {
         ...conflicts(settings),
         ...deadLetters(logger),
         ...cluster(settings),
+        ...leases,
         ...lines(settings, logger),
         ...operations(settings),
       ],

@@ -36,12 +36,14 @@ import { EventOperations } from './operations/events.ts';
 import { ExportOperations } from './operations/exports.ts';
 import { ImportOperations } from './operations/imports.ts';
 import { JobOperations } from './operations/jobs.ts';
+import { LeaseOperations } from './operations/leases.ts';
 import { ThrottleOperations } from './operations/throttle.ts';
 import { VectorOperations } from './operations/vectors.ts';
 import { ReplicaOperations } from './operations/replicas.ts';
 import { RebalanceOperations } from './operations/rebalance.ts';
 import { ShardOperations } from './operations/shards.ts';
 import { VerifyOperations } from './operations/verify.ts';
+import { WriterOperations } from './operations/writers.ts';
 
 export interface Gateway {
   readonly host: string;
@@ -86,6 +88,8 @@ const servicesOf = (app: NestFastifyApplication): Services =>
     replicas: app.get(ReplicaOperations),
     shards: app.get(ShardOperations),
     rebalance: app.get(RebalanceOperations),
+    leases: app.get(LeaseOperations),
+    writers: app.get(WriterOperations),
     lines: {
       imports: app.get(ImportOperations),
       exports: app.get(ExportOperations),
@@ -132,6 +136,7 @@ async function listen({
   app.useGlobalFilters(new ProblemFilter(sendError));
   metrics.watch(nodes, app.get(StatusBoard));
   metrics.watchRoom(access.limits.room);
+  metrics.watchLeases(app.get(RenewedLeases));
   const grpc = new GrpcStrategy(
     new GrpcServer({ settings, access, metrics, logger, services: servicesOf(app) }),
   );

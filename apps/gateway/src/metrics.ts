@@ -18,6 +18,7 @@ export class GatewayMetrics {
   readonly #calls: Histogram<'method' | 'code'>;
   readonly #writes: Counter<'collection' | 'outcome'>;
   readonly #secondReads: Counter<'node' | 'outcome'>;
+  readonly #leaseCalls: Counter<'call' | 'outcome'>;
   #written = 0;
 
   constructor(cluster: string) {
@@ -51,6 +52,16 @@ export class GatewayMetrics {
       labelNames: ['node', 'outcome'],
       registers,
     });
+    this.#leaseCalls = new Counter({
+      name: 'pgquorum_lease_calls_total',
+      help: 'Calls that acquire, renew, release or transfer a lease, by outcome: ok or an error code.',
+      labelNames: ['call', 'outcome'],
+      registers,
+    });
+  }
+
+  countLeaseCall(call: string, outcome: string): void {
+    this.#leaseCalls.inc({ call, outcome });
   }
 
   countSecondRead({ late, outcome }: SecondRead): void {
@@ -113,6 +124,15 @@ export class GatewayMetrics {
         requests.set({ state: 'running' }, room.running);
         requests.set({ state: 'waiting' }, room.waiting);
       },
+    });
+  }
+
+  watchLeases(leases: { readonly held: number }): void {
+    const held = new Gauge({
+      name: 'pgquorum_client_leases',
+      help: 'Leases that this gateway keeps alive for its clients.',
+      registers: [this.registry],
+      collect: (): void => held.set(leases.held),
     });
   }
 

@@ -40,6 +40,11 @@ const bodies: Readonly<Record<string, object>> = {
   rebalance: { dryRun: true, by: 'bytes' },
   setRebalanceMode: { mode: 'on' },
   moveShard: { from: 'n1', to: 'n2' },
+  acquireLease: { holder: 'a', ttlMs: 5000, waitMs: 0 },
+  renewLease: { epoch: '7' },
+  releaseLease: { epoch: 7 },
+  transferLease: { epoch: '7', to: 'b' },
+  transferWriters: { to: 'n1', shards: [0], timeoutMs: 0 },
 };
 const parameters: Readonly<Record<string, string>> = {
   name: 'docs',
@@ -48,6 +53,7 @@ const parameters: Readonly<Record<string, string>> = {
   node: 'n1',
   key: 'a',
   shard: '0',
+  resource: 'a',
 };
 
 export const noise = (prng: Prng, length: number): Buffer =>
@@ -140,6 +146,7 @@ const oddHeaders: readonly Record<string, string>[] = [
   { 'content-type': 'application/json; charset=utf-16' },
   { 'content-type': '' },
   { 'if-match': 'x' },
+  { lease: 'a;x' },
   { 'idempotency-key': '' },
   { 'idempotency-key': 'k'.repeat(300) },
   { 'last-event-id': 'x' },

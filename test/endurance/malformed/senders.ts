@@ -73,7 +73,7 @@ export function sendBytes(port: number, bytes: Buffer): Promise<Buffer> {
 }
 
 const definition = loadSync(
-  ['vectors', 'collections', 'replication', 'cluster'].map((name) => `pgquorum/v1/${name}.proto`),
+  ['vectors', 'collections', 'replication', 'cluster', 'leases'].map((name) => `pgquorum/v1/${name}.proto`),
   { includeDirs: [join(projectRoot, 'libs/core/proto')], longs: String, defaults: true },
 );
 

@@ -65,10 +65,10 @@ test('a collection in the path of a route is what its entry looks at', () => {
     }
 });
 
-test('what changes something and is not a write of vectors is audited', () => {
+test('what changes something and is neither a write of vectors nor a renewal is audited', () => {
   for (const { name, http = [], grpc = [], audited, callers } of operations) {
     expect(http.length + grpc.length).toBeGreaterThan(0);
-    const reads = http.every((route) => route.startsWith('GET ')) || name.startsWith('vectors.');
+    const reads = http.every((route) => route.startsWith('GET ')) || /^vectors\.|^leases\.renew$/.test(name);
     expect([name, audited !== undefined]).toEqual([name, !reads]);
     if (callers === 'all') expect(http).toHaveLength(1);
   }

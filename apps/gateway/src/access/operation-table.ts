@@ -31,9 +31,11 @@ export interface Operation {
   readonly audited?: readonly string[];
   /** Lasts as long as the caller wants. Streams have a limit of their own. */
   readonly stream?: true;
+  /** This administrative call checks the lease that the request names, as writes of vectors do. */
+  readonly fenced?: true;
 }
 
-type Rest = Partial<Pick<Operation, 'http' | 'grpc' | 'on' | 'anywhere' | 'topology' | 'audited' | 'stream'>>;
+type Rest = Omit<Operation, 'name' | 'callers' | 'needs'>;
 
 const needs = (name: string, capabilities: readonly Capability[], rest: Rest): Operation => ({
   name,
@@ -167,12 +169,14 @@ const conflictOperations: readonly Operation[] = [
     grpc: ['Replication/RestoreConflict'],
     on: ofConflict,
     audited: ['id'],
+    fenced: true,
   }),
   needs('conflicts.resolve', ['conflicts:write'], {
     http: ['POST /v1/conflicts/:id/resolve'],
     grpc: ['Replication/ResolveConflict'],
     on: ofConflict,
     audited: ['id'],
+    fenced: true,
   }),
 ];
 
@@ -290,6 +294,49 @@ const controlOperations: readonly Operation[] = [
   admin('witness.remove', 'DELETE /v1/cluster/witness/:name', 'Cluster/RemoveWitness', ['name']),
 ];
 
+const seesLeases = ['leases:read', 'leases:write'] as const;
+
+const leaseOperations: readonly Operation[] = [
+  needs('leases.list', seesLeases, { http: ['GET /v1/leases'], grpc: ['Leases/List'] }),
+  needs('leases.get', seesLeases, { http: ['GET /v1/leases/:resource'], grpc: ['Leases/Get'], stream: true }),
+  needs('leases.acquire', ['leases:write'], {
+    http: ['POST /v1/leases/:resource'],
+    grpc: ['Leases/Acquire'],
+    audited: ['resource', 'holder'],
+    stream: true,
+  }),
+  // A renewal must not wait behind slow writes, so it counts as a stream. It is too frequent for the audit log.
+  needs('leases.renew', ['leases:write'], {
+    http: ['PUT /v1/leases/:resource'],
+    grpc: ['Leases/Renew'],
+    stream: true,
+  }),
+  needs('leases.release', ['leases:write'], {
+    http: ['DELETE /v1/leases/:resource'],
+    grpc: ['Leases/Release'],
+    audited: ['resource', 'epoch'],
+  }),
+  needs('leases.transfer', ['leases:write'], {
+    http: ['POST /v1/leases/:resource/transfer'],
+    grpc: ['Leases/Transfer'],
+    audited: ['resource', 'epoch', 'to'],
+  }),
+  needs('writers.list', [...seesCluster, 'vectors:read', 'vectors:write'], {
+    http: ['GET /v1/cluster/writers/:collection'],
+    grpc: ['Cluster/ListWriters'],
+    on: inPath,
+    topology: true,
+  }),
+  {
+    ...admin('writers.transfer', 'POST /v1/cluster/writers/:collection/transfer', 'Cluster/TransferWriters', [
+      'collection',
+      'to',
+    ]),
+    topology: true,
+    stream: true,
+  },
+];
+
 const operatingOperations: readonly Operation[] = [
   open('healthz', 'GET /healthz'),
   open('readyz', 'GET /readyz'),
@@ -309,6 +356,7 @@ export const operations: readonly Operation[] = [
   ...clusterReads,
   ...clusterOperations,
   ...controlOperations,
+  ...leaseOperations,
   ...operatingOperations,
 ];
 
@@ -331,3 +379,7 @@ export const operationOfRoute = (method: string, url: string): Operation | undef
 
 /** `path` is `<full service name>/<method>`. */
 export const operationOfMethod = (path: string): Operation | undefined => byMethod.get(path);
+
+/** A call that changes something and cannot check a lease must not seem to have checked it. */
+export const refusesLease = ({ audited, fenced }: Operation): boolean =>
+  audited !== undefined && fenced !== true;

@@ -5,6 +5,7 @@ import { clusterRoutes } from './cluster.ts';
 import { collectionRoutes } from './collections.ts';
 import { conflictRoutes } from './conflicts.ts';
 import { controlRoutes } from './control.ts';
+import { leaseRoutes } from './leases.ts';
 import { lineRoutes } from './lines.ts';
 import { rebalanceRoutes } from './rebalance.ts';
 import { replicationRoutes } from './replication.ts';
@@ -19,6 +20,7 @@ export const routeContracts: readonly RouteContract[] = [
   ...conflictRoutes,
   ...replicationRoutes,
   ...controlRoutes,
+  ...leaseRoutes,
   ...rebalanceRoutes,
   ...clusterRoutes,
 ];

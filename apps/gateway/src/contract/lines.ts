@@ -3,7 +3,7 @@ import { z } from 'zod';
 import { linesType } from '../http/line-body.ts';
 import type { ImportReport } from '../http/lines.controller.ts';
 import { inCollection, shows, type RouteContract } from './route.ts';
-import { idempotency, key, token, vectorItem, writeQuery } from './vectors.ts';
+import { key, token, vectorItem, writeHeaders, writeQuery } from './vectors.ts';
 import { embedding, itemProblem, metadata, version } from './versions.ts';
 
 export const importReport = shows<ImportReport>()(
@@ -97,7 +97,7 @@ export const lineRoutes: readonly RouteContract[] = [
         .optional()
         .describe('Number of lines at the beginning to skip, because they were already imported.'),
     }),
-    headers: idempotency,
+    headers: writeHeaders,
     body: importItem,
     bodyType: linesType,
     answers: { 200: { description: 'One progress line per second.', schema: importReport, type: linesType } },

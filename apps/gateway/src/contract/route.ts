@@ -104,3 +104,13 @@ export const ifMatch = z.object({
     .optional()
     .describe('The version that the vector must have: `<origin>.<counter>`, as in `ETag`.'),
 });
+
+export const leaseHeader = z.object({
+  Lease: z
+    .string()
+    .regex(/^[^;]+;\s*[1-9]\d{0,14}\s*$/)
+    .optional()
+    .describe(
+      '`<resource>;<epoch>`. The write fails with `fenced` unless the lease is held with this epoch.',
+    ),
+});

@@ -8,7 +8,7 @@ import type { Match, SearchResult } from '#core/gateway/search/result.ts';
 import { consistencySchema } from '#core/platform/config/levels.ts';
 import { keyBytesMax } from '#core/gateway/writes/item.ts';
 import type { ItemResult } from '#core/gateway/writes/writer.pg.ts';
-import { answer, ifMatch, inCollection, integer, shows, type RouteContract } from './route.ts';
+import { answer, ifMatch, inCollection, integer, leaseHeader, shows, type RouteContract } from './route.ts';
 import { embedding, embeddingInput, itemProblem, metadata, sibling, version } from './versions.ts';
 
 export const key = z.string().min(1).max(keyBytesMax);
@@ -38,7 +38,7 @@ const readQuery = z
   })
   .meta({ id: 'ReadQuery' });
 
-export const idempotency = z.object({
+export const writeHeaders = leaseHeader.extend({
   'Idempotency-Key': z
     .string()
     .min(1)
@@ -222,7 +222,7 @@ export const vectorRoutes: readonly RouteContract[] = [
     summary:
       'Writes vectors. Each item has its own result. If all items fail, the answer is the error of the first.',
     params: inCollection,
-    headers: idempotency,
+    headers: writeHeaders,
     body: upsertRequest,
     answers: answer('One result for each item, in the order of the items.', writeAnswer),
   },
@@ -233,7 +233,7 @@ export const vectorRoutes: readonly RouteContract[] = [
     id: 'deleteVectors',
     summary: 'Deletes vectors by their ids.',
     params: inCollection,
-    headers: idempotency,
+    headers: writeHeaders,
     body: idsRequest,
     answers: answer('One result for each id, in the order of the ids.', writeAnswer),
   },
@@ -266,7 +266,7 @@ export const vectorRoutes: readonly RouteContract[] = [
     id: 'patchVector',
     summary: 'Merges new metadata into a vector, replaces its embedding, or changes its CRDT fields.',
     params: one,
-    headers: idempotency.extend(ifMatch.shape),
+    headers: writeHeaders.extend(ifMatch.shape),
     body: patchRequest,
     answers: answer('The changed vector.', writtenOne),
   },
@@ -277,7 +277,7 @@ export const vectorRoutes: readonly RouteContract[] = [
     id: 'deleteVector',
     summary: 'Deletes a vector.',
     params: one,
-    headers: idempotency,
+    headers: writeHeaders,
     answers: answer('The version of the deletion.', writtenOne),
   },
   {

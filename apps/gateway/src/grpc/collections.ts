@@ -20,7 +20,7 @@ import type { CallContext } from './services.ts';
 
 interface ChangeMessage extends Pick<
   DefinitionMessage,
-  'index' | 'metadataIndex' | 'textSearch' | 'consistency'
+  'index' | 'metadataIndex' | 'textSearch' | 'consistency' | 'writes'
 > {
   readonly name?: string;
   readonly conflicts?: ConflictRulesMessage | null;

@@ -14,13 +14,13 @@ interface WaitMessage {
 }
 
 /** Without a time in the message, the waiting ends before the deadline, so that the answer still arrives. */
-const waiting = ({ since, timeoutMs }: WaitMessage, context: CallContext): Record<string, unknown> =>
+export const waiting = ({ since, timeoutMs }: WaitMessage, context: CallContext): Record<string, unknown> =>
   given({
     since,
     timeoutMs: timeoutMs ?? Math.min(waitMs.default, Math.floor(0.9 * (context.timeoutMs ?? Infinity))),
   });
 
-const callerOf = ({ caller: { principal, signal }, identity }: CallContext): Caller => ({
+export const callerOf = ({ caller: { principal, signal }, identity }: CallContext): Caller => ({
   principal,
   signal: whileKnown(identity, signal ?? new AbortController().signal),
 });

@@ -12,6 +12,7 @@ import type { ImportOperations, NamedProgress } from '../operations/imports.ts';
 import { messageType } from './message-types.files.ts';
 import {
   given,
+  readFence,
   readItem,
   showEmbedding,
   showItemError,
@@ -53,10 +54,11 @@ export const lineMethods = ({ imports, exports, nameOf }: LineParts) => ({
     others: RequestStream<ImportMessage>,
   ) {
     const { collection = '', options, from, timeoutMs } = first;
-    const { idempotencyKey = '', ...rest } = options ?? {};
+    const { idempotencyKey = '', lease, ...rest } = options ?? {};
     const call = {
       options: given({ ...rest, from, timeoutMs: timeoutMs === 0 ? undefined : timeoutMs }),
       idempotencyKey: idempotencyKey === '' ? null : idempotencyKey,
+      lease: readFence(lease),
     };
     const over = new AbortController();
     const signal = signalOf(caller, over);

@@ -2,6 +2,7 @@
  * Converts between gRPC messages and the values that the operations use. In a message as the loader returns it, names
  * are camelCase, 64-bit integers are texts, and absent fields are missing.
  */
+import { fenceText } from '#core/cluster/leases/names.ts';
 import type { Receipt } from '#core/gateway/writes/acknowledgement.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import type { Sibling } from '#core/gateway/conflicts/siblings.ts';
@@ -82,7 +83,17 @@ export interface WriteOptionsMessage {
   readonly coordinator?: string;
   readonly idempotencyKey?: string;
   readonly onTimeout?: string;
+  readonly lease?: FenceMessage | null;
 }
+
+export interface FenceMessage {
+  readonly resource?: string;
+  readonly epoch?: string;
+}
+
+/** Returns the lease in the form of the HTTP header. An empty message is refused later. */
+export const readFence = (lease: FenceMessage | null | undefined): string | undefined =>
+  lease == null ? undefined : fenceText({ resource: lease.resource ?? '', epoch: lease.epoch ?? '' });
 
 /** Removes empty texts, which proto3 sends for "not given". */
 export const given = (fields: Readonly<Record<string, unknown>>): Record<string, unknown> =>

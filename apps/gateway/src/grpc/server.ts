@@ -22,6 +22,7 @@ import { HealthImplementation } from 'grpc-health-check';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.process.ts';
+import { notSupported } from '#core/platform/requests/fields.ts';
 import { deadlineIn, within } from '#core/postgres/session.pg.ts';
 import { toPgquorumError } from '../http/problem.ts';
 import type { Access } from '../access/access.ts';
@@ -36,7 +37,7 @@ import { checkReadable, readable, RequestStream, type RequestCall } from './requ
 import { toServiceError } from './status.ts';
 import { widenWindows } from './windows.ts';
 
-const protoFiles = ['vectors', 'collections', 'replication', 'cluster'].map(
+const protoFiles = ['vectors', 'collections', 'replication', 'cluster', 'leases'].map(
   (name) => `pgquorum/v1/${name}.proto`,
 );
 const longestTimeoutMs = 300_000;
@@ -214,6 +215,8 @@ export class GrpcServer {
     const { request } = running;
     await this.#options.access.guard.check(identity, { operation, path: request, query: request });
     checkReadable(request);
+    if (metadata.get('lease').length > 0)
+      throw notSupported('lease', 'name the lease in the field lease of the request, not in the metadata');
     return identity;
   }
 

@@ -18,12 +18,15 @@ import type { ShardOperations } from '../operations/shards.ts';
 import type { Identity } from '../access/identity.ts';
 import type { ReplicaOperations } from '../operations/replicas.ts';
 import type { VerifyOperations } from '../operations/verify.ts';
+import type { LeaseOperations } from '../operations/leases.ts';
+import type { WriterOperations } from '../operations/writers.ts';
 import { collectionMethods } from './collections.ts';
 import { controlMethods } from './control.ts';
 import { deadLetterMethods } from './dead-letters.ts';
 import {
   given,
   readEmbedding,
+  readFence,
   readItem,
   readJson,
   receiptOf,
@@ -33,11 +36,13 @@ import {
   showStored,
   showVersion,
   type EmbeddingMessage,
+  type FenceMessage,
   type ItemMessage,
   type WriteOptionsMessage,
 } from './messages.ts';
 import { replicaMethods } from './replicas.ts';
 import { showJob } from './job-message.ts';
+import { leaseMethods, writerMethods } from './leases.ts';
 import { lineMethods, type LineParts } from './lines.ts';
 import { searchMethods } from './search.ts';
 import { changeMethods } from './changes.ts';
@@ -77,6 +82,8 @@ export interface ServiceParts {
   readonly changes: ChangeOperations;
   readonly verify: VerifyOperations;
   readonly replicas: ReplicaOperations;
+  readonly leases: LeaseOperations;
+  readonly writers: WriterOperations;
   readonly lines: LineParts;
 }
 
@@ -88,12 +95,13 @@ function writeCall(
   request: { readonly options?: WriteOptionsMessage | null; readonly crdt?: object | null },
   { caller, timeoutMs }: CallContext,
 ): WriteCall {
-  const { consistency, coordinator, idempotencyKey, onTimeout } = request.options ?? {};
+  const { consistency, coordinator, idempotencyKey, onTimeout, lease } = request.options ?? {};
   const key = idempotencyKey === undefined || idempotencyKey === '' ? null : idempotencyKey;
   return {
     caller,
     options: given({ consistency, coordinator, onTimeout, timeoutMs }),
     idempotencyKey: key,
+    lease: readFence(lease),
     body:
       key === null
         ? ''
@@ -232,15 +240,17 @@ interface SettleMessage {
   readonly ifMatch?: string;
   readonly consistency?: string;
   readonly onTimeout?: string;
+  readonly lease?: FenceMessage | null;
 }
 
 const settleCall = (
-  { ifMatch = '', consistency, onTimeout }: SettleMessage,
+  { ifMatch = '', consistency, onTimeout, lease }: SettleMessage,
   { caller, timeoutMs }: CallContext,
 ): SettleCall => ({
   caller,
   ifMatch: ifMatch === '' ? null : ifMatch,
   options: given({ consistency, onTimeout, timeoutMs }),
+  lease: readFence(lease),
 });
 
 const withoutNulls = (value: object): object =>
@@ -355,7 +365,9 @@ export function makeServices(parts: ServiceParts): Services {
       ...controlMethods(parts.control),
       ...shardMethods(parts.shards),
       ...rebalanceMethods(parts.rebalance),
+      ...writerMethods(parts.writers),
     },
+    'pgquorum.v1.Leases': leaseMethods(parts.leases),
   } as Services;
 }
 

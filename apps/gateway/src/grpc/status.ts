@@ -46,7 +46,7 @@ export function toServiceError(error: PgquorumError, requestId: string): Service
   const retryAfterMs = retryAfterMsOf(error);
   const message = `${title}: ${error.detail}`;
   const info = errorInfoType
-    .encode({ reason: error.code, domain: errorDomain, metadata: { hint, requestId } })
+    .encode({ reason: error.code, domain: errorDomain, metadata: { hint, requestId, ...holderOf(error) } })
     .finish();
   const details = statusType
     .encode({
@@ -64,6 +64,10 @@ export function toServiceError(error: PgquorumError, requestId: string): Service
   metadata.set('x-request-id', requestId);
   return Object.assign(new Error(message), { code, details: message, metadata });
 }
+
+/** Errors about a lease name its present holder. */
+const holderOf = ({ extra: { holder, epoch } }: PgquorumError): object =>
+  typeof holder === 'string' && typeof epoch === 'string' ? { holder, epoch } : {};
 
 /** Returns as many receipts of a batch as fit. */
 function receiptsOf(error: PgquorumError): object[] {

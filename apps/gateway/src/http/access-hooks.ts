@@ -4,10 +4,11 @@
  */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
 import { PgquorumError } from '#core/platform/errors/error.ts';
+import { notSupported } from '#core/platform/requests/fields.ts';
 import type { Access } from '../access/access.ts';
 import type { AuditLog } from '../access/audit.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
-import { operationOfRoute, type Operation } from '../access/operation-table.ts';
+import { operationOfRoute, refusesLease, type Operation } from '../access/operation-table.ts';
 import { showsCertificate } from '../access/transport.files.ts';
 import type { Leave, WaitingRoom } from '#core/platform/requests/waiting-room.process.ts';
 
@@ -47,6 +48,11 @@ export function installAccess(
       path: fieldsOf(request.params),
       query: fieldsOf(request.query),
     });
+    if (request.headers['lease'] !== undefined && refusesLease(request.operation))
+      throw notSupported(
+        'Lease',
+        'only writes of vectors, imports and calls about one conflict can check a lease',
+      );
     if (request.operation.callers !== 'all' && request.operation.stream !== true)
       await takePlace(request, reply, limits.room);
   });

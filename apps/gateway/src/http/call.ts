@@ -1,9 +1,9 @@
 /** Reads from an HTTP request what the operations need. */
-import type { FastifyRequest } from 'fastify';
+import type { FastifyReply, FastifyRequest } from 'fastify';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { notSupported, unknownField } from '#core/platform/requests/fields.ts';
-import type { Identity } from '../access/identity.ts';
-import type { PatchCall, ReadCall, WriteCall } from '../operations/caller.ts';
+import { whileKnown, type Identity } from '../access/identity.ts';
+import type { Caller, PatchCall, ReadCall, WriteCall } from '../operations/caller.ts';
 
 export const queryOf = (request: FastifyRequest): Readonly<Record<string, unknown>> => ({
   ...(request.query as Record<string, unknown>),
@@ -17,6 +17,17 @@ export function identityOf({ identity }: FastifyRequest): Identity {
 }
 
 export const principalOf = (request: FastifyRequest): string => identityOf(request).principal;
+
+/** A caller that may wait. The waiting ends when it disconnects, or when its token expires. */
+export function waitingCaller(request: FastifyRequest, reply: FastifyReply): Caller {
+  const gone = new AbortController();
+  if (reply.raw.closed) gone.abort();
+  reply.raw.once('close', () => reply.raw.writableEnded || gone.abort());
+  return { principal: principalOf(request), signal: whileKnown(identityOf(request), gone.signal) };
+}
+
+export const idempotencyKeyOf = ({ headers }: FastifyRequest): string | null =>
+  headers['idempotency-key']?.toString() ?? null;
 
 export const readCall = (request: FastifyRequest): ReadCall => ({
   caller: { principal: principalOf(request) },
@@ -36,10 +47,9 @@ export const patchCall = (request: FastifyRequest): PatchCall => ({
 });
 
 function unconditionalCall(request: FastifyRequest): WriteCall {
-  const key = request.headers['idempotency-key'];
   return {
     ...readCall(request),
-    idempotencyKey: typeof key === 'string' ? key : null,
+    idempotencyKey: idempotencyKeyOf(request),
     lease: request.headers['lease']?.toString(),
     body: request.rawBody ?? '',
   };

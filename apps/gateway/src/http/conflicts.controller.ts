@@ -1,9 +1,9 @@
-import { Controller, Get, Headers, HttpCode, Inject, Param, Post, Query, Req, Res } from '@nestjs/common';
+import { Controller, Get, HttpCode, Inject, Param, Post, Query, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { checkFields, isObject } from '#core/platform/requests/fields.ts';
 import { ConflictOperations } from '../operations/conflicts.ts';
 import { accepted } from './accepted.ts';
-import { bodyOf, checkNoQuery, identityOf, readCall } from './call.ts';
+import { bodyOf, checkNoQuery, identityOf, patchCall } from './call.ts';
 
 @Controller('v1/conflicts')
 export class ConflictsController {
@@ -49,22 +49,14 @@ export class ConflictsController {
 
   @Post(':id/restore')
   @HttpCode(200)
-  restore(
-    @Param('id') id: string,
-    @Headers('if-match') ifMatch: string | undefined,
-    @Req() request: FastifyRequest,
-  ): Promise<object> {
+  restore(@Param('id') id: string, @Req() request: FastifyRequest): Promise<object> {
     if (isObject(request.body)) checkFields(request.body, '', []);
-    return this.#conflicts.restore(id, { ...readCall(request), ifMatch: ifMatch ?? null });
+    return this.#conflicts.restore(id, patchCall(request));
   }
 
   @Post(':id/resolve')
   @HttpCode(200)
-  resolve(
-    @Param('id') id: string,
-    @Headers('if-match') ifMatch: string | undefined,
-    @Req() request: FastifyRequest,
-  ): Promise<object> {
-    return this.#conflicts.resolve(id, request.body, { ...readCall(request), ifMatch: ifMatch ?? null });
+  resolve(@Param('id') id: string, @Req() request: FastifyRequest): Promise<object> {
+    return this.#conflicts.resolve(id, request.body, patchCall(request));
   }
 }

@@ -1,18 +1,9 @@
 import { Controller, Delete, Get, HttpCode, Inject, Param, Post, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { pageOf } from '#core/platform/requests/short-list.ts';
-import { whileKnown } from '../access/identity.ts';
-import type { Caller } from '../operations/caller.ts';
 import { ControlOperations } from '../operations/control.ts';
 import { accepted } from './accepted.ts';
-import { bodyOf, checkNoQuery, identityOf, principalOf, queryOf } from './call.ts';
-
-/** A caller that may wait. The waiting ends when it disconnects, or when its token expires. */
-function callerOf(request: FastifyRequest, reply: FastifyReply): Caller {
-  const gone = new AbortController();
-  reply.raw.once('close', () => reply.raw.writableEnded || gone.abort());
-  return { principal: principalOf(request), signal: whileKnown(identityOf(request), gone.signal) };
-}
+import { bodyOf, checkNoQuery, identityOf, principalOf, queryOf, waitingCaller } from './call.ts';
 
 @Controller('v1/cluster')
 export class ControlController {
@@ -32,12 +23,16 @@ export class ControlController {
   @HttpCode(200)
   transfer(@Req() request: FastifyRequest, @Res({ passthrough: true }) reply: FastifyReply): Promise<object> {
     checkNoQuery(request);
-    return this.#control.transfer(request.body, callerOf(request, reply));
+    return this.#control.transfer(request.body, waitingCaller(request, reply));
   }
 
   @Get('topology')
   topology(@Req() request: FastifyRequest, @Res({ passthrough: true }) reply: FastifyReply): Promise<object> {
-    return this.#control.topology(queryOf(request), callerOf(request, reply), identityOf(request).rights);
+    return this.#control.topology(
+      queryOf(request),
+      waitingCaller(request, reply),
+      identityOf(request).rights,
+    );
   }
 
   @Get('history')
@@ -47,7 +42,7 @@ export class ControlController {
 
   @Get('stable')
   stable(@Req() request: FastifyRequest, @Res({ passthrough: true }) reply: FastifyReply): Promise<object> {
-    return this.#control.stable(queryOf(request), callerOf(request, reply));
+    return this.#control.stable(queryOf(request), waitingCaller(request, reply));
   }
 
   @Post('learners')

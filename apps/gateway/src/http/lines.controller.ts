@@ -41,13 +41,13 @@ export class LinesController {
     @Req() request: FastifyRequest,
     @Res() reply: FastifyReply,
   ): Promise<void> {
-    const { caller, options, idempotencyKey } = writeCall(request);
+    const { caller, options, idempotencyKey, lease } = writeCall(request);
     const over = new AbortController();
     reply.raw.once('close', () => over.abort());
     const signal = whileKnown(identityOf(request), over.signal);
     const body = lineBodyOf(request);
     try {
-      const call = { caller: { ...caller, signal }, options, idempotencyKey };
+      const call = { caller: { ...caller, signal }, options, idempotencyKey, lease };
       const reports = await this.#imports.open(collection, { ...body, parse: parseLine }, call);
       const answer = beginLines(request, reply, { packed: false });
       for await (const report of reports)

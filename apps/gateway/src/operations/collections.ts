@@ -21,9 +21,10 @@ import { ddlRequest } from '#core/cluster/ddl/request.ts';
 import { ddlJob } from '#core/cluster/ddl/work.pg.ts';
 import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import { checkCollectionName, parseWith } from '#core/platform/requests/fields.ts';
+import { checkCollectionName, isObject, parseWith } from '#core/platform/requests/fields.ts';
 import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
+import type { WriterOperations } from './writers.ts';
 
 export interface CollectionView {
   readonly name: string;
@@ -63,8 +64,16 @@ export class CollectionOperations {
   readonly #directory: CollectionDirectory;
   readonly #jobs: JobBoard;
   readonly #nodes: Nodes;
+  readonly #writers: WriterOperations;
 
-  constructor(parts: { settings: Settings; directory: CollectionDirectory; jobs: JobBoard; nodes: Nodes }) {
+  constructor(parts: {
+    settings: Settings;
+    directory: CollectionDirectory;
+    jobs: JobBoard;
+    nodes: Nodes;
+    writers: WriterOperations;
+  }) {
+    this.#writers = parts.writers;
     this.#settings = parts.settings;
     this.#directory = parts.directory;
     this.#jobs = parts.jobs;
@@ -83,6 +92,7 @@ export class CollectionOperations {
       replicas: this.#replicasFor(name, definition),
       by,
     });
+    if (definition.writes === 'leased') await this.#writers.waitUntilOpen(name);
     return { created, collection: view(await this.#directory.get(name, deadlineIn(defaultTimeoutMs))) };
   }
 
@@ -123,6 +133,7 @@ export class CollectionOperations {
     by: string,
   ): Promise<{ readonly collection: CollectionView; readonly job: JobView | null }> {
     await this.#directory.change(name, (before) => parseChange(body, before), by);
+    if (isObject(body) && body['writes'] === 'leased') await this.#writers.waitUntilOpen(name);
     const collection = view(await this.#directory.get(name, deadlineIn(defaultTimeoutMs)));
     // The owner of an attached table manages its indexes.
     const parts = collection.definition.attached === undefined ? indexesToBuild(body) : [];

@@ -1,4 +1,5 @@
 /** The operations on conflict records. */
+import { parseFence } from '#core/cluster/leases/names.ts';
 import {
   parseConflictFilter,
   parseConflictQuery,
@@ -18,9 +19,9 @@ import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
 import { defaultTimeoutMs, parseLevelOptions } from '#core/gateway/writes/consistency.ts';
 import type { Identity } from '../access/identity.ts';
-import type { Caller, ReadCall } from './caller.ts';
+import type { ReadCall, WriteCall } from './caller.ts';
 
-export interface SettleCall extends ReadCall {
+export interface SettleCall extends ReadCall, Pick<WriteCall, 'lease'> {
   /** The version that the key must have, as it was sent. */
   readonly ifMatch: string | null;
 }
@@ -56,12 +57,12 @@ export class ConflictOperations {
     return this.#store.get(id, deadlineIn(defaultTimeoutMs));
   }
 
-  restore(id: string, { ifMatch, options, caller }: SettleCall): Promise<RestoreResult> {
-    return this.#restorer.restore({ id, ifMatch, ...levelOf(options, caller) });
+  restore(id: string, { ifMatch, ...call }: SettleCall): Promise<RestoreResult> {
+    return this.#restorer.restore({ id, ifMatch, ...levelOf(call) });
   }
 
-  resolve(id: string, body: unknown, { ifMatch, options, caller }: SettleCall): Promise<ResolveResult> {
-    return this.#resolver.resolve({ id, body, ifMatch, ...levelOf(options, caller) });
+  resolve(id: string, body: unknown, { ifMatch, ...call }: SettleCall): Promise<ResolveResult> {
+    return this.#resolver.resolve({ id, body, ifMatch, ...levelOf(call) });
   }
 
   /**
@@ -84,7 +85,8 @@ export class ConflictOperations {
 
 const needed = 'conflicts:write';
 
-function levelOf(options: SettleCall['options'], caller: Caller): Omit<RecordCall, 'id'> {
+function levelOf({ options, caller, lease }: Omit<SettleCall, 'ifMatch'>): Omit<RecordCall, 'id'> {
   const { timeoutMs, level, onTimeout } = parseLevelOptions(options);
-  return { deadline: deadlineIn(timeoutMs, caller.signal), level, onTimeout };
+  const fence = lease === undefined ? undefined : parseFence(lease);
+  return { deadline: deadlineIn(timeoutMs, caller.signal), level, onTimeout, fence };
 }

@@ -58,7 +58,7 @@ export const waitMs = { default: 25_000, max: 600_000 };
 const transferWithinMs = 10_000;
 const lookEveryMs = 50;
 
-const waitMsOf = ({ timeoutMs = waitMs.default }: Query): number =>
+export const waitMsOf = ({ timeoutMs = waitMs.default }: Query): number =>
   integerParameter('timeoutMs', timeoutMs, { min: 0, max: waitMs.max });
 
 export interface ControlParts {
@@ -186,26 +186,20 @@ export class ControlOperations implements OnModuleDestroy, OnApplicationShutdown
    * Returns the first reading for which `isDone` holds, or the last one when the time is over. Only readings that began
    * after this call count, so the caller sees the effects of what it did before.
    */
-  async #until(
+  #until(
     isDone: (reading: ControlReading) => boolean,
     withinMs: number,
-    { principal, signal: gone }: Caller,
+    caller: Caller,
   ): Promise<ControlReading> {
     const calledMs = performance.now();
-    const done = new AbortController();
-    const caller = { principal, signal: gone ? AbortSignal.any([gone, done.signal]) : done.signal };
-    try {
-      return await this.#waiting.open(caller, async (signal) => {
-        for (; !signal.aborted; await pause(lookEveryMs, signal)) {
-          const reading = await this.#parts.board.read();
-          const isOver = performance.now() >= calledMs + withinMs;
-          if (reading.beganMs >= calledMs && (isOver || isDone(reading))) return reading;
-        }
-        throw endOf(signal);
-      });
-    } finally {
-      done.abort();
-    }
+    return this.#waiting.during(caller, async (signal) => {
+      for (; !signal.aborted; await pause(lookEveryMs, signal)) {
+        const reading = await this.#parts.board.read();
+        const isOver = performance.now() >= calledMs + withinMs;
+        if (reading.beganMs >= calledMs && (isOver || isDone(reading))) return reading;
+      }
+      throw endOf(signal);
+    });
   }
 
   onModuleDestroy(): void {

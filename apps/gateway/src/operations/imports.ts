@@ -93,7 +93,7 @@ export class ImportOperations implements OnModuleDestroy {
   open(
     name: string,
     { parts, parse, share }: ImportBody,
-    { caller, options: { from: first, ...given }, idempotencyKey }: ImportCall,
+    { caller, options: { from: first, ...given }, idempotencyKey, lease }: ImportCall,
   ): Promise<AsyncGenerator<NamedProgress, void>> {
     return this.#open.open(caller, async (signal) => {
       const from =
@@ -102,7 +102,7 @@ export class ImportOperations implements OnModuleDestroy {
       const cut = new AbortController();
       signal.addEventListener('abort', () => setTimeout(() => cut.abort(), endMs).unref(), { once: true });
       const options = { timeoutMs: blockTimeoutMs, ...given };
-      const call = { caller: { ...caller, signal: cut.signal }, options, idempotencyKey, body: '' };
+      const call = { caller: { ...caller, signal: cut.signal }, options, idempotencyKey, lease, body: '' };
       await writeContextOf(this.#parts, name, 'upsert', call);
       let linesRead = 0;
       const reports = importBody({

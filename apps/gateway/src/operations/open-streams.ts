@@ -53,6 +53,24 @@ export class OpenStreams {
     }
   }
 
+  /** Counts a call that waits as a stream, until its work has ended. Throws why the signal aborted, if it did. */
+  async during<T>(
+    { principal, signal: gone }: Caller,
+    work: (signal: AbortSignal) => Promise<T>,
+  ): Promise<T> {
+    const done = new AbortController();
+    const caller = { principal, signal: gone ? AbortSignal.any([gone, done.signal]) : done.signal };
+    try {
+      return await this.open(caller, (signal) =>
+        work(signal).catch((cause: unknown) => {
+          throw signal.aborted ? endOf(signal) : cause;
+        }),
+      );
+    } finally {
+      done.abort();
+    }
+  }
+
   /**
    * One caller may use half of the places, so that others find room. Without keys callers cannot be told apart, so
    * there is only the total limit.

@@ -28,9 +28,11 @@ export function checkTtl(ttlMs: number): void {
     throw invalid(`ttlMs: must be a whole number from ${min} to ${max}`);
 }
 
+export const epochPattern = /^[1-9]\d{0,14}$/;
+
 /** Epochs are texts outside, as all 64-bit numbers are. */
 export function parseEpoch(epoch: unknown, field = 'epoch'): number {
-  if ((typeof epoch !== 'string' && typeof epoch !== 'number') || !/^[1-9]\d{0,14}$/.test(String(epoch)))
+  if ((typeof epoch !== 'string' && typeof epoch !== 'number') || !epochPattern.test(String(epoch)))
     throw invalid(`${field}: must be the epoch with which the lease was granted`);
   return Number(epoch);
 }
@@ -68,6 +70,9 @@ export function parseFence(text: string): Fence {
     throw invalid('Lease: must be <resource>;<epoch>');
   return { resource, epoch: parseEpoch(epoch, 'Lease') };
 }
+
+export const fenceText = ({ resource, epoch }: Pick<LeaseInfo, 'resource' | 'epoch'>): string =>
+  `${resource};${epoch}`;
 
 export const twoNodes = (): PgquorumError =>
   new PgquorumError(

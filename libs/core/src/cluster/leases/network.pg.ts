@@ -1,5 +1,6 @@
 /** The links of leases (port.ts) as connections to Postgres, with the timers of the process. */
 import { randomBytes, randomUUID } from 'node:crypto';
+import { hostname } from 'node:os';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -31,6 +32,9 @@ const timers: LeaseTimers = {
   },
   date: () => new Date().toISOString(),
 };
+
+/** The name of a holder that has not given itself one. */
+export const processHolder = (): string => `${hostname()}:${process.pid}`;
 
 type Address = ClusterNode['address'];
 

@@ -43,6 +43,11 @@ export class RenewedLeases {
     this.reader = new LeaseReader(new Links(network), network.timers);
   }
 
+  /** The number of leases that this process keeps alive. */
+  get held(): number {
+    return this.#kept.size;
+  }
+
   async acquire(resource: string, { ttlMs, request, ...options }: RenewedAcquire): Promise<Renewed | Held> {
     checkResource(resource);
     checkTtl(ttlMs);

@@ -55,6 +55,7 @@ export interface RecordCall {
   /** Undefined: the level of the collection, or else the configured one. */
   readonly level: Consistency | undefined;
   readonly onTimeout: LevelOptions['onTimeout'];
+  readonly fence?: LevelContext['fence'];
 }
 
 /** The part of the answer that is about the write. */
@@ -107,7 +108,9 @@ export class RecordTransactions {
       deadline: call.deadline,
       level: call.level ?? place.collection.definition.consistency ?? this.#parts.level,
       onTimeout: call.onTimeout,
+      fence: call.fence,
     };
+    await replicator.checkFence(context);
     const unreachable = await replicator.unreachable(context, place.shard);
     if (unreachable !== null) throw unreachable;
     const { done, node, collection } = await this.#commit(id, { context, place }, work);

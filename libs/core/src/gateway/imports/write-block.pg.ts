@@ -121,4 +121,6 @@ async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Pr
 
 /** Whether the error is not the fault of a single line. */
 const isForAll = ({ code, entry }: PgquorumError): boolean =>
-  entry.retry || entry.http >= 500 || code === 'collection_not_found' || code === 'idempotency_key_reused';
+  entry.retry ||
+  entry.http >= 500 ||
+  ['collection_not_found', 'idempotency_key_reused', 'fenced'].includes(code);

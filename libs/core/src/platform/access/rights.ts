@@ -22,6 +22,8 @@ export const clusterCapabilities = [
   'cluster:read',
   'cluster:admin',
   'topology:read',
+  'leases:read',
+  'leases:write',
   'backups:admin',
 ] as const;
 
