@@ -14,7 +14,7 @@ let replicator: Replicator;
 let gateway: TestGateway;
 
 beforeAll(async () => {
-  fresh = await freshNodes({ count: 2 });
+  fresh = await freshNodes({ count: 3 });
   const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone }));
   replicator = new Replicator({ cluster: fresh.cluster, nodes });
   await replicator.start();
@@ -36,6 +36,7 @@ test.each([
   ['whole collections', 1, 2],
   ['errors, deadlines and retries', 2, 4],
   ['streams and long work', 3, 2],
+  ['leases', 4, 2],
 ])('the example of %s prints what its comments say', async (_name, place, atLeast) => {
   const { code, expected } = await example('docs/guides/typescript.md', place);
   expect(expected.length).toBeGreaterThanOrEqual(atLeast);

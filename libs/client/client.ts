@@ -1,5 +1,6 @@
 /** The client for a gateway. It has a method for each route, grouped like the routes. */
 import { localError, PgquorumError } from './error.ts';
+import { Leases } from './leases.ts';
 import { Cluster, Conflicts, DeadLetters, Jobs, Replication } from './operating.ts';
 import { serverEvents, type StreamOptions } from './server-events.ts';
 import { Transport, type CallOptions, type TransportOptions } from './transport.ts';
@@ -34,6 +35,7 @@ export class PgquorumClient {
   readonly replication: Replication;
   readonly cluster: Cluster;
   readonly jobs: Jobs;
+  readonly leases: Leases;
   readonly #transport: Transport;
 
   constructor(options: ClientOptions) {
@@ -45,6 +47,7 @@ export class PgquorumClient {
     this.replication = new Replication(this.#transport);
     this.cluster = new Cluster(this.#transport);
     this.jobs = new Jobs(this.#transport);
+    this.leases = new Leases(this.#transport);
   }
 
   /**

@@ -17,6 +17,8 @@ export type LocalCode =
   | 'connection_failed'
   /** The call's deadline has passed. */
   | 'deadline_exceeded'
+  /** The reason of the signal of a lease that is over. */
+  | 'lease_lost'
   /** The answer did not come from a gateway. */
   | 'unexpected_answer';
 

@@ -55,12 +55,14 @@ export interface ImportRequest {
   readonly query: Readonly<Record<string, string | number | undefined>>;
   readonly key: string;
   readonly from: number;
+  /** The value of the header `Lease`. */
+  readonly lease: string | undefined;
 }
 
 export async function* importItems(
   transport: Transport,
   items: Iterable<ImportItem> | AsyncIterable<ImportItem>,
-  { path, query, key, from }: ImportRequest,
+  { path, query, key, from, lease }: ImportRequest,
   options: CallOptions,
 ): AsyncGenerator<ImportReport, void> {
   const startedAt = performance.now();
@@ -84,7 +86,7 @@ export async function* importItems(
         path,
         query,
         lines,
-        headers: { 'idempotency-key': `${key}/${before}` },
+        headers: { 'idempotency-key': `${key}/${before}`, lease },
         repeatable: true,
         failure: failureOf,
       },

@@ -44,6 +44,7 @@ import type {
   Shard,
   ShardOfKey,
   ShardPage,
+  ShardWriter,
   Stable,
   StartedJob,
   Throttle,
@@ -53,10 +54,12 @@ import type {
   TransferRequest,
   VerifyRequest,
   WriteQuery,
+  WriterPage,
+  WriterTransfer,
 } from './types.ts';
-import { segment } from './vectors.ts';
+import { leaseHeader, segment, type Fenceable } from './vectors.ts';
 
-const read = (path: string, query?: object): Request => ({
+export const read = (path: string, query?: object): Request => ({
   method: 'GET',
   path,
   query: (query ?? {}) as Record<string, string>,
@@ -73,7 +76,9 @@ interface Page<T> {
 }
 
 /** Returns all items of a list, page by page. */
-async function* pages<T>(list: (cursor: string | undefined) => Promise<Page<T>>): AsyncGenerator<T, void> {
+export async function* pages<T>(
+  list: (cursor: string | undefined) => Promise<Page<T>>,
+): AsyncGenerator<T, void> {
   let cursor: string | undefined;
   do {
     const page = await list(cursor);
@@ -86,14 +91,14 @@ export interface IfMatch extends CallOptions {
   readonly ifMatch?: string;
 }
 
-export type SettleOptions = IfMatch & Omit<WriteQuery, 'coordinator'>;
+export type SettleOptions = IfMatch & Fenceable & Omit<WriteQuery, 'coordinator'>;
 
 const settling = (
   request: Request,
-  { ifMatch, consistency, timeoutMs, onTimeout }: SettleOptions,
+  { ifMatch, lease, consistency, timeoutMs, onTimeout }: SettleOptions,
 ): Request => ({
   ...request,
-  headers: { 'if-match': ifMatch },
+  headers: { 'if-match': ifMatch, lease: leaseHeader(lease) },
   query: { consistency, timeoutMs, onTimeout },
 });
 
@@ -236,7 +241,7 @@ export class Replication {
 }
 
 /** For a call during which the gateway waits. Without a deadline of its own, it may last longer than that. */
-const waiting = (timeoutMs = 25_000, options: CallOptions = {}): CallOptions => ({
+export const waiting = (timeoutMs = 25_000, options: CallOptions = {}): CallOptions => ({
   deadlineMs: timeoutMs + 10_000,
   ...options,
 });
@@ -314,6 +319,22 @@ export class Cluster {
   async shards(collection: string, options?: CallOptions): Promise<readonly Shard[]> {
     const path = `/v1/cluster/shards/${segment(collection)}`;
     return (await this.#transport.json<ShardPage>(read(path), options)).items;
+  }
+
+  /** The node that writes each shard of a leased collection. */
+  async writers(collection: string, options?: CallOptions): Promise<readonly ShardWriter[]> {
+    const path = `/v1/cluster/writers/${segment(collection)}`;
+    return (await this.#transport.json<WriterPage>(read(path), options)).items;
+  }
+
+  /** Resolves when the node writes the shards. After the error `timeout`, the wish stays. */
+  async transferWriters(
+    collection: string,
+    transfer: WriterTransfer,
+    options?: CallOptions,
+  ): Promise<readonly ShardWriter[]> {
+    const request = start(`/v1/cluster/writers/${segment(collection)}/transfer`, transfer);
+    return (await this.#transport.json<WriterPage>(request, waiting(transfer.timeoutMs, options))).items;
   }
 
   shardOf(collection: string, key: string, options?: CallOptions): Promise<ShardOfKey> {

@@ -18,6 +18,7 @@ import type {
   ImportItem,
   ImportReport,
   FailedSearch,
+  LeaseInfo,
   MeasuredCollection,
   ReadQuery,
   SearchAnswer,
@@ -35,7 +36,14 @@ import type {
 
 export type GetOptions = CallOptions & ReadQuery;
 export type SearchOptions = CallOptions & Pick<ReadQuery, 'timeoutMs'>;
-export interface WriteOptions extends CallOptions, WriteQuery {
+export interface Fenceable {
+  /** The write fails with `fenced` unless this lease is still held. That error is never retried. */
+  readonly lease?: Pick<LeaseInfo, 'resource' | 'epoch'>;
+}
+export const leaseHeader = (lease: Fenceable['lease']): string | undefined =>
+  lease === undefined ? undefined : `${lease.resource};${lease.epoch}`;
+
+export interface WriteOptions extends CallOptions, WriteQuery, Fenceable {
   /**
    * If this is missing, the client generates a key, so that its own retries are safe. To make retries safe after a
    * restart of your program too, store a key of your own and pass it here.
@@ -252,7 +260,7 @@ export class Vectors {
     return importItems(
       this.#transport,
       items,
-      { path: `${pathOf(collection)}/import`, query, key, from },
+      { path: `${pathOf(collection)}/import`, query, key, from, lease: leaseHeader(options.lease) },
       options,
     );
   }
@@ -288,7 +296,7 @@ export class Vectors {
       {
         ...request,
         query: { consistency, timeoutMs, coordinator, onTimeout },
-        headers: { ...request.headers, 'idempotency-key': key },
+        headers: { ...request.headers, 'idempotency-key': key, lease: leaseHeader(options.lease) },
         repeatable: true,
       },
       options,

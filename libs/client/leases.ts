@@ -1,0 +1,251 @@
+/** Methods for leases. What can happen to a lease is a value: granted, held, released, lost. */
+import { localError, PgquorumError } from './error.ts';
+import { pages, read, waiting } from './operating.ts';
+import { pause, type CallOptions, type Request, type Transport } from './transport.ts';
+import type { LeaseInfo, LeasePage, LeaseQuery, LeaseState } from './types.ts';
+import { segment } from './vectors.ts';
+
+export interface AcquireOptions extends Omit<CallOptions, 'deadlineMs'> {
+  /** A name for people, and for transfers. Default: a random one for this client. */
+  readonly holder?: string;
+  /** The lease ends if no renewal arrives for this long. Default: 10 seconds. */
+  readonly ttlMs?: number;
+}
+
+export type Held = { readonly kind: 'held'; readonly by: LeaseInfo };
+/** Somebody else holds the lease. Disposing does nothing, so that `await using` takes every outcome of acquiring. */
+export type NotGranted = Held & AsyncDisposable;
+/** `by` is null if the resource is free. */
+export type Lost = { readonly kind: 'lost'; readonly by: LeaseInfo | null };
+export type Released = { readonly kind: 'released' };
+
+/** One request waits at most this long, because many proxies close a connection that is silent for a minute. */
+const requestWaitsMs = 50_000;
+/** The time that the cluster gets for its decision, beyond the waiting. */
+const decidedWithinMs = 30_000;
+const renewalsPerTtl = 3;
+
+const pathOf = (resource: string): string => `/v1/leases/${segment(resource)}`;
+const waitsUntil = (untilMs: number): number =>
+  Math.ceil(Math.max(0, Math.min(requestWaitsMs, untilMs - performance.now())));
+
+function holderIn(fields: object): LeaseInfo | null {
+  const { resource, holder, epoch, since, ttlMs, waiting } = fields as LeaseInfo;
+  return typeof holder === 'string' ? { resource, holder, epoch, since, ttlMs, waiting } : null;
+}
+
+/** Returns the holder that the error names. Throws every error that has another code. */
+function holderAfter(cause: unknown, code: 'lease_held' | 'lease_lost'): LeaseInfo | null {
+  if (!(cause instanceof PgquorumError) || cause.code !== code) throw cause;
+  return holderIn(cause.body);
+}
+
+export class Leases {
+  readonly #transport: Transport;
+  #holder: string | undefined;
+
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
+
+  /** Waits in line until the lease is granted, or `waitMs` is over. The `signal` only ends the waiting. */
+  acquire(resource: string, options?: AcquireOptions & { readonly waitMs?: undefined }): Promise<Lease>;
+  acquire(
+    resource: string,
+    options: AcquireOptions & { readonly waitMs?: number },
+  ): Promise<Lease | NotGranted>;
+  async acquire(
+    resource: string,
+    given: AcquireOptions & { readonly waitMs?: number } = {},
+  ): Promise<Lease | NotGranted> {
+    this.#holder ??= `client-${crypto.randomUUID().slice(0, 8)}`;
+    const { holder = this.#holder, ttlMs, waitMs: allMs = Infinity, ...options } = given;
+    const untilMs = performance.now() + allMs;
+    const headers = { 'idempotency-key': crypto.randomUUID() };
+    for (;;) {
+      const waitMs = waitsUntil(untilMs);
+      const body = { holder, ttlMs, waitMs };
+      const request = { method: 'POST', path: pathOf(resource), headers, body, repeatable: true } as const;
+      try {
+        const lease = await this.#ask(request, { ...options, deadlineMs: waitMs + decidedWithinMs });
+        if (lease !== null) return lease;
+      } catch (cause) {
+        const by = holderAfter(cause, 'lease_held')!;
+        if (waitMs < requestWaitsMs)
+          return { kind: 'held', by, [Symbol.asyncDispose]: () => Promise.resolve() };
+      }
+    }
+  }
+
+  /** Does not wait. */
+  tryAcquire(resource: string, options?: AcquireOptions): Promise<Lease | NotGranted> {
+    return this.acquire(resource, { ...options, waitMs: 0 });
+  }
+
+  /** Waits until the present holder no longer has the lease, without taking it. Returns who has it then. */
+  async wait(
+    resource: string,
+    { waitMs = Infinity, ...options }: Omit<CallOptions, 'deadlineMs'> & { readonly waitMs?: number } = {},
+  ): Promise<LeaseInfo | null> {
+    const untilMs = performance.now() + waitMs;
+    const first = await this.get(resource, options);
+    let now = first;
+    while (now !== null && now.epoch === first?.epoch && performance.now() < untilMs) {
+      const timeoutMs = waitsUntil(untilMs);
+      const request = read(pathOf(resource), { wait: now.epoch, timeoutMs });
+      now = holderIn(await this.#transport.json<LeaseState>(request, waiting(timeoutMs, options)));
+    }
+    return now;
+  }
+
+  /** Returns null if the resource is free. */
+  async get(resource: string, options?: CallOptions): Promise<LeaseInfo | null> {
+    return holderIn(await this.#transport.json<LeaseState>(read(pathOf(resource)), options));
+  }
+
+  list(query: LeaseQuery = {}, options?: CallOptions): Promise<LeasePage> {
+    return this.#transport.json(read('/v1/leases', query), options);
+  }
+
+  all({ prefix }: Pick<LeaseQuery, 'prefix'> = {}, options?: CallOptions): AsyncGenerator<LeaseInfo, void> {
+    return pages((cursor) => this.list({ prefix, cursor, limit: 1000 }, options));
+  }
+
+  /** Keeps a lease for another TTL. A `Lease` does this by itself. */
+  renew(resource: string, epoch: string, options?: CallOptions): Promise<Held | Lost> {
+    return this.#change(
+      { method: 'PUT', path: pathOf(resource), body: { epoch }, repeatable: true },
+      options,
+    );
+  }
+
+  /** Ends a lease, whoever holds it. If an answer got lost on its way, the outcome of the retry is `lost`. */
+  async release(resource: string, epoch: string, options?: CallOptions): Promise<Released | Lost> {
+    const request = { method: 'DELETE', path: pathOf(resource), query: { epoch }, repeatable: true } as const;
+    const outcome = await this.#change(request, options);
+    return outcome.kind === 'lost' ? outcome : { kind: 'released' };
+  }
+
+  /** Hands a lease to a holder that waits for it. Throws `lease_holder_unknown` if it does not. */
+  transfer(resource: string, epoch: string, to: string, options?: CallOptions): Promise<Held | Lost> {
+    const path = `${pathOf(resource)}/transfer`;
+    return this.#change({ method: 'POST', path, body: { epoch, to }, repeatable: true }, options);
+  }
+
+  /** Returns null if the lease was granted, but was over before the caller could have it. */
+  async #ask(request: Request, options: CallOptions): Promise<Lease | null> {
+    let sentMs = performance.now();
+    const info = await this.#transport.json<LeaseInfo>(request, options);
+    // The TTL counts from the sending of a request. After a long wait, only a renewal tells how much of it is left.
+    if (performance.now() - sentMs > info.ttlMs / renewalsPerTtl) {
+      sentMs = performance.now();
+      if ((await this.renew(info.resource, info.epoch, options)).kind === 'lost') return null;
+    }
+    return new Lease(this, info, sentMs);
+  }
+
+  async #change(request: Request, options?: CallOptions): Promise<Held | Lost> {
+    try {
+      return { kind: 'held', by: await this.#transport.json<LeaseInfo>(request, options) };
+    } catch (cause) {
+      return { kind: 'lost', by: holderAfter(cause, 'lease_lost') };
+    }
+  }
+}
+
+/** A lease that was granted. It renews itself until it is released or lost. */
+export class Lease implements AsyncDisposable {
+  readonly kind = 'granted';
+  readonly resource: string;
+  readonly holder: string;
+  /** Higher than that of every earlier holder. */
+  readonly epoch: string;
+  readonly since: string;
+  readonly ttlMs: number;
+  readonly #leases: Leases;
+  readonly #over = new AbortController();
+  /** When the last request that succeeded was sent. The gateway began to count the TTL later than that. */
+  #confirmedMs: number;
+  #lastFailure: unknown;
+  #isGivenUp = false;
+
+  constructor(leases: Leases, info: LeaseInfo, sentMs: number) {
+    this.resource = info.resource;
+    this.holder = info.holder;
+    this.epoch = info.epoch;
+    this.since = info.since;
+    this.ttlMs = info.ttlMs;
+    this.#leases = leases;
+    this.#confirmedMs = sentMs;
+    void this.#watch();
+    void this.#renewAlways();
+  }
+
+  /** Aborts when the lease is lost or released. Its reason is the error `lease_lost`, which says why. */
+  get signal(): AbortSignal {
+    return this.#over.signal;
+  }
+
+  /** What this process knows without asking. Only the option `lease` makes a write safe. */
+  get isHeld(): boolean {
+    if (this.#leftMs <= 0) this.#end(`no renewal has succeeded for ${this.ttlMs} ms`, this.#lastFailure);
+    return !this.signal.aborted;
+  }
+
+  async release(options?: CallOptions): Promise<Released | Lost> {
+    this.#end('it was released');
+    const outcome = await this.#leases.release(this.resource, this.epoch, options);
+    this.#isGivenUp = true;
+    return outcome;
+  }
+
+  /** If this throws `lease_holder_unknown`, the lease is still held. */
+  async transfer(to: string, options?: CallOptions): Promise<Held | Lost> {
+    const outcome = await this.#leases.transfer(this.resource, this.epoch, to, options);
+    this.#isGivenUp = true;
+    this.#end('it was handed over');
+    return outcome;
+  }
+
+  /** Releases the lease. If no gateway confirms that, it still ends after its TTL, so this does not fail. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    if (this.#isGivenUp) return;
+    const deadlineMs = Math.min(this.ttlMs, decidedWithinMs);
+    await this.release({ deadlineMs }).catch((cause: unknown) => {
+      if (!(cause instanceof PgquorumError)) throw cause;
+    });
+  }
+
+  get #leftMs(): number {
+    return this.#confirmedMs + this.ttlMs - performance.now();
+  }
+
+  /** Ends the lease in time, also while a renewal waits for its answer. */
+  async #watch(): Promise<void> {
+    while (this.isHeld) await pause(Math.max(1, Math.ceil(this.#leftMs)), this.signal);
+  }
+
+  async #renewAlways(): Promise<void> {
+    const { resource, epoch, ttlMs, signal } = this;
+    const everyMs = ttlMs / renewalsPerTtl;
+    for (;;) {
+      // After a failure, the next renewal is overdue. It follows after a short pause.
+      const dueMs = this.#confirmedMs + everyMs - performance.now();
+      await pause(Math.max(dueMs, Math.min(1000, ttlMs / 20)), signal);
+      if (!this.isHeld) return;
+      const sentMs = performance.now();
+      try {
+        const options = { signal, retries: 0, deadlineMs: Math.ceil(Math.min(everyMs, decidedWithinMs)) };
+        const { kind, by } = await this.#leases.renew(resource, epoch, options);
+        if (kind === 'lost') return this.#end(by === null ? 'nobody holds it' : `${by.holder} holds it`);
+        this.#confirmedMs = sentMs;
+      } catch (cause) {
+        this.#lastFailure = cause;
+      }
+    }
+  }
+
+  #end(why: string, cause?: unknown): void {
+    this.#over.abort(localError('lease_lost', `the lease of ${this.resource} is over: ${why}`, cause));
+  }
+}
