@@ -37,3 +37,12 @@ test('the example of a replicated state machine prints what its comments say', a
   expect(expected).toHaveLength(3);
   expect(await print(code)).toEqual(expected);
 });
+
+test('the example of leases prints what its comments say, and the process ends by itself', async () => {
+  await using fresh = await freshNodes({ count: 3 });
+  const { code, expected } = await example(page, 4);
+  expect(expected).toHaveLength(2);
+  const [eu, us, asia] = fresh.nodes.map(({ url }) => url);
+  const env = { CLUSTER: fresh.cluster, EU_URL: eu!, US_URL: us!, ASIA_URL: asia! };
+  expect(await print(code, env)).toEqual(expected);
+});

@@ -34,3 +34,7 @@ export type {
   WrittenResult,
 } from './replicator.ts';
 export type { ReplicaAddress, ReplicationConfig } from './replication-config.ts';
+export { LeaseStore, type LeaseStoreConfig } from './lease-store.ts';
+export type { LeaseInfo } from '#core/cluster/leases/names.ts';
+export { WriterLease } from '#core/cluster/leases/store.ts';
+export type { AcquireOptions, Fenced, Granted, Held, Lost, Released } from '#core/cluster/leases/store.ts';

@@ -2,6 +2,7 @@
  * Replication inside another program: the loops of apps/replicator and the operations of apps/gateway, without their
  * servers. They are loaded by `start()`, so that programs which only use the algorithms do not load them.
  */
+import { fenceText, type LeaseInfo } from '#core/cluster/leases/names.ts';
 import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { JobView } from '#core/jobs/job.ts';
@@ -31,6 +32,8 @@ export interface WriteOptions {
   readonly coordinator?: 'primary' | 'nearest';
   /** Repeated writes with the same key count as one write, also through another process. */
   readonly idempotencyKey?: string;
+  /** The write fails with `fenced` unless this lease is still held. */
+  readonly lease?: Pick<LeaseInfo, 'resource' | 'epoch'>;
 }
 
 /** The result for a written entry. Entries that were not written have `error` instead. */
@@ -165,7 +168,7 @@ export class Replicator {
   /** An invalid entry gets an error of its own. The others are written atomically on each node. */
   async writeBatch(
     entries: readonly VectorEntry[],
-    { collection, idempotencyKey, ...options }: WriteOptions,
+    { collection, idempotencyKey, lease, ...options }: WriteOptions,
   ): Promise<readonly WriteResult[]> {
     const { operations } = await this.running();
     const body = { vectors: entries };
@@ -173,6 +176,7 @@ export class Replicator {
       caller: { principal: 'anonymous' },
       options,
       idempotencyKey: idempotencyKey ?? null,
+      lease: lease === undefined ? undefined : fenceText(lease),
       body: idempotencyKey === undefined ? '' : JSON.stringify(body),
     });
     return results;

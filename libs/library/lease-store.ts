@@ -1,0 +1,33 @@
+/** Leases for a program that can connect to the nodes itself. They end as soon as its process does. */
+import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/network.pg.ts';
+import { LeaseStore as AnyLeaseStore } from '#core/cluster/leases/store.ts';
+import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
+
+export interface LeaseStoreConfig {
+  /** Any one node of the cluster is enough. */
+  readonly nodes: readonly ReplicaAddress[];
+  readonly cluster?: string;
+  /** A name for people, and for transfers. Default: the name of the machine and the id of the process. */
+  readonly holder?: string;
+  /** If the process is frozen or cut off for this long, it loses its leases. Default: 10 seconds. */
+  readonly ttlMs?: number;
+}
+
+export class LeaseStore extends AnyLeaseStore {
+  /** Connects when it is first used. Throws `settings_invalid` if the nodes or the cluster are not valid. */
+  constructor({ nodes = [], cluster, holder = processHolder(), ttlMs }: LeaseStoreConfig) {
+    const settings = settingsOf({ nodes, cluster });
+    super(new PostgresLeaseNetwork(settings.cluster, settings.nodes!), { holder, ttlMs });
+  }
+
+  /** Finds the nodes in DNS. */
+  static async discover(
+    config: Omit<LeaseStoreConfig, 'nodes'> & Required<Pick<ReplicationConfig, 'discovery'>>,
+  ): Promise<LeaseStore> {
+    const { listedNodes } = await import('#core/cluster/discovery/discover.pg.ts');
+    const { discovery, cluster } = config;
+    // A record that is left out does no harm: the other nodes know all addresses.
+    const nodes = await listedNodes(settingsOf({ discovery, cluster }), () => undefined);
+    return new LeaseStore({ ...config, nodes });
+  }
+}
