@@ -27,6 +27,19 @@ const commands: readonly Command[] = [
     load: async () => (await import('./commands/doctor.ts')).doctor,
   },
   {
+    name: 'leases',
+    about: 'lists the leases that are held',
+    usage: '[--prefix <text>] [--json]',
+    load: async () => (await import('./commands/leases.ts')).leases,
+  },
+  {
+    name: 'lease',
+    about: 'runs a command while it holds a lease, and ends the command if it loses the lease',
+    usage:
+      'run <resource> [--holder <name>] [--ttl-ms <ms>] [--wait-ms <ms> | --no-wait] [--json] -- <command>',
+    load: async () => (await import('./commands/lease-run.ts')).leaseRun,
+  },
+  {
     name: 'migrate',
     about: 'creates or updates the schema pgquorum on every node; every start also does this',
     usage: '',
@@ -50,7 +63,9 @@ async function main(args: readonly string[]): Promise<number> {
 `);
     return 2;
   }
-  if (command !== undefined && !isHelp && !rest.includes('--help')) return (await command.load())(rest);
+  // What follows `--` belongs to another program.
+  const own = rest.includes('--') ? rest.slice(0, rest.indexOf('--')) : rest;
+  if (command !== undefined && !isHelp && !own.includes('--help')) return (await command.load())(rest);
   process.stdout.write(command === undefined ? await generalHelp(commands) : commandHelp(command));
   return 0;
 }
