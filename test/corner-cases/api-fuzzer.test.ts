@@ -17,7 +17,8 @@ const describeWithFuzzer = python.kind === 'available' ? describe : describe.ski
  * Requests use the ids of existing objects, because otherwise nearly all responses would be 404. The timeout is fixed,
  * because a request with a very short one gets a 504, which would count as a server error. Streams are left out because
  * they do not end, and what needs replicators or a further database, because there are none. `getVectors` returns a
- * separate error for each invalid id, so its rejection of invalid data is not checked.
+ * separate error for each invalid id, so its rejection of invalid data is not checked. The resource of leases is a
+ * reserved one, so that a valid request is refused before it needs replicators.
  */
 const settings = `
 [checks]
@@ -32,6 +33,7 @@ negative_data_rejection.enabled = true
 [parameters]
 "path.collection" = "docs"
 "path.key" = "a"
+"path.resource" = "pgquorum:a"
 "query.timeoutMs" = 10000
 
 [[operations]]

@@ -53,7 +53,8 @@ const parameters: Readonly<Record<string, string>> = {
   node: 'n1',
   key: 'a',
   shard: '0',
-  resource: 'a',
+  // It is reserved, so that a valid request is refused before it needs replicators.
+  resource: 'pgquorum:a',
 };
 
 export const noise = (prng: Prng, length: number): Buffer =>
