@@ -8,6 +8,12 @@ export function readSettings(): Settings {
   return loadSettings(process.env, existsSync(settingsFile) ? readFileSync(settingsFile, 'utf8') : undefined);
 }
 
+/** The environment of this process with further variables, for a command of the user. */
+export const environmentWith = (more: Readonly<Record<string, string>>): NodeJS.ProcessEnv => ({
+  ...process.env,
+  ...more,
+});
+
 /** Child processes only read the environment. So settings from the file must be put there too. */
 export function settingsAsEnvironment(settings: Settings): Record<string, string> {
   const entries = Object.entries(settingsTable).map(

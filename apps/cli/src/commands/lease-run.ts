@@ -9,6 +9,7 @@ import { integerParameter, invalid } from '#core/platform/requests/fields.ts';
 import { readArguments, type RunCommand } from '../command.ts';
 import { runGuarded } from '../guarded-command.process.ts';
 import { openLeaseStore } from '../lease-store.ts';
+import { environmentWith } from '../settings.ts';
 
 const options = {
   holder: { type: 'string' },
@@ -48,12 +49,11 @@ export const leaseRun: RunCommand = async (args) => {
     return 3;
   }
   await using lease = outcome.lease;
-  const env = {
-    ...process.env,
+  const env = environmentWith({
     LEASE_RESOURCE: resource,
     LEASE_EPOCH: lease.epoch,
     LEASE_HOLDER: lease.holder,
-  };
+  });
   const code = lease.isHeld ? await runGuarded(command, { env, signal: lease.signal }) : 1;
   if (lease.isHeld) return code;
   const { detail } = lease.signal.reason as PgquorumError;
