@@ -11,6 +11,7 @@ import { Guard } from '#testing/guard.os.ts';
 import { query } from '#testing/query.pg.ts';
 import { type Servers, startServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
+import { LeaseStore } from '../../libs/library/lease-store.ts';
 import { Replicator } from '../../libs/library/replicator.ts';
 import { AppProcess } from './convergence/processes.ts';
 
@@ -98,6 +99,9 @@ test('programs that start together found one cluster from SRV records, and repli
     await programs[0]!.createCollection('docs', { dimension: 1 });
     await sql(0, `insert into docs (id) values ('a')`);
     await eventually('tokyo has the row', async () => (await sql(1, 'select from docs')).length === 1);
+    await using store = await LeaseStore.discover(config);
+    // Only a store that has reached the cluster knows that it has two nodes.
+    await expect(store.tryAcquire('a')).rejects.toMatchObject(refusal('lease_unsupported', 'two nodes'));
   } finally {
     await Promise.all(programs.map((program) => program.stop()));
   }
