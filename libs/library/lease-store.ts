@@ -1,6 +1,7 @@
 /** Leases for a program that can connect to the nodes itself. They end as soon as its process does. */
 import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore as AnyLeaseStore } from '#core/cluster/leases/store.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
 import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
 
 export interface LeaseStoreConfig {
@@ -15,9 +16,14 @@ export interface LeaseStoreConfig {
 
 export class LeaseStore extends AnyLeaseStore {
   /** Connects when it is first used. Throws `settings_invalid` if the nodes or the cluster are not valid. */
-  constructor({ nodes = [], cluster, holder = processHolder(), ttlMs }: LeaseStoreConfig) {
+  constructor({ nodes, cluster, holder = processHolder(), ttlMs }: LeaseStoreConfig) {
     const settings = settingsOf({ nodes, cluster });
-    super(new PostgresLeaseNetwork(settings.cluster, settings.nodes!), { holder, ttlMs });
+    if (settings.nodes === undefined)
+      throw new PgquorumError(
+        'settings_invalid',
+        'nodes: is required; LeaseStore.discover finds them in DNS',
+      );
+    super(new PostgresLeaseNetwork(settings.cluster, settings.nodes), { holder, ttlMs });
   }
 
   /** Finds the nodes in DNS. */

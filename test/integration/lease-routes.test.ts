@@ -152,7 +152,7 @@ describe('a lease over HTTP', () => {
     await b;
   });
 
-  test('has a line that delays neither other requests nor a stop, and that callers leave by disconnecting', async () => {
+  test('has a line that delays neither requests nor a stop, and that callers leave by disconnecting', async () => {
     const other = await another({ PGQUORUM_REQUESTS_MAX: '1' });
     const { epoch } = await acquire('line');
     const gone = new AbortController();
