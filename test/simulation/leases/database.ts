@@ -1,0 +1,173 @@
+/**
+ * The database of one node, as migrations/000012_leases.sql and leases/network.pg.ts use it: its tables, the advisory
+ * locks of sessions, and the turn of fences.
+ */
+import { noTopology, presentNodes, type Topology } from '#core/cluster/control/topology.ts';
+import { blank, Disk } from '#core/cluster/consensus/core/simulation/disk.testing.ts';
+import type { Fence } from '#core/cluster/leases/names.ts';
+import type { Question, Report } from '#core/cluster/leases/port.ts';
+import { noLeases, type LeaseState, type SessionState } from '#core/cluster/leases/state.ts';
+import type { Member } from './member.ts';
+import type { World } from './world.ts';
+
+/** The server's end of a connection. */
+export interface Backend {
+  /** The session whose lock it holds. */
+  holds: string | null;
+  /** The sessions whose locks it shares, once for each time that it took them. */
+  readonly shares: string[];
+  end(options: { readonly isTold: boolean }): void;
+}
+
+/** The nodes of which leases need a majority. */
+export const leaseNodes = (topology: Topology) =>
+  presentNodes(topology).filter(({ change }) => change !== 'lost');
+
+const backupsMax = 12;
+
+export class Database {
+  readonly name: string;
+  readonly number: number;
+  disk = new Disk(blank);
+  topology = noTopology;
+  leases = noLeases;
+  leader: number | null = null;
+  isCurrent = false;
+  isUp = true;
+  /** Its server has started since its Raft member took part. */
+  mayHaveLost = false;
+  member: Member | undefined;
+  /** Until then its member writes nothing to the tables. */
+  stalledUntilMs = 0;
+  readonly backends = new Set<Backend>();
+  readonly #world: World;
+  readonly #backups: ({ readonly written: Disk['written'] } & Pick<Database, 'topology' | 'leases'>)[] = [];
+  /** Counts the stops of the server. They end its transactions. */
+  #stops = 0;
+  #sharingTurn = 0;
+  #wantsTurn: (() => void) | undefined;
+  #behindTurn: (() => void)[] = [];
+
+  constructor(world: World, name: string, number: number) {
+    this.#world = world;
+    this.name = name;
+    this.number = number;
+  }
+
+  report({ resources, session }: Question, topologyIndex: number): Report {
+    const { topology, leases } = this;
+    return {
+      member: this.number,
+      index: leases.index,
+      isCurrent: this.isCurrent,
+      leader: this.leader,
+      leases: resources.flatMap((resource) => leases.leases.get(resource) ?? []),
+      session: leases.sessions.get(session ?? '') ?? null,
+      topology: topology.index > topologyIndex ? { index: topology.index, nodes: leaseNodes(topology) } : null,
+    };
+  }
+
+  hold(backend: Backend, session: string): boolean {
+    if ([...this.backends].some(({ holds, shares }) => holds === session || shares.includes(session)))
+      return false;
+    backend.holds = session;
+    return true;
+  }
+
+  seize(backend: Backend, own: string): SessionState[] {
+    const held = new Set([own, ...[...this.backends].map(({ holds }) => holds)]);
+    const free = [...this.leases.sessions.values()].filter(({ id }) => !held.has(id));
+    backend.shares.push(...free.map(({ id }) => id));
+    return free;
+  }
+
+  storeTopology(topology: Topology): void {
+    if (topology.index > this.topology.index) this.topology = topology;
+  }
+
+  /** If a lease ends, this waits for the turn. */
+  storeLeases(state: LeaseState, done: () => void): void {
+    if (state.index <= this.leases.index) return done();
+    const store = (): void => {
+      this.leases = state;
+      done();
+    };
+    const ends = [...this.leases.leases.values()].some(
+      ({ resource, epoch }) => state.leases.get(resource)?.epoch !== epoch,
+    );
+    if (ends) this.takeTurn(store);
+    else store();
+  }
+
+  /**
+   * A transaction that calls pgquorum.fence. It stays open for `openMs`. Its commit is always faster than the second
+   * for which a change of holder waits.
+   */
+  transact(fence: Fence, openMs: number, ended: (isCommitted: boolean) => void): void {
+    const { time, random, laws } = this.#world;
+    const stops = this.#stops;
+    const later = (ms: number, work: () => void) => time.after(ms, () => stops === this.#stops && work());
+    const passes = (): boolean =>
+      this.isCurrent && this.leases.leases.get(fence.resource)?.epoch === fence.epoch;
+    const commit = (): void => {
+      if (this.#wantsTurn !== undefined) return void this.#behindTurn.push(commit);
+      if (!passes()) return ended(false);
+      this.#sharingTurn += 1;
+      later(random.between(1, random.chance(20) ? 200 : 10), () => {
+        laws.committed(this, fence);
+        ended(true);
+        this.#sharingTurn -= 1;
+        this.#passTurn();
+      });
+    };
+    if (passes()) later(openMs, commit);
+    else ended(false);
+  }
+
+  takeTurn(work: () => void): void {
+    this.#wantsTurn = work;
+    this.#passTurn();
+  }
+
+  /** The connection of the member has ended. */
+  leaveTurn(): void {
+    this.#wantsTurn = undefined;
+    for (const commit of this.#behindTurn.splice(0)) commit();
+  }
+
+  stop({ isTold }: { readonly isTold: boolean }): void {
+    this.isUp = false;
+    this.isCurrent = false;
+    this.mayHaveLost = true;
+    this.#stops += 1;
+    this.#sharingTurn = 0;
+    this.#behindTurn = [];
+    this.member?.stop();
+    this.disk.crash();
+    for (const backend of this.backends) backend.end({ isTold });
+  }
+
+  backUp(): void {
+    if (!this.isCurrent) return;
+    this.#backups.push({ written: this.disk.written, topology: this.topology, leases: this.leases });
+    if (this.#backups.length > backupsMax) this.#backups.shift();
+  }
+
+  /** Goes back by so many backups, or as far as it can. A standby that takes over is the newest backup. */
+  restore(count: number): void {
+    const [backup] = this.#backups.splice(-count);
+    if (backup === undefined) return;
+    if (backup.leases.index < this.leases.index) this.#world.note('restore that loses leases', this.name);
+    this.disk = new Disk(backup.written);
+    this.topology = backup.topology;
+    this.leases = backup.leases;
+  }
+
+  #passTurn(): void {
+    const work = this.#wantsTurn;
+    if (work === undefined || this.#sharingTurn > 0) return;
+    this.#wantsTurn = undefined;
+    work();
+    this.leaveTurn();
+  }
+}

@@ -1,0 +1,205 @@
+/** What must be true of leases in every history. The message of a failure begins with the name of the law. */
+import { isDeepStrictEqual } from 'node:util';
+import { noTopology, type Topology } from '#core/cluster/control/topology.ts';
+import type { Fence } from '#core/cluster/leases/names.ts';
+import { noLeases, type Lease, type LeaseState } from '#core/cluster/leases/state.ts';
+import type { WriterLease } from '#core/cluster/leases/store.ts';
+import { leaseNodes, type Database } from './database.ts';
+import { answerWithinMs } from './network.ts';
+import type { Process } from './time.ts';
+import type { World } from './world.ts';
+
+export type Law =
+  /** G6: no write is acknowledged that began after the next holder was granted. */
+  | 'fenced'
+  /** An acknowledged write was on a majority of its replicas before the next holder was granted. */
+  | 'handed on'
+  /** A read that begins after a grant does not return an earlier holder. */
+  | 'fresh reads'
+  /** Nothing commits under an epoch on a node that has ended it. */
+  | 'turn'
+  /** All nodes decide the same. The epochs of a resource grow, and each has one holder. */
+  | 'epochs'
+  /** A holder stops believing in a lease that has ended. */
+  | 'belief'
+  /** A living holder that reaches most nodes keeps its leases. */
+  | 'kept'
+  /** After the faults, every call returns, a waiter gets the lease, and no lease stays with a dead process. */
+  | 'progress';
+
+export interface Write extends Fence {
+  readonly replicas: readonly string[];
+  readonly stored: Set<string>;
+  readonly beganLate: boolean;
+  wasSpreadInTime: boolean;
+}
+
+interface Session {
+  readonly process: Process;
+  readonly begunAtMs: number;
+  /** A server has freed one of its locks before the TTL was over. */
+  hasLostLock: boolean;
+}
+
+interface Belief {
+  readonly process: Process;
+  readonly lease: WriterLease;
+  readonly ttlMs: number;
+}
+
+export const sessionTtlMsMax = 2000;
+/** After a fault, a process may need this long to have its lock again: it must notice, and old locks must expire. */
+const recoveredWithinMs = answerWithinMs + sessionTtlMsMax;
+
+export class Laws {
+  /** The newest that any member has applied. */
+  decided = { index: 0, topology: noTopology, leases: noLeases };
+  readonly #world: World;
+  readonly #states = new Map<number, LeaseState>();
+  readonly #holders = new Map<number, Map<string, string>>();
+  /** Resource -> the highest epoch that a holder was told. */
+  readonly #granted = new Map<string, number>();
+  readonly #sessions = new Map<string, Session>();
+  #beliefs: Belief[] = [];
+  /** Process -> node -> until when the process may lack its lock there. Null stands for processes that start later. */
+  readonly #troubles = new Map<Process | null, Map<string, number>>();
+  /** Sessions that began before this time may be lost. */
+  readonly #excusedUntilMs = new Map<Process | null, number>();
+  #haveNodesChanged = false;
+
+  constructor(world: World) {
+    this.#world = world;
+  }
+
+  require(law: Law, holds: boolean, otherwise: string): void {
+    const { time } = this.#world;
+    if (!holds) time.fail(new Error(`${law}: ${otherwise}, at ${Math.round(time.nowMs)} ms`));
+  }
+
+  newSession(process: Process): string {
+    const id = `${this.#sessions.size} of ${process.name}`;
+    this.#sessions.set(id, { process, begunAtMs: this.#world.time.nowMs, hasLostLock: false });
+    return id;
+  }
+
+  lockTakenAway(session: string): void {
+    this.#sessions.get(session)!.hasLostLock = true;
+  }
+
+  /** A fault is between the process and this node for some time. */
+  trouble(process: Process | null, node: string, forMs: number): void {
+    const { nowMs } = this.#world.time;
+    const troubles = this.#troubles.get(process) ?? new Map<string, number>();
+    this.#troubles.set(process, troubles);
+    troubles.set(node, Math.max(troubles.get(node) ?? 0, nowMs + forMs + recoveredWithinMs));
+    const half = Math.ceil(this.#world.nodes.length / 2);
+    const untilMs = [...troubles.values()].toSorted((a, b) => b - a)[half - 1] ?? 0;
+    if (untilMs > nowMs) this.#excusedUntilMs.set(process, untilMs);
+  }
+
+  /** A new process meets the faults of the nodes that last. */
+  inherit(process: Process): void {
+    this.#troubles.set(process, new Map(this.#troubles.get(null)));
+    this.#excusedUntilMs.set(process, this.#excusedUntilMs.get(null) ?? -1);
+  }
+
+  applied(index: number, { topology, leases }: { topology: Topology; leases: LeaseState }): void {
+    const known = this.#states.get(index);
+    if (known !== undefined)
+      return this.require('epochs', isDeepStrictEqual(known, leases), `two nodes differ after entry ${index}`);
+    this.#states.set(index, leases);
+    const before = this.decided;
+    this.decided = { index, topology, leases };
+    this.#haveNodesChanged ||=
+      before.index > 0 && leaseNodes(before.topology).length !== leaseNodes(topology).length;
+    for (const lease of leases.leases.values()) {
+      const { resource, epoch, holder, session } = lease;
+      const old = before.leases.leases.get(resource);
+      if (old?.epoch === epoch && old.session !== session) this.#world.note('adoption', resource);
+      if (old?.epoch === epoch) continue;
+      this.require('epochs', epoch > before.index, `${holder} gets ${resource} with the old epoch ${epoch}`);
+      this.#holders.set(epoch, (this.#holders.get(epoch) ?? new Map<string, string>()).set(resource, holder));
+    }
+    for (const lease of before.leases.leases.values())
+      if (!leases.sessions.has(lease.session)) this.#endedWithSession(lease);
+  }
+
+  /** A holder is told that it has a lease. */
+  granted({ resource, epoch }: Fence, holder: string): void {
+    this.#world.note('grant', `${resource} ${epoch} to ${holder}`);
+    const decided = this.#holders.get(epoch)?.get(resource);
+    this.require('epochs', decided === holder, `${holder} is told epoch ${epoch}, which is of ${decided}`);
+    if (epoch <= (this.#granted.get(resource) ?? 0)) return;
+    this.#granted.set(resource, epoch);
+    this.#beliefs = this.#beliefs.filter((belief) => {
+      const isOver = belief.lease.resource === resource && Number(belief.lease.epoch) < epoch;
+      if (isOver && !belief.lease.signal.aborted) this.#mustLearn(belief);
+      return !isOver;
+    });
+  }
+
+  believes(belief: Belief): void {
+    this.#beliefs.push(belief);
+  }
+
+  /** Whether a later holder has been told that it has the lease. */
+  isLate({ resource, epoch }: Fence): boolean {
+    return (this.#granted.get(resource) ?? 0) > epoch;
+  }
+
+  begin(fence: Fence, replicas: readonly string[]): Write {
+    const beganLate = this.isLate(fence);
+    if (beganLate) this.#world.note('write of an earlier holder');
+    return { ...fence, replicas, stored: new Set(), beganLate, wasSpreadInTime: false };
+  }
+
+  stored(write: Write, node: string): void {
+    write.stored.add(node);
+    write.wasSpreadInTime ||= write.stored.size * 2 > write.replicas.length && !this.isLate(write);
+  }
+
+  acknowledged({ resource, epoch, beganLate, wasSpreadInTime }: Write): void {
+    this.#world.note('acknowledged write');
+    const what = `a write under epoch ${epoch} of ${resource} is acknowledged`;
+    this.require('fenced', !beganLate, `${what}, and began after the next grant`);
+    this.require('handed on', wasSpreadInTime, `${what}, and reached its replicas after the next grant`);
+  }
+
+  committed({ name, leases }: Database, { resource, epoch }: Fence): void {
+    const isHeld = leases.leases.get(resource)?.epoch === epoch;
+    this.require('turn', isHeld, `${name} commits under epoch ${epoch} of ${resource}, which it has ended`);
+  }
+
+  /**
+   * If the servers have freed locks only after the TTL, the holder has stopped believing before its session is ended.
+   * That needs everybody to count the same nodes.
+   */
+  #endedWithSession({ resource, epoch, session }: Lease): void {
+    const { process, begunAtMs, hasLostLock } = this.#sessions.get(session)!;
+    this.#world.note(process.isDead ? 'takeover from a dead process' : 'takeover from a living process', session);
+    const isExcused = process.isDead || begunAtMs <= (this.#excusedUntilMs.get(process) ?? -1);
+    this.require('kept', isExcused, `session ${session} loses ${resource}, and has always reached most nodes`);
+    const { lease } = this.#beliefs.find((one) => one.lease.resource === resource && one.lease.epoch === `${epoch}`) ?? {};
+    if (lease === undefined || hasLostLock || this.#haveNodesChanged) return;
+    process.run(() => {
+      this.#world.note('loss by the TTL', session);
+      this.require('belief', !lease.isHeld, `session ${session} has expired, and believes in ${resource}`);
+    });
+  }
+
+  /**
+   * However the lease has ended, its holder knows one TTL after the next grant. If most nodes answer slowly or not at
+   * all, it may need three rounds of one TTL each.
+   */
+  #mustLearn({ process, lease, ttlMs }: Belief): void {
+    const { time } = this.#world;
+    const grantedAtMs = time.nowMs;
+    const check = (ttls: number): void => {
+      const isExcused = ttls === 1 && (this.#excusedUntilMs.get(process) ?? 0) >= grantedAtMs;
+      const what = `${process.name} believes in epoch ${lease.epoch}, ${ttls} TTLs after the next grant`;
+      if (!isExcused) this.require('belief', !lease.isHeld, what);
+    };
+    this.#world.note('grant while an earlier holder believes', process.name);
+    for (const ttls of [1, 3]) process.timers.after(ttls * ttlMs, () => check(ttls));
+  }
+}

@@ -1,0 +1,216 @@
+/**
+ * The replicator of one node: its Raft member, as control/member.pg.ts and control/machine.pg.ts run it, and the loop
+ * of leases/upkeep.pg.ts. The tables may lag further behind the log than they do in Postgres.
+ */
+import { membersOf } from '#core/cluster/consensus/core/membership.ts';
+import type { Entry, Snapshot } from '#core/cluster/consensus/core/message.ts';
+import { Raft } from '#core/cluster/consensus/core/raft.ts';
+import { Letters, type Letter } from '#core/cluster/consensus/core/recovery.ts';
+import { raftDefaults } from '#core/cluster/consensus/core/settings.ts';
+import { decide } from '#core/cluster/control/decide.ts';
+import type { Proposal } from '#core/cluster/control/machine.pg.ts';
+import { fromSnapshot, noTopology, snapshotOf } from '#core/cluster/control/topology.ts';
+import { nextVoterStep } from '#core/cluster/control/voters.ts';
+import { decideLeases, isLeaseCommand, noLeases } from '#core/cluster/leases/state.ts';
+import { LeaseStore } from '#core/cluster/leases/store.ts';
+import type { Database } from './database.ts';
+import { unlessUnavailable } from './network.ts';
+import type { Process } from './time.ts';
+import type { World } from './world.ts';
+
+const tickMs = 100;
+const settings = { ...raftDefaults, electionTicks: 5 };
+const snapshotEvery = 20;
+
+export class Member {
+  readonly #world: World;
+  readonly #database: Database;
+  readonly #process: Process;
+  #raft!: Raft;
+  #letters!: Letters;
+  #applied: Omit<Snapshot, 'data'>;
+  #state = { topology: noTopology, leases: noLeases };
+  /** What is still to be written to the tables, in order. */
+  readonly #writes: ((done: () => void) => void)[] = [];
+  readonly #heardAtMs = new Map<number, number>();
+  /** The read index at which the node is current. */
+  #currentAt = Infinity;
+  #ticks = 0;
+
+  constructor(world: World, database: Database) {
+    this.#world = world;
+    this.#database = database;
+    this.#process = world.newProcess(`replicator of ${database.name}`);
+    this.#applied = database.disk.written.snapshot;
+    if (this.#applied.index > 0) this.#restore(database.disk.written.snapshot);
+    this.#begin();
+    world.time.after(world.random.below(tickMs), () => this.#tick());
+    this.#process.start(() => this.#endGoneLeases());
+  }
+
+  get voters(): readonly number[] {
+    return this.#raft.membership.voters;
+  }
+
+  get isLeader(): boolean {
+    return this.#raft.standing.role === 'leader';
+  }
+
+  stop(): void {
+    this.#world.kill(this.#process, { isTold: true });
+    this.#database.member = undefined;
+    this.#database.leaveTurn();
+  }
+
+  propose(proposal: Proposal): void {
+    if (this.#letters.isWaiting) return;
+    this.#raft.propose(Buffer.from(JSON.stringify(proposal)));
+    this.#settle();
+  }
+
+  receive(letter: Letter): void {
+    this.#heardAtMs.set(letter.from, this.#world.time.nowMs);
+    this.#letters.receive(letter, this.#raft);
+    this.#settle();
+  }
+
+  #begin(): void {
+    const { random } = this.#world;
+    const { number: id, disk, mayHaveLost } = this.#database;
+    this.#raft = new Raft({
+      id,
+      settings,
+      stored: disk.stored(),
+      latestSnapshot: () => this.#snapshot(),
+      chooseElectionTicks: (ticks) => ticks + random.below(ticks),
+    });
+    const chance = (): number => random.next() / 2 ** 32;
+    this.#letters = new Letters({ id, starts: disk.written.starts, mayHaveLost, chance });
+  }
+
+  #tick(): void {
+    if (this.#process.isDead) return;
+    const raft = this.#raft;
+    this.#world.time.after(tickMs, () => this.#tick());
+    this.#ticks += 1;
+    if (this.#letters.isWaiting) this.#letters.ask(raft);
+    else {
+      raft.tick();
+      if (!this.#database.isCurrent) raft.readIndex(`${this.#process.name} ${this.#ticks}`);
+      if (this.isLeader && this.#ticks % settings.electionTicks === 0) this.#lead();
+    }
+    this.#settle();
+  }
+
+  #lead(): void {
+    const raft = this.#raft;
+    for (const id of membersOf(raft.membership)) raft.reportSnapshot(id, false);
+    const isCaughtUp = (id: number): boolean =>
+      id === raft.id ||
+      (this.#world.time.nowMs - (this.#heardAtMs.get(id) ?? -Infinity) < settings.electionTicks * tickMs &&
+        (raft.followers.get(id)?.matched ?? -1) >= raft.applied);
+    const step = nextVoterStep(this.#state.topology, raft.membership, isCaughtUp);
+    if (step === null) return;
+    const { kind, member: node } = step;
+    if (node === raft.id) raft.transferLeader(this.voters.find((id) => id !== node && isCaughtUp(id))!);
+    else raft.proposeMembership({ way: 'single', steps: [{ kind, node }], context: new Uint8Array() });
+  }
+
+  #settle(): void {
+    const database = this.#database;
+    const { disk } = database;
+    if (this.#letters.isWaiting) {
+      disk.writeStarts(this.#letters.starts);
+      this.#world.post(this.#letters.take([]));
+      const recovered = this.#letters.recovered(this.#raft);
+      if (recovered === undefined) return;
+      disk.recover(recovered);
+      database.mayHaveLost = false;
+      this.#begin();
+    }
+    const raft = this.#raft;
+    while (raft.hasReady() || this.#letters.hasOutgoing()) {
+      const ready = raft.ready();
+      disk.write(ready);
+      disk.writeStarts(this.#letters.starts);
+      this.#world.post(this.#letters.take(ready.messages));
+      if (ready.snapshot !== undefined) this.#restore(ready.snapshot);
+      for (const entry of ready.committed) this.#apply(entry);
+      for (const { request, index } of ready.reads)
+        if (request.startsWith(`${this.#process.name} `)) this.#currentAt = Math.min(this.#currentAt, index);
+      raft.advance();
+    }
+    database.leader = raft.standing.leader ?? null;
+    if (this.#applied.index >= this.#currentAt) {
+      this.#currentAt = Infinity;
+      this.#write((done) => {
+        database.isCurrent = true;
+        done();
+      });
+    }
+    if (this.#applied.index >= disk.written.snapshot.index + snapshotEvery) {
+      disk.compact(this.#snapshot(), this.#applied.index);
+      raft.compact(this.#applied.index);
+    }
+  }
+
+  #apply(entry: Entry): void {
+    const { index, term } = entry;
+    const membership =
+      entry.kind === 'membership' ? this.#raft.applyMembership(entry.change) : this.#applied.membership;
+    this.#applied = { index, term, membership };
+    if (entry.kind !== 'data' || entry.data.length === 0) return;
+    const proposal = JSON.parse(Buffer.from(entry.data).toString()) as Proposal;
+    const { topology, leases } = this.#state;
+    this.#state = isLeaseCommand(proposal)
+      ? { topology, leases: decideLeases(leases, proposal, index) }
+      : { topology: decide(topology, proposal, index), leases };
+    this.#world.laws.applied(index, this.#state);
+    this.#store();
+  }
+
+  #snapshot(): Snapshot {
+    return { ...this.#applied, data: snapshotOf(this.#state.topology, this.#state.leases) };
+  }
+
+  #restore(snapshot: Snapshot): void {
+    this.#applied = snapshot;
+    this.#state = fromSnapshot(snapshot.data);
+    this.#store();
+  }
+
+  #store(): void {
+    const { topology, leases } = this.#state;
+    const database = this.#database;
+    if (topology.index <= database.topology.index && leases.index <= database.leases.index) return;
+    this.#write((done) => {
+      database.storeTopology(topology);
+      database.storeLeases(leases, done);
+    });
+  }
+
+  #write(write: (done: () => void) => void): void {
+    if (this.#writes.push(write) === 1) this.#writeNext();
+  }
+
+  #writeNext(): void {
+    const { time, random } = this.#world;
+    const lagMs = random.between(1, random.chance(5) ? 100 : 5);
+    time.at(Math.max(time.nowMs, this.#database.stalledUntilMs) + lagMs, () => {
+      if (this.#process.isDead) return;
+      this.#writes[0]!(() => {
+        this.#writes.shift();
+        if (this.#writes.length > 0) this.#writeNext();
+      });
+    });
+  }
+
+  async #endGoneLeases(): Promise<never> {
+    const network = this.#world.networkOf(this.#process);
+    const store = new LeaseStore(network, { holder: this.#database.name, isOwn: true });
+    for (;;) {
+      await this.#process.pause(1000);
+      if (this.isLeader && this.#database.leases.sessions.size > 0) await unlessUnavailable(store.endGone());
+    }
+  }
+}

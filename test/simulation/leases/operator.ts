@@ -1,0 +1,105 @@
+/** Adds and removes nodes, with the commands and checks of control/store.pg.ts. */
+import type { Command } from '#core/cluster/control/decide.ts';
+import { isKnownWidely, nodeNamed, type Topology } from '#core/cluster/control/topology.ts';
+import type { Process } from './time.ts';
+import type { World } from './world.ts';
+
+export const described = (name: string, role: 'voter' | 'learner') => ({
+  name,
+  role,
+  zone: 'z',
+  weight: 1,
+  url: name,
+});
+
+const nodesMin = 3;
+const nodesMax = 6;
+const votersMin = 3;
+const againMs = 200;
+
+export class Operator {
+  readonly process: Process;
+  isWorking = false;
+  readonly #world: World;
+  #proposals = 0;
+
+  constructor(world: World) {
+    this.#world = world;
+    this.process = world.newProcess('operator');
+  }
+
+  /** Adds or removes up to two nodes, one after the other. */
+  changeNodes(): void {
+    if (this.isWorking) return;
+    const { random } = this.#world;
+    const count = (): number => this.#world.nodes.length;
+    const adds = count() === nodesMin || (count() < nodesMax && random.chance(30));
+    this.isWorking = true;
+    this.process.start(async () => {
+      for (let left = random.between(1, 2); left > 0; left -= 1)
+        if (adds && count() < nodesMax) await this.#add();
+        else if (!adds && count() > nodesMin) await this.#remove();
+      this.isWorking = false;
+    });
+  }
+
+  get #topology(): Topology {
+    return this.#world.laws.decided.topology;
+  }
+
+  async #add(): Promise<void> {
+    const world = this.#world;
+    while (!isKnownWidely(this.#topology, await this.#spread())) await this.process.pause(againMs);
+    const after = this.#topology.nodes.size;
+    const name = `n${after + 1}`;
+    world.expectNode(name);
+    const role = world.random.chance(70) ? 'voter' : 'learner';
+    await this.#decide({ kind: 'add-node', ...described(name, role), after });
+    await this.#decide({ kind: 'activate-node', name });
+    world.note('join', name);
+  }
+
+  /** A node that is declared lost has stopped for good. One that leaves in order goes on answering. */
+  async #remove(): Promise<void> {
+    const world = this.#world;
+    const roleOf = (name: string) => nodeNamed(this.#topology, name)!.role;
+    const hasSpare = world.nodes.filter(({ name }) => roleOf(name) === 'voter').length > votersMin;
+    const database = world.pick(world.nodes.filter(({ name }) => hasSpare || roleOf(name) !== 'voter'));
+    const { name, number } = database;
+    const lost = world.random.chance(40);
+    world.troubleWith(name, Infinity);
+    await this.#decide({ kind: 'begin-removal', name, lost, job: name }, () => lost && world.destroy(database));
+    const isOut = async (): Promise<boolean> =>
+      (lost || (await this.#spread()).includes(number)) &&
+      world.nodes.some(({ member }) => member?.isLeader === true && !member.voters.includes(number));
+    while (!(await isOut())) await this.process.pause(againMs);
+    await this.#decide({ kind: 'remove-node', name, job: name });
+    world.note(lost ? 'lost node' : 'removal', name);
+  }
+
+  async #decide(command: Command, decided?: () => void): Promise<void> {
+    const world = this.#world;
+    const proposal = { id: `${(this.#proposals += 1)}`, by: 'operator', at: '', command };
+    while (!this.#topology.history.has(proposal.id)) {
+      world.pick(world.nodes).member?.propose(proposal);
+      await this.process.pause(againMs);
+    }
+    const { refusal } = this.#topology.history.get(proposal.id)!;
+    if (refusal !== null) throw new Error(refusal.detail);
+    decided?.();
+    await this.#spread();
+  }
+
+  /** Stores the topology on the nodes that it reaches, ahead of their logs. Returns their numbers. */
+  async #spread(): Promise<number[]> {
+    const topology = this.#topology;
+    const having = this.#world.nodes.map(async (database) => {
+      const store = this.#world.ask<number>(this.process, database.name, (answer) => {
+        database.storeTopology(topology);
+        answer(database.number);
+      });
+      return (await this.process.within(againMs, store)) ?? [];
+    });
+    return (await Promise.all(having)).flat();
+  }
+}
