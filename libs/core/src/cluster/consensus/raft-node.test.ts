@@ -181,3 +181,20 @@ test('a node that may have forgotten votes waits for a majority, and answers the
   const third = await group.start(3);
   expect(await say(third, 'after')).toBe(2);
 });
+
+test.each(['after', 'before'])(
+  'a node that starts with a backup from %s the removal of a lost node does not wait for that one',
+  async (when) => {
+    const group = new Group();
+    const [first, second, lost] = (await group.startAll(3)) as [Node, Node, Node];
+    await say(second, 'before');
+    const early = group.disks.get(2)!.backup();
+    await lost.stop();
+    await first.addNode(3, { isLearner: true });
+    await first.removeNode(3);
+    await say(second, 'between');
+    await second.stop();
+    group.disks.set(2, when === 'before' ? early : group.disks.get(2)!.backup());
+    expect(await say(await group.start(2), 'after')).toBe(3);
+  },
+);

@@ -16,6 +16,7 @@ import {
   changeMembership,
   isMember,
   isVoter,
+  noMembers,
   votersOf,
   voterSets,
   type Membership,
@@ -189,6 +190,7 @@ export class Raft {
 
   /** Forgets entries up to `index`. `latestSnapshot` must contain them. Returns where the log begins now. */
   compact(index: number): LogPosition {
+    this.#state.earlierMembership = noMembers;
     return this.#state.log.compact(index);
   }
 
@@ -200,6 +202,7 @@ export class Raft {
         'invariant_broken',
         `a change of the Raft group was committed that does not fit its membership: ${changed.problem}`,
       );
+    this.#state.earlierMembership = this.membership;
     this.#state.membership = changed.membership;
     this.#leader?.follow(changed);
     if (this.#leader === undefined) return changed.membership;
@@ -444,6 +447,7 @@ export class Raft {
       return false;
     }
     log.restore(snapshot);
+    this.#state.earlierMembership = noMembers;
     this.#state.membership = snapshot.membership;
     return true;
   }

@@ -131,15 +131,21 @@ export class Letters {
     // A learner may have entries that no voter has. They are not committed.
     const ofVoters = [...answers].filter(([node]) => voters.flat().includes(node));
     const pasts = [raft.past, ...ofVoters.map(([, past]) => past)];
-    const term = Math.max(...pasts.map((past) => past.term));
+    const committed = [...answers.values()].map((past) => past.committed);
+    const term = Math.max(...[...pasts, ...committed].map((past) => past.term));
     const { vote, commit } = raft.hardState;
     // This node may have voted in this term. A vote for itself keeps it from voting for others.
     const hardState = { term, vote: (term === raft.past.term ? vote : undefined) ?? this.#id, commit };
-    return { hardState, floor: pasts.map(({ last }) => last).reduce(laterOf) };
+    return { hardState, floor: [...pasts.map(({ last }) => last), ...committed].reduce(laterOf) };
   }
 
+  /** Whoever knows most of what is committed knows the voters. Earlier ones may be gone for good, and never answer. */
   #voters(raft: Raft): VoterSets {
-    return [raft.past, ...(this.#answers?.values() ?? [])].flatMap(({ voters }) => voters);
+    const pasts = [raft.past, ...(this.#answers?.values() ?? [])];
+    const newest = Math.max(...pasts.map(({ committed }) => committed.index));
+    return pasts
+      .filter(({ committed, changedAt }) => committed.index === newest || changedAt > newest)
+      .flatMap(({ voters }) => voters);
   }
 
   #learn(starts: Starts, raft: Raft): void {

@@ -24,7 +24,13 @@ export const nothingStored = {
 export interface Past {
   readonly term: number;
   readonly last: LogPosition;
-  /** All sets of voters that may be in force, as far as the node knows. */
+  readonly committed: LogPosition;
+  /** The index of the last change of membership that the node has not applied, or 0. */
+  readonly changedAt: number;
+  /**
+   * All sets of voters that may be in force, as far as the node knows. The voters before the last committed change are
+   * among them, because a candidate may not know that it is committed. Older ones can decide nothing any more.
+   */
   readonly voters: VoterSets;
 }
 
@@ -33,6 +39,8 @@ export class NodeState {
   vote: NodeId | undefined;
   leader: NodeId | undefined;
   membership: Membership;
+  /** The membership before the last change. A snapshot does not have it. */
+  earlierMembership = noMembers;
   messages: Message[] = [];
   /**
    * Votes and confirmations of entries. They may leave only when what they promise is written. Some are for this node
@@ -66,14 +74,18 @@ export class NodeState {
 
   get past(): Past {
     const { log, term } = this;
-    const memberships = [this.membership];
+    let memberships = [this.earlierMembership, this.membership];
+    let changedAt = 0;
     for (const entry of log.slice(Math.max(log.applied + 1, log.firstIndex), log.last.index, {
       bytesMax: Infinity,
     })) {
       const changed = entry.kind === 'membership' && changeMembership(memberships.at(-1)!, entry.change);
-      if (changed && changed.kind === 'changed') memberships.push(changed.membership);
+      if (!changed || changed.kind !== 'changed') continue;
+      memberships = [...memberships.slice(entry.index <= log.committed ? -1 : 0), changed.membership];
+      changedAt = entry.index;
     }
-    return { term, last: log.promised, voters: memberships.flatMap(voterSets) };
+    const committed = { index: log.committed, term: log.termAt(log.committed)! };
+    return { term, last: log.promised, committed, changedAt, voters: memberships.flatMap(voterSets) };
   }
 
   send(to: NodeId, body: MessageBody, term = this.term): void {
