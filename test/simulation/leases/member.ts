@@ -20,7 +20,6 @@ import type { World } from './world.ts';
 
 const tickMs = 100;
 const settings = { ...raftDefaults, electionTicks: 5 };
-const snapshotEvery = 20;
 
 export class Member {
   readonly #world: World;
@@ -148,7 +147,7 @@ export class Member {
         done();
       });
     }
-    if (this.#applied.index >= disk.written.snapshot.index + snapshotEvery) {
+    if (this.#applied.index >= disk.written.snapshot.index + this.#world.snapshotEvery) {
       disk.compact(this.#snapshot(), this.#applied.index);
       raft.compact(this.#applied.index);
     }

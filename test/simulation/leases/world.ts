@@ -43,6 +43,8 @@ export class World {
   readonly random: Prng;
   readonly mistake: Mistake;
   readonly routes: Routes;
+  /** After so many entries a member stores a snapshot. */
+  readonly snapshotEvery: number;
   readonly laws = new Laws(this);
   readonly processes = new Set<Process>();
   readonly connections = new Set<Connection>();
@@ -62,6 +64,7 @@ export class World {
     this.random = new Prng(seed);
     this.mistake = setting;
     this.routes = new Routes(this.time, this.random);
+    this.snapshotEvery = this.pick([20, Infinity]);
     const kinds = Object.keys(faults) as Fault[];
     this.#faults = setting.faults ?? Array.from({ length: this.random.between(2, 7) }, () => this.pick(kinds));
     this.#found(...(setting.founders ?? this.pick([[3, 0], [3, 0], [4, 0], [5, 0], [5, 0], [3, 2]] as const)));
