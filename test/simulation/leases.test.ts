@@ -6,8 +6,10 @@
  */
 import { expect, test } from '@jest/globals';
 import { randomInt } from 'node:crypto';
+import { LeaseStore, type Granted } from '#core/cluster/leases/store.ts';
 import { faults } from './leases/faults.ts';
 import { mistakes } from './leases/mistakes.ts';
+import type { Process } from './leases/time.ts';
 import { World, type Setting } from './leases/world.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
@@ -17,15 +19,17 @@ const count = isLong ? 10_000 : 80;
 const triesMax = 300;
 const shownLines = 60;
 
+function failureOf({ log }: World, seed: number, cause: unknown): Error {
+  const lines = [(cause as Error).message, `PGQUORUM_TEST_SEED=${seed}`, ...log.slice(-shownLines)];
+  return new Error(lines.join('\n'), { cause });
+}
+
 /** Returns how often each kind of event has happened. */
 async function play(histories: number, setting?: Setting): Promise<Map<string, number>> {
   const counts = new Map<string, number>();
   for (let seed = first; seed < first + histories; seed += 1) {
     const world = new World(seed, setting);
-    await world.play().catch((cause: unknown) => {
-      const log = world.log.slice(-shownLines).join('\n');
-      throw new Error(`${(cause as Error).message}\nPGQUORUM_TEST_SEED=${seed}\n${log}`, { cause });
-    });
+    await world.play().catch((cause: unknown) => Promise.reject(failureOf(world, seed, cause)));
     for (const [event, times] of world.counts) counts.set(event, (counts.get(event) ?? 0) + times);
   }
   return counts;
@@ -53,6 +57,43 @@ test(`G6: no write of an earlier holder is acknowledged, and all other laws hold
   ];
   expect(events.filter((event) => (counts.get(event) ?? 0) < count / 20)).toEqual([]);
 });
+
+/** Plays a few histories that have only these faults. */
+async function playEach(script: (world: World) => Promise<void>): Promise<void> {
+  for (let seed = first; seed < first + 5; seed += 1) {
+    const world = new World(seed, { founders: [5, 0] });
+    await world.time.run(3000);
+    await script(world).catch((cause: unknown) => Promise.reject(failureOf(world, seed, cause)));
+  }
+}
+
+test('two nodes that lag behind confirm no earlier holder when removals make them a majority', () =>
+  playEach(async ({ time, nodes, operator, counts }) => {
+    for (const database of nodes.slice(3)) database.stalledUntilMs = Infinity;
+    await time.run(10_000);
+    operator.process.start(async () => {
+      for (const database of nodes.slice(0, 2)) await operator.remove(database, { lost: true });
+    });
+    await time.run(10_000);
+    expect(counts.get('lost node')).toBe(2);
+  }));
+
+test('a holder whose answers all come late learns that somebody else has released its lease', () =>
+  playEach(async (world) => {
+    const { time, routes, nodes } = world;
+    const [holder, other] = [world.newProcess('holder'), world.newProcess('other')];
+    const storeOf = (process: Process) =>
+      new LeaseStore(world.networkOf(process), { holder: process.name, ttlMs: 2000 });
+    let reason: unknown;
+    holder.start(async () => {
+      const { lease } = (await storeOf(holder).acquire('late')) as Granted;
+      lease.signal.addEventListener('abort', () => (reason = lease.signal.reason));
+      for (const { name } of nodes) routes.of(name, holder.name).slow = { untilMs: Infinity, byMs: 600 };
+      other.start(() => storeOf(other).release('late', lease.epoch));
+    });
+    await time.run(10_000);
+    expect(reason).toMatchObject({ detail: 'the lease of late was released or handed over' });
+  }));
 
 test('a seed gives the same history each time', async () => {
   const [one, other] = [new World(first), new World(first)];

@@ -1,6 +1,7 @@
 /** Adds and removes nodes, with the commands and checks of control/store.pg.ts. */
 import type { Command } from '#core/cluster/control/decide.ts';
 import { isKnownWidely, nodeNamed, type Topology } from '#core/cluster/control/topology.ts';
+import type { Database } from './database.ts';
 import type { Process } from './time.ts';
 import type { World } from './world.ts';
 
@@ -38,7 +39,7 @@ export class Operator {
     this.process.start(async () => {
       for (let left = random.between(1, 2); left > 0; left -= 1)
         if (adds && count() < nodesMax) await this.#add();
-        else if (!adds && count() > nodesMin) await this.#remove();
+        else if (!adds && count() > nodesMin) await this.remove(this.#anySpare(), { lost: random.chance(40) });
       this.isWorking = false;
     });
   }
@@ -59,14 +60,16 @@ export class Operator {
     world.note('join', name);
   }
 
+  #anySpare(): Database {
+    const { nodes } = this.#world;
+    const votes = ({ name }: Database): boolean => nodeNamed(this.#topology, name)!.role === 'voter';
+    return this.#world.pick(nodes.filter((node) => !votes(node) || nodes.filter(votes).length > votersMin));
+  }
+
   /** A node that is declared lost has stopped for good. One that leaves in order goes on answering. */
-  async #remove(): Promise<void> {
+  async remove(database: Database, { lost }: { readonly lost: boolean }): Promise<void> {
     const world = this.#world;
-    const roleOf = (name: string) => nodeNamed(this.#topology, name)!.role;
-    const hasSpare = world.nodes.filter(({ name }) => roleOf(name) === 'voter').length > votersMin;
-    const database = world.pick(world.nodes.filter(({ name }) => hasSpare || roleOf(name) !== 'voter'));
     const { name, number } = database;
-    const lost = world.random.chance(40);
     world.troubleWith(name, Infinity);
     await this.#decide({ kind: 'begin-removal', name, lost, job: name }, () => lost && world.destroy(database));
     const isOut = async (): Promise<boolean> =>
