@@ -8,7 +8,7 @@
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Links } from './links.ts';
-import type { LeaseNetwork, LeaseTimers, Question, Report } from './port.ts';
+import { orAfter, type LeaseNetwork, type LeaseTimers, type Question, type Report } from './port.ts';
 import { readMajority } from './reader.ts';
 
 /** Leaves room for clocks that run at different speeds, and for the holder to stop. */
@@ -78,14 +78,21 @@ export class Presence {
     return !this.over.aborted;
   }
 
-  /** The owner must call this at least four times in each TTL. */
+  /**
+   * The owner must call this at least four times in each TTL. If the answers take longer than that, this asks again to
+   * keep the locks. It still waits for the earlier answers: they may say that a lease is over.
+   */
   async read(question: Question): Promise<Map<string, Report>> {
-    const reports = await this.links.read(question, {
-      withinMs: this.ttlMs / 4,
-      isEnough: (some) => this.links.isMajority((name) => some.has(name)),
-    });
-    this.#watch();
-    return reports;
+    const isEnough = (some: ReadonlyMap<string, Report>): boolean =>
+      this.links.isMajority((name) => some.has(name));
+    const reads: Promise<Map<string, Report>>[] = [];
+    while (!this.over.aborted) {
+      reads.push(this.links.read(question, { withinMs: this.ttlMs, isEnough }));
+      const reports = await orAfter(this.#timers, this.ttlMs / 4, Promise.race(reads), this.over);
+      this.#watch();
+      if (reports !== undefined) return reports;
+    }
+    return new Map();
   }
 
   end(why: string): void {
