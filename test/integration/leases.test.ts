@@ -1,6 +1,9 @@
 /** The lease store and the fence of SQL, on three nodes. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
+import { decideOn } from '#core/cluster/control/store.pg.ts';
+import { nodeNamed } from '#core/cluster/control/topology.ts';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import type { WriterLease } from '#core/cluster/leases/store.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';
@@ -235,6 +238,23 @@ test('a node that has not caught up since its server started refuses every fence
     );
     await expect(fence(client, lease)).rejects.toMatchObject({ code: 'PQ042' });
   });
+});
+
+test('a node shows by the index of its leases that it has applied the last change of the nodes', async () => {
+  const { cluster, nodes } = scene.fresh;
+  const addresses = nodes.map((node) => ({ ...node, weight: 1 }));
+  const { name, zone } = addresses[0]!;
+  const topology = await decideOn(addresses, { kind: 'describe-node', name, zone });
+  const changed = nodeNamed(topology, name)!.index;
+  const link = await new PostgresLeaseNetwork(cluster, addresses).open(name, () => undefined);
+  try {
+    await eventually('the node has applied the change', async () => {
+      const report = await link.read({ resources: [] }, 0);
+      return report.topology?.changed === changed && report.index >= changed;
+    });
+  } finally {
+    await link.close();
+  }
 });
 
 test('each node has events for the beginning and the end of a lease', async () => {

@@ -2,7 +2,7 @@
  * The database of one node, as migrations/000012_leases.sql and leases/network.pg.ts use it: its tables, the advisory
  * locks of sessions, and the turn of fences.
  */
-import { noTopology, presentNodes, type Topology } from '#core/cluster/control/topology.ts';
+import { lastNodeChange, noTopology, presentNodes, type Topology } from '#core/cluster/control/topology.ts';
 import { blank, Disk } from '#core/cluster/consensus/core/simulation/disk.testing.ts';
 import type { Fence } from '#core/cluster/leases/names.ts';
 import type { Question, Report } from '#core/cluster/leases/port.ts';
@@ -63,7 +63,7 @@ export class Database {
       leader: this.leader,
       leases: resources.flatMap((resource) => leases.leases.get(resource) ?? []),
       session: leases.sessions.get(session ?? '') ?? null,
-      topology: topology.index > topologyIndex ? { index: topology.index, nodes: leaseNodes(topology) } : null,
+      topology: topology.index > topologyIndex ? { index: topology.index, nodes: leaseNodes(topology), changed: lastNodeChange(topology) } : null,
     };
   }
 

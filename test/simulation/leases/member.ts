@@ -7,11 +7,10 @@ import type { Entry, Snapshot } from '#core/cluster/consensus/core/message.ts';
 import { Raft } from '#core/cluster/consensus/core/raft.ts';
 import { Letters, type Letter } from '#core/cluster/consensus/core/recovery.ts';
 import { raftDefaults } from '#core/cluster/consensus/core/settings.ts';
-import { decide } from '#core/cluster/control/decide.ts';
-import type { Proposal } from '#core/cluster/control/machine.pg.ts';
+import { nextMachineState, type Proposal } from '#core/cluster/control/machine-state.ts';
 import { fromSnapshot, noTopology, snapshotOf } from '#core/cluster/control/topology.ts';
 import { nextVoterStep } from '#core/cluster/control/voters.ts';
-import { decideLeases, isLeaseCommand, noLeases } from '#core/cluster/leases/state.ts';
+import { noLeases } from '#core/cluster/leases/state.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
 import type { Database } from './database.ts';
 import { unlessUnavailable } from './network.ts';
@@ -160,10 +159,7 @@ export class Member {
     this.#applied = { index, term, membership };
     if (entry.kind !== 'data' || entry.data.length === 0) return;
     const proposal = JSON.parse(Buffer.from(entry.data).toString()) as Proposal;
-    const { topology, leases } = this.#state;
-    this.#state = isLeaseCommand(proposal)
-      ? { topology, leases: decideLeases(leases, proposal, index) }
-      : { topology: decide(topology, proposal, index), leases };
+    this.#state = nextMachineState(this.#state, proposal, index);
     this.#world.laws.applied(index, this.#state);
     this.#store();
   }

@@ -5,13 +5,11 @@
  */
 import type pg from 'pg';
 import type { StateMachine } from '../consensus/state-machine.ts';
-import { decideLeases, isLeaseCommand, noLeases, type LeaseCommand } from '../leases/state.ts';
+import { noLeases } from '../leases/state.ts';
 import { storeLeases } from '../leases/tables.pg.ts';
-import { decide, type TopologyProposal } from './decide.ts';
+import { nextMachineState, type Proposal } from './machine-state.ts';
 import { storeTopology } from './tables.pg.ts';
 import { fromSnapshot, noTopology, snapshotOf } from './topology.ts';
-
-export type Proposal = TopologyProposal | LeaseCommand;
 
 /** The indexes that the tables have. */
 export interface Stored {
@@ -34,8 +32,7 @@ export class ControlMachine implements StateMachine {
   async apply(command: Uint8Array, index: number): Promise<void> {
     const proposal = JSON.parse(Buffer.from(command).toString()) as Proposal;
     const { topology, leases } = this;
-    if (isLeaseCommand(proposal)) this.leases = decideLeases(leases, proposal, index);
-    else this.topology = decide(topology, proposal, index);
+    ({ topology: this.topology, leases: this.leases } = nextMachineState(this, proposal, index));
     if (this.leases !== leases && index > this.#atStart.leases)
       await storeLeases(this.#client, this.leases, leases);
     if (this.topology !== topology && index > this.#atStart.topology)

@@ -167,6 +167,10 @@ export function isKnownWidely(topology: Topology, having: readonly number[]): bo
   return earlier.filter(({ member }) => !having.includes(member)).length * 2 <= earlier.length;
 }
 
+/** The index of the last command that has changed a node. */
+export const lastNodeChange = ({ nodes }: Topology): number =>
+  Math.max(0, ...[...nodes.values()].map(({ index }) => index));
+
 /** The lowest number that was never given out. */
 export const nextNumber = ({ nodes }: Topology): number =>
   Math.max(0, ...[...nodes.values()].map(({ highest }) => highest)) + 1;

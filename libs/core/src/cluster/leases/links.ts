@@ -44,7 +44,7 @@ export class Links {
   readonly #places = new Map<string, Place>();
   readonly #failures = new Map<string, { readonly cause: unknown; readonly atMs: number }>();
   readonly #closing = new Set<Promise<void>>();
-  #topology: NonNullable<Report['topology']> = { index: 0, nodes: [] };
+  #topology: NonNullable<Report['topology']> = { index: 0, nodes: [], changed: 0 };
   #isClosed = false;
 
   constructor(network: LeaseNetwork, options: LinksOptions = {}) {
@@ -55,6 +55,11 @@ export class Links {
   /** Empty until a node has answered. */
   get nodes(): readonly LeaseNode[] {
     return this.#topology.nodes;
+  }
+
+  /** Whether one of these nodes has applied the log up to the last change of the nodes. */
+  reachLastChange(reports: ReadonlyMap<string, Report>): boolean {
+    return [...reports.values()].some(({ index }) => index >= this.#topology.changed);
   }
 
   /** How many of the nodes fulfil this. */
@@ -123,13 +128,14 @@ export class Links {
   }
 
   /** The error for a caller whose answers came from too few nodes. */
-  tooFew(answers: ReadonlyMap<string, Pick<Report, 'isCurrent'>>): PgquorumError {
+  tooFew(answers: ReadonlyMap<string, Report>): PgquorumError {
     const refusal = [...this.#failures.values()].find(
       ({ cause }) => isPgquorumError(cause) && cause.code === 'lease_unsupported',
     );
     if (refusal !== undefined) return refusal.cause as PgquorumError;
     const reasons = this.#names().flatMap((name) => {
-      if (answers.get(name)?.isCurrent === true) return [];
+      if (answers.get(name)?.isCurrent === true)
+        return this.reachLastChange(answers) ? [] : `no replicator has applied the last change of nodes on ${name}`;
       if (answers.has(name)) return `no replicator has brought ${name} up to date since its server started`;
       const { cause } = this.#failures.get(name) ?? {};
       return isPgquorumError(cause) ? cause.detail : `${name} does not answer`;

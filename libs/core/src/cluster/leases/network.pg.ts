@@ -125,7 +125,8 @@ const readSql = (condition: string): string => `select t.member, t.lease_index::
     case when t.index > $2 then json_build_object('index', t.index, 'nodes', array(
       select json_build_object('name', p.value -> 'name', 'member', p.value -> 'member', 'url', p.value -> 'url')
       from pgquorum.topology_part p where p.kind = 'nodes' and not (p.value ->> 'removed')::boolean
-        and p.value ->> 'change' is distinct from 'lost')) end as topology
+        and p.value ->> 'change' is distinct from 'lost'), 'changed', (
+      select max((p.value ->> 'index')::bigint) from pgquorum.topology_part p where p.kind = 'nodes')) end as topology
   from pgquorum.topology t`;
 const readNamed = { name: 'leases', text: readSql('l.resource = any ($3)') };
 const readPage = {

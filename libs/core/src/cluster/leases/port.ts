@@ -34,8 +34,14 @@ export interface Report {
   /** Of those that were asked for. */
   readonly leases: readonly Lease[];
   readonly session: SessionState | null;
-  /** All nodes and witnesses that are neither removed nor lost. Null if its topology is not newer than the caller's. */
-  readonly topology: { readonly index: number; readonly nodes: readonly LeaseNode[] } | null;
+  /** Null if its topology is not newer than the caller's. */
+  readonly topology: {
+    readonly index: number;
+    /** All nodes and witnesses that are neither removed nor lost. */
+    readonly nodes: readonly LeaseNode[];
+    /** The index of the last command that has changed a node. The index of leases reaches it with that command. */
+    readonly changed: number;
+  } | null;
 }
 
 export interface LeaseLink {

@@ -4,6 +4,9 @@
  * A holder learns of its lease only when a majority of the nodes has it (session.ts). So a read that begins later meets
  * one of them, and never returns an earlier holder. This is what fencing rests on. A node counts only if it is current:
  * one that was restored may have forgotten a lease for which it was counted.
+ *
+ * After removals, a majority may have none of the nodes that were counted. So one answer must also come from a node
+ * that has applied the last change of the nodes, and with it all leases from before.
  */
 import { newestReport, type Links } from './links.ts';
 import { pauseOn, type LeaseTimers, type Question, type Report } from './port.ts';
@@ -16,7 +19,7 @@ const againMs = 50;
 /** Throws `replicas_unavailable` if no majority answers in time. */
 export async function readMajority(links: Links, timers: LeaseTimers, question: Question): Promise<Report> {
   const isEnough = (reports: ReadonlyMap<string, Report>): boolean =>
-    links.isMajority((name) => reports.get(name)?.isCurrent === true);
+    links.isMajority((name) => reports.get(name)?.isCurrent === true) && links.reachLastChange(reports);
   const untilMs = timers.now() + answeredWithinMs;
   for (;;) {
     const reports = await links.read(question, { withinMs: untilMs - timers.now(), isEnough });

@@ -52,7 +52,7 @@ export interface SessionState {
 }
 
 export interface LeaseState {
-  /** The place of the last command in the log that has changed something. */
+  /** The place of the last command in the log that has changed something, or a node (reader.ts). */
   readonly index: number;
   /** The number of the last line. */
   readonly lines: number;
