@@ -7,6 +7,7 @@
 import { expect, test } from '@jest/globals';
 import { randomInt } from 'node:crypto';
 import { LeaseStore, type Granted } from '#core/cluster/leases/store.ts';
+import type { Database } from './leases/database.ts';
 import { faults } from './leases/faults.ts';
 import { mistakes } from './leases/mistakes.ts';
 import type { Process } from './leases/time.ts';
@@ -14,7 +15,7 @@ import { World, type Setting } from './leases/world.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const first = Number(process.env['PGQUORUM_TEST_SEED'] || (isLong ? randomInt(2 ** 31) : 1));
-const count = isLong ? 10_000 : 80;
+const count = isLong ? 10_000 : 200;
 /** A mistake is usually caught in one of the first histories. */
 const triesMax = 300;
 const shownLines = 60;
@@ -58,17 +59,17 @@ test(`G6: no write of an earlier holder is acknowledged, and all other laws hold
   expect(events.filter((event) => (counts.get(event) ?? 0) < count / 20)).toEqual([]);
 });
 
-/** Plays a few histories that have only these faults. */
-async function playEach(script: (world: World) => Promise<void>): Promise<void> {
+/** Plays a few histories whose only faults are those of the script. */
+async function playEach(voters: number, script: (world: World) => Promise<void>): Promise<void> {
   for (let seed = first; seed < first + 5; seed += 1) {
-    const world = new World(seed, { founders: [5, 0] });
+    const world = new World(seed, { founders: [voters, 0] });
     await world.time.run(3000);
     await script(world).catch((cause: unknown) => Promise.reject(failureOf(world, seed, cause)));
   }
 }
 
 test('two nodes that lag behind confirm no earlier holder when removals make them a majority', () =>
-  playEach(async ({ time, nodes, operator, counts }) => {
+  playEach(5, async ({ time, nodes, operator, counts }) => {
     for (const database of nodes.slice(3)) database.stalledUntilMs = Infinity;
     await time.run(10_000);
     operator.process.start(async () => {
@@ -78,8 +79,29 @@ test('two nodes that lag behind confirm no earlier holder when removals make the
     expect(counts.get('lost node')).toBe(2);
   }));
 
+test('two nodes that have missed a join confirm no earlier holder, because the next join waits for them', async () => {
+  const joinTwice = (mayAdd?: () => boolean) =>
+    playEach(3, async ({ time, routes, nodes, operator, gateways, counts }) => {
+      const [informed, ...others] = nodes as [Database, ...Database[]];
+      for (const { process } of gateways)
+        routes.of(process.name, informed.name).slow = { untilMs: 60_000, byMs: 4000 };
+      for (const database of others) {
+        database.stalledUntilMs = Infinity;
+        routes.of(operator.process.name, database.name).cutUntilMs = 60_000;
+      }
+      operator.process.start(async () => {
+        await operator.add(mayAdd);
+        await operator.add(mayAdd);
+      });
+      await time.run(20_000);
+      expect(counts.get('join')).toBe(mayAdd === undefined ? 1 : 2);
+    });
+  await joinTwice();
+  await expect(joinTwice(() => true)).rejects.toThrow(/^(fenced|handed on|fresh reads): /);
+});
+
 test('a holder whose answers all come late learns that somebody else has released its lease', () =>
-  playEach(async (world) => {
+  playEach(5, async (world) => {
     const { time, routes, nodes } = world;
     const [holder, other] = [world.newProcess('holder'), world.newProcess('other')];
     const storeOf = (process: Process) =>

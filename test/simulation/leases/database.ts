@@ -63,7 +63,10 @@ export class Database {
       leader: this.leader,
       leases: resources.flatMap((resource) => leases.leases.get(resource) ?? []),
       session: leases.sessions.get(session ?? '') ?? null,
-      topology: topology.index > topologyIndex ? { index: topology.index, nodes: leaseNodes(topology), changed: lastNodeChange(topology) } : null,
+      topology:
+        topology.index > topologyIndex
+          ? { index: topology.index, nodes: leaseNodes(topology), changed: lastNodeChange(topology) }
+          : null,
     };
   }
 

@@ -25,7 +25,7 @@ function cut(world: World, from: string, to: string, forMs: number): void {
 }
 
 function stopServer(world: World, database: Database, meanwhile?: () => void): void {
-  if (!database.isUp) return;
+  if (!database.isUp || world.operator.isRemovingLost) return;
   const downMs = world.random.between(10, world.pick([100, 2000]));
   world.troubleWith(database.name, downMs);
   database.stop({ isTold: world.random.chance(50) });

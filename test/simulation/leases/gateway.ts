@@ -45,7 +45,9 @@ export class Gateway {
     const fencing = this.#fencingFor(replicas);
     await fencing.before(write);
     const coordinator = replicas[random.below(replicas.length)]!;
-    const commit = this.#world.transact(this.process, coordinator, write, () => laws.stored(write, coordinator));
+    const commit = this.#world.transact(this.process, coordinator, write, () =>
+      laws.stored(write, coordinator),
+    );
     if ((await this.process.within(writtenWithinMs, commit)) !== true) return false;
     const holders = new Set([coordinator]);
     const met = Promise.withResolvers<true>();

@@ -50,7 +50,10 @@ export abstract class Holder {
   }
 
   /** Returns whether it has got the lease, and had it all the time. */
-  abstract use(resource: string, times: { readonly waitMs: number; readonly forMs: number }): Promise<boolean>;
+  abstract use(
+    resource: string,
+    times: { readonly waitMs: number; readonly forMs: number },
+  ): Promise<boolean>;
 
   protected granted({ resource, epoch }: { readonly resource: string; readonly epoch: string }): void {
     const fence = { resource, epoch: Number(epoch) };
@@ -86,7 +89,10 @@ export class SessionHolder extends Holder {
 
   constructor(world: World) {
     super(world, 'holder');
-    this.#store = new LeaseStore(world.networkOf(this.process), { holder: this.process.name, ttlMs: this.ttlMs });
+    this.#store = new LeaseStore(world.networkOf(this.process), {
+      holder: this.process.name,
+      ttlMs: this.ttlMs,
+    });
   }
 
   async use(resource: string, { waitMs, forMs }: { waitMs: number; forMs: number }): Promise<boolean> {
@@ -130,7 +136,7 @@ export class RenewingHolder extends Holder {
     if (outcome?.kind !== 'granted') return false;
     const { epoch } = outcome.lease;
     this.granted(outcome.lease);
-    for (const untilMs = process.timers.now() + forMs; process.timers.now() < untilMs; ) {
+    for (const untilMs = process.timers.now() + forMs; process.timers.now() < untilMs;) {
       const next = process.pause(ttlMs / 4);
       if ((await call(ttlMs / 4, (leases) => leases.renew(resource, epoch)))?.kind === 'lost') return false;
       await next;
@@ -138,7 +144,8 @@ export class RenewingHolder extends Holder {
     const to = this.successor(resource);
     if (to !== undefined) await call(answeredWithinMs, (leases) => leases.transfer(resource, epoch, to));
     // Otherwise it only stops renewing.
-    else if (world.random.chance(70)) await call(answeredWithinMs, (leases) => leases.release(resource, epoch));
+    else if (world.random.chance(70))
+      await call(answeredWithinMs, (leases) => leases.release(resource, epoch));
     return true;
   }
 }

@@ -106,7 +106,11 @@ export class Laws {
   applied(index: number, { topology, leases }: { topology: Topology; leases: LeaseState }): void {
     const known = this.#states.get(index);
     if (known !== undefined)
-      return this.require('epochs', isDeepStrictEqual(known, leases), `two nodes differ after entry ${index}`);
+      return this.require(
+        'epochs',
+        isDeepStrictEqual(known, leases),
+        `two nodes differ after entry ${index}`,
+      );
     this.#states.set(index, leases);
     const before = this.decided;
     this.decided = { index, topology, leases };
@@ -176,10 +180,18 @@ export class Laws {
    */
   #endedWithSession({ resource, epoch, session }: Lease): void {
     const { process, begunAtMs, hasLostLock } = this.#sessions.get(session)!;
-    this.#world.note(process.isDead ? 'takeover from a dead process' : 'takeover from a living process', session);
+    this.#world.note(
+      process.isDead ? 'takeover from a dead process' : 'takeover from a living process',
+      session,
+    );
     const isExcused = process.isDead || begunAtMs <= (this.#excusedUntilMs.get(process) ?? -1);
-    this.require('kept', isExcused, `session ${session} loses ${resource}, and has always reached most nodes`);
-    const { lease } = this.#beliefs.find((one) => one.lease.resource === resource && one.lease.epoch === `${epoch}`) ?? {};
+    this.require(
+      'kept',
+      isExcused,
+      `session ${session} loses ${resource}, and has always reached most nodes`,
+    );
+    const { lease } =
+      this.#beliefs.find((one) => one.lease.resource === resource && one.lease.epoch === `${epoch}`) ?? {};
     if (lease === undefined || hasLostLock || this.#haveNodesChanged) return;
     process.run(() => {
       this.#world.note('loss by the TTL', session);

@@ -35,10 +35,14 @@ export const mistakes: Record<string, Setting & { readonly breaks: readonly Law[
       return (replicas) => {
         const few = withReports(network, ({ topology, ...report }) => ({
           ...report,
-          topology: topology && { ...topology, nodes: topology.nodes.filter(({ name }) => replicas.includes(name)) },
+          topology: topology && {
+            ...topology,
+            nodes: topology.nodes.filter(({ name }) => replicas.includes(name)),
+          },
         }));
         const { timers } = network;
-        const fencing = byReplicas.get(replicas.join()) ?? new Fencing(new LeaseReader(new Links(few), timers), timers);
+        const fencing =
+          byReplicas.get(replicas.join()) ?? new Fencing(new LeaseReader(new Links(few), timers), timers);
         byReplicas.set(replicas.join(), fencing);
         return fencing;
       };
@@ -81,7 +85,10 @@ export const mistakes: Record<string, Setting & { readonly breaks: readonly Law[
     breaks: ['belief'],
     faults: ['cut routes'],
     // Its clock runs at a tenth of the speed.
-    network: (network) => ({ ...network, timers: { ...network.timers, now: () => network.timers.now() / 10 } }),
+    network: (network) => ({
+      ...network,
+      timers: { ...network.timers, now: () => network.timers.now() / 10 },
+    }),
   },
   'a session is judged gone on a minority of the nodes': {
     breaks: ['kept', 'belief'],

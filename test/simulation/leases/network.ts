@@ -12,7 +12,13 @@ export const answerWithinMs = 5000;
 
 const unreachable = new PgquorumError('node_unreachable', 'the connection is lost');
 const lockTaken = new PgquorumError('lock_lost', 'an earlier connection still has the lock of the session');
-const expected = ['replicas_unavailable', 'lease_ttl_too_short', 'lease_holder_unknown', 'lease_lost', 'fenced'];
+const expected = [
+  'replicas_unavailable',
+  'lease_ttl_too_short',
+  'lease_holder_unknown',
+  'lease_lost',
+  'fenced',
+];
 
 /** Returns undefined after the errors that a caller must expect while there are faults. */
 export const unlessUnavailable = <T>(work: Promise<T>): Promise<T | undefined> =>
@@ -52,7 +58,9 @@ export class Routes {
   /** When something arrives that is sent now. TCP sends it again until the route is back. */
   arrivalMs({ usualMs, cutUntilMs, slow }: Route): number {
     const { nowMs } = this.#time;
-    return Math.max(nowMs, cutUntilMs) + usualMs + this.#random.below(6) + (nowMs < slow.untilMs ? slow.byMs : 0);
+    return (
+      Math.max(nowMs, cutUntilMs) + usualMs + this.#random.below(6) + (nowMs < slow.untilMs ? slow.byMs : 0)
+    );
   }
 
   send(from: string, to: string, arrive: () => void): void {

@@ -21,6 +21,8 @@ const againMs = 200;
 export class Operator {
   readonly process: Process;
   isWorking = false;
+  /** A member whose server has started may need the answer of a lost voter (consensus/core/recovery.ts). */
+  isRemovingLost = false;
   readonly #world: World;
   #proposals = 0;
 
@@ -34,12 +36,14 @@ export class Operator {
     if (this.isWorking) return;
     const { random } = this.#world;
     const count = (): number => this.#world.nodes.length;
+    const noneWaits = (): boolean => this.#world.nodes.every(({ mayHaveLost }) => !mayHaveLost);
     const adds = count() === nodesMin || (count() < nodesMax && random.chance(30));
     this.isWorking = true;
     this.process.start(async () => {
       for (let left = random.between(1, 2); left > 0; left -= 1)
-        if (adds && count() < nodesMax) await this.#add();
-        else if (!adds && count() > nodesMin) await this.remove(this.#anySpare(), { lost: random.chance(40) });
+        if (adds && count() < nodesMax) await this.add();
+        else if (!adds && count() > nodesMin)
+          await this.remove(this.#anySpare(), { lost: noneWaits() && random.chance(40) });
       this.isWorking = false;
     });
   }
@@ -48,9 +52,9 @@ export class Operator {
     return this.#world.laws.decided.topology;
   }
 
-  async #add(): Promise<void> {
+  async add(mayAdd = isKnownWidely): Promise<void> {
     const world = this.#world;
-    while (!isKnownWidely(this.#topology, await this.#spread())) await this.process.pause(againMs);
+    while (!mayAdd(this.#topology, await this.#spread())) await this.process.pause(againMs);
     const after = this.#topology.nodes.size;
     const name = `n${after + 1}`;
     world.expectNode(name);
@@ -71,12 +75,17 @@ export class Operator {
     const world = this.#world;
     const { name, number } = database;
     world.troubleWith(name, Infinity);
-    await this.#decide({ kind: 'begin-removal', name, lost, job: name }, () => lost && world.destroy(database));
+    this.isRemovingLost = lost;
+    await this.#decide(
+      { kind: 'begin-removal', name, lost, job: name },
+      () => lost && world.destroy(database),
+    );
     const isOut = async (): Promise<boolean> =>
       (lost || (await this.#spread()).includes(number)) &&
       world.nodes.some(({ member }) => member?.isLeader === true && !member.voters.includes(number));
     while (!(await isOut())) await this.process.pause(againMs);
     await this.#decide({ kind: 'remove-node', name, job: name });
+    this.isRemovingLost = false;
     world.note(lost ? 'lost node' : 'removal', name);
   }
 

@@ -66,8 +66,19 @@ export class World {
     this.routes = new Routes(this.time, this.random);
     this.snapshotEvery = this.pick([20, Infinity]);
     const kinds = Object.keys(faults) as Fault[];
-    this.#faults = setting.faults ?? Array.from({ length: this.random.between(2, 7) }, () => this.pick(kinds));
-    this.#found(...(setting.founders ?? this.pick([[3, 0], [3, 0], [4, 0], [5, 0], [5, 0], [3, 2]] as const)));
+    this.#faults =
+      setting.faults ?? Array.from({ length: this.random.between(2, 7) }, () => this.pick(kinds));
+    this.#found(
+      ...(setting.founders ??
+        this.pick([
+          [3, 0],
+          [3, 0],
+          [4, 0],
+          [5, 0],
+          [5, 0],
+          [3, 2],
+        ] as const)),
+    );
     this.operator = new Operator(this);
     this.gateways = [new Gateway(this), new Gateway(this)];
     this.holders = [SessionHolder, SessionHolder, SessionHolder, RenewingHolder, RenewingHolder].map((Kind) =>
@@ -117,7 +128,11 @@ export class World {
 
   /** Its clock is up to 4 % fast or slow. */
   newProcess(kind: string): Process {
-    const process = new Process(`${kind} ${(this.#names += 1)}`, this.time, this.random.between(96, 104) / 100);
+    const process = new Process(
+      `${kind} ${(this.#names += 1)}`,
+      this.time,
+      this.random.between(96, 104) / 100,
+    );
     this.laws.inherit(process);
     this.processes.add(process);
     return process;
@@ -132,7 +147,8 @@ export class World {
   kill(process: Process, options: { readonly isTold: boolean }): void {
     process.isDead = true;
     this.processes.delete(process);
-    for (const connection of this.connections) if (connection.process === process) connection.endClient(options);
+    for (const connection of this.connections)
+      if (connection.process === process) connection.endClient(options);
   }
 
   /** Kills a holder or a gateway, and starts another one. */
@@ -142,7 +158,9 @@ export class World {
       if (gateway.process === process) this.gateways[at] = new Gateway(this);
     for (const [at, holder] of this.holders.entries())
       if (holder.process === process)
-        this.holders[at] = new (holder instanceof SessionHolder ? SessionHolder : RenewingHolder)(this).work();
+        this.holders[at] = new (holder instanceof SessionHolder ? SessionHolder : RenewingHolder)(
+          this,
+        ).work();
   }
 
   troubleWith(node: string, forMs: number): void {
@@ -182,7 +200,8 @@ export class World {
   /** A statement on a connection of its own. A server that is down never answers. */
   ask<T>(process: Process, node: string, work: (answer: (value: T) => void) => void): Promise<T> {
     return new Promise((resolve) => {
-      const answer = (value: T) => this.routes.send(node, process.name, () => process.run(() => resolve(value)));
+      const answer = (value: T) =>
+        this.routes.send(node, process.name, () => process.run(() => resolve(value)));
       this.routes.send(process.name, node, () => this.named(node).isUp && work(answer));
     });
   }
@@ -209,8 +228,16 @@ export class World {
     const nodes = numbers.map((number) =>
       newNode(described(`n${number}`, number <= voterCount ? 'voter' : 'learner'), { number, spare: null }),
     );
-    const topology = { ...noTopology, index: 1, nodes: new Map(nodes.map((node) => [`${node.member}`, node])) };
-    const membership = { ...noMembers, voters: numbers.slice(0, voterCount), learners: numbers.slice(voterCount) };
+    const topology = {
+      ...noTopology,
+      index: 1,
+      nodes: new Map(nodes.map((node) => [`${node.member}`, node])),
+    };
+    const membership = {
+      ...noMembers,
+      voters: numbers.slice(0, voterCount),
+      learners: numbers.slice(voterCount),
+    };
     const snapshot = { index: 1, term: 1, membership, data: snapshotOf(topology) };
     for (const { name, member } of nodes) {
       const database = this.#newDatabase(name, member);

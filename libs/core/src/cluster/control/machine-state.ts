@@ -10,7 +10,11 @@ export interface MachineState {
   readonly leases: LeaseState;
 }
 
-export function nextMachineState({ topology, leases }: MachineState, proposal: Proposal, index: number): MachineState {
+export function nextMachineState(
+  { topology, leases }: MachineState,
+  proposal: Proposal,
+  index: number,
+): MachineState {
   if (isLeaseCommand(proposal)) return { topology, leases: decideLeases(leases, proposal, index) };
   const next = decide(topology, proposal, index);
   // A topology may reach a node ahead of its log. So only the leases can show that it has applied the change.

@@ -10,7 +10,10 @@ function topologyOfSize(count: number, changes: Record<number, Partial<TopologyN
   const nodes = upTo(count).map((number): [string, TopologyNode] => [
     String(number),
     {
-      ...newNode({ name: `n${number}`, zone: 'z', weight: 1, url: '', role: 'voter' }, { number, spare: null }),
+      ...newNode(
+        { name: `n${number}`, zone: 'z', weight: 1, url: '', role: 'voter' },
+        { number, spare: null },
+      ),
       ...changes[number],
     },
   ]);

@@ -135,7 +135,9 @@ export class Links {
     if (refusal !== undefined) return refusal.cause as PgquorumError;
     const reasons = this.#names().flatMap((name) => {
       if (answers.get(name)?.isCurrent === true)
-        return this.reachLastChange(answers) ? [] : `no replicator has applied the last change of nodes on ${name}`;
+        return this.reachLastChange(answers)
+          ? []
+          : `no replicator has applied the last change of nodes on ${name}`;
       if (answers.has(name)) return `no replicator has brought ${name} up to date since its server started`;
       const { cause } = this.#failures.get(name) ?? {};
       return isPgquorumError(cause) ? cause.detail : `${name} does not answer`;

@@ -40,14 +40,21 @@ const after = (...commands: LeaseCommand[]): LeaseState =>
 
 describe('sessions', () => {
   test('the end of a session does not end a later one with the same id', () => {
-    const state = after(stepsOf('a', 1, claim('ada')), end('a', 1), stepsOf('a', 1, claim('ada')), end('a', 1));
+    const state = after(
+      stepsOf('a', 1, claim('ada')),
+      end('a', 1),
+      stepsOf('a', 1, claim('ada')),
+      end('a', 1),
+    );
     expect(state.leases.get('job')).toMatchObject({ holder: 'ada', epoch: 3 });
   });
 
   test('only so many claims wait', () => {
     const claims = Array.from({ length: waitingMax + 2 }, (_, ticket) => claim('ada', { ticket }));
     const { waiting } = after(stepsOf('a', 1, ...claims)).leases.get('job')!;
-    expect(waiting.map(({ ticket }) => ticket)).toEqual(Array.from({ length: waitingMax }, (_, at) => at + 1));
+    expect(waiting.map(({ ticket }) => ticket)).toEqual(
+      Array.from({ length: waitingMax }, (_, at) => at + 1),
+    );
   });
 });
 
@@ -57,7 +64,11 @@ describe('the lines of shards', () => {
 
   test('a transfer continues the line', () => {
     const state = after(...inLine, stepsOf('a', 2, { kind: 'transfer', resource, epoch: 1, to: 'bob' }));
-    expect(state.leases.get(resource)).toMatchObject({ holder: 'bob', epoch: 3, line: { epoch: 1, number: 1 } });
+    expect(state.leases.get(resource)).toMatchObject({
+      holder: 'bob',
+      epoch: 3,
+      line: { epoch: 1, number: 1 },
+    });
     expect(state.lines).toBe(1);
   });
 
@@ -124,10 +135,14 @@ describe('any log', () => {
         if (step === 'claim') return claim(name, { resource, waits, ticket: (tickets += 1) });
         if (step === 'drop') return { kind: step, resource, ticket: (own?.ticket ?? 0) - stale };
         if (step === 'adopt') return { kind: step, resource, epoch, ticket: (tickets += 1) };
-        return step === 'release' ? { kind: step, resource, epoch } : { kind: step, resource, epoch, to: name };
+        return step === 'release'
+          ? { kind: step, resource, epoch }
+          : { kind: step, resource, epoch, to: name };
       });
       const fresh =
-        kind === 'end' ? end(session, before.sessions.get(session)?.opened ?? 0) : stepsOf(session, index, ...made);
+        kind === 'end'
+          ? end(session, before.sessions.get(session)?.opened ?? 0)
+          : stepsOf(session, index, ...made);
       const command = (kind === 'repeat' ? log[pick % log.length]?.command : undefined) ?? fresh;
       log.push({ command, index, before, state: decideLeases(before, command, index) });
     }
@@ -169,7 +184,9 @@ describe('any log', () => {
         if (step.waits || first === undefined)
           this.claims.push({ resource: step.resource, holder: step.holder, ticket: step.ticket, session });
       } else if (step.kind === 'drop')
-        this.claims = without(...this.of(step.resource).filter((one) => one.session === session && one.ticket === step.ticket));
+        this.claims = without(
+          ...this.of(step.resource).filter((one) => one.session === session && one.ticket === step.ticket),
+        );
       else if (first?.epoch !== step.epoch) return;
       else if (step.kind === 'release') this.claims = without(first);
       else if (step.kind === 'adopt') Object.assign(first, { session, ticket: step.ticket });

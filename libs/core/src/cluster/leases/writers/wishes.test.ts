@@ -35,7 +35,14 @@ function topologyWith(changes: Record<string, Partial<TopologyNode>> = {}, wishe
 function created(writes: 'any' | 'leased', replicas: string[][] = []) {
   const definition = { ...testDefinition, writes };
   const table = ownTable('docs', definition);
-  const command = { kind: 'create-collection', name: 'docs', revision: 0, table, definition, replicas } as const;
+  const command = {
+    kind: 'create-collection',
+    name: 'docs',
+    revision: 0,
+    table,
+    definition,
+    replicas,
+  } as const;
   return collectionNamed(decide(topologyWith(), { id: 'p', by: 'ada', at: 'noon', command }, 2), 'docs');
 }
 
@@ -58,14 +65,24 @@ test('only a collection that exists and says so is leased', () => {
 
 describe('the replicas of a shard', () => {
   test('are those of its map', () => {
-    const collection = created('leased', [['a', 'b'], ['c', 'd']]) as LeasedCollection;
+    const collection = created('leased', [
+      ['a', 'b'],
+      ['c', 'd'],
+    ]) as LeasedCollection;
     expect(replicasOf(topologyWith(), collection, 1)).toEqual(['c', 'd']);
   });
 
   test('are without a map all nodes that count for writes, also one that is leaving', () => {
-    const topology = topologyWith({ a: { change: 'leaving' }, b: { change: 'lost' }, c: { joining: 'copying' } });
+    const topology = topologyWith({
+      a: { change: 'leaving' },
+      b: { change: 'lost' },
+      c: { joining: 'copying' },
+    });
     expect(replicasOf(topology, docs, 0)).toEqual(['a', 'd']);
-    expect(replicasOf(topologyWith({ a: { role: 'witness' }, b: { removed: true } }), docs, 0)).toEqual(['c', 'd']);
+    expect(replicasOf(topologyWith({ a: { role: 'witness' }, b: { removed: true } }), docs, 0)).toEqual([
+      'c',
+      'd',
+    ]);
   });
 });
 
@@ -120,7 +137,9 @@ describe('what a node wants', () => {
       fc.property(some, some, (anyOrder, up) => {
         const next = (writer: string): string => {
           const standing = { order: anyOrder, lease: leaseOf(writer), freeMs: 0 };
-          const waiting = names.filter((node) => wantOf(node, { ...standing, isUp: up.includes(node) }) === 'wait');
+          const waiting = names.filter(
+            (node) => wantOf(node, { ...standing, isUp: up.includes(node) }) === 'wait',
+          );
           return successorOf(writer, anyOrder, leaseOf(writer, ...waiting)) ?? writer;
         };
         const best = anyOrder.find((node) => up.includes(node)) ?? up[0]!;
