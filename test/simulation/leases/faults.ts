@@ -48,7 +48,7 @@ export const faults = {
     const process = victimOf(world);
     const nodes = someNodes(world);
     for (const { name } of nodes) world.laws.trouble(process, name, 0);
-    for (const connection of [...world.connections]) {
+    for (const connection of world.connections) {
       if (connection.process !== process || !nodes.includes(connection.database)) continue;
       if (world.random.chance(25)) connection.endClient({ isTold: false });
       else connection.end({ isTold: world.random.chance(40) });

@@ -142,7 +142,7 @@ export class Connection implements LeaseLink, Backend {
     return Promise.resolve();
   }
 
-  /** Ends the client's end. If the server is not told, it keeps the locks until the connection was idle for too long. */
+  /** Ends the client's end. If the server is not told, it keeps the locks until its idle timeout. */
   endClient({ isTold }: { readonly isTold: boolean }): void {
     if (this.#isClosed) return;
     this.#isClosed = true;

@@ -1,7 +1,7 @@
 /**
  * One history of a cluster with leases, in one process and on a virtual clock. The Raft core, the state machines,
- * sessions, stores, readers, renewals and fencing are the production code. Postgres, the network and the loop around the
- * Raft core are models. laws.ts says what is checked.
+ * sessions, stores, readers, renewals and fencing are the production code. Postgres, the network and the loop around
+ * the Raft core are models. laws.ts says what is checked.
  *
  * Each history draws a few kinds of faults and has only those. So it has many of each, and they meet.
  */
