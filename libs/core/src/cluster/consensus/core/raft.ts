@@ -16,7 +16,6 @@ import {
   changeMembership,
   isMember,
   isVoter,
-  noMembers,
   votersOf,
   voterSets,
   type Membership,
@@ -190,8 +189,7 @@ export class Raft {
 
   /** Forgets entries up to `index`. `latestSnapshot` must contain them. Returns where the log begins now. */
   compact(index: number): LogPosition {
-    this.#state.earlierMembership = noMembers;
-    return this.#state.log.compact(index);
+    return this.#state.compact(index);
   }
 
   /** Carries out a committed change, and returns the new membership for the next snapshot. */
@@ -202,8 +200,7 @@ export class Raft {
         'invariant_broken',
         `a change of the Raft group was committed that does not fit its membership: ${changed.problem}`,
       );
-    this.#state.earlierMembership = this.membership;
-    this.#state.membership = changed.membership;
+    this.#state.setMembership(changed.membership, this.membership);
     this.#leader?.follow(changed);
     if (this.#leader === undefined) return changed.membership;
     const leads = isVoter(changed.membership, this.id);
@@ -447,8 +444,7 @@ export class Raft {
       return false;
     }
     log.restore(snapshot);
-    this.#state.earlierMembership = noMembers;
-    this.#state.membership = snapshot.membership;
+    this.#state.setMembership(snapshot.membership);
     return true;
   }
 

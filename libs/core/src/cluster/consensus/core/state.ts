@@ -40,7 +40,7 @@ export class NodeState {
   leader: NodeId | undefined;
   membership: Membership;
   /** The membership before the last change. A snapshot does not have it. */
-  earlierMembership = noMembers;
+  #earlierMembership = noMembers;
   messages: Message[] = [];
   /**
    * Votes and confirmations of entries. They may leave only when what they promise is written. Some are for this node
@@ -74,7 +74,7 @@ export class NodeState {
 
   get past(): Past {
     const { log, term } = this;
-    let memberships = [this.earlierMembership, this.membership];
+    let memberships = [this.#earlierMembership, this.membership];
     let changedAt = 0;
     for (const entry of log.slice(Math.max(log.applied + 1, log.firstIndex), log.last.index, {
       bytesMax: Infinity,
@@ -86,6 +86,16 @@ export class NodeState {
     }
     const committed = { index: log.committed, term: log.termAt(log.committed)! };
     return { term, last: log.promised, committed, changedAt, voters: memberships.flatMap(voterSets) };
+  }
+
+  setMembership(membership: Membership, earlier = noMembers): void {
+    this.membership = membership;
+    this.#earlierMembership = earlier;
+  }
+
+  compact(index: number): LogPosition {
+    this.#earlierMembership = noMembers;
+    return this.log.compact(index);
   }
 
   send(to: NodeId, body: MessageBody, term = this.term): void {
