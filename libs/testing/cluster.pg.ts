@@ -56,7 +56,15 @@ export function listeningLogger(): { logger: Logger; lines: LogLine[] } {
 export type EdgeOverrides = Partial<
   Pick<
     EdgeOptions,
-    'target' | 'lanes' | 'batchSize' | 'syncIntervalMs' | 'openReader' | 'log' | 'onSetAside' | 'onQueued'
+    | 'target'
+    | 'lanes'
+    | 'batchSize'
+    | 'syncIntervalMs'
+    | 'idleProgressMs'
+    | 'openReader'
+    | 'log'
+    | 'onSetAside'
+    | 'onQueued'
   >
 > &
   Partial<Pick<WalOptions, 'transactionBytesMax'>> &

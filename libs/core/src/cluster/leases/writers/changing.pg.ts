@@ -18,6 +18,7 @@ import { withConnection } from '../../../postgres/connect.pg.ts';
 import { locks } from '../../../postgres/locks.ts';
 import { settled } from '../../../postgres/settled.ts';
 import { transaction } from '../../../postgres/transaction.pg.ts';
+import { hurryProgress } from '../../../replication/apply/lanes/edge.pg.ts';
 import { caughtUp, markNow, type Reached } from '../../../replication/verify/catch-up.pg.ts';
 import { CollectionPass } from '../../../replication/verify/collection-pass.pg.ts';
 import { emptyReport } from '../../../replication/verify/report.ts';
@@ -158,7 +159,8 @@ async function catchUp(
   withinMs: number,
 ): Promise<void> {
   const away = nodes.flatMap(({ number }) => (number === from.node.number ? [] : number));
-  const behind = await caughtUp(await markNow([from]), [to], {
+  const [marks] = await settled([markNow([from]), hurryProgress(to.client, from.node)]);
+  const behind = await caughtUp(marks, [to], {
     collection: collection.name,
     away,
     withinMs,

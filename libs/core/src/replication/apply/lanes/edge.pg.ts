@@ -48,6 +48,16 @@ const spreadFrom = 64;
 /** How long the lanes may take to empty their queues when the edge ends. */
 const drainMs = 10_000;
 
+const hurryChannel = 'pgquorum_progress';
+
+/** Asks the edge from this origin into the node of the client to write its progress without the usual pause. */
+export async function hurryProgress(
+  target: Pick<pg.ClientBase, 'query'>,
+  origin: ClusterNode,
+): Promise<void> {
+  await target.query('select pg_notify($1, $2)', [hurryChannel, origin.name]);
+}
+
 /** Runs the edge once: until the signal aborts or something breaks. The caller starts it again. */
 export async function runEdge(options: EdgeOptions, signal: AbortSignal): Promise<void> {
   const { origin, target, log, logger } = options;
@@ -76,6 +86,7 @@ async function runAlone(options: EdgeOptions, lock: NodeLock, signal: AbortSigna
   let reader: ChangeLogReader | null = null;
   try {
     await join(control);
+    await control.query(`listen ${hurryChannel}`);
 
     const start = await readStart(control, { origin: origin.number, log, lanes: options.lanes });
     reader = await options.openReader(start, control);
@@ -158,6 +169,9 @@ class RunningEdge {
     const lanes = this.lanes.map((lane) => lane.run(this.hard));
     const release = () => this.lanes.forEach((lane) => lane.release());
     signal.addEventListener('abort', release, { once: true });
+    control.on('notification', ({ payload }) => {
+      if (payload === this.options.origin.name) for (const lane of this.lanes) lane.hurry();
+    });
     try {
       // Before `drain` is called, a lane ends only if it fails.
       await Promise.race([this.read(signal, control), ...lanes]).catch(async (cause: unknown) => {

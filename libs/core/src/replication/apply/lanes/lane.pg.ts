@@ -46,6 +46,8 @@ const worthOne = 64;
 const redos = 4;
 /** How often a lane that applies changes writes its progress. */
 const busyProgressMsMax = 100;
+/** After `hurry`: how often a lane writes its progress, and for how long. */
+const hurried = { progressMs: 25, forMs: 1000 };
 /** The most bytes of rows in one apply transaction. */
 const transactionBytesMax = 8 * 1024 * 1024;
 
@@ -57,6 +59,7 @@ export class Lane {
   private wake: (() => void) | null = null;
   private roomWaiters: (() => void)[] = [];
   private marksWrittenMs = -Infinity;
+  private hurriedUntilMs = 0;
   private working = false;
   private draining = false;
   private ended = false;
@@ -107,6 +110,12 @@ export class Lane {
   /** Wakes all callers of `room`, so that they check the queue again. */
   release(): void {
     for (const waiter of this.roomWaiters.splice(0)) waiter();
+  }
+
+  /** Somebody waits for the progress of this lane, so it is written sooner for a moment. */
+  hurry(): void {
+    this.hurriedUntilMs = performance.now() + hurried.forMs;
+    this.wake?.();
   }
 
   /** Makes `run` end once the queue is empty. */
@@ -268,7 +277,7 @@ export class Lane {
     const { origin, log, lane } = this.options;
     const marks = whole && !this.marksMayWait(this.busyProgressMs) ? this.marks(items.length) : [];
     const left = await this.standing.without(session, items);
-    if (left.length === 0 && this.marksMayWait(this.options.idleProgressMs)) {
+    if (left.length === 0 && this.marksMayWait(this.idleProgressMs)) {
       this.uncounted += items.length;
       this.options.onApplied({ ...nothingWritten, skipped: items.length }, performance.now() - started);
       return;
@@ -323,13 +332,20 @@ export class Lane {
     return !this.draining && performance.now() < this.marksWrittenMs + forMs;
   }
 
+  private get idleProgressMs(): number {
+    const { idleProgressMs } = this.options;
+    return performance.now() < this.hurriedUntilMs
+      ? Math.min(hurried.progressMs, idleProgressMs)
+      : idleProgressMs;
+  }
+
   private get busyProgressMs(): number {
-    return Math.min(busyProgressMsMax, this.options.idleProgressMs);
+    return Math.min(busyProgressMsMax, this.idleProgressMs);
   }
 
   /** How long the next write of progress waits if nothing else has to be written. */
   private get progressMs(): number {
-    return this.uncounted > 0 ? this.busyProgressMs : this.options.idleProgressMs;
+    return this.uncounted > 0 ? this.busyProgressMs : this.idleProgressMs;
   }
 
   private held(marks: readonly ProgressMark[]): void {

@@ -1,0 +1,24 @@
+/** An idle lane writes its progress rarely. Whoever waits for that progress can ask for it. */
+import { expect, test } from '@jest/globals';
+import { hurryProgress } from '#core/replication/apply/lanes/edge.pg.ts';
+import { caughtUp, markNow } from '#core/replication/verify/catch-up.pg.ts';
+import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.process.ts';
+
+test('an edge writes its progress at once when it is asked to', async () => {
+  await using cluster = await foundTestCluster({ collections: ['docs'] });
+  cluster.edge(0, 1, { idleProgressMs: 3_600_000 });
+  const from = { node: cluster.nodes[0]!, client: await cluster.client(0) };
+  const to = { node: cluster.nodes[1]!, client: await cluster.client(1) };
+  const options = { collection: 'docs', withinMs: 500, signal: new AbortController().signal };
+  // Each lane writes its first progress without a pause. So only the second round needs the request.
+  for (const _ of ['first', 'second']) {
+    const marks = await markNow([from]);
+    await eventually('the progress has passed the mark', async () => {
+      await hurryProgress(to.client, from.node);
+      return (await caughtUp(marks, [to], options)).length === 0;
+    });
+  }
+  const unasked = async () => (await caughtUp(await markNow([from]), [to], options)).length > 0;
+  expect(await eventually('the edge is slow again', unasked)).toBe(true);
+});
