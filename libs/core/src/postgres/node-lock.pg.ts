@@ -153,6 +153,11 @@ export class NodeLock {
     });
   }
 
+  /** Like `check`, but does not ask the node. A silent connection is noticed later. */
+  throwIfLost(): void {
+    this.#lost.signal.throwIfAborted();
+  }
+
   /** Throws `lock_lost` if the lock is gone. */
   async check(): Promise<void> {
     await this.#holder.check().catch((cause: unknown) => {

@@ -53,7 +53,8 @@ export async function runWriter(options: WriterOptions, turns: Turns): Promise<v
       withConnection(address, connection, async (client) => {
         await using writer = new NodeWriter(options, client);
         while (!turns.signal.aborted) {
-          await lock.check();
+          // A statement for this would wait longer than the TTL if the server is frozen.
+          lock.throwIfLost();
           if (!(await writer.look())) return;
           turns.healthy?.();
           await writer.rest(turns.signal);
