@@ -204,15 +204,26 @@ end
 $$;
 comment on function pgquorum.refuse_other_writer(text, integer) is 'Raises the error that names the writer of a shard.';
 
-create function pgquorum.write_shards(of_collection text, wanted integer[]) returns bigint
+create function pgquorum.refuse_old_writer(of_collection text, of_shard integer) returns bigint
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  raise exception 'another node has taken over shard % of collection %', of_shard, of_collection
+    using errcode = 'PQ022', detail = 'This node has a row of the new writer, but not yet its lease.',
+      hint = 'Write through the gateway, and check the replicator of this node.';
+end
+$$;
+comment on function pgquorum.refuse_old_writer(text, integer) is
+  'Raises the error for a write over a row of a later writer. Such a write would win against that writer.';
+
+create function pgquorum.write_shards(of_collection text, wanted integer[]) returns jsonb
   language plpgsql set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan as $$
 declare
   open record;
 begin
-  if wanted is null then return 0; end if;
+  if wanted is null then return '{}'; end if;
   perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
-  select array_agg(o.resource) as resources, array_agg(o.epoch) as epochs, max(o.version_epoch) as version_epoch,
-      min(w.shard) filter (where o.epoch is null) as elsewhere
+  select array_agg(o.resource) as resources, array_agg(o.epoch) as epochs,
+      jsonb_object_agg(w.shard, o.version_epoch) as version_epochs, min(w.shard) filter (where o.epoch is null) as elsewhere
     into open from unnest(wanted) w(shard) left join lateral (
       select o.resource, o.epoch, o.version_epoch from pgquorum.shard_writer o
       where o.collection = of_collection and o.shard = w.shard and o.started = pg_postmaster_start_time() offset 0
@@ -228,12 +239,12 @@ begin
     end;
   end if;
   perform pgquorum.fence_all(open.resources, open.epochs);
-  return open.version_epoch;
+  return open.version_epochs;
 end
 $$;
 comment on function pgquorum.write_shards(text, integer[]) is
   'Called by the triggers of leased collections. Raises an error unless this node writes all these shards, and so does'
-  ' the commit. Returns the epoch for the new versions.';
+  ' the commit. Returns the epoch for the new versions of each shard.';
 revoke execute on function pgquorum.write_shards(text, integer[]) from public;
 
 create function pgquorum.check_writer(of_collection text, wanted integer[], lines bigint[]) returns void

@@ -112,9 +112,15 @@ const identityStatements = (
 /** The default of the column `epoch` is that of the collection. Only the writer of a leased one has a higher epoch. */
 const versionColumns = ({ isLeased }: CollectionTable): string =>
   `${isLeased ? 'epoch, ' : ''}rank, hlc, origin, counter, clock, seen, deleted, applied, shard, request, crdt`;
-const firstEpoch = ({ isLeased }: CollectionTable): string => (isLeased ? '__epoch, ' : '');
-const raiseEpoch = ({ isLeased }: CollectionTable): string =>
-  isLeased ? 'epoch = greatest(v.epoch, __epoch), ' : '';
+const writerEpoch = (shard: string): string => `(__epochs ->> (${shard})::text)::bigint`;
+const firstEpoch = ({ isLeased }: CollectionTable, shard: string): string =>
+  isLeased ? `${writerEpoch(shard)}, ` : '';
+/** A version with a higher epoch is from a later writer, of which this node has not learned yet. */
+const raiseEpoch = ({ isLeased, collection }: CollectionTable): string =>
+  isLeased
+    ? `epoch = case when v.epoch <= ${writerEpoch('v.shard')} then ${writerEpoch('v.shard')}
+      else pgquorum.refuse_old_writer(${quoteText(collection)}, v.shard) end, `
+    : '';
 
 /**
  * SQL: whether a key has no row now. The functions run as the owner of the table. If the owner does not see a row that
@@ -216,8 +222,8 @@ function oneKeyStatement(
     const insert = (
       clock: string,
     ): string => `insert into ${version} (${keyList(table, '')}, ${versionColumns(table)})
-    select ${oneNames(table).join(', ')}, ${firstEpoch(table)}${rules.models === undefined ? 0 : 'coalesce(__rank, 0)'},
-    __floor, __me,
+    select ${oneNames(table).join(', ')}, ${firstEpoch(table, hash)}
+    ${rules.models === undefined ? 0 : 'coalesce(__rank, 0)'}, __floor, __me,
     __drawn, ${clock}, null, false, false, ${hash}, __request,
       ${lives ? newLifeSql('__me', '__drawn') : 'null'}
     from ${keys} t where ${oneMatch(table, 't.')} and ${others}
@@ -313,7 +319,7 @@ function bulkStatements(
     : ownClock('k.counter');
   const seenOwn = `coalesce((coalesce(v.seen, v.clock) ->> __me::text)::bigint, 0)`;
   return `  insert into ${version} as v (${keys}, ${versionColumns(table)})
-  select ${keyList(table, 'k.')}, ${firstEpoch(table)}${ranked ? 'coalesce(__rank, 0)' : 0},
+  select ${keyList(table, 'k.')}, ${firstEpoch(table, shardSql(table, 'k.'))}${ranked ? 'coalesce(__rank, 0)' : 0},
   __floor, __me, k.counter, ${clock}, null,
   ${deleted}, false,
     ${shardSql(table, 'k.')}, ${requestOfSql(table, 'k.')}, ${lives ? newLifeSql('__me', 'k.counter') : 'null'}
@@ -360,7 +366,7 @@ const touchedShards = (table: CollectionTable, event: TriggerEvent): string => `
 /** Refuses writes to shards of a leased collection that another node writes. */
 const requireWriter = (table: CollectionTable, event: TriggerEvent): string =>
   table.isLeased
-    ? `  __epoch := pgquorum.write_shards(${quoteText(table.collection)}, ${touchedShards(table, event)});\n`
+    ? `  __epochs := pgquorum.write_shards(${quoteText(table.collection)}, ${touchedShards(table, event)});\n`
     : '';
 
 /**
@@ -448,7 +454,7 @@ ${table.key.map(({ type }, at) => `  __key_${at} ${type};\n`).join('')}  __drawn
   __me smallint;
   __floor bigint;
   __highest bigint;
-  __epoch bigint;
+  __epochs jsonb;
 ${unreadable === null ? '' : '  __unreadable boolean;\n'}${models === '' ? '' : modelVariables}begin
   if current_setting('pgquorum.apply', true) = 'on'
   and session_user = ${quoteText(ownRole)} then${noteTouched(table, event)}
