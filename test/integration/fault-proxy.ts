@@ -46,6 +46,8 @@ export class FaultProxy implements AsyncDisposable {
   readonly toClient = healthy();
   /** Refuses new connections with a reset. */
   refuse = false;
+  /** A server does not learn that the client has closed a silent connection. `reset` ends such connections. */
+  hidesClose = false;
   /** The number of connections that were ever opened. */
   opened = 0;
   readonly #target: { readonly host: string; readonly port: number };
@@ -127,7 +129,7 @@ export class FaultProxy implements AsyncDisposable {
       socket.on('close', () => {
         if (other.destroyed) this.#connections.delete(connection);
         // In a black hole, neither side notices that the other one has closed the connection.
-        if (!connection.silent || socket === client) other.destroy();
+        if (!connection.silent || (socket === client && !this.hidesClose)) other.destroy();
       });
     }
     this.#pipe(connection, { from: client, to: server, faults: this.toServer });

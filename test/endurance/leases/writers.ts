@@ -1,0 +1,45 @@
+/** What an operator does with the writers of a leased collection. */
+import { expect } from '@jest/globals';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { readWriters, wishWriter, type WriterRequest } from '#core/cluster/leases/writers/requests.pg.ts';
+import { eventually } from '#testing/wait.process.ts';
+import { clusterName, type FaultyCluster } from './cluster.ts';
+
+export class Writers implements AsyncDisposable {
+  readonly #cluster: FaultyCluster;
+  readonly #leases: RenewedLeases;
+
+  constructor(cluster: FaultyCluster) {
+    this.#cluster = cluster;
+    this.#leases = new RenewedLeases(new PostgresLeaseNetwork(clusterName, cluster.addresses));
+  }
+
+  /** Hands over all shards that the node holds. */
+  async handTo(collection: string, to: string): Promise<void> {
+    const outcome = await wishWriter({ ...this.#about(collection), to, by: 'a test' });
+    expect(outcome).toMatchObject({ isReached: true });
+  }
+
+  /** Waits until every shard is open, and returns its writer. */
+  async of(collection: string): Promise<string[]> {
+    const outcome = await readWriters(this.#about(collection));
+    expect(outcome).toMatchObject({ isReached: true });
+    return outcome.writers.map(({ writer }) => writer!);
+  }
+
+  async areOn(collection: string, node: string): Promise<void> {
+    await eventually(`${node} writes all shards`, async () =>
+      (await this.of(collection)).every((writer) => writer === node),
+    );
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#leases.close();
+  }
+
+  #about(collection: string): WriterRequest {
+    const nodes = this.#cluster.addresses.map((address) => ({ name: address.name, address }));
+    return { nodes, reader: this.#leases.reader, collection, waitMs: 120_000 };
+  }
+}
