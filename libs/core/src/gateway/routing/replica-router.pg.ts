@@ -13,7 +13,7 @@ import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
 import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver } from '../../postgres/session.pg.ts';
 import { isStaleDefinition, isStaleMap, isUnknownEpoch, lacksLeases } from '../../postgres/request-error.ts';
@@ -124,7 +124,8 @@ export class ReplicaRouter {
       left = await route.work(node, items, journey);
     } catch (cause) {
       const isElsewhere = isNodeFailure(cause) || lacksLeases(cause);
-      if (route.writes && journey.collection.writers !== undefined && (isStaleMap(cause) || isElsewhere))
+      const lacksWriter = isStaleMap(cause) || isElsewhere || (isTimeout(cause) && !node.isUp);
+      if (route.writes && journey.collection.writers !== undefined && lacksWriter)
         return this.#awaitWriter(items, route, { ...journey, cause });
       if (isStaleMap(cause) && journey.refusals < staleMapTries)
         return this.#goByNewerMap(node, items, route, journey);
@@ -146,7 +147,8 @@ export class ReplicaRouter {
       if (isOver(route.deadline)) throw timeOver(route.deadline);
       collection = await this.directory.newerThan(journey.collection, route.deadline);
     } catch (cause) {
-      return route.failed(items, isOver(route.deadline) ? noWriter(journey, items[0]!) : cause, null);
+      const isLate = isOver(route.deadline) || isTimeout(cause);
+      return route.failed(items, isLate ? noWriter(journey, items[0]!) : cause, null);
     }
     await this.#go(items, route, { ...journey, collection, tried: new Set() });
   }
@@ -167,6 +169,8 @@ export class ReplicaRouter {
     await this.#go(items, route, { ...journey, collection, refused, refusals: journey.refusals + 1 });
   }
 }
+
+const isTimeout = (cause: unknown): boolean => isPgquorumError(cause) && cause.code === 'timeout';
 
 function noneLeft(cause: unknown): PgquorumError | null {
   if (cause === null) return null;
