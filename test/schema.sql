@@ -1793,6 +1793,27 @@ $$;
 COMMENT ON FUNCTION pgquorum.refuse_model(key text, named smallint, present smallint) IS 'A write names an embedding model that is older than the model of the row. Places are those in conflicts.models of the collection.';
 
 --
+-- Name: refuse_old_writer(text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.refuse_old_writer(of_collection text, of_shard integer) RETURNS bigint
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  raise exception 'another node has taken over shard % of collection %', of_shard, of_collection
+    using errcode = 'PQ022', detail = 'This node has a row of the new writer, but not yet its lease.',
+      hint = 'Write through the gateway, and check the replicator of this node.';
+end
+$$;
+
+--
+-- Name: FUNCTION refuse_old_writer(of_collection text, of_shard integer); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.refuse_old_writer(of_collection text, of_shard integer) IS 'Raises the error for a write over a row of a later writer. Such a write would win against that writer.';
+
+--
 -- Name: refuse_other_writer(text, integer); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -2259,7 +2280,7 @@ COMMENT ON FUNCTION pgquorum.unconfirmed_number(number smallint, spare smallint,
 -- Name: write_shards(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) RETURNS bigint
+CREATE FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) RETURNS jsonb
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET plan_cache_mode TO 'force_generic_plan'
@@ -2267,10 +2288,10 @@ CREATE FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) RETU
 declare
   open record;
 begin
-  if wanted is null then return 0; end if;
+  if wanted is null then return '{}'; end if;
   perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
-  select array_agg(o.resource) as resources, array_agg(o.epoch) as epochs, max(o.version_epoch) as version_epoch,
-      min(w.shard) filter (where o.epoch is null) as elsewhere
+  select array_agg(o.resource) as resources, array_agg(o.epoch) as epochs,
+      jsonb_object_agg(w.shard, o.version_epoch) as version_epochs, min(w.shard) filter (where o.epoch is null) as elsewhere
     into open from unnest(wanted) w(shard) left join lateral (
       select o.resource, o.epoch, o.version_epoch from pgquorum.shard_writer o
       where o.collection = of_collection and o.shard = w.shard and o.started = pg_postmaster_start_time() offset 0
@@ -2286,7 +2307,7 @@ begin
     end;
   end if;
   perform pgquorum.fence_all(open.resources, open.epochs);
-  return open.version_epoch;
+  return open.version_epochs;
 end
 $$;
 
@@ -2294,7 +2315,7 @@ $$;
 -- Name: FUNCTION write_shards(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) IS 'Called by the triggers of leased collections. Raises an error unless this node writes all these shards, and so does the commit. Returns the epoch for the new versions.';
+COMMENT ON FUNCTION pgquorum.write_shards(of_collection text, wanted integer[]) IS 'Called by the triggers of leased collections. Raises an error unless this node writes all these shards, and so does the commit. Returns the epoch for the new versions of each shard.';
 
 --
 -- Name: writer_turn_key(text); Type: FUNCTION; Schema: pgquorum; Owner: -
