@@ -2291,7 +2291,8 @@ begin
   if wanted is null then return '{}'; end if;
   perform pgquorum.share_turn(pgquorum.writer_turn_key(of_collection));
   select array_agg(o.resource) as resources, array_agg(o.epoch) as epochs,
-      jsonb_object_agg(w.shard, o.version_epoch) as version_epochs, min(w.shard) filter (where o.epoch is null) as elsewhere
+      jsonb_object_agg(w.shard, o.version_epoch) as version_epochs,
+      min(w.shard) filter (where o.epoch is null) as elsewhere
     into open from unnest(wanted) w(shard) left join lateral (
       select o.resource, o.epoch, o.version_epoch from pgquorum.shard_writer o
       where o.collection = of_collection and o.shard = w.shard and o.started = pg_postmaster_start_time() offset 0

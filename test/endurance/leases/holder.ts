@@ -1,6 +1,6 @@
 /**
  * A program that waits in line for one lease, and counts while it has the lease. It behaves badly on purpose: it
- * ignores the loss of the lease. It goes on until the test has told it of a newer holder, and it was refused after that.
+ * ignores the loss of the lease. It goes on until it is refused after the test has told it of a newer holder.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
