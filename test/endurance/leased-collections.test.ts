@@ -237,6 +237,11 @@ describe('on three nodes', () => {
     await replicatorOf(old).kill('SIGKILL');
     try {
       await takenOver(others, (node) => openOn(node, 'late'));
+      // For a moment the gateway may still write on the old node. At QUORUM that is not acknowledged.
+      await eventually(
+        'the gateway knows the new writers',
+        async () => (await upsert('late', ['probe'], 1)).status === 200,
+      );
       // At ONE, only the change log would bring this to the old writer. At ALL, the gateway does.
       expect(await upsert('late', ['unseen'], 1, 'one&timeoutMs=60000')).toMatchObject({ status: 200 });
       expect(await upsert('late', ['seen'], 1, 'all&timeoutMs=60000')).toMatchObject({ status: 200 });
@@ -248,8 +253,9 @@ describe('on three nodes', () => {
     }
     await writers.areOn('late', old.name);
     await convergedServers(cluster.nodes, 'late');
-    expect(await countsOn(old, 'late')).toEqual({ seen: 1, unseen: 1 });
-    expect(await losersOn(old, 'late')).toEqual([{ key: 'unseen', count: 2 }]);
+    expect(await countsOn(old, 'late')).toEqual({ probe: 1, seen: 1, unseen: 1 });
+    const losers = (await losersOn(old, 'late')).filter(({ key }) => key !== 'probe');
+    expect(losers).toEqual([{ key: 'unseen', count: 2 }]);
     await drop('late');
   });
 
