@@ -12,6 +12,7 @@ create table pgquorum.topology (
   index bigint not null default 0,
   carried_out bigint not null default 0,
   lease_index bigint not null default 0,
+  lease_lines bigint not null default 0,
   current_since timestamptz,
   term bigint not null default 0,
   applied bigint not null default 0,
@@ -27,6 +28,7 @@ comment on column pgquorum.topology.member is 'Its number in the Raft group.';
 comment on column pgquorum.topology.index is 'The place in the log of the last command in pgquorum.topology_part.';
 comment on column pgquorum.topology.carried_out is 'A replicator has found everything up to this index done here.';
 comment on column pgquorum.topology.lease_index is 'The place in the log of the last command in pgquorum.lease.';
+comment on column pgquorum.topology.lease_lines is 'Counts the takeovers of shards in leased collections.';
 comment on column pgquorum.topology.current_since is
   'A start of the server after which this node has caught up with the log. After a later one, it may lack leases.';
 comment on column pgquorum.topology.applied is 'How far the member was when it last reported the leader and voters.';

@@ -1573,6 +1573,7 @@ CREATE TABLE pgquorum.topology (
     index bigint DEFAULT 0 NOT NULL,
     carried_out bigint DEFAULT 0 NOT NULL,
     lease_index bigint DEFAULT 0 NOT NULL,
+    lease_lines bigint DEFAULT 0 NOT NULL,
     current_since timestamp with time zone,
     term bigint DEFAULT 0 NOT NULL,
     applied bigint DEFAULT 0 NOT NULL,
@@ -1613,6 +1614,12 @@ COMMENT ON COLUMN pgquorum.topology.carried_out IS 'A replicator has found every
 --
 
 COMMENT ON COLUMN pgquorum.topology.lease_index IS 'The place in the log of the last command in pgquorum.lease.';
+
+--
+-- Name: COLUMN topology.lease_lines; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.lease_lines IS 'Counts the takeovers of shards in leased collections.';
 
 --
 -- Name: COLUMN topology.current_since; Type: COMMENT; Schema: pgquorum; Owner: -

@@ -94,7 +94,13 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
       `select p.proname as name from pg_proc p where p.pronamespace = 'pgquorum'::regnamespace and p.prosecdef
         and has_function_privilege(p.oid, 'execute') order by 1`,
     );
-    expect(callable.rows.map((row) => row.name)).toEqual(['crdt_assign', 'crdt_change', 'crdt_get']);
+    expect(callable.rows.map((row) => row.name)).toEqual([
+      'crdt_assign',
+      'crdt_change',
+      'crdt_get',
+      'fence',
+      'own_lease_requests',
+    ]);
     const unpinned = await client.query(
       `select p.proname from pg_proc p where p.pronamespace = 'pgquorum'::regnamespace
         and (p.prosecdef or p.proname like any ('{crdt%,counter%,register%,set%}'))

@@ -1,11 +1,12 @@
 /** Collections with `writes: leased`, on three nodes without faults. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { readWriters, wishWriter, type WriterRequest } from '#core/cluster/leases/writers/requests.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
-import { leaseScene, type LeaseScene } from './leases/scene.ts';
+import { granted, leaseScene, type LeaseScene } from './leases/scene.ts';
 
 let scene: LeaseScene;
 let leases: RenewedLeases;
@@ -177,4 +178,23 @@ test('a leased collection that is dropped and created again has new writers', as
     expect((await scene.gateway.send('GET', '/v1/collections/again')).body).toMatchObject({ rows: 1 });
     expect(await scene.gateway.send('DELETE', '/v1/collections/again')).toMatchObject({ status: 204 });
   }
+});
+
+test('a new Raft group ends all leases, and its writers come after those of the old one', async () => {
+  await create('regrouped');
+  const keys = Array.from({ length: 24 }, (_, at) => `r${at}`);
+  const writeAll = async (): Promise<{ low: string; high: string }> => {
+    for (const key of keys) expect(await write('regrouped', key, {}, 'all')).toMatchObject({ status: 200 });
+    const text = 'select min(epoch) as low, max(epoch) as high from pgquorum.version_regrouped';
+    return (await scene.gateway.sql<{ low: string; high: string }>(0, text))[0]!;
+  };
+  const before = await writeAll();
+  const store = scene.store('a', { ttlMs: 8000 });
+  const lease = await granted(store.acquire('regrouped'));
+  await using topology = new TopologyStore(addresses());
+  await topology.decideWithoutMajority({ kind: 'set', name: 'regrouped', revision: 0, value: true });
+  await eventually('the lease has ended', () => lease.signal.aborted);
+  expect(Number((await granted(store.acquire('regrouped'))).epoch)).toBeGreaterThan(Number(lease.epoch));
+  expect(await readWriters(about('regrouped'))).toMatchObject({ isReached: true });
+  expect(Number((await writeAll()).low)).toBeGreaterThan(Number(before.high));
 });

@@ -21,7 +21,7 @@ import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
 import { PostgresMailbox } from '../consensus/mailbox.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { isLeaseCommand, decideLeases } from '../leases/state.ts';
-import { isCurrent, noteCurrent, storedLeaseIndex } from '../leases/tables.pg.ts';
+import { isCurrent, noteCurrent, leaseCounts } from '../leases/tables.pg.ts';
 import { ControlMachine } from './machine.pg.ts';
 import type { Proposal } from './machine-state.ts';
 import { type Topology, presentNodes, nodeNamed } from './topology.ts';
@@ -138,10 +138,10 @@ export class ControlMember {
   static async start(options: MemberOptions): Promise<ControlMember> {
     const { node, connections } = options;
     const client = await connections.on(node);
-    const [status, stored, leaseIndex] = await settled([
+    const [status, stored, { index: leaseIndex }] = await settled([
       readMemberStatus(client),
       readTopology(client),
-      storedLeaseIndex(client),
+      leaseCounts(client),
       client.query(`listen ${proposalChannel}`),
     ]);
     if (status?.name !== node.name)

@@ -26,7 +26,7 @@ import { ControlConnections } from './connections.pg.ts';
 import { StandIns } from './stand-ins.pg.ts';
 import { noTopology, type Topology, presentNodes, nodeNamed, isKnownWidely } from './topology.ts';
 import { type Command, type TopologyProposal, decide } from './decide.ts';
-import { storedLeaseIndex } from '../leases/tables.pg.ts';
+import { leaseCounts } from '../leases/tables.pg.ts';
 import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
 import { wantedVoters } from './voters.ts';
 import { latestStatus, type MemberStatus } from './member-status.ts';
@@ -195,9 +195,10 @@ export class TopologyStore implements AsyncDisposable {
         'replicas_unavailable',
         `a new Raft group needs ${missing.join(', ')} too${this.#whyNot()}`,
       );
-    const leaseIndexes = await settled(reached.map(({ client }) => storedLeaseIndex(client)));
+    const leases = await settled(reached.map(({ client }) => leaseCounts(client)));
     // Beyond everything that the old group may have in its logs.
     const leap = 1_000_000;
+    const linesLeap = 10_000;
     const proposal = {
       id: randomUUID(),
       by: `${by}, without a majority`,
@@ -207,7 +208,11 @@ export class TopologyStore implements AsyncDisposable {
     const topology = decide(
       this.#known,
       proposal,
-      Math.max(...reached.map(({ applied }) => applied), this.#known.index, ...leaseIndexes) + leap,
+      Math.max(
+        ...reached.map(({ applied }) => applied),
+        this.#known.index,
+        ...leases.map(({ index }) => index),
+      ) + leap,
     );
     throwIfRefused(topology, proposal);
     const members = reached.map(({ member }) => member).toSorted((a, b) => a - b);
@@ -215,6 +220,8 @@ export class TopologyStore implements AsyncDisposable {
     const group = {
       term: Math.max(...reached.map(({ term }) => term)) + leap,
       voters: wanted.length > 0 ? wanted : members,
+      // Rows have the number of their writer's line, and no writer with a lower one may write them.
+      lines: Math.max(...leases.map(({ lines }) => lines)) + linesLeap,
     };
     for (const { client, member } of reached) await beginLog(client, topology, { ...group, member });
     this.#known = topology;

@@ -124,25 +124,31 @@ export async function beginTopology(
 }
 
 /**
- * Begins the Raft log of a node anew, with this topology as its snapshot. All voters must get the same. A process that
- * runs the member at this moment can write nothing any more.
+ * Begins the Raft log of a node anew, with this topology as its snapshot. All voters must get the same. All leases end.
+ * A process that runs the member at this moment can write nothing any more.
  */
 export async function beginLog(
   client: pg.Client,
   topology: Topology,
-  { member, term, voters }: Pick<MemberStatus, 'member' | 'term' | 'voters'>,
+  {
+    member,
+    term,
+    voters,
+    lines = 0,
+  }: Pick<MemberStatus, 'member' | 'term' | 'voters'> & { readonly lines?: number },
 ): Promise<void> {
+  const leases = { ...noLeases, index: topology.index, lines };
   const position = { index: topology.index, term };
   const storage = new PostgresRaftStorage({ client }, member);
   await storage.open();
   await storage.write({
     hardState: { term, vote: undefined, commit: topology.index },
-    snapshot: { ...position, membership: { ...noMembers, voters }, data: snapshotOf(topology) },
+    snapshot: { ...position, membership: { ...noMembers, voters }, data: snapshotOf(topology, leases) },
     base: position,
     floor: position,
   });
   await storeTopology(client, topology);
-  await storeLeases(client, { ...noLeases, index: topology.index });
+  await storeLeases(client, leases);
   await client.query(
     `update pgquorum.topology set term = $1, applied = $2, leader = null, voters = $3, learners = '{}'`,
     [term, topology.index, voters],

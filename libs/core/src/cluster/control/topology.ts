@@ -232,7 +232,6 @@ export function topologyOf(index: number, parts: readonly TopologyPart[]): Topol
   return { index, ...Object.fromEntries(kinds.map((kind) => [kind, of(kind)])) } as Topology;
 }
 
-/** Without leases, it is the snapshot of a new Raft group. All leases of an earlier group end with that. */
 export const snapshotOf = (
   topology: Topology,
   leases: LeaseState = { ...noLeases, index: topology.index },
