@@ -36,6 +36,8 @@ export interface LinksOptions {
 export interface Patience<T> {
   readonly withinMs: number;
   readonly isEnough: (answers: ReadonlyMap<string, T>) => boolean;
+  /** Asks only these nodes. */
+  readonly only?: readonly string[];
 }
 
 export class Links {
@@ -88,7 +90,7 @@ export class Links {
   /** Runs `work` on all links at once. A link on which it fails is closed, and gives no answer. */
   async ask<T>(
     work: (link: LeaseLink, name: string) => Promise<T>,
-    { withinMs, isEnough }: Patience<T>,
+    { withinMs, isEnough, only }: Patience<T>,
   ): Promise<Map<string, T>> {
     const answers = new Map<string, T>();
     const asked = new Set<string>();
@@ -96,7 +98,7 @@ export class Links {
     let open = 0;
     // An answer may name further nodes.
     const askOthers = (): void => {
-      for (const name of this.#names().filter((one) => !asked.has(one))) {
+      for (const name of this.#names().filter((one) => !asked.has(one) && only?.includes(one) !== false)) {
         asked.add(name);
         open += 1;
         void this.on(name, async (link) => void answers.set(name, await work(link, name))).then(() => {

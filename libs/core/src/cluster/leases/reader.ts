@@ -15,15 +15,29 @@ import { ownPrefix, type Lease } from './state.ts';
 /** Enough for a node whose server has restarted to catch up. */
 const answeredWithinMs = 3000;
 const againMs = 50;
+/** The nodes that were fastest are asked alone for so long. Then all are asked again. */
+const fastestForMs = 1000;
+/** If they take this much longer than before, all nodes are asked. */
+const lateMs = 50;
 
-/** Throws `replicas_unavailable` if no majority answers in time. */
-export async function readMajority(links: Links, timers: LeaseTimers, question: Question): Promise<Report> {
-  const isEnough = (reports: ReadonlyMap<string, Report>): boolean =>
+const isEnoughOf =
+  (links: Links) =>
+  (reports: ReadonlyMap<string, Report>): boolean =>
     links.isMajority((name) => reports.get(name)?.isCurrent === true) && links.reachLastChange(reports);
+
+/**
+ * Returns the reports in the order in which they came. Throws `replicas_unavailable` if no majority answers in time.
+ */
+export async function readMajority(
+  links: Links,
+  timers: LeaseTimers,
+  question: Question,
+): Promise<Map<string, Report>> {
+  const isEnough = isEnoughOf(links);
   const untilMs = timers.now() + answeredWithinMs;
   for (;;) {
     const reports = await links.read(question, { withinMs: untilMs - timers.now(), isEnough });
-    if (isEnough(reports)) return newestReport(reports);
+    if (isEnough(reports)) return reports;
     const error = links.tooFew(reports);
     if (!error.entry.retry || timers.now() + 2 * againMs > untilMs) throw error;
     await pauseOn(timers, againMs);
@@ -38,6 +52,7 @@ export class LeaseReader {
   readonly #timers: LeaseTimers;
   #next: ({ readonly resources: Set<string> } & PromiseWithResolvers<LeasesRead>) | undefined;
   #isReading = false;
+  #fastest = { names: [] as string[], tookMs: 0, untilMs: -Infinity };
 
   constructor(links: Links, timers: LeaseTimers) {
     this.#links = links;
@@ -59,7 +74,7 @@ export class LeaseReader {
 
   /** The leases whose resources begin with the prefix, in the order of their resources. */
   async list(page: NonNullable<Question['page']>): Promise<readonly Lease[]> {
-    return (await readMajority(this.#links, this.#timers, { resources: [], page })).leases;
+    return (await this.#ask({ resources: [], page })).leases;
   }
 
   /** Like `list`, for users. It has pgquorum's own leases only if the prefix asks for them. */
@@ -84,11 +99,31 @@ export class LeaseReader {
     for (let round = this.#next; round !== undefined; round = this.#next) {
       this.#next = undefined;
       const { resources, resolve, reject } = round;
-      await readMajority(this.#links, this.#timers, { resources: [...resources] }).then(
+      await this.#ask({ resources: [...resources] }).then(
         ({ leases }) => resolve(new Map(leases.map((lease) => [lease.resource, lease]))),
         reject,
       );
     }
     this.#isReading = false;
+  }
+
+  /** Any majority will do, and each answer costs processor time. */
+  async #ask(question: Question): Promise<Report> {
+    const [links, timers] = [this.#links, this.#timers];
+    const { names: only, tookMs, untilMs } = this.#fastest;
+    if (timers.now() < untilMs) {
+      const isEnough = isEnoughOf(links);
+      const reports = await links.read(question, { withinMs: tookMs + lateMs, isEnough, only });
+      if (isEnough(reports)) return newestReport(reports);
+    }
+    const beganMs = timers.now();
+    const reports = await readMajority(links, timers, question);
+    const names = [...reports].flatMap(([name, { isCurrent }]) => (isCurrent ? name : []));
+    this.#fastest = {
+      names: names.slice(0, (links.nodes.length >> 1) + 1),
+      tookMs: timers.now() - beganMs,
+      untilMs: timers.now() + fastestForMs,
+    };
+    return newestReport(reports);
   }
 }
