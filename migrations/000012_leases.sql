@@ -186,8 +186,9 @@ create function pgquorum.writer_turn_key(of_collection text) returns bigint
 comment on function pgquorum.writer_turn_key(text) is
   'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
 
+-- The triggers turn sequential scans off. Reading pgquorum.topology then looks so costly that it would be compiled.
 create function pgquorum.refuse_other_writer(of_collection text, of_shard integer) returns void
-  language plpgsql set search_path = pg_catalog, pg_temp as $$
+  language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
 declare
   writer text;
 begin

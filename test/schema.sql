@@ -1827,6 +1827,7 @@ COMMENT ON FUNCTION pgquorum.refuse_old_writer(of_collection text, of_shard inte
 CREATE FUNCTION pgquorum.refuse_other_writer(of_collection text, of_shard integer) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
     AS $$
 declare
   writer text;
