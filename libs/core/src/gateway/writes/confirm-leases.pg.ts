@@ -9,14 +9,17 @@ export interface Confirming extends LevelContext {
   readonly fencing: Fencing;
   /** Reads the collection again. */
   readonly newer: () => Promise<CollectionRow>;
+  /** Whether this node has the write on disk. */
+  readonly isOn: (node: string, write: CommittedWrite) => Promise<boolean>;
 }
 
 /** Adds a refusal to the acknowledgements of writes whose lease is over. */
 export async function confirmLeases(
-  { collection, fence, onTimeout, fencing, newer }: Confirming,
+  confirming: Confirming,
   writes: readonly CommittedWrite[],
   acknowledged: Map<string, Acknowledgement>,
 ): Promise<Map<string, Acknowledgement>> {
+  const { collection, fence, onTimeout, fencing, newer } = confirming;
   const done = writes.filter(({ id }) => acknowledged.get(id)!.met || onTimeout === 'degrade');
   if (done.length === 0) return acknowledged;
   const refusalsIn = ({ writers }: CollectionRow) =>
@@ -31,9 +34,25 @@ export async function confirmLeases(
   if (collection.writers !== undefined && refusals.some((refusal) => refusal !== null)) {
     // The leases also end when the collection stops being leased.
     const now = await newer();
-    if (now.writers === undefined) refusals = await refusalsIn(now);
+    const repeated = done.filter(({ fresh }, at) => !fresh && refusals[at] !== null);
+    await Promise.all(
+      repeated.map((write) => askWriter({ ...confirming, collection: now }, write, acknowledged)),
+    );
+    if (now.writers === undefined || repeated.length > 0) refusals = await refusalsIn(now);
   }
   for (const [at, { id }] of done.entries())
     if (refusals[at] !== null) acknowledged.set(id, { ...acknowledged.get(id)!, refusal: refusals[at]! });
   return acknowledged;
+}
+
+/** A repeated write counts only if the writer has it. But other replicas may have made the quorum first. */
+async function askWriter(
+  { collection, isOn }: Confirming,
+  write: CommittedWrite,
+  acknowledged: Map<string, Acknowledgement>,
+): Promise<void> {
+  const writer = collection.writers?.byShard[write.shard]?.node;
+  const before = acknowledged.get(write.id)!;
+  if (writer !== undefined && !before.acks.includes(writer) && (await isOn(writer, write)))
+    acknowledged.set(write.id, { ...before, acks: [...before.acks, writer] });
 }

@@ -302,7 +302,12 @@ export class QuorumReplicator {
     if (level === 'one' || (context.fence === undefined && collection.writers === undefined))
       return acknowledged;
     const newer = (): Promise<CollectionRow> => this.#newerThan(collection, context.deadline);
-    return confirmLeases({ ...context, fencing: this.#fencing, newer }, writes, acknowledged);
+    const isOn = async (name: string, { id }: CommittedWrite): Promise<boolean> => {
+      const [node, key] = [this.#router.nodes.byName(name), spreading.get(id)!];
+      if (node?.isUp === true) await this.replicateFrom(node, [key], { ...context, committedHere: false });
+      return key.holders.has(name);
+    };
+    return confirmLeases({ ...context, fencing: this.#fencing, newer, isOn }, writes, acknowledged);
   }
 
   /** Brings writes of one coordinator to the other replicas. If one cannot be reached, tries until the deadline. */
