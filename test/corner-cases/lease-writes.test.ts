@@ -1,5 +1,6 @@
 /** Rare writes to leased collections, and writes that name odd leases. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { eventually } from '#testing/wait.process.ts';
 import { leaseScene, type LeaseScene } from '../integration/leases/scene.ts';
 
 let scene: LeaseScene;
@@ -44,4 +45,40 @@ test('a request that is repeated after a hand-over gets its first answer', async
     }
   }
   expect(versions.size).toBe(1);
+});
+
+test('a write whose foreign key reaches a shard of another writer says so', async () => {
+  for (const place of [0, 1, 2])
+    await scene.gateway.sql(
+      place,
+      `create table parent (id text primary key);
+       create table child (id text primary key, parent text references parent on delete cascade)`,
+    );
+  for (const name of ['parent', 'child']) {
+    const attached = await send('POST', `/collections/${name}/attach`, {
+      table: `public.${name}`,
+      shards: 1,
+    });
+    const { job } = attached.body as { job: { id: string } };
+    await eventually(`${name} is attached`, async () => {
+      return ((await send('GET', `/jobs/${job.id}`)).body as { state: string }).state === 'done';
+    });
+    expect(await send('PATCH', `/collections/${name}`, { writes: 'leased' })).toMatchObject({ status: 200 });
+    await handTo(name, 'n1');
+  }
+  await scene.gateway.sql(0, `insert into parent values ('a'); insert into child values ('b', 'a')`);
+  await handTo('child', 'n2');
+  // The time may also be over in the middle of a try. Then the answer is a plain timeout.
+  const { body } = await eventually('the delete is refused', async () => {
+    const answer = await send('DELETE', '/collections/parent/vectors/a?timeoutMs=2000');
+    return answer.status === 503 && answer;
+  });
+  expect(body).toMatchObject({
+    code: 'writer_elsewhere',
+    detail: expect.stringMatching(/foreign key.*shard 0 of collection child is written on node n2/),
+  });
+  await handTo('child', 'n1');
+  expect(await send('DELETE', '/collections/parent/vectors/a?timeoutMs=60000')).toMatchObject({
+    status: 200,
+  });
 });

@@ -22,7 +22,6 @@ const raised: Readonly<Record<string, readonly [code: ErrorCode, detail: string]
   PQ007: ['version_missing', 'the row has no version'],
   PQ020: ['stale_shard_map', 'the node does not hold the shard in the epoch of the request'],
   PQ021: ['shard_elsewhere', 'the node that was written to does not hold the shard'],
-  PQ022: ['writer_elsewhere', 'another node writes the shard'],
   PQ014: ['table_changed', 'the table of the collection was renamed on this node'],
   PQ010: ['model_unknown', 'model: the collection does not list this model'],
   PQ030: [
@@ -77,6 +76,8 @@ export function requestError(cause: unknown, collection?: string): unknown {
       return message.startsWith('invalid input syntax for type json')
         ? make('invalid_request', unstorable)
         : cause;
+    case 'PQ022':
+      return make('writer_elsewhere', otherWriterIn(cause) ?? 'another node writes the shard');
     case 'PQ040':
       return make('fenced', `${message}; nothing was written`);
     case 'PQ001':
@@ -119,6 +120,13 @@ export const isUnknownEpoch = (cause: unknown): boolean => sqlStateOf(cause) ===
 /** The node cannot tell whether a lease is held. Another node may. */
 export const lacksLeases = (cause: unknown): boolean =>
   isUnknownEpoch(cause) || sqlStateOf(cause) === 'PQ042';
+
+/** Returns the message of a trigger that names the writer of a shard, or null for any other error. */
+export function otherWriterIn(cause: unknown): string | null {
+  if (sqlStateOf(cause) !== 'PQ022') return null;
+  const { message } = cause as DatabaseError;
+  return message.includes(' is written on node ') ? message : null;
+}
 
 /** The node does not hold or write the shard, or has another epoch of the shard map. */
 export const isStaleMap = (cause: unknown): boolean =>

@@ -16,7 +16,13 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver } from '../../postgres/session.pg.ts';
-import { isStaleDefinition, isStaleMap, isUnknownEpoch, lacksLeases } from '../../postgres/request-error.ts';
+import {
+  isStaleDefinition,
+  isStaleMap,
+  isUnknownEpoch,
+  lacksLeases,
+  otherWriterIn,
+} from '../../postgres/request-error.ts';
 import { staleMapTries, type CollectionDirectory } from '../collections/directory.pg.ts';
 
 export interface Routed {
@@ -185,6 +191,15 @@ function noneLeft(cause: unknown): PgquorumError | null {
 
 function noWriter({ collection: { name, writers }, cause }: Journey, { shard }: Routed): PgquorumError {
   if (isUnknownEpoch(cause)) return noneLeft(cause)!;
+  // The node had confirmed that it writes the shards of the request. So the trigger has refused another shard.
+  const other = otherWriterIn(cause);
+  if (other !== null)
+    return new PgquorumError(
+      'writer_elsewhere',
+      `a foreign key or a trigger of ${name} changes rows that another node writes: ${other}; transfer the ` +
+        'shards of these tables to one node',
+      { cause },
+    );
   const writer = writers?.byShard[shard]?.node;
   const why =
     writer === undefined ? 'no node holds its lease' : `${writer} holds its lease, but is down or not ready`;
