@@ -82,3 +82,14 @@ test('a write whose foreign key reaches a shard of another writer says so', asyn
     status: 200,
   });
 });
+
+test('a write cannot name a lease of pgquorum itself', async () => {
+  await create('named');
+  const lease = 'pgquorum:shard:named:0:0;1';
+  expect(
+    await send('POST', '/collections/named/vectors?timeoutMs=2000', { vectors }, { lease }),
+  ).toMatchObject({
+    status: 400,
+    body: { detail: expect.stringContaining('reserved') },
+  });
+});

@@ -68,6 +68,7 @@ export function parseFence(text: string): Fence {
   const [resource = '', epoch, ...more] = text.split(';').map((part) => part.trim());
   if (!resourcePattern.test(resource) || epoch === undefined || more.length > 0)
     throw invalid('Lease: must be <resource>;<epoch>');
+  checkResource(resource);
   return { resource, epoch: parseEpoch(epoch, 'Lease') };
 }
 
