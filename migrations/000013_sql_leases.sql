@@ -85,7 +85,10 @@ begin
     if answer.state = 'failed' then
       raise exception '%', answer.detail using errcode = 'PQ043';
     end if;
-    if answer.state is null or answer.state = 'new' and clock_timestamp() > asked_at + interval '10 seconds' then
+    -- The replicator may also stop after it has taken the request.
+    if answer.state is null or answer.state = 'new' and clock_timestamp() > asked_at + interval '10 seconds'
+      or clock_timestamp() > asked_at + wait_ms * interval '1 millisecond' + interval '30 seconds'
+    then
       raise exception 'no replicator answers requests for leases on this node' using errcode = 'PQ043',
         hint = 'Start the replicator of this node, or use another node.';
     end if;
