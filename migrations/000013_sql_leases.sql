@@ -25,6 +25,9 @@ create function pgquorum.request_lease(resource text, holder text, ttl_ms intege
 declare
   lock_key bigint := hashtextextended(gen_random_uuid()::text, 0);
 begin
+  if num_nulls(resource, holder, ttl_ms) > 0 then
+    raise exception 'pgquorum.acquire_lease needs a resource, a holder and a TTL' using errcode = 'PQ043';
+  end if;
   insert into pgquorum.lease_request (id, pid, resource, holder, ttl_ms, wait_ms)
     values (lock_key, pg_backend_pid(), resource, holder, ttl_ms, wait_ms);
   return lock_key;
@@ -119,7 +122,7 @@ begin
     perform pg_advisory_unlock(lock_key);
     released := released || lock_key;
   end loop;
-  perform pgquorum.set_lease_timeouts(released);
+  if released <> '{}' then perform pgquorum.set_lease_timeouts(released); end if;
   while exists (select from pgquorum.own_lease_requests() r where r.id = any (released))
     and clock_timestamp() < asked_at + interval '10 seconds'
   loop

@@ -175,6 +175,15 @@ const collections: ProblemCase[] = [
     /replicationFactor/,
   ],
   [
+    'too many leased shards',
+    'PUT',
+    '/v1/collections/x',
+    { body: { dimension: 3, shards: 1025, writes: 'leased' } },
+    400,
+    'not_supported',
+    /at most 1024 shards/,
+  ],
+  [
     'an unknown kind of writes',
     'PUT',
     '/v1/collections/x',

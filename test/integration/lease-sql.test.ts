@@ -78,6 +78,10 @@ test('wrong calls are refused with the reason', async () => {
     message: expect.stringContaining('reserved'),
   });
   await expect(acquire(client, `'short', 'a', ttl_ms => 5`)).rejects.toThrow(/ttlMs: must be/);
+  await expect(acquire(client, `'nobody', null`)).rejects.toThrow(/needs a resource, a holder and a TTL/);
+  await client.query(`set idle_session_timeout = '1h'`);
+  await client.query(`call pgquorum.release_lease('never')`);
+  expect((await client.query('show idle_session_timeout')).rows).toEqual([{ idle_session_timeout: '1h' }]);
   await client.query('begin');
   await expect(acquire(client, `'inside', 'a'`)).rejects.toMatchObject({ code: '2D000' });
 });

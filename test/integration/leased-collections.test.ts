@@ -123,6 +123,15 @@ test('a hand-over waits for a transaction that has written', async () => {
   expect(await scene.gateway.sql(1, 'select id from patient')).toEqual([{ id: 'open' }]);
 });
 
+test('a session that keeps the turn of the writers without writing does not stop a hand-over', async () => {
+  await create('kept');
+  await handTo('kept', 'n1');
+  await withConnection(scene.fresh.nodes[0]!, { application: 'a test' }, async (client) => {
+    await client.query(`select pg_advisory_lock_shared(pgquorum.writer_turn_key('kept'))`);
+    await handTo('kept', 'n2');
+  });
+});
+
 test('a transaction with an old snapshot cannot write a shard that was handed over', async () => {
   await create('snapshot');
   await handTo('snapshot', 'n1');

@@ -3,7 +3,7 @@
  *
  * One loop does everything. Each round asks all nodes, which also keeps the locks (presence.ts). Steps that come while
  * a command is on its way go together in the next one. While nothing happens, a round reads one row, however many
- * leases the session holds: that row tells whether another session has changed one of them.
+ * leases the session holds or waits for: that row tells whether another session has changed one of them.
  *
  * Invariant: a claim is granted only when a majority of the nodes has the lease (reader.ts says why).
  */
@@ -51,6 +51,7 @@ interface Storing {
 }
 
 const stepsMax = 1000;
+const fewSteps = 32;
 const claimsMax = 20_000;
 /** If a command is not decided in this time, the next node is asked. */
 const askNextMs = 400;
@@ -75,6 +76,8 @@ export class LeaseSession {
     readonly batch: readonly Queued[];
     asked: number;
     askAtMs: number;
+    /** Whether rounds read the leases of its steps. Those of a large command are read only when it is decided. */
+    isRead: boolean;
   } | null = null;
   #storing: Storing[] = [];
   /** Node -> an index that it did not reach in time. Nobody waits for it until it has. */
@@ -204,7 +207,7 @@ export class LeaseSession {
         number: (this.#commands += 1),
         steps: batch.map(({ step }) => step),
       };
-      this.#sent = { command, batch, asked: 0, askAtMs: 0 };
+      this.#sent = { command, batch, asked: 0, askAtMs: 0, isRead: batch.length <= fewSteps };
       this.#pauseMs = lookMs.first;
     }
     if (this.#sent === null || this.#timers.now() < this.#sent.askAtMs) return;
@@ -226,10 +229,9 @@ export class LeaseSession {
 
   async #look(): Promise<void> {
     const readsAll = this.#isTouched;
-    const claims = readsAll ? [...this.#claims.values()] : [...this.#waiting];
-    const resources = new Set(
-      [...claims, ...(this.#sent?.batch ?? []).map(({ step }) => step)].map((one) => one.resource),
-    );
+    const claims = readsAll ? [...this.#claims.values()] : [];
+    const steps = this.#sent?.isRead === true ? this.#sent.batch.map(({ step }) => step) : [];
+    const resources = new Set([...claims, ...steps].map((one) => one.resource));
     const reports = await this.presence.read({ resources: [...resources], session: this.presence.id });
     if (reports.size === 0 || !this.presence.isAlive()) return;
     const report = newestReport(reports);
@@ -242,7 +244,13 @@ export class LeaseSession {
     this.#isTouched = !readsAll && session.touched !== (this.#state?.touched ?? 0);
     if (this.#isTouched) this.#hurry();
     this.#state = session;
-    if (this.#sent !== null && session.last === this.#commands) this.#noteDecided(this.#sent.batch);
+    if (this.#sent !== null && session.last === this.#commands) {
+      if (this.#sent.isRead) this.#noteDecided(this.#sent.batch);
+      else {
+        this.#sent.isRead = true;
+        this.#hurry();
+      }
+    }
     this.#follow(report, resources);
   }
 

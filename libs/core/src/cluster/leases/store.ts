@@ -250,7 +250,8 @@ export class LeaseStore implements AsyncDisposable {
     if (granted === null) return null;
     // Otherwise the next attempt of this caller could find the lease held by this claim.
     await orAfter(timers, decidedWithinMs, left);
-    return held(seen!);
+    const now = await open.reader.get(resource);
+    return now === null ? null : held(now);
   }
 
   #granted(session: LeaseSession, claim: OwnClaim, lease: Lease): Granted {

@@ -28,6 +28,8 @@ import {
 } from '../../collections/definition.ts';
 
 const shardsMax = 4096;
+/** Each shard has a lease. With more of them, a change of writers keeps the replicators busy for many seconds. */
+const leasedShardsMax = 1024;
 const integer = (min: number, max: number) => z.number().int().min(min).max(max);
 
 const indexRequest = z
@@ -111,6 +113,7 @@ export function parseDefinition(body: unknown, defaults: DefinitionDefaults): Co
     throw invalid(
       'textSearch.column: a new table does not have this column yet; add the column, then change the collection',
     );
+  checkLeasable(definition);
   checkType(definition);
   checkIndexable(definition);
   return definition;
@@ -211,6 +214,7 @@ export function parseChange(body: unknown, before: CollectionDefinition): Collec
       'in this version, every node must hold every shard of a collection with CRDT fields, but the replication ' +
         'factor of this collection is lower',
     );
+  checkLeasable(after);
   checkType(after);
   checkIndexable(after);
   return after;
@@ -244,6 +248,14 @@ function parseIndex(index: z.infer<typeof indexRequest>): IndexDefinition {
   if (type === 'ivfflat') return lists === undefined ? { type } : { type, lists };
   if (efConstruction < 2 * m) throw invalid(`index.efConstruction: must be at least twice m (${2 * m})`);
   return { type, m, efConstruction };
+}
+
+function checkLeasable({ writes, shards }: CollectionDefinition): void {
+  if (writes === 'leased' && shards > leasedShardsMax)
+    throw notSupported(
+      'writes',
+      `a leased collection can have at most ${leasedShardsMax} shards, not ${shards}`,
+    );
 }
 
 /** Checks that metric, dimension and conflict rules fit the vector type. */

@@ -180,11 +180,30 @@ async function closeShards(client: pg.Client, collection: string, shards: readon
       `select pgquorum.take_turn(${locks.writers('$1')}, ${drainWithinMs}) as alone`,
       [collection],
     );
-    if (!rows[0]!.alone)
-      throw new PgquorumError('table_busy', `a transaction that has written to ${collection} is still open`);
+    if (!rows[0]!.alone) await outlastStrangers(client, collection);
     await client.query('delete from pgquorum.shard_writer o where o.collection = $1 and o.shard = any ($2)', [
       collection,
       shards,
     ]);
   });
+}
+
+/** The sessions that share the turn, and have asked whether they may write. */
+const writingSql = `select l.pid from pg_locks l
+  where l.locktype = 'advisory' and l.objsubid = 1 and l.granted
+    and ((l.classid::bigint << 32) | l.objid::bigint) = ${locks.writers('$1')}
+    and l.pid in (select r.pid from pg_locks r where r.relation = 'pgquorum.shard_writer'::regclass)`;
+
+/**
+ * Any role can keep the turn without writing. Then a lock on the table stands in for the turn. That is not the usual
+ * way, because it also makes the writers of other collections wait.
+ */
+async function outlastStrangers(client: pg.Client, collection: string): Promise<void> {
+  const { rows } = await client.query<{ pid: number }>(writingSql, [collection]);
+  if (rows.length > 0)
+    throw new PgquorumError(
+      'table_busy',
+      `a transaction that has written to ${collection} is still open, in process ${rows[0]!.pid}`,
+    );
+  await client.query(`set local lock_timeout = ${drainWithinMs}; lock table pgquorum.shard_writer`);
 }

@@ -137,7 +137,11 @@ async function watch(
     });
     return writers.every(isRight);
   };
-  const isReached = await until(look, { everyMs: lookEveryMs, withinMs: waitMs, signal });
+  const isReached = await until(look, {
+    everyMs: Math.max(lookEveryMs, limit / 4),
+    withinMs: waitMs,
+    signal,
+  });
   return { writers, isReached };
 }
 

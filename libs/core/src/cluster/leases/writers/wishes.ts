@@ -74,7 +74,7 @@ const rankOf = (order: readonly string[], node: string): number =>
   order.includes(node) ? order.indexOf(node) : Infinity;
 
 /** A node leaves a free shard to each node before it for this long. That saves a hand-over if such a node is up. */
-const headStartMs = 300;
+const headStartMs = (shards: number): number => Math.max(300, shards);
 
 export interface Standing {
   readonly order: readonly string[];
@@ -84,13 +84,18 @@ export interface Standing {
   readonly freeMs: number;
   /** The leader counts this node as up, so it has what it had missed. */
   readonly isUp: boolean;
+  /** Of the collection. Many shards take longer to claim. */
+  readonly shards?: number;
 }
 
 /** For a node that does not hold the lease. */
-export function wantOf(node: string, { order, lease, freeMs, isUp }: Standing): 'take' | 'wait' | null {
+export function wantOf(
+  node: string,
+  { order, lease, freeMs, isUp, shards = 1 }: Standing,
+): 'take' | 'wait' | null {
   const rank = rankOf(order, node);
   if (rank === Infinity) return null;
-  if (lease === undefined) return freeMs >= rank * headStartMs ? 'take' : null;
+  if (lease === undefined) return freeMs >= rank * headStartMs(shards) ? 'take' : null;
   // An earlier process for this node may still have the lease.
   return lease.holder === node || (isUp && rank < rankOf(order, lease.holder)) ? 'wait' : null;
 }

@@ -35,8 +35,10 @@ export interface WriterOptions {
   readonly logger: Logger;
 }
 
-/** The pause between two looks while nothing changes, and while shards are changing their writers. */
-const lookMs = { calm: 250, busy: 20 };
+/**
+ * The pause between two looks while nothing changes, while shards change their writers, and at least for each shard.
+ */
+const lookMs = { calm: 250, busy: 20, perShard: 0.1 };
 /** A hand-over makes writers wait, so one that has failed is not repeated soon. */
 const restMs = { opening: 300, handing: 5000 };
 
@@ -112,6 +114,7 @@ class NodeWriter implements AsyncDisposable {
   #leaseIndex = -1;
   #wake = new AbortController();
   #busyUntilMs = 0;
+  #shards = 0;
   #failure: unknown;
   #hasEnded = true;
 
@@ -147,12 +150,16 @@ class NodeWriter implements AsyncDisposable {
       this.#claimShards(collection, able, freeSinceMs);
       this.#workOn(collection, able);
     }
+    this.#shards = collections.reduce((sum, { live }) => sum + live.definition.shards, 0);
     return held !== null;
   }
 
-  rest(signal: AbortSignal): Promise<void> {
+  async rest(signal: AbortSignal): Promise<void> {
     const ms = performance.now() < this.#busyUntilMs ? lookMs.busy : lookMs.calm;
-    return pause(ms, AbortSignal.any([signal, this.#wake.signal]));
+    await Promise.all([
+      pause(ms, AbortSignal.any([signal, this.#wake.signal])),
+      pause(this.#shards * lookMs.perShard, signal),
+    ]);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -191,7 +198,15 @@ class NodeWriter implements AsyncDisposable {
       if (claim?.own !== undefined) continue;
       if (lease === undefined) this.#freeSinceMs.set(resource, before.get(resource) ?? nowMs);
       const freeMs = nowMs - (this.#freeSinceMs.get(resource) ?? nowMs);
-      const want = able.has(shard) ? wantOf(node.name, { order: orderOf(shard), lease, freeMs, isUp }) : null;
+      const want = able.has(shard)
+        ? wantOf(node.name, {
+            order: orderOf(shard),
+            lease,
+            freeMs,
+            isUp,
+            shards: collection.live.definition.shards,
+          })
+        : null;
       if (want !== null && claim === undefined) void this.#claim(resource, want === 'take' ? 0 : Infinity);
       else if (want === null && lease !== undefined && lease.holder !== node.name) claim?.giveUp.abort();
     }
