@@ -6,6 +6,8 @@
  */
 import { expect, test } from '@jest/globals';
 import { randomInt } from 'node:crypto';
+import { Links } from '#core/cluster/leases/links.ts';
+import { LeaseReader } from '#core/cluster/leases/reader.ts';
 import { LeaseStore, type Granted } from '#core/cluster/leases/store.ts';
 import type { Database } from './leases/database.ts';
 import { faults } from './leases/faults.ts';
@@ -115,6 +117,34 @@ test('a holder whose answers all come late learns that somebody else has release
     });
     await time.run(10_000);
     expect(reason).toMatchObject({ detail: 'the lease of late was released or handed over' });
+  }));
+
+test('a reader that has not asked while all nodes were replaced finds the new ones', () =>
+  playEach(3, async (world) => {
+    const { time, operator, counts } = world;
+    const process = world.newProcess('reader');
+    const network = {
+      ...world.networkOf(process),
+      get seeds() {
+        return world.nodes.map(({ name }) => name);
+      },
+    };
+    const reader = new LeaseReader(new Links(network), network.timers);
+    let found: unknown;
+    process.start(async () => void (await reader.get('free')));
+    await time.run(1000);
+    operator.process.start(async () => {
+      for (const old of world.nodes.slice()) {
+        await operator.add();
+        await operator.process.pause(3000);
+        await operator.remove(old, { lost: false });
+      }
+    });
+    await time.run(40_000);
+    expect(counts.get('removal')).toBe(3);
+    process.start(async () => void (found = await reader.get('free').catch((cause: unknown) => cause)));
+    await time.run(10_000);
+    expect(found).toBeNull();
   }));
 
 test('a seed gives the same history each time', async () => {

@@ -120,10 +120,7 @@ const writes = (settings: Settings, logger: Logger): FactoryProvider[] => [
     PostgresLeaseNetwork,
     [Nodes],
     (nodes: Nodes) =>
-      new PostgresLeaseNetwork(
-        settings.cluster,
-        nodes.all.map(({ address }) => address),
-      ),
+      new PostgresLeaseNetwork(settings.cluster, () => nodes.all.map(({ address }) => address)),
   ),
   factory(
     RenewedLeases,

@@ -23,7 +23,17 @@ const ttlMsOf = ({ failureTimeoutMs }: Settings): number => Math.max(3000, failu
 export const serveSqlHolders =
   (r: Replication) =>
   (turns: Turns, node: ClusterNode): Promise<void> =>
-    runSqlHolders({ cluster: r.settings.cluster, node, nodes: r.nodes, ttlMs: ttlMsOf(r.settings) }, turns);
+    runSqlHolders(
+      {
+        cluster: r.settings.cluster,
+        node,
+        get nodes() {
+          return r.nodes;
+        },
+        ttlMs: ttlMsOf(r.settings),
+      },
+      turns,
+    );
 
 /** So does this one. */
 export const writeShards =

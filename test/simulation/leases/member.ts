@@ -201,7 +201,14 @@ export class Member {
   }
 
   async #endGoneLeases(): Promise<never> {
-    const network = this.#world.networkOf(this.#process);
+    const world = this.#world;
+    const network = {
+      ...world.networkOf(this.#process),
+      // A replicator follows the nodes also while it has no use for leases.
+      get seeds() {
+        return world.nodes.map(({ name }) => name);
+      },
+    };
     const store = new LeaseStore(network, { holder: this.#database.name, isOwn: true });
     for (;;) {
       await this.#process.pause(1000);

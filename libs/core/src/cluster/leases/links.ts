@@ -47,6 +47,8 @@ export class Links {
   readonly #failures = new Map<string, { readonly cause: unknown; readonly atMs: number }>();
   readonly #closing = new Set<Promise<void>>();
   #topology: NonNullable<Report['topology']> = { index: 0, nodes: [], changed: 0 };
+  /** None of the known nodes has answered the last question. They may all have been replaced meanwhile. */
+  #isAstray = false;
   #isClosed = false;
 
   constructor(network: LeaseNetwork, options: LinksOptions = {}) {
@@ -84,6 +86,7 @@ export class Links {
       this.#options.onReport?.(name, report, askedAtMs);
       return report;
     }, patience);
+    if (patience.only === undefined) this.#isAstray = reports.size === 0;
     return new Map([...reports].filter(([name, report]) => this.#isNode(name, report)));
   }
 
@@ -98,7 +101,8 @@ export class Links {
     let open = 0;
     // An answer may name further nodes.
     const askOthers = (): void => {
-      for (const name of this.#names().filter((one) => !asked.has(one) && only?.includes(one) !== false)) {
+      const names = new Set([...this.#names(), ...(this.#isAstray ? this.#network.seeds : [])]);
+      for (const name of [...names].filter((one) => !asked.has(one) && only?.includes(one) !== false)) {
         asked.add(name);
         open += 1;
         void this.on(name, async (link) => void answers.set(name, await work(link, name))).then(() => {

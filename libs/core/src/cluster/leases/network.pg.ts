@@ -41,18 +41,23 @@ type Address = ClusterNode['address'];
 export class PostgresLeaseNetwork implements LeaseNetwork {
   readonly timers = timers;
   readonly #cluster: string;
-  readonly #listed: readonly Address[];
+  readonly #nodes: () => readonly Address[];
+  /** Passwords in the topology may be sealed for these, also when they are gone. */
+  readonly #first: readonly Address[];
   /** The addresses of nodes and witnesses that only the topology has. Their passwords are sealed. */
   #urls = { index: 0, byName: new Map<string, string>() };
 
-  /** Any node of the cluster is enough. */
-  constructor(cluster: string, nodes: readonly Address[]) {
+  /**
+   * Any node of the cluster is enough. A process that follows the nodes gives a function, because all may be replaced.
+   */
+  constructor(cluster: string, nodes: readonly Address[] | (() => readonly Address[])) {
     this.#cluster = cluster;
-    this.#listed = nodes;
+    this.#nodes = typeof nodes === 'function' ? nodes : () => nodes;
+    this.#first = this.#nodes();
   }
 
   get seeds(): readonly string[] {
-    return this.#urls.index === 0 ? this.#listed.map(({ name }) => name) : [...this.#urls.byName.keys()];
+    return [...new Set([...this.#nodes().map(({ name }) => name), ...this.#urls.byName.keys()])];
   }
 
   newSession(): string {
@@ -60,9 +65,11 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   }
 
   async open(name: string, onLost: () => void): Promise<LeaseLink> {
-    const listed = this.#listed.find((node) => node.name === name);
+    const listed = this.#nodes().find((node) => node.name === name);
+    const sealed = this.#urls.byName.get(name);
+    if (listed === undefined && sealed === undefined) throw new PgquorumError('node_removed', `node ${name}`);
     // These connections do not count towards the limit of a gateway: a lease must not wait for other work.
-    const server = { name, url: listed?.url ?? openAddress(this.#urls.byName.get(name)!, this.#listed) };
+    const server = { name, url: listed?.url ?? openAddress(sealed!, [...this.#first, ...this.#nodes()]) };
     const client = await connect(server, connection).catch(async (cause: Error) => {
       // A pooler refuses the settings with which the connection begins.
       if (sqlStateOf(cause.cause) === protocolViolation) await refusePooler(server);

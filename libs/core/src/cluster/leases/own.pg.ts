@@ -12,10 +12,8 @@ export interface OwnLeaseOptions {
 }
 
 /** The store opens no connection until it is used. The caller must dispose of it. */
-export function ownLeases({ cluster, node, nodes, ttlMs }: OwnLeaseOptions): LeaseStore {
-  const network = new PostgresLeaseNetwork(
-    cluster,
-    nodes.map(({ address }) => address),
-  );
+export function ownLeases(options: OwnLeaseOptions): LeaseStore {
+  const { cluster, node, ttlMs } = options;
+  const network = new PostgresLeaseNetwork(cluster, () => options.nodes.map(({ address }) => address));
   return new LeaseStore(network, { holder: node.name, ttlMs, isOwn: true });
 }

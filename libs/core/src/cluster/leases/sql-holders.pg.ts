@@ -45,10 +45,7 @@ export async function runSqlHolders(options: SqlHoldersOptions, turns: Turns): P
   await using checks = WorkChecks.on(node.address);
   await every(turns, async () => {
     if (!(await checks.isAny('exists (select from pgquorum.lease_request)'))) return;
-    const network = new PostgresLeaseNetwork(
-      cluster,
-      options.nodes.map(({ address }) => address),
-    );
+    const network = new PostgresLeaseNetwork(cluster, () => options.nodes.map(({ address }) => address));
     await NodeLock.hold(node.address, 'sql leases', turns, (lock) =>
       withConnection(node.address, connection, async (client) => {
         await using store = new LeaseStore(network, { holder: node.name, ttlMs });
