@@ -115,15 +115,22 @@ test('with a witness that nobody serves, a collection is created while a node is
     await query(
       witness,
       `select to_regclass('first') as table, to_regtype('vector') as vector,
-        (select count(*)::int from pgquorum.node) as nodes, (select name from pgquorum.topology_collection)`,
+        (select count(*)::int from pgquorum.node) as nodes`,
     ),
-  ).toEqual([{ table: null, vector: null, nodes: 0, name: 'first' }]);
+  ).toEqual([{ table: null, vector: null, nodes: 0 }]);
 });
 
 test('a replicator serves the witness that it names, and the cluster keeps a leader while a node is down', async () => {
   await using own = replicator(['w']);
   await own.start();
   await eventually('the witness is served', async () => (await topology()).nodes[2]!.served);
+  // Its stand-in may have stopped before it had applied the decision.
+  await eventually('the witness knows the collection', async () => {
+    expect(await query(witness, 'select name from pgquorum.topology_collection')).toEqual([
+      { name: 'first' },
+    ]);
+    return true;
+  });
   await repeated('POST', '/v1/cluster/leader/transfer', { to: 'n2' });
   await withoutN2(async () => {
     await eventually('another one leads', async () => /^(n1|w)$/.test((await topology()).leader ?? ''));
