@@ -42,6 +42,8 @@ async function withoutN2(work: () => Promise<void>): Promise<void> {
   proxy.reset();
   try {
     await work();
+    // The gateway keeps its view for a moment. One from before the cut must not pass for the return of n2.
+    await eventually('the gateway misses n2', async () => !(await topology()).nodes[1]!.served);
   } finally {
     proxy.heal();
   }
