@@ -1,4 +1,4 @@
-/** Methods for leases. What can happen to a lease is a value: granted, held, released, lost. */
+/** Methods for leases. Calls return their outcome as a value: granted, held, released, lost. */
 import { localError, PgquorumError } from './error.ts';
 import { pages, read, waiting } from './operating.ts';
 import { pause, type CallOptions, type Request, type Transport } from './transport.ts';
@@ -186,7 +186,7 @@ export class Lease implements AsyncDisposable {
     return this.#over.signal;
   }
 
-  /** What this process knows without asking. Only the option `lease` makes a write safe. */
+  /** This process answers it without asking the cluster. Only the option `lease` makes a write safe. */
   get isHeld(): boolean {
     if (this.#leftMs <= 0) this.#end(`no renewal has succeeded for ${this.ttlMs} ms`, this.#lastFailure);
     return !this.signal.aborted;

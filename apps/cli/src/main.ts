@@ -63,7 +63,7 @@ async function main(args: readonly string[]): Promise<number> {
 `);
     return 2;
   }
-  // What follows `--` belongs to another program.
+  // The arguments after `--` belong to another program.
   const own = rest.includes('--') ? rest.slice(0, rest.indexOf('--')) : rest;
   if (command !== undefined && !isHelp && !own.includes('--help')) return (await command.load())(rest);
   process.stdout.write(command === undefined ? await generalHelp(commands) : commandHelp(command));

@@ -6,6 +6,7 @@ import {
   checkResource,
   epochPattern,
   leaseInfo,
+  notHeldText,
   parseEpoch,
   resourcePattern,
   ttlMsRange,
@@ -188,9 +189,5 @@ function checkMaySee(name: string, rights: Rights): void {
   throw new PgquorumError('permission_denied', "pgquorum's own leases need cluster:read and topology:read");
 }
 
-function lostError(resource: string, epoch: string, { by }: Lost): PgquorumError {
-  const now = by === null ? 'nobody holds it' : `${by.holder} holds it with epoch ${by.epoch}`;
-  return new PgquorumError('lease_lost', `the lease of ${resource} is not held with epoch ${epoch}: ${now}`, {
-    extra: { ...by },
-  });
-}
+const lostError = (resource: string, epoch: string, { by }: Lost): PgquorumError =>
+  new PgquorumError('lease_lost', notHeldText({ resource, epoch }, by), { extra: { ...by } });

@@ -116,7 +116,7 @@ const writerEpoch = (shard: string): string => `(__epochs ->> (${shard})::text):
 const firstEpoch = ({ isLeased }: CollectionTable, shard: string): string =>
   isLeased ? `${writerEpoch(shard)}, ` : '';
 /** A version with a higher epoch is from a later writer, of which this node has not learned yet. */
-const raiseEpoch = ({ isLeased, collection }: CollectionTable): string =>
+const setEpoch = ({ isLeased, collection }: CollectionTable): string =>
   isLeased
     ? `epoch = case when v.epoch <= ${writerEpoch('v.shard')} then ${writerEpoch('v.shard')}
       else pgquorum.refuse_old_writer(${quoteText(collection)}, v.shard) end, `
@@ -239,7 +239,7 @@ function oneKeyStatement(
   const unchanged =
     (ranked ? ' and (__rank is null or __rank >= v.rank)' : '') +
     (rules.strategy === 'crdt' ? ' and not v.deleted' : '');
-  return `update ${version} v set ${raiseEpoch(table)}hlc = greatest(__floor, v.hlc + 1),
+  return `update ${version} v set ${setEpoch(table)}hlc = greatest(__floor, v.hlc + 1),
       origin = __me, counter = __drawn,
       clock = v.clock || jsonb_build_object(__me, __drawn), deleted = ${event === 'delete'}, applied = false,
       request = __request${ranked ? ', rank = coalesce(__rank, v.rank)' : ''}
@@ -325,7 +325,7 @@ function bulkStatements(
     ${shardSql(table, 'k.')}, ${requestOfSql(table, 'k.')}, ${lives ? newLifeSql('__me', 'k.counter') : 'null'}
   from (select ${keys}, nextval('pgquorum.dot') as counter from (${distinctKeys} order by ${keys}) distinct_keys) k
   on conflict (${keys}) do update set
-    ${raiseEpoch(table)}hlc = greatest(excluded.hlc, v.hlc + 1),
+    ${setEpoch(table)}hlc = greatest(excluded.hlc, v.hlc + 1),
     origin = __me,
     counter = case
       when excluded.counter > ${seenOwn} then excluded.counter

@@ -1,4 +1,4 @@
-/** What a proposal of either kind does to the topology and the leases. machine.pg.ts stores the result. Pure. */
+/** Applies a proposal of either kind to the topology and the leases. machine.pg.ts stores the result. Pure. */
 import { decideLeases, isLeaseCommand, type LeaseCommand, type LeaseState } from '../leases/state.ts';
 import { decide, type TopologyProposal } from './decide.ts';
 import { lastNodeChange, type Topology } from './topology.ts';

@@ -64,7 +64,7 @@ const reportSql = `with reported as (
   from pgquorum.topology t where $6::text is not null and (t.term, t.leader) is distinct from ($1, $3)
     and exists (select from pgquorum.node)`;
 
-/** What the tables of the node have when the member starts. */
+/** The member reads this from the tables of its node when it starts. */
 interface Found {
   readonly member: number;
   readonly stored: Topology;

@@ -15,7 +15,7 @@ export interface ControlFacts extends Omit<MemberStatus, 'cluster' | 'term' | 'l
   readonly nodes: readonly (TopologyNode & { readonly liveness: Liveness | null })[];
 }
 
-/** What a node knows about the writers of a leased collection. */
+/** A node reports this about the writers of a leased collection. */
 export interface LeasedFacts {
   readonly collection: string;
   readonly shards: number;

@@ -57,7 +57,7 @@ export const leaseInfo = ({ resource, holder, epoch, since, ttlMs, waiting }: Le
   waiting: waiting.map((claim) => claim.holder),
 });
 
-/** What a write names to prove that its sender holds a lease. */
+/** A write names this to prove that its sender holds a lease. */
 export interface Fence {
   readonly resource: string;
   readonly epoch: number;
@@ -74,6 +74,15 @@ export function parseFence(text: string): Fence {
 
 export const fenceText = ({ resource, epoch }: Pick<LeaseInfo, 'resource' | 'epoch'>): string =>
   `${resource};${epoch}`;
+
+/** Says who holds a lease in place of the caller. `by` is null or undefined if the resource is free. */
+export function notHeldText(
+  { resource, epoch }: { readonly resource: string; readonly epoch: string | number },
+  by: { readonly holder: string; readonly epoch: string | number } | null | undefined,
+): string {
+  const now = by == null ? 'nobody holds it' : `${by.holder} holds it with epoch ${by.epoch}`;
+  return `the lease of ${resource} is not held with epoch ${epoch}: ${now}`;
+}
 
 export const twoNodes = (): PgquorumError =>
   new PgquorumError(

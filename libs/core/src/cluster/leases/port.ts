@@ -1,6 +1,6 @@
 /**
- * What leases need from the outside: connections to the nodes, timers, and random numbers. network.pg.ts implements it
- * with Postgres, and the simulation in memory. Pure.
+ * Leases need three things from the outside: connections to the nodes, timers, and random numbers. network.pg.ts
+ * implements it with Postgres, and the simulation in memory. Pure.
  *
  * Contract of a link:
  * - It is one session on the database of a node or witness. Calls are answered in their order.
@@ -22,7 +22,7 @@ export interface Question {
   readonly session?: string | undefined;
 }
 
-/** What one node has, in one snapshot. */
+/** A node answers a question with this, from one snapshot. */
 export interface Report {
   readonly member: number;
   /** The index of its leases. */

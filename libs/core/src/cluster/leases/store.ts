@@ -1,7 +1,7 @@
 /**
  * Leases for one process: the interface that programs, gateways and pgquorum's own work use. Pure.
  *
- * What can happen to a lease is a value: granted, held, lost, fenced. Only refusals and an unavailable cluster are
+ * Calls return their outcome as a value: granted, held, lost, fenced. Only refusals and an unavailable cluster are
  * errors. The store opens its session when it needs one, and a new one after the last one was lost.
  * docs/guides/leases.md describes it for users.
  */
@@ -108,7 +108,8 @@ export class LeaseStore implements AsyncDisposable {
         if (outcome !== null) return outcome;
         if (timers.now() > untilMs + decidedWithinMs) throw undecided();
       } catch (cause) {
-        // Whoever waits for a lease also waits for the nodes. If they have never answered, a setting may be wrong.
+        // A caller that waits for a lease also waits for the nodes. If they have never answered, a setting may be
+        // wrong.
         const patientUntilMs = wish.wasInLine ? untilMs : Math.min(untilMs, beganMs + firstAnswerWithinMs);
         if (this.#isClosed || timers.now() > patientUntilMs || !isPassing(cause)) throw cause;
         await pauseOn(timers, lookEveryMs, signal);
@@ -136,7 +137,7 @@ export class LeaseStore implements AsyncDisposable {
   /** Returns null if the resource is free. */
   async get(resource: string): Promise<LeaseInfo | null> {
     checkResource(resource, { mayBeOwn: true });
-    const lease = await this.#read(resource);
+    const lease = await this.#using(({ reader }) => reader.get(resource));
     return lease && leaseInfo(lease);
   }
 
@@ -288,10 +289,6 @@ export class LeaseStore implements AsyncDisposable {
     if (isDone !== true || !session.presence.isAlive()) throw undecided();
   }
 
-  #read(resource: string): Promise<Lease | null> {
-    return this.#using(({ reader }) => reader.get(resource));
-  }
-
   #checkOwn(resource: string): void {
     checkResource(resource, { mayBeOwn: this.#options.isOwn === true });
   }
@@ -370,7 +367,7 @@ export class WriterLease implements AsyncDisposable {
     return this.#holding.signal;
   }
 
-  /** What this process knows without asking. Only a fence makes a write safe. */
+  /** This process answers it without asking the cluster. Only a fence makes a write safe. */
   get isHeld(): boolean {
     return this.#holding.isHeld();
   }

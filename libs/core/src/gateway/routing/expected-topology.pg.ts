@@ -8,6 +8,7 @@
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
+import { lineOf } from '../../collections/writers.ts';
 import type { Fence } from '../../cluster/leases/names.ts';
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -64,7 +65,7 @@ export function expectWriting(
   else if (level !== 'one') expected.push(allNodes(nodes));
   if (writers !== undefined) {
     const shards = [...new Set(items.map(({ shard }) => shard))];
-    const epochs = shards.map((shard) => writers.byShard[shard]?.line ?? -1);
+    const epochs = shards.map((shard) => lineOf(collection, { shard }) ?? -1);
     expected.push({ kind: 'writer', collection: name, shards, epochs });
   }
   if (fence !== undefined) expected.push({ kind: 'lease', ...fence });

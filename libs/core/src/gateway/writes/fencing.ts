@@ -7,7 +7,7 @@
  *
  * The same holds for the writer of a shard in a leased collection, whose lease the gateway names itself.
  */
-import type { Fence } from '../../cluster/leases/names.ts';
+import { notHeldText, type Fence } from '../../cluster/leases/names.ts';
 import type { LeaseTimers } from '../../cluster/leases/port.ts';
 import type { LeaseReader, LeasesRead } from '../../cluster/leases/reader.ts';
 import type { Lease } from '../../cluster/leases/state.ts';
@@ -83,13 +83,8 @@ function isOnWriter({ writer, acks }: FencedWrite, leases: LeasesRead): boolean 
   return writer.line === undefined ? acks.includes(lease.holder) : lease.line?.epoch === writer.line;
 }
 
-function fenced({ resource, epoch }: Fence, lease: Lease | undefined, outcome: string): PgquorumError {
-  const now = lease === undefined ? 'nobody holds it' : `${lease.holder} holds it with epoch ${lease.epoch}`;
-  return new PgquorumError(
-    'fenced',
-    `the lease of ${resource} is not held with epoch ${epoch}: ${now}; ${outcome}`,
-  );
-}
+const fenced = (fence: Fence, lease: Lease | undefined, outcome: string): PgquorumError =>
+  new PgquorumError('fenced', `${notHeldText(fence, lease)}; ${outcome}`);
 
 const writerChanged = (): PgquorumError =>
   new PgquorumError(

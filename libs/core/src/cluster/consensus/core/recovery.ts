@@ -139,7 +139,7 @@ export class Letters {
     return { hardState, floor: [...pasts.map(({ last }) => last), ...committed].reduce(laterOf) };
   }
 
-  /** Whoever knows most of what is committed knows the voters. Earlier ones may be gone for good, and never answer. */
+  /** Takes the voters from the nodes with the highest commit index. Earlier voters may be gone for good. */
   #voters(raft: Raft): VoterSets {
     const pasts = [raft.past, ...(this.#answers?.values() ?? [])];
     const newest = Math.max(...pasts.map(({ committed }) => committed.index));

@@ -1,4 +1,4 @@
-/** What operators ask about the writers of a leased collection: who they are, and that shards get another one. */
+/** Operators use this to list the writers of a leased collection, and to give shards another writer. */
 import { peerConnection } from '../../../collections/shard-map.pg.ts';
 import { shardLease, shardLeasesOf } from '../../../collections/writers.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';

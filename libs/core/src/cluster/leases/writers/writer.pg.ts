@@ -14,7 +14,7 @@ import { withConnection } from '../../../postgres/connect.pg.ts';
 import { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { WorkChecks } from '../../../postgres/work-checks.pg.ts';
 import { readTopology } from '../../control/tables.pg.ts';
-import { livenessOf, nodeNamed, noTopology, type Topology } from '../../control/topology.ts';
+import { livenessOf, nodeNamed, noTopology } from '../../control/topology.ts';
 import type { ShardPlacement } from '../../topology/shard-placement.ts';
 import { ownLeases } from '../own.pg.ts';
 import type { Lease } from '../state.ts';
@@ -294,7 +294,7 @@ class NodeWriter implements AsyncDisposable {
     if (performance.now() < (this.#resting.get(resting) ?? 0)) return;
     const stop = new AbortController();
     const logger = this.#options.logger.child({ collection: name });
-    const topology: Topology = this.#topology;
+    const topology = this.#topology;
     const done = work({ ...this.#options, topology, collection, logger, signal: stop.signal })
       .then(
         () => void this.#resting.delete(resting),
