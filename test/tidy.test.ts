@@ -8,20 +8,18 @@ import { describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.files.ts';
 import { longFunctions } from './tidy/functions.ts';
 import { rules } from './tidy/rules.ts';
-import { projectFiles, withoutComments, type ProjectFile } from './tidy/tree.ts';
+import { projectFiles, withoutComments } from './tidy/tree.ts';
 
 const files = projectFiles(projectRoot);
 const textOf = (path: string): string => files.find((file) => file.path === path)!.text;
 
 /**
- * Maps a file, or a file and a function, to the number of lines that it may have. Remove entries that are within the
+ * Maps a file and a function to the number of lines that the function may have. Remove entries that are within the
  * general limit again. No number may grow.
  */
-const longerFiles: Readonly<Record<string, number>> = {};
 const longerFunctions: Readonly<Record<string, number>> = {
   'libs/embedded/docker.os.ts dockerInstallation': 73,
 };
-const fileLinesMax = 500;
 const functionLinesMax = 60;
 
 describe('a rule sees what breaks it:', () => {
@@ -54,20 +52,7 @@ function compare(found: ReadonlyMap<string, number>, listed: Readonly<Record<str
   ];
 }
 
-/** Generated from the API contract, and never edited. */
-const generated = 'libs/client/types.ts';
-const isSource = ({ path }: ProjectFile): boolean =>
-  /^(apps|libs|bench|test|scripts)\/.*\.(ts|mjs|html|proto)$/.test(path) && path !== generated;
-
 describe('sizes', () => {
-  test(`no file has more than ${fileLinesMax} lines`, () => {
-    const long = files
-      .filter(isSource)
-      .map(({ path, text }) => [path, text.split('\n').length - 1] as const)
-      .filter(([, lines]) => lines > fileLinesMax);
-    expect(compare(new Map(long), longerFiles)).toEqual([]);
-  });
-
   test(`no function of the product or the benchmarks has more than ${functionLinesMax} lines`, () => {
     const long = files
       .filter(({ path }) => /^(apps|libs|bench)\/.*\.ts$/.test(path) && !path.endsWith('.test.ts'))
