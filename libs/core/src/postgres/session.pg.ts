@@ -195,8 +195,8 @@ function checkOutAny({ pool, isSilent }: SessionOptions, onWait: OnWait): Promis
       isAwaited = false;
       reject(reason);
     });
-    pool.connect((cause, client, release) => {
-      if (!isAwaited) return release();
+    pool.connect((cause, client) => {
+      if (!isAwaited) return client?.release();
       if (client !== undefined) return resolve(client);
       const told = noConnection(cause);
       reject((told !== cause && isSilent?.() === true ? goneSilent() : told) as Error);
