@@ -3,6 +3,9 @@
 #   for name in PGQUORUM_API_KEYS POSTGRES_PASSWORD ROLE_PASSWORD; do echo "$name=$(openssl rand -hex 24)"; done > .env
 #   docker compose up --build --wait
 #
+# A healthy container means that its own process can serve. For the health of the cluster:
+#   docker compose exec gateway node dist/apps/cli/src/main.js status
+#
 # Only the gateway is published, on this machine's loopback. For SQL on a node:
 #   docker compose exec n1 psql --username=pgquorum pgquorum
 # Images and passwords are variables, from the environment or from `.env`. ROLE_PASSWORD becomes part of URLs, so it may

@@ -43,7 +43,7 @@ test('the page of the interface names every route and every method', () => {
 test('the page of the metrics names every metric', () => {
   const text = page('docs/reference/metrics.md');
   const names = projectFiles(projectRoot)
-    .filter(({ path }) => /^apps\/.*metrics\.ts$/.test(path))
+    .filter(({ path }) => /^apps\/.*metrics\.ts$|health\/metrics/.test(path))
     .flatMap((file) => [...file.text.matchAll(/'pgquorum_(\w+)'/g)].map(([, name]) => name!));
   expect(names.length).toBeGreaterThan(30);
   expect(names.filter((name) => !new RegExp(`^\\| \`${name}\\{`, 'm').test(text))).toEqual([]);

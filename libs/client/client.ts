@@ -14,8 +14,8 @@ export interface ClientOptions extends TransportOptions {
 
 export interface Readiness {
   readonly ready: boolean;
-  /** Why the gateway is not ready. If it is ready, problems that exist nevertheless. */
-  readonly problems: readonly string[];
+  /** Why the gateway is not ready. Empty if it is ready. */
+  readonly reasons: readonly string[];
 }
 
 export interface ClusterEvent extends EventData {
@@ -86,17 +86,14 @@ export class PgquorumClient {
     throw localError('connection_failed', 'the stream ended before its first event');
   }
 
-  /** Whether the gateway accepts writes and the nodes replicate them. */
+  /** Whether this gateway can serve. `cluster.health()` has the state of the cluster. */
   async ready(options?: CallOptions): Promise<Readiness> {
     try {
-      const { problems } = await this.#transport.json<Ready>(
-        { method: 'GET', path: '/readyz', repeatable: false },
-        options,
-      );
-      return { ready: true, problems };
+      await this.#transport.json<Ready>({ method: 'GET', path: '/readyz', repeatable: false }, options);
+      return { ready: true, reasons: [] };
     } catch (cause) {
       if (!(cause instanceof PgquorumError) || cause.code !== 'not_ready') throw cause;
-      return { ready: false, problems: cause.body['reasons'] as string[] };
+      return { ready: false, reasons: cause.body['reasons'] as string[] };
     }
   }
 

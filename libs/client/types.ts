@@ -1131,7 +1131,6 @@ export interface Job {
 
 export interface Ready {
   readonly status: 'ready';
-  readonly problems: readonly string[];
 }
 
 export interface Overview {

@@ -149,10 +149,7 @@ interface NodeItem {
         healthyNodes: 2,
         problems: [{ code: 'clock_drift', node: 'n3', what: problem, cause: 'clock' }],
       });
-      expect(await gateway.send('GET', '/readyz')).toMatchObject({
-        status: 200,
-        body: { problems: [problem] },
-      });
+      expect((await gateway.send('GET', '/readyz')).status).toBe(200);
 
       const ids = [1, 2, 3, 4].map((number) => `${name} ${number}`);
       await Promise.all(ids.map((id) => chain(id, 8, () => undefined)));

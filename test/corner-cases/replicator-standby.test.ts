@@ -116,8 +116,8 @@ const bothReady = async ({ ports }: Pair): Promise<void> => {
   for (const port of ports)
     await eventually('it is ready', async () => {
       const answer = await fetch(`http://127.0.0.1:${port}/readyz`);
-      if (answer.status === 200) return true;
-      throw new Error(await answer.text());
+      expect(await answer.json()).toEqual({ status: 'ok', waiting: [], resyncs: [] });
+      return answer.status === 200;
     });
 };
 

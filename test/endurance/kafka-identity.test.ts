@@ -23,6 +23,7 @@ import {
 } from '../integration/identity/scene.ts';
 import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { KafkaScene, patient, type Replicator } from './kafka-gaps/scene.ts';
+import { healthOf, isReplicating } from '../integration/health-fixture.ts';
 
 const availability = await kafkaAvailable();
 if (availability.kind === 'unavailable')
@@ -143,7 +144,7 @@ describeWithKafka('with Kafka as the change log', () => {
         await scene.arrived(at, () => later);
       }
       expect(await scene.happened(0, 'renumbered')).toBe(1);
-      await eventually('the gateway is ready', () => isReady(gateway), patient);
+      await eventually('changes move', async () => isReplicating(await healthOf(gateway)), patient);
     });
 
   test('no slot is left of a number that a node had', async () => {
@@ -189,9 +190,6 @@ const allCopied = async (server: TestServer): Promise<boolean> =>
 const isStandby = async (server: TestServer): Promise<boolean> =>
   (await query<{ standby: boolean }>(server, 'select pg_is_in_recovery() as standby'))[0]!.standby;
 
-const isReady = async (gateway: TestGateway): Promise<boolean> =>
-  (await gateway.send('GET', '/readyz')).status === 200;
-
 const gatewayOf = (servers: readonly TestServer[]): Promise<TestGateway> =>
   startGateway({
     nodes: servers.map(({ name, url, zone }) => ({ name, url, zone })),
@@ -226,8 +224,7 @@ async function showsAsOther(replicator: Replicator, gateway: TestGateway): Promi
     },
     patient,
   );
-  expect((await gateway.send('GET', '/readyz')).status).toBe(503);
-  const { status, waiting, stuck } = await eventually('it answers', () => replicator.ready(), patient);
+  expect(JSON.stringify(await healthOf(gateway))).toMatch(reason);
+  const { status, waiting } = await eventually('it answers', () => replicator.ready(), patient);
   expect({ status, waiting }).toMatchObject({ status: 503, waiting: expect.arrayContaining(['feed n1']) });
-  expect(stuck.join()).toMatch(reason);
 }

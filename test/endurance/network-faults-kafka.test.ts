@@ -43,8 +43,8 @@ describeWithKafka('between replicators and the broker', () => {
     const startedAt = performance.now();
     for (const place of network.replicators.keys())
       await eventually(
-        'readiness tells of edges that stand',
-        async () => ((await network.notReady(place))?.stuck.length ?? 0) > 0,
+        'the metrics tell of edges that stand',
+        async () => (await network.stuckEdges(place)) > 0,
         { withinMs: silenceNoticedMs, everyMs: 100 },
       );
     const before = proxy.opened;

@@ -1,7 +1,7 @@
 /**
  * Network faults on every replication connection between processes and nodes, while users write through SQL and a
  * gateway. Data arrives late, slowly, in part or not at all, and connections are reset. No acknowledged write may be
- * lost or duplicated. Edges must recover automatically, and lag and readiness must report the problem meanwhile. A
+ * lost or duplicated. Edges must recover automatically, and lag and health must report the problem meanwhile. A
  * connection that stops answering must be noticed within a limited time, and the number of connections must not grow.
  */
 import { expect, test } from '@jest/globals';
@@ -12,6 +12,7 @@ import { definition } from './failpoints/scene.ts';
 import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { collection, lagReadyMaxMs, Network, silenceNoticedMs } from './network-faults/network.ts';
 import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { healthOf, isReplicating } from '../integration/health-fixture.ts';
 
 interface Lag {
   readonly edges: readonly { readonly state: string; readonly ms: number | null }[];
@@ -22,7 +23,7 @@ async function allStand(onlooker: TestGateway): Promise<boolean> {
   const { edges } = (await onlooker.send('GET', '/v1/replication/lag')).body as Lag;
   return (
     edges.every(({ state, ms }) => state !== 'active' && (ms ?? 0) > lagReadyMaxMs) &&
-    (await onlooker.send('GET', '/readyz')).status === 503
+    !isReplicating(await healthOf(onlooker))
   );
 }
 
@@ -34,11 +35,11 @@ async function fallSilent(network: Network, onlooker: TestGateway): Promise<void
   const holes = ['n1 to n1', 'n2 to n1', 'gateway to n1'];
   for (const name of holes) network.proxy(name).blackHole();
   const startedAt = performance.now();
-  await eventually('lag and readiness tell of it', () => allStand(onlooker), { withinMs: silenceNoticedMs });
+  await eventually('lag and health tell of it', () => allStand(onlooker), { withinMs: silenceNoticedMs });
   for (const [place, edge] of ['edge n2 n1', 'edge n1 n2'].entries()) {
     await eventually(
       `the silence under ${edge} is noticed`,
-      async () => (await network.notReady(place))?.waiting.includes(edge) === true,
+      async () => (await network.waitingLoops(place)).includes(edge),
       { withinMs: silenceNoticedMs, everyMs: 100 },
     );
     const tookMs = performance.now() - startedAt;

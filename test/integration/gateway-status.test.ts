@@ -4,6 +4,8 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
+import pg from 'pg';
+import { eventually } from '#testing/wait.process.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 
 let gateway: TestGateway;
@@ -46,10 +48,7 @@ interface Lag {
 }
 
 test('all is well', async () => {
-  expect(await gateway.send('GET', '/readyz')).toMatchObject({
-    status: 200,
-    body: { status: 'ready', problems: [] },
-  });
+  expect(await gateway.send('GET', '/readyz')).toMatchObject({ status: 200, body: { status: 'ready' } });
   const lag = await body<Lag>('/v1/replication/lag');
   expect(lag.edges).toMatchObject([
     { from: 'n2', to: 'n1', state: 'active', problem: null, bytes: expect.any(Number) },
@@ -101,10 +100,8 @@ test('the slowest lane is what counts, and a lane that has applied nothing', asy
     const late = await body<Lag>('/v1/replication/lag');
     expect(late.edges[0]).toMatchObject({ state: 'lagging' });
     expect(late.edges[0]!.ms).toBeGreaterThan(19_000);
-    expect(await gateway.send('GET', '/readyz')).toMatchObject({
-      status: 503,
-      body: { code: 'not_ready', detail: expect.stringContaining('n2 to n1') },
-    });
+    expect(await body('/v1/cluster/health')).toMatchObject({ problems: [{ code: 'edge_lagging' }] });
+    expect((await gateway.send('GET', '/readyz')).status).toBe(200);
     await gateway.sql(0, 'update pgquorum.progress set commit_time = null where lane = 1');
     await delay(260);
     expect((await body<Lag>('/v1/replication/lag')).edges[0]).toMatchObject({ ms: null, state: 'syncing' });
@@ -130,19 +127,16 @@ test.each([
     'paused',
     /docs is paused: schema_drift/,
   ],
-])(
-  '%s shows; the gateway is not ready unless only a collection is paused',
-  async (statement, state, problem) => {
-    await gateway.sql(0, statement);
-    await delay(260);
-    const { edges } = await body<Lag>('/v1/replication/lag');
-    expect(edges[0]).toMatchObject({ from: 'n2', to: 'n1', state });
-    expect(edges[0]!.problem).toMatch(problem);
-    expect(edges[1]).toMatchObject({ state: 'active' });
-    expect((await gateway.send('GET', '/readyz')).status).toBe(state === 'paused' ? 200 : 503);
-    expect(await body('/v1/cluster/health')).toMatchObject({ status: 'degraded' });
-  },
-);
+])('%s shows in health, and the gateway stays ready', async (statement, state, problem) => {
+  await gateway.sql(0, statement);
+  await delay(260);
+  const { edges } = await body<Lag>('/v1/replication/lag');
+  expect(edges[0]).toMatchObject({ from: 'n2', to: 'n1', state });
+  expect(edges[0]!.problem).toMatch(problem);
+  expect(edges[1]).toMatchObject({ state: 'active' });
+  expect((await gateway.send('GET', '/readyz')).status).toBe(200);
+  expect(await body('/v1/cluster/health')).toMatchObject({ status: 'degraded' });
+});
 
 test('every list comes in pages when it is asked for them', async () => {
   for (const path of [
@@ -167,12 +161,35 @@ test('every list comes in pages when it is asked for them', async () => {
   });
 });
 
-test('being ready shows at once', async () => {
-  await gateway.sql(0, `update pgquorum.source set problem = 'starting'`);
+test('the gateway is not ready while all its nodes have a gap, and is ready as soon as one has none', async () => {
+  await all(`update pgquorum.source set problem = 'position_lost: the slot is gone'`);
   await delay(260);
-  expect((await gateway.send('GET', '/readyz')).status).toBe(503);
+  expect(await gateway.send('GET', '/readyz')).toMatchObject({
+    status: 503,
+    body: {
+      code: 'not_ready',
+      reasons: ['node n1 has missed changes of node n2', 'node n2 has missed changes of node n1'],
+    },
+  });
   await gateway.sql(0, 'update pgquorum.source set problem = null');
   expect((await gateway.send('GET', '/readyz')).status).toBe(200);
+});
+
+test('readiness does not wait for a node whose status hangs', async () => {
+  const user = new pg.Client(gateway.nodes[1]!.url);
+  await user.connect();
+  try {
+    await user.query('begin; lock table pgquorum.clock_view');
+    const waiting = `select from pg_locks where relation = 'pgquorum.clock_view'::regclass and not granted`;
+    await eventually('an answer comes while the node still waits', async () => {
+      await delay(260);
+      if ((await gateway.sql(1, waiting)).length > 0) return false;
+      const { status } = await gateway.send('GET', '/readyz');
+      return status === 200 && (await gateway.sql(1, waiting)).length > 0;
+    });
+  } finally {
+    await user.end();
+  }
 });
 
 test('a node without heartbeats is suspect', async () => {

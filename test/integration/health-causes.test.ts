@@ -111,8 +111,6 @@ test('parked changes name who has locked their row, and never a statement or a r
     (await untilProblem(gateway, about)).why.includes(began),
   );
   expect(JSON.stringify(await healthOf(gateway))).not.toMatch(/secret|for update/);
-  // Anybody may ask for readiness.
-  expect(JSON.stringify((await gateway.send('GET', '/readyz')).body)).not.toContain('billing');
   using grpc = new GrpcClient(gateway.gateway.grpcPort);
   const { problems } = (await grpc.call('Cluster', 'GetHealth', {})) as unknown as Health;
   expect(problems).toContainEqual(expect.objectContaining({ ...about, cause: 'lock', since: problem.since }));

@@ -3,8 +3,10 @@ import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import type { Edge } from '#core/cluster/topology/status.ts';
 import { listeningLogger } from '#testing/cluster.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from './gateway-fixture.ts';
 import { healthOf, untilHealthy, untilProblem } from './health-fixture.ts';
@@ -12,6 +14,8 @@ import { healthOf, untilHealthy, untilProblem } from './health-fixture.ts';
 const cluster = 'control';
 const env = {
   PGQUORUM_HEARTBEAT_INTERVAL_MS: '300',
+  PGQUORUM_LAG_READY_MAX_MS: '2500',
+  PGQUORUM_METRICS_PORT: '0',
   PGQUORUM_FAILURE_TIMEOUT_MS: '2500',
   PGQUORUM_ELECTION_TIMEOUT_MIN_MS: '900',
   PGQUORUM_ELECTION_TIMEOUT_MAX_MS: '1200',
@@ -19,11 +23,14 @@ const env = {
 let servers: Servers;
 let gateway: TestGateway;
 const replicators = new Map<string, INestApplicationContext>();
+const ports = new Map<string, number>();
 
 async function start(...names: string[]): Promise<void> {
   for (const name of names) {
     const settings = settingsFor(servers.nodes, cluster, { ...env, PGQUORUM_REPLICATOR_NODES: name });
-    replicators.set(name, await startReplicator(settings, listeningLogger().logger));
+    const { logger, lines } = listeningLogger();
+    replicators.set(name, await startReplicator(settings, logger));
+    ports.set(name, lines.find(({ msg }) => msg === 'metrics are served')!['port'] as number);
   }
 }
 
@@ -31,6 +38,9 @@ async function stop(...names: string[]): Promise<void> {
   await Promise.all(names.map((name) => replicators.get(name)!.close()));
   for (const name of names) replicators.delete(name);
 }
+
+const readinessOf = async (name: string): Promise<number> =>
+  (await fetch(`http://127.0.0.1:${ports.get(name)}/readyz`)).status;
 
 const store = () => new TopologyStore(settingsFor(servers.nodes, cluster).nodes!);
 
@@ -76,6 +86,16 @@ test('a node that the leader has declared down is named, with the time of that d
   expect((await decisions.read()).liveness.get('3')).toMatchObject({ state: 'down', since });
 });
 
+test('while one replicator is absent, the gateway and the other replicators are ready', async () => {
+  await gateway.sql(0, `insert into docs (id) values ('not on n3')`);
+  await eventually('n3 lags', async () => {
+    const { edges } = (await gateway.send('GET', '/v1/replication/lag')).body as { edges: Edge[] };
+    return edges.some(({ to, state }) => to === 'n3' && state === 'lagging');
+  });
+  expect((await gateway.send('GET', '/readyz')).status).toBe(200);
+  expect([await readinessOf('n1'), await readinessOf('n2')]).toEqual([200, 200]);
+});
+
 test('after a restart a member waits for the voter that has no replicator, and nobody leads', async () => {
   await servers.nodes[1]!.restart();
   const waiting = await untilProblem(gateway, { code: 'member_waiting', node: 'n2', cause: 'no_replicator' });
@@ -108,4 +128,9 @@ test('without a majority of the voters health says that writes go on and decisio
     status: 200,
   });
   expect((await healthOf(gateway)).status).toBe('degraded');
+  await eventually(
+    'the replicator of a stopped node is not ready',
+    async () => (await readinessOf('n2')) === 503,
+  );
+  expect([(await gateway.send('GET', '/readyz')).status, await readinessOf('n1')]).toEqual([200, 200]);
 });

@@ -16,6 +16,12 @@ export const untilHealthy = (gateway: Asked): Promise<unknown> =>
     return true;
   });
 
+/** Whether changes move between all nodes that are up. Other problems, such as dead letters, may exist. */
+export const isReplicating = ({ problems }: Health): boolean =>
+  !problems.some(
+    ({ code }) => code.startsWith('edge_') || code === 'node_silent' || code === 'no_writable_node',
+  );
+
 /** Returns the first problem that has these fields. */
 export const untilProblem = (gateway: Asked, fields: Fields): Promise<HealthProblem> =>
   eventually(`health has a problem with ${JSON.stringify(fields)}`, async () => {

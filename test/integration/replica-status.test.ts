@@ -5,6 +5,7 @@
 import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
+import { problemCodes } from '#core/cluster/health/problem.ts';
 import { listeningLogger, type LogLine } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
@@ -93,13 +94,12 @@ const batches = async (): Promise<{ count: number; seconds: number }> => ({
   count: await counted('apply_batch_seconds_count'),
   seconds: await counted('apply_batch_seconds_sum'),
 });
-async function ready(): Promise<{ gateway: number; replicator: number; stuck: string[] }> {
-  const answer = await fetch(`http://127.0.0.1:${port()}/readyz`);
-  const { stuck } = (await answer.json()) as { stuck: string[] };
-  return { gateway: (await gateway.send('GET', '/readyz')).status, replicator: answer.status, stuck };
-}
+const ready = async (): Promise<{ gateway: number; replicator: number }> => ({
+  gateway: (await gateway.send('GET', '/readyz')).status,
+  replicator: (await fetch(`http://127.0.0.1:${port()}/readyz`)).status,
+});
 
-test('an idle cluster is active, and its lag is that of the last heartbeat', async () => {
+test('an idle cluster is active, and has no lag', async () => {
   await activeAgain();
   for (const replica of ['n1', 'n2']) await toldOf('replica-status', { replica, status: 'active' });
   for (const [from, to] of [
@@ -115,6 +115,12 @@ test('an idle cluster is active, and its lag is that of the last heartbeat', asy
     ),
   );
   await eventually('nothing is behind', async () => (await edge('n2')).changes === 0);
+  const lags = async (): Promise<unknown[]> => [
+    (await get<{ maxMs: number }>('/v1/replication/lag')).maxMs,
+    ...(await replicas()).map(({ lagMs }) => lagMs),
+    metricIn(await get('/metrics'), 'pgquorum_replication_lag_seconds'),
+  ];
+  await eventually('nothing lags', async () => (await lags()).every((lag) => lag === 0));
   expect(await get('/metrics')).toMatch(/^pgquorum_replication_lag_changes\{from="n1",to="n2",.*\} 0$/m);
   await eventually('both are ready', async () => {
     const { gateway: one, replicator: two } = await ready();
@@ -155,7 +161,7 @@ test('what an edge applies is counted and timed, and a loop that breaks is count
   await eventually('it runs again', async () => JSON.stringify(await ofLoop()) === '[1,1]');
 });
 
-test('a stuck edge has growing lag, is reported and not ready; when it moves again, it has synced', async () => {
+test('a stuck edge has growing lag, and all stay ready; when it moves again, it has synced', async () => {
   await activeAgain();
   told.length = 0;
   const user = new pg.Client(gateway.nodes[1]!.url);
@@ -172,11 +178,7 @@ test('a stuck edge has growing lag, is reported and not ready; when it moves aga
     const first = await edge('n2');
     expect(first.changes).toBeGreaterThanOrEqual(7);
     await eventually('it lags by more', async () => (await edge('n2')).ms! > first.ms! + 500);
-    expect(await ready()).toEqual({
-      gateway: 503,
-      replicator: 503,
-      stuck: [expect.stringContaining('n1 to n2')],
-    });
+    expect(await ready()).toEqual({ gateway: 200, replicator: 200 });
     expect(await get('/v1/cluster/health')).toMatchObject({
       status: 'degraded',
       problems: [
@@ -187,6 +189,15 @@ test('a stuck edge has growing lag, is reported and not ready; when it moves aga
         },
       ],
     });
+    for (const metrics of [() => get<string>('/metrics'), () => metricsAt(port())])
+      await eventually('the metrics show it', async () => {
+        const text = await metrics();
+        const counts = problemCodes.map((code) => metricIn(text, 'pgquorum_problems', { code }));
+        expect(counts).toEqual(problemCodes.map((code) => (code === 'edge_lagging' ? 1 : 0)));
+        const statuses = ['healthy', 'degraded', 'unavailable'];
+        expect(statuses.map((status) => metricIn(text, 'pgquorum_health', { status }))).toEqual([0, 1, 0]);
+        return true;
+      });
     expect((await statuses())[0]).toBe('active');
     // The first changes may already be on their way into the database. The others have to wait behind them.
     for (const name of ['first', 'then'])
@@ -219,7 +230,7 @@ test('a collection that waits pauses the replica and is counted, and the cluster
   await eventually('two changes are missing', async () => (await edge('n2')).changes === 2);
   expect(await edge('n2')).toMatchObject({ state: 'paused', parked: 2 });
   expect(await counted('changes_set_aside_total', 'parked')).toBe(before + 2);
-  expect(await ready()).toEqual({ gateway: 200, replicator: 200, stuck: [] });
+  expect(await ready()).toEqual({ gateway: 200, replicator: 200 });
   await gateway.sql(1, 'alter table docs add lang text');
   await toldOf('replica-status', { replica: 'n2', status: 'active', was: 'paused' });
   expect(await edge('n2')).toMatchObject({ parked: 0 });

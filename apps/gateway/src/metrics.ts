@@ -7,6 +7,7 @@ import {
   latencyBuckets,
   type Registry,
 } from '#core/platform/observability/metrics.process.ts';
+import { HealthMetrics } from '#core/cluster/health/metrics.process.ts';
 import type { SecondRead } from '#core/cluster/topology/first-answer.process.ts';
 import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
 import type { StatusBoard } from '#core/cluster/topology/status.pg.ts';
@@ -88,6 +89,7 @@ export class GatewayMetrics {
 
   watch(nodes: Nodes, board: StatusBoard): void {
     const state = new StatusMetrics(this.registry);
+    const health = new HealthMetrics(this.registry);
     const pool = new Gauge({
       name: 'pgquorum_pool_connections',
       help: 'Connections by node and state, without those for probes, and requests that wait for one.',
@@ -101,7 +103,9 @@ export class GatewayMetrics {
       registers: [this.registry],
     });
     this.#refresh = async (): Promise<void> => {
-      state.show(await board.read());
+      const [status, examined] = await Promise.all([board.read(), board.health()]);
+      state.show(status);
+      health.show(examined);
       pool.reset();
       breaker.reset();
       for (const node of nodes.all) breaker.set({ node: node.name, state: node.breaker }, 1);

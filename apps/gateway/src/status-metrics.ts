@@ -19,7 +19,10 @@ export class StatusMetrics {
     const ofEdge = (name: string, help: string) => this.#gauge(name, help, ['from', 'to']);
     this.#edges = [
       [
-        ofEdge('pgquorum_replication_lag_seconds', 'Age of the newest change or heartbeat applied, by edge.'),
+        ofEdge(
+          'pgquorum_replication_lag_seconds',
+          'How long the oldest change has waited, by edge. 0 if none waits.',
+        ),
         ({ ms }) => (ms === null ? null : ms / 1000),
       ],
       [

@@ -112,7 +112,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
   const moved = (): void => following.moved();
   const witnesses = witnessesOf(opened.topology);
-  const view = new ClusterView({ nodes, served, witnesses, settings, moved });
+  const view = new ClusterView({ nodes, witnesses, settings, moved });
   const replication: Replication = {
     settings,
     log,

@@ -7,6 +7,8 @@ import {
   type BeforeApplicationShutdown,
   type OnApplicationBootstrap,
 } from '@nestjs/common';
+import { HealthMetrics } from '#core/cluster/health/metrics.process.ts';
+import { servedOf } from './loops.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 
 @Injectable()
@@ -21,7 +23,13 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
   async onApplicationBootstrap(): Promise<void> {
     const { settings, logger } = this.#replication;
     if (settings.metricsPort === undefined) return;
-    const server = createServer((request, response) => void this.#answer(request, response));
+    const health = new HealthMetrics(this.#replication.metrics.registry);
+    const server = createServer((request, response) => {
+      this.#answer(request, response, health).catch((err: unknown) => {
+        logger.error({ err, path: request.url }, 'a request for the status of this process failed');
+        response.writeHead(500).end();
+      });
+    });
     await new Promise<void>((resolve, reject) => {
       server.once('error', reject);
       server.listen(settings.metricsPort, settings.host, resolve);
@@ -30,11 +38,13 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
     logger.info({ port: (server.address() as AddressInfo).port }, 'metrics are served');
   }
 
-  async #answer(request: IncomingMessage, response: ServerResponse): Promise<void> {
+  async #answer(request: IncomingMessage, response: ServerResponse, health: HealthMetrics): Promise<void> {
     const path = (request.url ?? '/').split('?')[0];
     if (path === '/metrics') {
-      const { registry } = this.#replication.metrics;
-      response.writeHead(200, { 'content-type': registry.contentType }).end(await registry.metrics());
+      const { metrics, view } = this.#replication;
+      health.show(await view.board.health());
+      const text = await metrics.registry.metrics();
+      response.writeHead(200, { 'content-type': metrics.registry.contentType }).end(text);
     } else if (path === '/healthz')
       response.writeHead(200, { 'content-type': 'application/json' }).end('{"status":"ok"}');
     else if (path === '/readyz') await this.#ready(response);
@@ -42,20 +52,30 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
   }
 
   /**
-   * The process is ready if every loop runs (a loop that waits for its restart does not), no edge is in a resync, and
-   * every edge into a served node makes progress. The last check is needed because a loop can run without any progress.
+   * The process is ready if it can serve one of its nodes or witnesses. For a node, it must write its heartbeats and
+   * feed its topic, and the node must have no gap. Other loops are only listed, because they wait for peers too.
    */
   async #ready(response: ServerResponse): Promise<void> {
-    const running = await this.#replication.metrics.running.get();
+    const { metrics, served, witnesses, settings } = this.#replication;
+    const running = await metrics.running.get();
     const waiting = running.values.filter((one) => one.value !== 1).map((one) => one.labels.loop);
-    const resyncs = (await this.#replication.metrics.resyncing.get()).values
+    const gaps = (await metrics.resyncing.get()).values
       .filter((one) => one.value === 1)
-      .map(({ labels }) => `${labels.origin} to ${labels.target}`);
-    const stuck = await this.#replication.view.stuck();
-    const ready = [waiting, resyncs, stuck].every((reasons) => reasons.length === 0);
+      .map((one) => one.labels);
+    const works = [
+      ...served.map(
+        ({ name }) =>
+          !waiting.includes(`heartbeat ${name}`) &&
+          !waiting.includes(`feed ${name}`) &&
+          !gaps.some(({ target }) => target === name),
+      ),
+      ...servedOf(witnesses, settings).map(({ name }) => !waiting.includes(`control ${name}`)),
+    ];
+    const ready = works.length === 0 || works.includes(true);
+    const resyncs = gaps.map(({ origin, target }) => `${origin} to ${target}`);
     response
       .writeHead(ready ? 200 : 503, { 'content-type': 'application/json' })
-      .end(JSON.stringify({ status: ready ? 'ok' : 'not ready', waiting, resyncs, stuck }));
+      .end(JSON.stringify({ status: ready ? 'ok' : 'not ready', waiting, resyncs }));
   }
 
   async beforeApplicationShutdown(): Promise<void> {

@@ -18,6 +18,7 @@ import { AppProcess } from '../../integration/convergence/processes.ts';
 import { startGateway, type TestGateway } from '../../integration/gateway-fixture.ts';
 import { audit, settled, Writer, type Scene } from '../../integration/identity/scene.ts';
 import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { healthOf, isReplicating, untilProblem } from '../../integration/health-fixture.ts';
 
 /** Wait options for a machine that is busy with other tests. */
 export const patient = {};
@@ -43,13 +44,13 @@ export class Replicator {
   kill = (signal: 'SIGKILL' | 'SIGTERM'): Promise<number | null> => this.#app.kill(signal);
   told = (): string => readFileSync(this.#log, 'utf8');
 
-  async ready(): Promise<{ status: number; waiting: string[]; resyncs: string[]; stuck: string[] }> {
+  async ready(): Promise<{ status: number; waiting: string[]; resyncs: string[] }> {
     const served = this.told()
       .split('\n')
       .findLast((line) => line.includes('metrics are served'));
     const { port } = JSON.parse(served ?? '{}') as { port: number };
     const answer = await fetch(`http://127.0.0.1:${port}/readyz`);
-    const body = (await answer.json()) as { waiting: string[]; resyncs: string[]; stuck: string[] };
+    const body = (await answer.json()) as { waiting: string[]; resyncs: string[] };
     return { ...body, status: answer.status };
   }
 }
@@ -187,7 +188,7 @@ export class KafkaScene implements AsyncDisposable, Scene {
 
   /**
    * Locks a key to stop the copy until the gap was reported everywhere: as an event with the reason, by the status of
-   * the edge and the replica, and by the readiness of the gateway and the replicator. Then the gap must be repaired
+   * the edge and the replica, and by health and the readiness of the replicator. Then the gap must be repaired
    * automatically.
    */
   async showsAndMends({ from, to, reason }: Gap, lose: () => unknown): Promise<void> {
@@ -266,7 +267,7 @@ export class KafkaScene implements AsyncDisposable, Scene {
       },
       patient,
     );
-    expect((await this.gateway.send('GET', '/readyz')).status).toBe(503);
+    await untilProblem(this.gateway, { code: 'edge_resync', node: name });
   }
 
   /** Waits until everything is repaired and all processes report that they are ready. */
@@ -275,14 +276,13 @@ export class KafkaScene implements AsyncDisposable, Scene {
     for (const [at, replicator] of this.replicators.entries())
       await eventually(
         `the replicator of n${at + 1} is ready`,
-        async () => (await replicator.ready()).status === 200,
+        async () => {
+          const { status, waiting } = await replicator.ready();
+          return status === 200 && waiting.length === 0;
+        },
         patient,
       );
-    await eventually(
-      'the gateway is ready',
-      async () => (await this.gateway.send('GET', '/readyz')).status === 200,
-      patient,
-    );
+    await eventually('changes move', async () => isReplicating(await healthOf(this.gateway)), patient);
   }
 
   /** Checks at the end that all nodes have the same data, nothing is lost, and no deleted row is back. */

@@ -20,9 +20,10 @@ import { readFinal, withClient } from '../../integration/convergence/states.ts';
 import { RandomWriter } from '../../integration/convergence/writer.ts';
 import { definition } from '../failpoints/scene.ts';
 import { FaultProxy } from '../../integration/fault-proxy.ts';
+import { metricIn, metricsAt } from '../../integration/metric-lines.ts';
 
 export const collection = 'docs';
-/** Readiness reports an edge with this lag as stuck. */
+/** Health reports an edge with this lag as stuck. */
 export const lagReadyMaxMs = 4000;
 /** Twice the time in docs/operating/health.md, because a busy machine may take longer. */
 export const silenceNoticedMs = 80_000;
@@ -63,11 +64,6 @@ interface Link {
 interface Replicator {
   readonly app: AppProcess;
   port: number;
-}
-
-interface NotReady {
-  readonly waiting: readonly string[];
-  readonly stuck: readonly string[];
 }
 
 export class Network implements AsyncDisposable {
@@ -126,11 +122,18 @@ export class Network implements AsyncDisposable {
     ).then(Number);
   }
 
-  /** Returns what the replicator reports as not ready, or null if it is ready. */
-  async notReady(place: number): Promise<NotReady | null> {
+  async waitingLoops(place: number): Promise<string[]> {
     const answer = await fetch(`http://127.0.0.1:${this.replicators[place]!.port}/readyz`);
-    const body = (await answer.json()) as NotReady;
-    return answer.status === 503 ? body : null;
+    return ((await answer.json()) as { waiting: string[] }).waiting;
+  }
+
+  /** How many problems of edges the replicator sees. */
+  async stuckEdges(place: number): Promise<number> {
+    const text = await metricsAt(this.replicators[place]!.port);
+    return ['edge_down', 'edge_starting', 'edge_lagging', 'edge_resync'].reduce(
+      (sum, code) => sum + metricIn(text, 'pgquorum_problems', { code })!,
+      0,
+    );
   }
 
   write(nodes: readonly ClusterNode[], gateway: string | null): void {
@@ -199,10 +202,11 @@ export class Network implements AsyncDisposable {
           throw new Error(`${(cause as Error).message}\n${this.#told()}`, { cause });
         });
     for (const place of this.replicators.keys()) {
-      let why: NotReady | null = null;
+      let why: string[] = [];
       await eventually(
-        `${marker}: replicator ${place + 1} is ready`,
-        async () => (why = await this.notReady(place)) === null,
+        `${marker}: replicator ${place + 1} works`,
+        async () =>
+          (why = await this.waitingLoops(place)).length === 0 && (await this.stuckEdges(place)) === 0,
         { everyMs: 100 },
       ).catch((cause: unknown) => {
         throw new Error(`${(cause as Error).message}: ${JSON.stringify(why)}\n${this.#told()}`, { cause });

@@ -12,6 +12,8 @@ import type { Ledger } from '../convergence/ledger.ts';
 import { readFinal } from '../convergence/states.ts';
 import { mixedCollections, type Scene } from './scene.ts';
 import type { Tallies } from './tallies.ts';
+import type { Health } from '#core/cluster/health/problem.ts';
+import { isReplicating } from '../health-fixture.ts';
 
 export async function settled(
   scene: Scene,
@@ -35,7 +37,7 @@ export async function settled(
     expect(tallies.audit(new Map(rows.map(({ id, fields }) => [id, fields])))).toEqual([]);
   }
   await slotsAreThose(scene);
-  await allReady(scene);
+  await allReplicate(scene);
 }
 
 /** Checks that each node has exactly the slots of its readers, and that all of them are being read. */
@@ -71,15 +73,15 @@ async function slotsAreThose(scene: Scene): Promise<void> {
   }
 }
 
-async function allReady(scene: Scene): Promise<void> {
+async function allReplicate(scene: Scene): Promise<void> {
   for (const at of scene.gateways.keys()) {
     let answer = '';
     await eventually(
-      `gateway ${at} is ready`,
+      `gateway ${at} sees that changes move`,
       async () => {
-        const response = await fetch(`${scene.gatewayUrl(at)}/readyz`);
+        const response = await fetch(`${scene.gatewayUrl(at)}/v1/cluster/health`);
         answer = await response.text();
-        return response.status === 200;
+        return isReplicating(JSON.parse(answer) as Health);
       },
       { everyMs: 200 },
     ).catch((cause: Error) => {

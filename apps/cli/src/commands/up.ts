@@ -20,6 +20,7 @@ import { readSettings } from '../settings.ts';
 import { Applications } from '../supervisor/applications.ts';
 import { readClusterFile, removeClusterFile, writeClusterFile } from '../supervisor/cluster-file.ts';
 import { ProcessRecord } from '../supervisor/leftovers.ts';
+import { StatusBoard } from '#core/cluster/topology/status.pg.ts';
 
 export const up: RunCommand = async (args) => {
   const refused = refuseArguments('up', args);
@@ -87,7 +88,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
         say,
         onChange: (pids) => note({ children: pids }),
       });
-      await serve(applications, { folder, nodes, witnesses, stop });
+      await serve(applications, { settings, folder, nodes, witnesses, stop });
     }
   } catch (cause) {
     if (!stop.signal.aborted) throw cause;
@@ -104,15 +105,19 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
 async function serve(
   applications: Applications,
   options: {
+    settings: Settings;
     folder: DataFolder;
     nodes: readonly ClusterNode[];
     witnesses: readonly WitnessName[];
     stop: StopSignal;
   },
 ): Promise<void> {
-  const { folder, nodes, witnesses, stop } = options;
+  const { settings, folder, nodes, witnesses, stop } = options;
   await applications.start();
-  await applications.waitUntilReady(stop.signal);
+  const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
+  await applications
+    .waitUntilReady(new StatusBoard(starting, settings, 100), stop.signal)
+    .finally(() => starting.close());
   const { http, grpc } = applications.addresses;
   const watched = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up', probeEveryMs: 5000, witnesses });
   const tell = (): void =>

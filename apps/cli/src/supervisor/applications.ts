@@ -3,6 +3,8 @@
  * replication of one node.
  */
 import { join } from 'node:path';
+import type { StatusBoard } from '#core/cluster/topology/status.pg.ts';
+import { stuckEdges } from '#core/cluster/topology/status.ts';
 import { projectRoot } from '#core/platform/config/project-root.files.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import type { DataFolder } from '#embedded/data-folder.os.ts';
@@ -84,11 +86,11 @@ export class Applications {
     await Promise.all(this.#children.map((child) => child.start()));
   }
 
-  /** Waits until a write would succeed, or until the signal aborts. */
-  async waitUntilReady(signal: AbortSignal): Promise<void> {
+  /** Waits until the gateway serves and changes move between the nodes that are up, or until the signal aborts. */
+  async waitUntilReady(board: StatusBoard, signal: AbortSignal): Promise<void> {
     let toldAt = performance.now();
     while (!signal.aborted) {
-      const reason = await this.#probe();
+      const reason = (await this.#probe()) ?? (await whyNotReplicating(board));
       if (reason === undefined) {
         this.#wasReady = true;
         return;
@@ -179,6 +181,13 @@ export class Applications {
       return `the gateway does not answer (${inner instanceof Error ? inner.message : message})`;
     }
   }
+}
+
+/** Reads the databases, because the health of the gateway needs a key. */
+async function whyNotReplicating(board: StatusBoard): Promise<string | undefined> {
+  const { reports, edges } = await board.read();
+  const stuck = stuckEdges(reports, edges);
+  return stuck.length === 0 ? undefined : stuck.join('; ');
 }
 
 async function stopEach(children: readonly SupervisedChild[]): Promise<string[]> {

@@ -201,11 +201,8 @@ const operatingRoutes: readonly RouteContract[] = [
     method: 'get',
     path: '/readyz',
     id: 'getReadiness',
-    summary: 'Whether the gateway accepts writes and replication works. If not, 503 with the reasons.',
-    answers: answer(
-      'The gateway is ready.',
-      z.object({ status: z.literal('ready'), problems: z.array(z.string()) }).meta({ id: 'Ready' }),
-    ),
+    summary: 'Whether this gateway can serve. If not, 503 with the reasons.',
+    answers: answer('The gateway is ready.', z.object({ status: z.literal('ready') }).meta({ id: 'Ready' })),
   },
   {
     tag: operating,

@@ -38,15 +38,12 @@ export class OperatingController {
     return { status: 'ok' };
   }
 
-  /** The gateway accepts writes, and replication brings them to the other nodes. */
+  /** This gateway can serve. The state of the cluster is in health. */
   @Get('readyz')
   async readyz(): Promise<object> {
-    const status = await this.#board.readiness();
-    const { notReady } = status;
-    if (notReady.length > 0)
-      throw new PgquorumError('not_ready', notReady.join('; '), { extra: { reasons: notReady } });
-    // Anybody may ask this, so it names no causes: they contain roles and sessions.
-    return { status: 'ready', problems: this.#board.problemTexts(status) };
+    const reasons = await this.#board.notReady();
+    if (reasons.length > 0) throw new PgquorumError('not_ready', reasons.join('; '), { extra: { reasons } });
+    return { status: 'ready' };
   }
 
   @Get('metrics')

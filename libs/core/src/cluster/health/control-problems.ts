@@ -191,7 +191,7 @@ const judgements = {
 } as const;
 
 function judgedByLeader({ nodes }: Evidence, ofNodes: readonly Finding[]): Finding[] {
-  // The status alone knows no times and no witnesses.
+  // Without the details of a node, there are no times and no witnesses.
   const judged =
     newestControl(nodes)?.nodes.map(({ name, liveness }) => ({ name, ...liveness })) ??
     nodes.map(({ name, liveness }) => ({ name, state: liveness, since: undefined }));

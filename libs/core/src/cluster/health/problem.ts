@@ -63,8 +63,10 @@ export interface HealthProblem extends Explanation {
   readonly since: string;
 }
 
+export const healthStatuses = ['healthy', 'degraded', 'unavailable'] as const;
+
 export interface Health {
-  readonly status: 'healthy' | 'degraded' | 'unavailable';
+  readonly status: (typeof healthStatuses)[number];
   readonly healthyNodes: number;
   readonly totalNodes: number;
   readonly problems: readonly HealthProblem[];

@@ -21,6 +21,7 @@ import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { judge, type LocalIdentity, type Memory } from './identity.ts';
 import { finishRenumbering, startRenumbering } from './renumber.pg.ts';
+import { unconfirmed } from './status.ts';
 
 export interface IdentityOptions {
   readonly node: ClusterNode;
@@ -178,10 +179,7 @@ class IdentityWatch {
       case 'same':
         return this.#same(client, own);
       case 'unknown':
-        return this.#trouble(
-          client,
-          'no other node can be reached to confirm that this is still the same database',
-        );
+        return this.#trouble(client, unconfirmed.alone);
       case 'other-alive':
         return this.#trouble(client, verdict.reason);
       case 'changed': {

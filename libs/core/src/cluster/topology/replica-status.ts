@@ -8,7 +8,7 @@ export interface ReplicaView {
   readonly id: string;
   readonly status: ReplicaStatus;
   readonly lagMs: number | null;
-  /** Commit time of the last change that was applied from the slowest peer. */
+  /** The node has applied what all its peers had committed up to this time. */
   readonly lastSync: string | null;
 }
 

@@ -3,6 +3,7 @@
  * that polling is cheap.
  */
 import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import { limitsSql } from '../throttle/throttle-store.pg.ts';
 import { changedTablesSql } from '../attach/changed-table.ts';
@@ -10,16 +11,17 @@ import { childTablesSql, unversionedWritesSql } from '../../collections/unversio
 import { brokenIndexesSql } from '../../collections/broken-index.ts';
 import type { BreakerState } from './breaker.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
+import { quoteText } from '../../postgres/identifier.ts';
 import { msSql } from '../../postgres/time.ts';
 import type { HealthLimits } from '../health/evidence.ts';
 import { Examiner } from '../health/examiner.pg.ts';
-import { findProblems } from '../health/findings.ts';
 import type { Health } from '../health/problem.ts';
 import { drifts } from '../../model/clock-drift.ts';
 import {
   edges,
   nodeStatus,
   notReadyReasons,
+  unconfirmed,
   withClockOffsets,
   type Edge,
   type NodeFacts,
@@ -30,14 +32,15 @@ import type { Node } from './node.pg.ts';
 import type { Nodes } from './nodes.pg.ts';
 
 const keptDefaultMs = 250;
+/** How long readiness waits for all nodes. Load balancers often wait for only a second. */
+const readinessPatienceMs = 250;
 const countedMax = 10_000;
 
 const factsSql = `select json_build_object(
   'number', (select n.number from pgquorum.node n),
   'members', (select coalesce(json_agg(json_build_object('number', m.number, 'name', m.name)), '[]')
     from pgquorum.member m),
-  'identity', (select coalesce(n.identity_problem,
-      'its server was restarted, and the other nodes have not yet confirmed that it still has the same database')
+  'identity', (select coalesce(n.identity_problem, ${quoteText(unconfirmed.restarted)})
     from pgquorum.node n where n.started is distinct from pg_postmaster_start_time()),
   'nowMs', ${msSql('clock_timestamp()')},
   'copying', (select n.joining_since is not null from pgquorum.node n),
@@ -119,7 +122,6 @@ export interface NodeView {
 export interface ClusterStatus {
   readonly reports: readonly NodeReport[];
   readonly edges: readonly Edge[];
-  readonly notReady: readonly string[];
   readonly readAtMs: number;
 }
 
@@ -129,6 +131,8 @@ export class StatusBoard {
   readonly #keptMs: number;
   #kept: { readonly status: ClusterStatus; readonly untilMs: number } | null = null;
   #reading: Promise<ClusterStatus> | null = null;
+  /** The nodes that have answered in the newest reading. */
+  #answered: NodeReport[] = [];
   readonly #examiner: Examiner;
   /** Without a time limit while it is being made. */
   #health: { readonly answer: Promise<Health>; untilMs: number } | null = null;
@@ -146,10 +150,31 @@ export class StatusBoard {
     return this.#readNow();
   }
 
-  /** For readiness checks. Never returns a kept "not ready", so that the cluster shows as ready at once. */
-  async readiness(): Promise<ClusterStatus> {
-    const status = await this.read();
-    return status.notReady.length === 0 ? status : this.#readNow();
+  /**
+   * Why this process cannot serve; empty if it can. Never returns a kept "not ready". Waits for a slow node only if
+   * none of the other nodes will do.
+   */
+  async notReady(): Promise<string[]> {
+    const kept = this.#kept;
+    const isFresh = kept !== null && performance.now() < kept.untilMs;
+    if (isFresh && notReadyReasons(kept.status.reports).length === 0) return [];
+    const reading = this.#readNow();
+    const early = await Promise.race([reading, sleep(readinessPatienceMs, null, { ref: false })]);
+    if (early === null && this.#canServeWithAnswered()) return [];
+    return notReadyReasons((await reading).reports);
+  }
+
+  #canServeWithAnswered(): boolean {
+    const reports = this.#nodes.all.map(
+      (node) =>
+        this.#answered.find(({ name }) => name === node.name) ?? {
+          ...identityOf(node),
+          facts: null,
+          problem: null,
+          clockOffsetMs: null,
+        },
+    );
+    return notReadyReasons(reports).length === 0;
   }
 
   /** All problems with their causes. This asks the nodes for more than `read` does. */
@@ -164,12 +189,6 @@ export class StatusBoard {
       .finally(() => (this.#health!.untilMs = untilMs));
     this.#health = { answer, untilMs: Infinity };
     return answer;
-  }
-
-  /** The problems that the status alone shows, without their causes. */
-  problemTexts({ reports: nodes, edges }: ClusterStatus): string[] {
-    const evidence = { nodes, edges, limits: this.#limits, waiting: this.#nodes.waiting };
-    return findProblems(evidence).map(({ what }) => what);
   }
 
   nodeViews(status: ClusterStatus): NodeView[] {
@@ -197,7 +216,14 @@ export class StatusBoard {
   }
 
   async #readAll(): Promise<ClusterStatus> {
-    const answers = await Promise.all(this.#nodes.all.map(reportOf));
+    this.#answered = [];
+    const answers = await Promise.all(
+      this.#nodes.all.map(async (node) => {
+        const report = await reportOf(node);
+        this.#answered.push({ ...report, clockOffsetMs: null });
+        return report;
+      }),
+    );
     const [newest] = answers.flatMap(({ decided }) => decided ?? []).toSorted((a, b) => b.index - a.index);
     const states = new Map(newest?.states);
     const read = answers.map(({ decided: _, ...report }) => ({
@@ -208,22 +234,18 @@ export class StatusBoard {
     for (const { facts } of read) this.#nodes.learnNames(facts?.members ?? []);
     const reports = withClockOffsets(read, this.#limits);
     const readAtMs = Date.now();
-    const allEdges = edges(reports, this.#limits, readAtMs);
-    const status = {
-      reports,
-      edges: allEdges,
-      notReady: notReadyReasons(reports, allEdges),
-      readAtMs,
-    };
+    const status = { reports, edges: edges(reports, this.#limits, readAtMs), readAtMs };
     this.#kept = { status, untilMs: performance.now() + this.#keptMs };
     return status;
   }
 }
 
+const identityOf = ({ name, number, zone }: Node) => ({ name, number: number as number, zone });
+
 async function reportOf(
   node: Node,
 ): Promise<Omit<NodeReport, 'clockOffsetMs'> & { decided?: Decided | null }> {
-  const identity = { name: node.name, number: node.number as number, zone: node.zone };
+  const identity = identityOf(node);
   if (!node.isUp) return { ...identity, facts: null, problem: node.problem };
   try {
     const result = await node.statusPool.query<{ facts: NodeFacts; decided: Decided | null }>(factsQuery);

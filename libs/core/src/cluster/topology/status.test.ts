@@ -6,6 +6,8 @@ import {
   edges,
   nodeStatus,
   notReadyReasons,
+  stuckEdges,
+  unconfirmed,
   withClockOffsets,
   type Edge,
   type NodeFacts,
@@ -134,7 +136,7 @@ test('with Kafka a feed that does not run holds up every edge of its origin', ()
     { from: 'n2', to: 'n1', state: 'active' },
     { from: 'n1', to: 'n2', state: 'down', problem: 'slot_in_use: by another', bytes: 10 },
   ]);
-  expect(notReadyReasons(reports, found)).toEqual(['n1 to n2: slot_in_use: by another']);
+  expect(stuckEdges(reports, found)).toEqual(['n1 to n2: slot_in_use: by another']);
 });
 
 test('a node that is down makes its edges down, but not the others unready', () => {
@@ -146,7 +148,7 @@ test('a node that is down makes its edges down, but not the others unready', () 
   const reports = [both(1, 2), both(2, 1), report(3, null)];
   const found = edges(reports, limits, nowMs);
   expect(found.filter((edge) => edge.state === 'down')).toHaveLength(4);
-  expect(notReadyReasons(reports, found)).toEqual([]);
+  expect(notReadyReasons(reports)).toEqual([]);
   expect(health(reports, found, limits)).toEqual({
     status: 'degraded',
     healthyNodes: 2,
@@ -162,8 +164,24 @@ test('a node that is down makes its edges down, but not the others unready', () 
 
 test('without a node that can be written nothing is ready', () => {
   const reports = [report(1, { writable: false }), report(2, null)];
-  expect(notReadyReasons(reports, [])).toEqual(['no node accepts writes']);
+  expect(notReadyReasons(reports)).toEqual(['no node accepts writes']);
   expect(health(reports, [], limits).status).toBe('unavailable');
+});
+
+const inResync = { sources: [{ ...wal(2), state: 'resync' }] };
+const gap = ['node n1 has missed changes of node n2'];
+
+test.each([
+  ['it lags', { sources: [wal(2)], progress: [progress(2, 'wal', 0)] }, null, []],
+  ['its restart is not confirmed', { identity: unconfirmed.alone }, null, []],
+  ['it has a gap, but the other has none', inResync, {}, []],
+  ['it has a gap, and the other is down', inResync, null, gap],
+  ['it has a gap, and the other is read-only', inResync, { writable: false }, gap],
+  ['it has a gap, and the other is joining', inResync, { copying: true }, gap],
+  ['its slot is gone, and the other is leaving', { sources: [wal(2)] }, { slots: [], goes: true }, gap],
+  ['it was restored, and the other is down', { identity: 'it went back' }, null, ['node n1: it went back']],
+] as const)('readiness with a node of which is known: %s', (_, one, other, reasons) => {
+  expect(notReadyReasons([report(1, one), report(2, other)])).toEqual(reasons);
 });
 
 test.each([
@@ -179,8 +197,8 @@ test.each([
 });
 
 test.each([
-  ['idle: the last heartbeat is applied', 950, nowMs - 900, { changes: 0, bytes: 50, ms: 900 }],
-  ['a heartbeat behind', 850, nowMs - 1500, { changes: 40, bytes: 150, ms: 1500 }],
+  ['idle: the last heartbeat is applied', 950, nowMs - 900, { changes: 0, bytes: 50, ms: 0 }],
+  ['a heartbeat behind', 850, nowMs - 1500, { changes: 40, bytes: 150, ms: 1000 }],
   [
     'stuck for longer than the past is kept: at least so many',
     100,
@@ -202,6 +220,24 @@ test.each([
     nowMs,
   ).filter((edge) => edge.from === 'n1');
   expect(toTwo).toMatchObject(expected);
+});
+
+test.each([
+  ['a heartbeat is on its way', 300, 850, {}, 0],
+  ['a write after the last heartbeat may be applied already', 1500, 950, { dot: 101 }, 0],
+  ['a write and the heartbeat after it have not arrived', 300, 850, { dot: 101 }, 300],
+  ['a heartbeat is overdue', 2500, 850, {}, 9000],
+  ['the heartbeats have ended, and nothing was written', 8000, 950, {}, 0],
+  ['the heartbeats have ended, so nobody knows whether a write has arrived', 8000, 950, { dot: 101 }, 9000],
+] as const)('the lag of an edge that was idle: %s', (_, beatAgeMs, reached, facts, ms) => {
+  const heartbeatMs = nowMs - beatAgeMs;
+  const pulses = [
+    [nowMs - 9000, 100, 800],
+    [heartbeatMs, 'dot' in facts && reached < 900 ? facts.dot : 100, 900],
+  ] as const;
+  const target = report(2, { sources: [wal(1)], progress: [progress(1, 'wal', nowMs - 9000, reached)] });
+  const found = edges([report(1, { heartbeatMs, pulses, ...facts }), target], limits, nowMs);
+  expect(found.find(({ from }) => from === 'n1')!.ms).toBe(ms);
 });
 
 test('what waits aside is counted beside what has not come yet, and a health problem when it waits for long', () => {
@@ -237,7 +273,7 @@ test('a paused collection does not hide that the edge does not move', () => {
   ];
   const [toTwo] = edges(reports, limits, nowMs).filter((edge) => edge.from === 'n1');
   expect(toTwo).toMatchObject({ state: 'lagging' });
-  expect(notReadyReasons(reports, [toTwo!])).toEqual([
+  expect(stuckEdges(reports, [toTwo!])).toEqual([
     'n1 to n2: collection docs is paused: schema_drift: no column x',
   ]);
 });
@@ -279,7 +315,7 @@ test('dead letters degrade the cluster: a node differs from the others in their 
     status: 'degraded',
     problems: ['node n2 has 2 dead letters: changes that it cannot apply'],
   });
-  expect(notReadyReasons(reports, [])).toEqual([]);
+  expect(notReadyReasons(reports)).toEqual([]);
 });
 
 test('a collection whose table was changed on a node degrades the cluster, with what happened', () => {
@@ -317,7 +353,7 @@ describe('clocks', () => {
         'clock_drift: the clock of node n3 is 86400000 ms behind the median of the nodes, more than 500 ms',
       ],
     });
-    expect(notReadyReasons(reports, [])).toEqual([]);
+    expect(notReadyReasons(reports)).toEqual([]);
   });
 
   test('findings that are old, or of a time before the clock was set, say nothing', () => {

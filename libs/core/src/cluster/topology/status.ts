@@ -126,10 +126,7 @@ export type EdgeState = 'joining' | 'syncing' | 'active' | 'lagging' | 'paused' 
 export interface Edge {
   readonly from: string;
   readonly to: string;
-  /**
-   * Age of the newest change or heartbeat that all lanes have applied. Without any lag it is up to one heartbeat
-   * interval. Null if nothing was applied yet.
-   */
+  /** How long the oldest change that is not applied has waited. 0 if none waits, null if nothing was applied yet. */
   readonly ms: number | null;
   /** WAL of the origin that has not been applied yet. Null if unknown. */
   readonly bytes: number | null;
@@ -222,7 +219,7 @@ function edge(from: NodeReport, to: NodeReport, limits: StatusLimits, gatewayNow
     };
   const source = sourceOf(from, to);
   const progress = to.facts.progress.find((one) => one.origin === from.number && one.log === source?.log);
-  const ms = lagMs(from.facts, progress, gatewayNowMs);
+  const ms = lagMs(from.facts, progress, limits, gatewayNowMs);
   const aside = to.facts.parked.find((one) => one.origin === from.number);
   const behind = changesBehind(from.facts, progress);
   const measured = {
@@ -240,15 +237,37 @@ function edge(from: NodeReport, to: NodeReport, limits: StatusLimits, gatewayNow
 
 type Progress = NodeFacts['progress'][number] | undefined;
 
+/** A heartbeat that is not applied after this time shows that the edge is stuck, even if nobody writes. */
+const heartbeatOverdueMs = 2000;
+
 /**
- * Uses the clock of the origin, because it stamped the commits. If that clock was set back, the commit times are too
- * late. Then the oldest heartbeat that was not applied yet shows the lag.
+ * Heartbeats show whether something waits: they pass through the same log, in the order of the commits. A write after
+ * the last heartbeat counts only from the next one on, so the result may be too low by one interval.
+ *
+ * If heartbeats are overdue or missing, the result is the age of the last applied commit. That uses the clock of the
+ * origin, because it stamped the commits. If that clock was set back, the commit times are too late. Then the oldest
+ * heartbeat that was not applied yet shows the lag.
  */
-function lagMs(from: NodeFacts | null, progress: Progress, gatewayNowMs: number): number | null {
+function lagMs(
+  from: NodeFacts | null,
+  progress: Progress,
+  limits: StatusLimits,
+  gatewayNowMs: number,
+): number | null {
   if (progress?.commitTimeMs == null) return null;
-  const missing = (from?.pulses ?? []).filter(([, , position]) => position > progress.reached);
-  const sinceMs = Math.min(progress.commitTimeMs, ...missing.map(([atMs]) => atMs));
-  return Math.max(0, Math.round((from?.nowMs ?? gatewayNowMs) - sinceMs));
+  const ageOf = (atMs: number): number => Math.max(0, Math.round((from?.nowMs ?? gatewayNowMs) - atMs));
+  const pulses = from?.pulses ?? [];
+  const applied = pulses.findLast(([, , position]) => position <= progress.reached);
+  const missingSinceMs = Math.min(
+    ...pulses.flatMap(([atMs, , position]) => (position > progress.reached ? atMs : [])),
+  );
+  const waitedMs = ageOf(missingSinceMs);
+  if (applied !== undefined && waitedMs <= heartbeatOverdueMs) {
+    const [, dot] = applied;
+    if (from!.dot === dot) return 0;
+    if (!isSilent(from, limits)) return waitedMs;
+  }
+  return ageOf(Math.min(progress.commitTimeMs, missingSinceMs));
 }
 
 /**
@@ -283,8 +302,8 @@ function sourceOf(from: NodeReport, to: NodeReport): Source {
 function edgeProblem(from: NodeReport, to: NodeReport, source: Source): string | null {
   if (from.facts === null) return `${from.name} cannot be reached`;
   if (source === undefined) return `${to.name} does not receive the changes of ${from.name}`;
-  const unconfirmed = [from, to].find(({ facts }) => facts !== null && facts.identity !== null);
-  if (unconfirmed !== undefined) return `${unconfirmed.name}: ${unconfirmed.facts!.identity}`;
+  const doubted = [from, to].find(({ facts }) => facts !== null && facts.identity !== null);
+  if (doubted !== undefined) return `${doubted.name}: ${doubted.facts!.identity}`;
   const pause = to.facts?.pauses.find((one) => one.origin === from.number);
   const paused = pause === undefined ? null : describePause(pause);
   // A resync cannot end while a collection is paused, so report both.
@@ -310,14 +329,20 @@ function edgeState({
 }): EdgeState {
   if (from.facts === null || source === undefined) return 'down';
   if (from.facts.identity !== null || (to.facts?.identity ?? null) !== null) return 'down';
-  if (source.problem !== null) return /position_lost|resync/i.test(source.problem) ? 'resync' : 'down';
-  if (source.state === 'resync' || slotIsGone(from, source)) return 'resync';
+  if (source.problem !== null) return saysMissed(source.problem) ? 'resync' : 'down';
+  if (hasMissed(from, source)) return 'resync';
   if (source.state !== 'ready') return 'joining';
   if (ms === null) return 'syncing';
   // Check the lag first. A paused collection must not hide that the others lag too.
   if (ms > limits.lagReadyMaxMs) return 'lagging';
   return to.facts?.pauses.some((one) => one.origin === from.number) === true ? 'paused' : 'active';
 }
+
+const saysMissed = (problem: string): boolean => /position_lost|resync/i.test(problem);
+
+const hasMissed = (from: NodeReport, source: Source): boolean =>
+  source !== undefined &&
+  (source.state === 'resync' || saysMissed(source.problem ?? '') || slotIsGone(from, source));
 
 const slotOf = (from: NodeReport, name: string | null) =>
   from.facts?.slots.find((slot) => slot.name === name);
@@ -333,19 +358,39 @@ const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
   slotOf(from, source.slot) === undefined;
 
 /**
- * Returns why replication does not work. Empty if it works. Edges of nodes that are down do not count, and neither do
- * paused collections: to take every gateway out of service would not repair them.
+ * Returns why a gateway that sees these reports cannot serve. Empty if it can: some node accepts its writes and has no
+ * gap. The state of the other nodes does not count, because to take every gateway out of service would not repair them.
  */
-export function notReadyReasons(reports: readonly NodeReport[], allEdges: readonly Edge[]): string[] {
-  if (!reports.some((report) => report.facts?.writable === true)) return [noWritableNode];
-  return stuckEdges(reports, allEdges);
+export function notReadyReasons(reports: readonly NodeReport[]): string[] {
+  const usable = reports.filter(
+    ({ facts }) => facts?.writable === true && !facts.copying && facts.goes !== true,
+  );
+  if (usable.length === 0) return [noWritableNode];
+  const gaps = usable.flatMap((node) => gapOf(node, reports) ?? []);
+  return gaps.length === usable.length ? gaps : [];
 }
+
+/** A node that only lags has no gap: its change logs will bring what it lacks. */
+function gapOf(node: NodeReport, all: readonly NodeReport[]): string | undefined {
+  const { identity } = node.facts!;
+  if (identity !== null && !Object.values(unconfirmed).includes(identity))
+    return `node ${node.name}: ${identity}`;
+  const origin = all.find((from) => from !== node && hasMissed(from, sourceOf(from, node)));
+  return origin && `node ${node.name} has missed changes of node ${origin.name}`;
+}
+
+/** The values of `identity` that say nothing against the database. */
+export const unconfirmed = {
+  restarted:
+    'its server was restarted, and the other nodes have not yet confirmed that it still has the same database',
+  alone: 'no other node can be reached to confirm that this is still the same database',
+};
 
 export const noWritableNode = 'no node accepts writes';
 
 /**
- * Returns the edges between running nodes that do not work. Edges of joining and leaving nodes do not count. These
- * nodes serve no requests, so it would not help to take gateways out of service.
+ * Returns the edges between running nodes that do not work. Edges of joining and leaving nodes do not count, because
+ * these nodes serve no requests.
  */
 export function failingEdges(reports: readonly NodeReport[], allEdges: readonly Edge[]): Edge[] {
   const left = new Set(

@@ -199,7 +199,7 @@ export const replicationSettings = {
     'PGQUORUM_LAG_READY_MAX_MS',
     integer(100, 3_600_000),
     30_000,
-    'If an edge lags more than this, /readyz answers 503.',
+    'If an edge lags more than this, or a change is parked for longer, health reports a problem.',
     { unit: 'ms' },
   ),
   lagExceededMs: setting(
