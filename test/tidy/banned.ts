@@ -25,8 +25,16 @@ const banned: readonly Banned[] = [
     instead: 'connect and createPool of postgres/connect.pg.ts: they set durability, names and deadlines',
     where: product,
     except:
-      /libs\/(testing\/|embedded\/database|core\/src\/(postgres\/connect|replication\/apply\/target\/session|changelog\/wal\/replication-service|cluster\/topology\/node\.))/,
+      /libs\/(testing\/|embedded\/database|core\/src\/(postgres\/connect|replication\/apply\/target\/session|changelog\/wal\/replication-service))/,
     broken: inProduct('const client = new pg.Client();'),
+  },
+  {
+    what: 'a timeout for a connection that is a constant',
+    pattern: /\b(connectionTimeoutMillis|connectTimeout|query_timeout): (?!(answer|connect)TimeoutMs\()/,
+    instead: 'postgres/timeouts.ts, which adds the round trips to the server',
+    where: product,
+    except: /libs\/testing\//,
+    broken: inProduct('const config = { connectionTimeoutMillis: 2000 };'),
   },
   {
     what: 'new Kafka and new Admin',

@@ -199,6 +199,7 @@ export function memoryNetwork(world: World, process: Process): LeaseNetwork {
       return known.names;
     },
     timers: process.timers,
+    timeoutMs: (workMs) => workMs,
     newSession: () => world.laws.newSession(process),
     open: (name, onLost) => new Connection(world, process, world.named(name)).open(onLost),
   };
@@ -222,6 +223,7 @@ export const withLinks = (
     return network.seeds;
   },
   timers: network.timers,
+  timeoutMs: (workMs) => network.timeoutMs(workMs),
   newSession: () => network.newSession(),
   open: async (name, onLost) => {
     const link = await network.open(name, onLost);

@@ -4,7 +4,6 @@ import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { JobView } from '#core/jobs/job.ts';
-import type { Deadline } from '#core/postgres/deadline.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { integerIn, invalid, parseWith } from '#core/platform/requests/fields.ts';
@@ -18,6 +17,7 @@ import { idChecks } from '#core/gateway/writes/attached.ts';
 import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
 import { checkKey } from '#core/gateway/writes/item.ts';
 import type { JobOperations } from './jobs.ts';
+import { sessionTimeoutMs } from '#core/postgres/timeouts.ts';
 
 export interface ShardView {
   readonly id: number;
@@ -70,7 +70,7 @@ export class ShardOperations {
     const views = Array.from({ length: collection.table.shards }, (_, shard) =>
       this.#view(collection, shard as ShardNumber),
     );
-    const measured = await this.#measure(collection, views, deadlineIn(measuredWithinMs));
+    const measured = await this.#measure(collection, views);
     const nowMs = performance.now();
     return views.map((view) => {
       const { rows = null, bytes = null, writesPerSecond = null } = measured.get(view.id) ?? {};
@@ -83,14 +83,15 @@ export class ShardOperations {
   async #measure(
     { table }: CollectionRow,
     views: readonly ShardView[],
-    deadline: Deadline,
   ): Promise<ReadonlyMap<number, ShardMeasure>> {
     const asked = Map.groupBy(views, ({ primary }) => primary);
     const parts = await Promise.allSettled(
       [...asked].map(async ([primary, held]) => {
         const node = primary === null ? undefined : this.#nodes.byName(primary);
         const shards = held.map(({ id }) => id);
-        return node?.run(deadline, (client) => measureShards(client, table, { shards, nowMs: Date.now() }));
+        if (node === undefined) return undefined;
+        const deadline = deadlineIn(sessionTimeoutMs(node.address, measuredWithinMs));
+        return node.run(deadline, (client) => measureShards(client, table, { shards, nowMs: Date.now() }));
       }),
     );
     return new Map(

@@ -19,12 +19,11 @@ interface EntryRow {
 /** Options for connections that ask a node about its shards. */
 export const shardConnection = {
   application: 'pgquorum shards',
-  connectTimeoutMs: 10_000,
   answerWithinMs: 30_000,
 };
 
 /** How others are asked again and again: one that is away holds them up for a moment only. */
-export const peerConnection = { ...shardConnection, connectTimeoutMs: 2000 };
+export const peerConnection = { ...shardConnection, patience: 'brief' } as const;
 
 const entryOf = (row: EntryRow): ShardEntry => ({
   ...row,

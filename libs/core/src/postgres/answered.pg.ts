@@ -10,6 +10,7 @@ import type { NodeAddress } from '../platform/config/settings.ts';
 import { closeClient, withConnection } from './connect.pg.ts';
 import { sqlStateOf } from './sqlstate.ts';
 import { pause } from '../platform/turns.process.ts';
+import { answerTimeoutMs } from './timeouts.ts';
 
 export interface Line {
   readonly node: NodeAddress;
@@ -33,8 +34,11 @@ const tooManyConnections = '53300';
  */
 export async function answered<T>(lines: readonly Line[], work: () => Promise<T>): Promise<T> {
   const pids = await Promise.all(
-    lines.map(async ({ client }) => {
-      const asked = { text: 'select pg_backend_pid() as pid', query_timeout: pidWithinMs };
+    lines.map(async ({ node, client }) => {
+      const asked = {
+        text: 'select pg_backend_pid() as pid',
+        query_timeout: answerTimeoutMs(node, pidWithinMs),
+      };
       return (await client.query<{ pid: number }>(asked)).rows[0]!.pid;
     }),
   );
@@ -65,9 +69,9 @@ async function watch(looks: readonly (() => Promise<boolean>)[], done: AbortSign
 function isAtWork(node: NodeAddress, pid: number): Promise<boolean> {
   const options = {
     application: 'pgquorum looking',
-    connectTimeoutMs: askWithinMs,
+    patience: 'brief',
     answerWithinMs: askWithinMs,
-  };
+  } as const;
   return withConnection(node, options, async (client) => {
     const { rows } = await client.query<{ working: boolean }>(isAtWorkSql, [pid]);
     return rows[0]?.working === true;

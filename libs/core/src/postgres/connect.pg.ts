@@ -2,6 +2,7 @@
  * Connections to nodes. Every session of pgquorum commits durably (`synchronous_commit = on`), because nothing that it
  * acknowledges or reads on may be lost.
  */
+import { Socket } from 'node:net';
 import { callbackify } from 'node:util';
 import pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
@@ -11,15 +12,17 @@ import type { ExpectedNode } from './cluster-node.ts';
 import { sendTogether } from './together.pg.ts';
 import { destroySocket } from './session.pg.ts';
 import { isConnectionError, sqlStateOf } from './sqlstate.ts';
+import { answerTimeoutMs, connectTimeoutMs, measureRoundTrip, type ConnectPatience } from './timeouts.ts';
 
 export interface ConnectOptions {
   readonly application: string;
   /** Sends statements without waiting for the answers to earlier ones. */
   readonly pipeline?: boolean;
-  readonly connectTimeoutMs?: number;
+  /** How long to wait for the connection (timeouts.ts). */
+  readonly patience?: ConnectPatience;
   /**
-   * The longest time that a statement may take until its answer. A node that fell silent (a cut cable, a frozen
-   * machine) sends no error.
+   * The longest time that the server may take for a statement. The way there and back is added. A node that fell
+   * silent (a cut cable, a frozen machine) sends no error.
    */
   readonly answerWithinMs?: number;
   /**
@@ -64,20 +67,28 @@ const sessionOptions =
  */
 const byKeyOptions = '-c enable_seqscan=off -c jit=off';
 
+const timeoutsOf = (node: Pick<NodeAddress, 'url'>, { patience, answerWithinMs }: ConnectOptions) => ({
+  get connectionTimeoutMillis() {
+    return connectTimeoutMs(node, patience);
+  },
+  get query_timeout() {
+    return answerWithinMs === undefined ? 0 : answerTimeoutMs(node, answerWithinMs);
+  },
+});
+
 export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOptions): pg.ClientConfig {
   const delayed = delayedSocketsOf(options.application);
   return {
     connectionString: node.url,
     application_name: options.application,
-    connectionTimeoutMillis: options.connectTimeoutMs ?? 5000,
+    ...timeoutsOf(node, options),
     keepAlive: true,
     keepAliveInitialDelayMillis: 10_000,
-    ...(delayed === null ? {} : { stream: delayed }),
+    stream: () => measureRoundTrip(node, delayed?.() ?? new Socket()),
     ...(options.plain
       ? {}
       : { options: options.byKey ? `${sessionOptions} ${byKeyOptions}` : sessionOptions }),
     ...(options.replication ? { replication: 'database' } : {}),
-    ...(options.answerWithinMs === undefined ? {} : { query_timeout: options.answerWithinMs }),
     ...(options.pipeline ? { pipeline: true } : {}),
   };
 }
@@ -189,7 +200,7 @@ export async function withConnection<T>(
 const sessionSecondsMax = 1800;
 
 /** For the configuration of a pool: checks each new connection as `openCounted` does. */
-export const verifyExpected = ({ expected }: Server): Pick<pg.PoolConfig, 'verify'> =>
+const verifyExpected = ({ expected }: Server): Pick<pg.PoolConfig, 'verify'> =>
   expected === undefined
     ? {}
     : { verify: callbackify((client: pg.PoolClient) => checkExpected(client, expected)) };
@@ -201,7 +212,11 @@ export function createPool(node: Server, options: ConnectOptions & { readonly ma
     max: options.max,
     idleTimeoutMillis: 30_000,
     maxLifetimeSeconds: sessionSecondsMax,
+    // Otherwise the server would continue.
+    statement_timeout: options.answerWithinMs ?? false,
   });
+  // The pool outlives the measurements, so each new connection must get the timeouts of its moment.
+  Object.defineProperties(pool.options, Object.getOwnPropertyDescriptors(timeoutsOf(node, options)));
   pool.on('error', () => undefined); // an idle connection was lost: the pool opens a new one
   if (options.pipeline === true) pool.on('connect', sendTogether);
   pool.on('connect', (client) => client.on('error', () => undefined)); // lost while in use: the next statement rejects

@@ -8,6 +8,7 @@ import type * as KafkaLibrary from '@platformatic/kafka';
 import type { Admin, ClusterTopicMetadata, Connection, ConnectionOptions } from '@platformatic/kafka';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { randomPause } from '../../platform/faults/delays.process.ts';
+import { connectTimeoutMs } from '../../postgres/timeouts.ts';
 
 let loaded: Promise<typeof KafkaLibrary> | undefined;
 /**
@@ -20,7 +21,6 @@ export interface KafkaAddress {
   readonly security?: Pick<ConnectionOptions, 'tls' | 'sasl'>;
 }
 
-const connectTimeoutMs = 5_000;
 const requestTimeoutMs = 30_000;
 const keepAliveMs = 60_000;
 
@@ -42,7 +42,7 @@ export class TopicConnection {
       clientId: 'pgquorum',
       bootstrapBrokers: [...this.#address.brokers],
       ...this.#address.security,
-      connectTimeout: connectTimeoutMs,
+      connectTimeout: connectTimeoutMs(),
       requestTimeout: requestTimeoutMs,
       keepAlive: { initialDelay: keepAliveMs },
       // `Backoff` waits between attempts instead, and can be aborted.

@@ -117,7 +117,7 @@ async function readAt(
   collection: string,
   wanted: readonly Reread[],
 ): Promise<Told | null> {
-  const options = { application: 'pgquorum re-read', connectTimeoutMs: 2000, answerWithinMs: 30_000 };
+  const options = { application: 'pgquorum re-read', patience: 'brief', answerWithinMs: 30_000 } as const;
   try {
     return await withConnection(node, options, async (client) => {
       const catalog = new OriginCatalog(client);

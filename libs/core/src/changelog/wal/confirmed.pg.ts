@@ -15,7 +15,6 @@ import { pause } from '../../platform/turns.process.ts';
 /** How long the confirmation may take after a server start before it is reported as a problem. */
 const confirmedWithinMs = 10_000;
 const confirmedPollMs = 50;
-const connectTimeoutMs = 2000;
 const answerWithinMs = 10_000;
 
 type Named = Pick<ClusterNode, 'name' | 'number'>;
@@ -24,7 +23,7 @@ type Named = Pick<ClusterNode, 'name' | 'number'>;
 export async function requireConfirmed(node: ClusterNode, signal?: AbortSignal): Promise<void> {
   await withConnection(
     node.address,
-    { application: 'pgquorum identity', connectTimeoutMs, answerWithinMs },
+    { application: 'pgquorum identity', patience: 'brief', answerWithinMs },
     (client) => requireConfirmedOn(client, node, signal),
   );
 }

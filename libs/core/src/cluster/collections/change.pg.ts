@@ -111,7 +111,7 @@ export async function changing<T>(
     // When these connections close, the servers roll back all transactions that were not committed.
     await using sessions = new Sessions(inLockOrder(nodes), {
       application: `pgquorum change ${name}`,
-      connectTimeoutMs: 3000,
+      patience: 'brief',
     });
     await using store = new TopologyStore(nodes);
     try {

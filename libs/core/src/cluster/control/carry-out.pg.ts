@@ -14,9 +14,9 @@ import { storeTopology } from './tables.pg.ts';
 
 export const carryingOut = {
   application: 'pgquorum topology',
-  connectTimeoutMs: 2000,
+  patience: 'brief',
   answerWithinMs: 60_000,
-};
+} as const;
 
 /** New writers wait behind a change that waits for running ones. */
 const begin = `begin; set local lock_timeout = '2s'`;

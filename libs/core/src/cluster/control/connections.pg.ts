@@ -11,11 +11,11 @@ import type { TopologyNode } from './topology.ts';
 
 const options = {
   application: 'pgquorum control',
-  connectTimeoutMs: 2000,
+  patience: 'brief',
   answerWithinMs: 5000,
   pipeline: true,
   byKey: true,
-};
+} as const;
 
 export class ControlConnections implements AsyncDisposable {
   readonly #listed: readonly NodeAddress[];

@@ -28,7 +28,7 @@ export interface WitnessOptions {
   readonly by?: string;
 }
 
-const connection = { application: 'pgquorum witness', connectTimeoutMs: 2000, answerWithinMs: 30_000 };
+const connection = { application: 'pgquorum witness', patience: 'brief', answerWithinMs: 30_000 } as const;
 /** Replicators notice within this time that a witness was removed. */
 const servedAfterwardsMs = 5000;
 

@@ -12,7 +12,7 @@ import { readIdentity } from '../topology/survey.pg.ts';
 import { type Database, type DnsRecord, namedNodes, placeOf, type Unusable } from './named-nodes.ts';
 import { findRecords } from './records.os.ts';
 
-const connection = { application: 'pgquorum discovery', connectTimeoutMs: 5000, answerWithinMs: 10_000 };
+const connection = { application: 'pgquorum discovery', answerWithinMs: 10_000 };
 
 /** All records have the same name of the database, so it is enough to tell the servers apart. */
 const serverSql = `select pg_is_in_recovery() as "isStandby",

@@ -17,7 +17,11 @@ import { readLockHolders } from './lock-holders.pg.ts';
 import { explainLock } from './lock-holders.ts';
 import { FirstSeen, type Finding, type Health } from './problem.ts';
 
-const witnessConnection = { application: 'pgquorum health', connectTimeoutMs: 2000, answerWithinMs: 2000 };
+const witnessConnection = {
+  application: 'pgquorum health',
+  patience: 'brief',
+  answerWithinMs: 2000,
+} as const;
 /** A node that fails with one of these SQLSTATEs answers, but lacks tables or columns that this process expects. */
 const otherSchema = /\(42(P01|703|883)\)/;
 

@@ -43,7 +43,7 @@ export async function goneSessions(links: Links, own: string): Promise<SessionSt
       return free;
     },
     {
-      withinMs: answeredWithinMs,
+      withinMs: links.timeoutMs(answeredWithinMs),
       isEnough: (free) =>
         links.isMajority((name) => free.has(name)) &&
         sessionsIn(free).every(({ id }) => isGone(free, id) || !mayBeGone(free, id)),
@@ -53,7 +53,7 @@ export async function goneSessions(links: Links, own: string): Promise<SessionSt
   const suspects = sessionsIn(seized).filter(({ id }) => isGone(seized, id));
   if (suspects.length === 0) return [];
   const confirmed = await links.ask(async (_, name) => (seized.has(name) ? kept.get(name)! : []), {
-    withinMs: answeredWithinMs,
+    withinMs: links.timeoutMs(answeredWithinMs),
     isEnough: (free) => suspects.every(({ id }) => isGone(free, id)),
   });
   return suspects.filter(({ id }) => isGone(confirmed, id));

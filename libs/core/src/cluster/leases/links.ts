@@ -66,6 +66,11 @@ export class Links {
     return [...reports.values()].some(({ index }) => index >= this.#topology.changed);
   }
 
+  /** How long to wait for nodes that need `workMs` to answer. */
+  timeoutMs(workMs: number): number {
+    return this.#network.timeoutMs(workMs);
+  }
+
   /** How many of the nodes fulfil this. */
   count(isMeant: (name: string) => boolean): number {
     return this.nodes.filter(({ name }) => isMeant(name)).length;

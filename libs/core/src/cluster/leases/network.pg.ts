@@ -5,7 +5,7 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { closeClient, connect, describeOther } from '../../postgres/connect.pg.ts';
+import { closeClient, connect, describeOther, type Server } from '../../postgres/connect.pg.ts';
 import { runPrepared } from '../../postgres/prepared.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
@@ -15,14 +15,15 @@ import { hasOwnProcess, poolerAt } from '../preflight/preflight.pg.ts';
 import type { LeaseLink, LeaseNetwork, LeaseNode, LeaseTimers, Question, Report } from './port.ts';
 import type { LeaseCommand, SessionState } from './state.ts';
 import { leaseJsonSql, sessionJsonSql } from './tables.pg.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 
 const connection = {
   application: 'pgquorum leases',
-  connectTimeoutMs: 2000,
+  patience: 'brief',
   answerWithinMs: 5000,
   pipeline: true,
   byKey: true,
-};
+} as const;
 
 const timers: LeaseTimers = {
   now: () => performance.now(),
@@ -47,6 +48,8 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   /** The addresses of nodes and witnesses that only the topology has. Their passwords are sealed. */
   #urls = { index: 0, byName: new Map<string, string>() };
 
+  readonly #opened = new Map<string, Server>();
+
   /**
    * Any node of the cluster is enough. A process that follows the nodes gives a function, because all may be replaced.
    */
@@ -60,6 +63,14 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
     return [...new Set([...this.#nodes().map(({ name }) => name), ...this.#urls.byName.keys()])];
   }
 
+  timeoutMs(workMs: number): number {
+    const listed = this.#nodes();
+    const times = this.seeds.map((name) =>
+      sessionTimeoutMs(listed.find((node) => node.name === name) ?? this.#opened.get(name), workMs),
+    );
+    return Math.max(workMs, ...times);
+  }
+
   newSession(): string {
     return String(randomBytes(8).readBigInt64BE());
   }
@@ -70,6 +81,7 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
     if (listed === undefined && sealed === undefined) throw new PgquorumError('node_removed', `node ${name}`);
     // These connections do not count towards the limit of a gateway: a lease must not wait for other work.
     const server = { name, url: listed?.url ?? openAddress(sealed!, [...this.#first, ...this.#nodes()]) };
+    this.#opened.set(name, server);
     const client = await connect(server, connection).catch(async (cause: Error) => {
       // A pooler refuses the settings with which the connection begins.
       if (sqlStateOf(cause.cause) === protocolViolation) await refusePooler(server);

@@ -69,6 +69,8 @@ export interface LeaseNetwork {
   /** The names of some nodes. They know the others. */
   readonly seeds: readonly string[];
   open(name: string, onLost: () => void): Promise<LeaseLink>;
+  /** How long to wait for nodes that need `workMs` to answer. It adds the way to them, and the time to open links. */
+  timeoutMs(workMs: number): number;
   /** A new random id for a session. */
   newSession(): string;
   readonly timers: LeaseTimers;

@@ -34,7 +34,7 @@ export async function readMajority(
   question: Question,
 ): Promise<Map<string, Report>> {
   const isEnough = isEnoughOf(links);
-  const untilMs = timers.now() + answeredWithinMs;
+  const untilMs = timers.now() + links.timeoutMs(answeredWithinMs);
   for (;;) {
     const reports = await links.read(question, { withinMs: untilMs - timers.now(), isEnough });
     if (isEnough(reports)) return reports;

@@ -18,7 +18,6 @@ type Answer =
 async function answerOf({ name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<Answer> {
   const options = {
     application: 'pgquorum membership',
-    connectTimeoutMs: reachWithinMs,
     answerWithinMs: reachWithinMs,
   };
   try {

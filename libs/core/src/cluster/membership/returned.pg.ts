@@ -20,7 +20,7 @@ import { closeNode } from './close.pg.ts';
 import { isLost, isRemovedNumber, type MemberRow } from './members.ts';
 import { openAddress } from './sealed-address.ts';
 
-const connection = { application: 'pgquorum membership', connectTimeoutMs: 2000, answerWithinMs: 10_000 };
+const connection = { application: 'pgquorum membership', patience: 'brief', answerWithinMs: 10_000 } as const;
 const problem =
   'this node was removed from the cluster or declared lost, and the other nodes no longer replicate with it';
 

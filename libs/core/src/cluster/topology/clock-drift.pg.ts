@@ -85,7 +85,7 @@ class ServedNode {
     try {
       this.#client ??= await connect(this.#node.address, {
         application: 'pgquorum clocks',
-        connectTimeoutMs: answerWithinMs,
+        patience: 'brief',
         answerWithinMs,
       });
       await this.#client.query({

@@ -47,6 +47,7 @@ import {
   updateSchema,
   type Look,
 } from './survey.pg.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 
 export interface FoundOptions extends SurveyOptions {
   readonly signal?: AbortSignal;
@@ -70,7 +71,10 @@ export async function foundCluster(options: FoundOptions): Promise<ClusterNode[]
 
 const answerWithinMs = 10_000;
 /** Without this, the server would keep the lock for hours after the machine of the process has died. */
-const keepAlive = { text: keepAliveSql, query_timeout: answerWithinMs };
+const keepAlive = (node: NodeAddress) => ({
+  text: keepAliveSql,
+  query_timeout: answerTimeoutMs(node, answerWithinMs),
+});
 
 type Open = Session<NodeAddress>;
 
@@ -82,7 +86,7 @@ export async function withMembershipLocks<T>(
   // Closing the connections releases the locks.
   await using sessions = new Sessions(nodes, { application: 'pgquorum founding' });
   const open = await sessions.onAll();
-  for (const { client } of open) await client.query(keepAlive);
+  for (const { node, client } of open) await client.query(keepAlive(node));
   await answered(open, async () => {
     for (const { client } of inLockOrder(open))
       await client.query(`select pg_advisory_lock(${locks.membership})`);

@@ -62,7 +62,6 @@ interface PeerFacts extends PeerIdentity {
 }
 
 const answerWithinMs = 10_000;
-const connectTimeoutMs = 2000;
 /**
  * For statements on the node itself. No peer reads from the node until it is confirmed, so a dead connection must not
  * delay the confirmation.
@@ -74,7 +73,7 @@ const ownAnswerWithinMs = 5000;
  */
 const renumberedWithinMs = 60_000;
 const application = 'pgquorum identity';
-const peerConnection = { application, connectTimeoutMs, answerWithinMs };
+const peerConnection = { application, patience: 'brief', answerWithinMs } as const;
 const readOnly = '25006';
 const forgetEveryMs = 10_000;
 /** The pause after the connection to the node or to a peer was lost. */
@@ -268,7 +267,7 @@ class IdentityWatch {
   }
 
   #patiently<T>(work: (client: pg.Client) => Promise<T>): Promise<T> {
-    const options = { application, connectTimeoutMs, answerWithinMs: renumberedWithinMs };
+    const options = { application, patience: 'brief', answerWithinMs: renumberedWithinMs } as const;
     return withConnection(this.#options.node.address, options, work);
   }
 
@@ -379,7 +378,7 @@ class IdentityWatch {
     if (this.#own !== null) return this.#own;
     const client = await connect(this.#options.node.address, {
       application,
-      connectTimeoutMs,
+      patience: 'brief',
       answerWithinMs: ownAnswerWithinMs,
     });
     const lost = new AbortController();

@@ -3,26 +3,18 @@
  * connection or a probe fails, and again after probes succeed (breaker.ts). While it is down, only probes ask it.
  * Probes use their own connections, so that a busy pool does not look like a dead node.
  */
-import pg from 'pg';
+import type pg from 'pg';
 import type { ChangedTable } from '../attach/changed-table.ts';
 import { sentTypes, typeSql, type SentType } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { toCommonMoment } from '../../platform/common-moment.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import {
-  clientConfig,
-  connectionProblem,
-  createPool,
-  verifyExpected,
-  withConnection,
-  type Server,
-} from '../../postgres/connect.pg.ts';
+import { connectionProblem, createPool, type Server } from '../../postgres/connect.pg.ts';
 import { ConnectionBudget, missUs } from '../../postgres/connection-budget.pg.ts';
 import { statusConnections } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
-import { flushSql } from '../../postgres/flush.pg.ts';
-import { destroySocket, withSession, type SessionOptions } from '../../postgres/session.pg.ts';
+import { withSession, type SessionOptions } from '../../postgres/session.pg.ts';
 import { isConnectionError, isStalePlan, sqlStateOf } from '../../postgres/sqlstate.ts';
 import type { NodeNumber } from '../../model/versioning/version.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
@@ -30,11 +22,11 @@ import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { probe, type ProbeAnswer } from './probe.pg.ts';
 import { StalledCommits } from './stalled-commits.process.ts';
+import { answerTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
 
 const probeUpMs = 1000;
 const probeDownMs = 200;
 const probeTimeoutMs = 2000;
-const connectTimeoutMs = 2000;
 /**
  * How long a request waits for a probe if the node counts as down. A server that was restarted answers or refuses
  * within this time.
@@ -111,7 +103,7 @@ export class Node {
   readonly connections: ConnectionBudget;
   /** A few connections for probes and status only, so that these never wait for other work. */
   readonly statusPool: pg.Pool;
-  readonly commits = new StalledCommits((end) => this.#commitAlone(end));
+  readonly commits: StalledCommits;
   readonly #inflight = new Set<() => void>();
   readonly #breaker = new Breaker();
   #asking: Promise<void> | null = null;
@@ -146,21 +138,17 @@ export class Node {
       max: poolMax,
       pipeline: true,
       byKey: true,
-      connectTimeoutMs,
+      patience: 'brief',
     });
     this.connections = new ConnectionBudget({ pool: this.pool, othersMax });
     this.address = othersMax === 0 ? node.address : { ...node.address, places: this.connections };
-    this.statusPool = new pg.Pool({
-      ...clientConfig(node.address, { application: `${application} status`, connectTimeoutMs }),
-      ...verifyExpected(node.address),
+    this.statusPool = createPool(node.address, {
+      application: `${application} status`,
       max: statusConnections,
-      query_timeout: probeTimeoutMs,
-      statement_timeout: probeTimeoutMs, // otherwise the server would continue
-      idleTimeoutMillis: 30_000,
+      patience: 'brief',
+      answerWithinMs: probeTimeoutMs,
     });
-    // If a connection is lost while it is in use, its current or next query fails. So this event needs no handling.
-    this.statusPool.on('connect', (client) => client.on('error', () => undefined));
-    this.statusPool.on('error', () => undefined); // an idle connection was lost; the pool opens a new one
+    this.commits = new StalledCommits(this.address);
     this.pool.on('connect', missUs);
     this.#schedule();
   }
@@ -204,7 +192,8 @@ export class Node {
    */
   get isInDoubt(): boolean {
     const { state } = this.#breaker;
-    if (state === 'open') return performance.now() - this.#lostAtMs < momentMs;
+    if (state === 'open')
+      return performance.now() - this.#lostAtMs < sessionTimeoutMs(this.address, momentMs);
     return state !== 'closed';
   }
 
@@ -225,6 +214,10 @@ export class Node {
   /** How long the current probe has been waiting for its answer. */
   get silentMs(): number {
     return this.#asking === null ? 0 : performance.now() - this.#askedAtMs;
+  }
+
+  get #isSilent(): boolean {
+    return this.silentMs > answerTimeoutMs(this.address, silentMsMin);
   }
 
   /**
@@ -257,7 +250,7 @@ export class Node {
       pool: this.pool,
       deadline,
       onLost: (cut: () => void) => this.whenLost(cut),
-      isSilent: () => this.silentMs > silentMsMin,
+      isSilent: () => this.#isSilent,
       onCut: () => this.connections.cutOff(),
       bytesMax,
     };
@@ -284,7 +277,7 @@ export class Node {
    * then another node can do it.
    */
   allBusy(): PgquorumError {
-    return this.silentMs > silentMsMin
+    return this.#isSilent
       ? new PgquorumError('node_unreachable', `node ${this.name} no longer answers`)
       : new PgquorumError('overloaded', `all connections to node ${this.name} are busy`);
   }
@@ -303,15 +296,6 @@ export class Node {
       },
     );
     return (await this.#typeOids)[type];
-  }
-
-  /** Uses a separate connection, because `statement_timeout` does not end a commit. */
-  #commitAlone(end: AbortSignal): Promise<unknown> {
-    return withConnection(this.address, { application: 'pgquorum gateway commits' }, (client) => {
-      end.throwIfAborted();
-      end.addEventListener('abort', () => destroySocket(client), { once: true });
-      return client.query(flushSql);
-    });
   }
 
   /** After a lost connection, a probe decides at once whether the node or only the connection failed. */
@@ -374,9 +358,8 @@ export class Node {
   }
 
   async #probe(): Promise<void> {
-    const beganMs = performance.now();
     try {
-      const answer = await probe(this.statusPool);
+      const { answer, askedAtMs: beganMs } = await probe(this.statusPool);
       this.#joining = answer.joining;
       this.#leaving = answer.leaving;
       this.#changed = answer.changed;

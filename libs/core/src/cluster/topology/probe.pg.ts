@@ -59,9 +59,19 @@ const probeSql = `select n.joining_since is not null as joining,
          where s.log <> 'capture' group by g.origin) p)) as followed
   from pgquorum.node n`;
 
-/** Rejects if a new, empty database has replaced the one of the node. */
-export async function probe(pool: pg.Pool): Promise<ProbeAnswer> {
-  const { rows } = await pool.query<ProbeAnswer>({ name: 'probe', text: probeSql });
-  if (rows[0] === undefined) throw new PgquorumError('node_unreachable', 'its database is new');
-  return rows[0];
+/**
+ * Rejects if a new, empty database has replaced the one of the node. `askedAtMs` is after the connection was opened,
+ * which takes many round trips and does not make the node slow.
+ */
+export async function probe(pool: pg.Pool): Promise<{ answer: ProbeAnswer; askedAtMs: number }> {
+  const client = await pool.connect();
+  let answer: ProbeAnswer | undefined;
+  try {
+    const askedAtMs = performance.now();
+    [answer] = (await client.query<ProbeAnswer>({ name: 'probe', text: probeSql })).rows;
+    if (answer === undefined) throw new PgquorumError('node_unreachable', 'its database is new');
+    return { answer, askedAtMs };
+  } finally {
+    client.release(answer === undefined);
+  }
 }

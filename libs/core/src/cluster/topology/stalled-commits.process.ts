@@ -4,28 +4,24 @@
  * over. After one commit has taken long, this class sends a test commit. If that takes long too, it is repeated until
  * it is fast again. The first commit alone proves nothing: it may have been sent together with slow statements.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
+import type pg from 'pg';
+import { pause } from '../../platform/turns.process.ts';
+import { withConnection, type Server } from '../../postgres/connect.pg.ts';
+import { flushSql } from '../../postgres/flush.pg.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 
-/**
- * A test commit counts as fast only below this time. The one that waited until the problem was over proves nothing; the
- * next one does.
- */
+/** A commit is slow if the server takes longer than this. */
 const quickMs = 750;
-const suspectedAfterMs = 750;
 const tryEveryMs = 500;
 
 export class StalledCommits {
-  readonly #commit: (end: AbortSignal) => Promise<unknown>;
+  readonly #server: Server;
   readonly #end = new AbortController();
   #isStalled = false;
   #isTesting = false;
 
-  /**
-   * `commit` must commit something, and must wait as long as the server takes. If it gave up earlier, the commit would
-   * still hang on the server and hold its connection.
-   */
-  constructor(commit: (end: AbortSignal) => Promise<unknown>) {
-    this.#commit = commit;
+  constructor(server: Server) {
+    this.#server = server;
   }
 
   get isStalled(): boolean {
@@ -34,31 +30,45 @@ export class StalledCommits {
 
   /** Call this when a commit is sent. Call the returned function when the commit is answered. */
   sent(): () => void {
-    const timer = setTimeout(() => void this.#test(), suspectedAfterMs);
-    timer.unref();
+    return this.#whenSlow(() => void this.#test());
+  }
+
+  #whenSlow(notice: () => void): () => void {
+    const timer = setTimeout(notice, answerTimeoutMs(this.#server, quickMs)).unref();
     return () => clearTimeout(timer);
   }
 
+  /**
+   * The connection has no limit for answers. If it gave up, the commit would still hang on the server and keep its
+   * session.
+   */
   async #test(): Promise<void> {
     if (this.#isTesting) return;
     this.#isTesting = true;
-    const late = setTimeout(() => {
-      this.#isStalled = true;
-    }, quickMs).unref();
-    while (!this.#end.signal.aborted && !(await this.#isQuick()))
-      await sleep(tryEveryMs, undefined, { ref: false });
-    clearTimeout(late);
-    this.#isStalled = false;
+    const { signal } = this.#end;
+    const connection = { application: 'pgquorum gateway commits', signal };
+    do {
+      try {
+        await withConnection(this.#server, connection, (client) => this.#untilQuick(client));
+        this.#isStalled = false;
+      } catch {
+        await pause(tryEveryMs, signal); // the breaker handles nodes that cannot be reached
+      }
+    } while (this.#isStalled && !signal.aborted);
     this.#isTesting = false;
   }
 
-  async #isQuick(): Promise<boolean> {
-    const beganMs = performance.now();
-    try {
-      await this.#commit(this.#end.signal);
-      return performance.now() - beganMs < quickMs;
-    } catch {
-      return false; // the breaker handles nodes that cannot be reached
+  /** Times only the commits. The one that waited until the problem was over proves nothing; the next one does. */
+  async #untilQuick(client: pg.Client): Promise<void> {
+    for (;;) {
+      let isQuick = true;
+      const answered = this.#whenSlow(() => {
+        isQuick = false;
+        this.#isStalled = true;
+      });
+      await client.query(flushSql).finally(answered);
+      if (isQuick) return;
+      await pause(tryEveryMs, this.#end.signal);
     }
   }
 

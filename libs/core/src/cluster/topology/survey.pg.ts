@@ -51,7 +51,7 @@ export interface Survey {
   readonly looks: readonly Look[];
 }
 
-const connection = { application: 'pgquorum opening', connectTimeoutMs: 2000 };
+const connection = { application: 'pgquorum opening', patience: 'brief' } as const;
 
 export async function survey(options: SurveyOptions): Promise<Survey> {
   const found = new Map<string, Look>();

@@ -9,6 +9,7 @@ import { isNodeFailure, onFirst, type Node } from '../../cluster/topology/node.p
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
 import { checkJobId, jobView, mergePages, type Job, type JobQuery, type JobView } from '../../jobs/job.ts';
 import { cancelJob, listJobs, readJob, startJob, type JobRequest } from '../../jobs/job-store.pg.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 
 const startWithinMs = 10_000;
 const answerWithinMs = 3000;
@@ -93,12 +94,15 @@ export class JobBoard {
     throw new PgquorumError('job_not_found', `job ${id}`);
   }
 
-  /** Asks all nodes at once. A node that does not answer delays the result by `answerWithinMs` at most. */
+  /** Asks all nodes at once. A node that does not answer delays the result only briefly. */
   async #ask<T>(nodes: readonly Node[], ask: (client: pg.PoolClient) => Promise<T>): Promise<Asked<T>[]> {
     return Promise.all(
       nodes.map(async (node) => {
         try {
-          return { node, answer: await node.run(deadlineIn(answerWithinMs), ask) };
+          return {
+            node,
+            answer: await node.run(deadlineIn(sessionTimeoutMs(node.address, answerWithinMs)), ask),
+          };
         } catch (failure) {
           const silent = isPgquorumError(failure) && failure.code === 'timeout';
           if (!silent && !isNodeFailure(failure)) throw failure;

@@ -9,6 +9,7 @@ import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
 import type { NodeNumber } from '../../model/versioning/version.ts';
 import type { CommittedWrite, LevelContext } from './quorum-replicator.pg.ts';
 import { isNameable, type Token, type TokenPosition } from './token.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 
 /** The writes are valid without a token, so the caller does not wait long for one. */
 const positionTimeoutMs = 2000;
@@ -47,11 +48,11 @@ export async function positionsOf(
   nodes: readonly (Node | undefined)[],
   deadline: Deadline,
 ): Promise<TokenPosition[] | null> {
-  const patience = deadlineIn(Math.min(positionTimeoutMs, remainingMs(deadline)), deadline.signal);
   const found = await Promise.all(
     nodes.map(async (node) => {
       if (node?.isUp !== true) return null;
-      return positionOf(node, patience).catch(() => null); // no token then
+      const withinMs = Math.min(sessionTimeoutMs(node.address, positionTimeoutMs), remainingMs(deadline));
+      return positionOf(node, deadlineIn(withinMs, deadline.signal)).catch(() => null); // no token then
     }),
   );
   return found.every((one) => one !== null) ? found : null;

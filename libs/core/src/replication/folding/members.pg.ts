@@ -68,7 +68,7 @@ export class Members {
         throw new PgquorumError('not_ready', `this process does not know a node for member ${number}`);
       return node;
     });
-    const connection = { application: 'pgquorum folding', connectTimeoutMs: 2000, answerWithinMs };
+    const connection = { application: 'pgquorum folding', patience: 'brief', answerWithinMs } as const;
     const members = new Members(new Sessions(named, connection), numbers);
     try {
       members.#open = await members.#sessions.onAll();

@@ -49,7 +49,7 @@ export class FedCheck {
     try {
       this.#client ??= await connect(this.#origin.address, {
         application: 'pgquorum resync',
-        connectTimeoutMs: 2000,
+        patience: 'brief',
         answerWithinMs: 5000,
       });
       const { rows } = await this.#client.query<{ generation: string; remade: boolean }>(
