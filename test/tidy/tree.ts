@@ -23,11 +23,11 @@ export function projectFiles(root: string): ProjectFile[] {
   const walk = (folder: string): void => {
     for (const entry of readdirSync(folder, { withFileTypes: true })) {
       const path = join(folder, entry.name);
-      if (entry.isDirectory()) {
-        if (!elsewhere.has(entry.name)) walk(path);
-      } else if (entry.isFile() && texts.test(path)) {
+      // In a linked worktree, .git is a file.
+      if (elsewhere.has(entry.name)) continue;
+      if (entry.isDirectory()) walk(path);
+      else if (entry.isFile() && texts.test(path))
         files.push({ path: relative(root, path), text: readFileSync(path, 'utf8') });
-      }
     }
   };
   walk(root);
