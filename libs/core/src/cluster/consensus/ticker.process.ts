@@ -60,7 +60,9 @@ export class Ticker {
     const silentMs = performance.now() - this.#leaderHeardMs;
     const isCalm = isLeader || silentMs + heartbeatIntervalMs < electionTimeoutMinMs;
     const nextTickMs = this.#givenMs + tickMs(this.#settings) - performance.now();
-    this.#wakeIn(isCalm ? toCommonMoment(heartbeatIntervalMs, Date.now()) : Math.ceil(nextTickMs));
+    this.#wakeIn(
+      isCalm ? toCommonMoment(heartbeatIntervalMs, Date.now()) : Math.max(0, Math.ceil(nextTickMs)),
+    );
   }
 
   /** At most those of one heartbeat: a process that was frozen has not listened, so nobody was silent. */
