@@ -10,6 +10,7 @@ import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { delayedSocketsOf } from '../platform/faults/delays.process.ts';
 import type { ExpectedNode } from './cluster-node.ts';
 import { sendTogether } from './together.pg.ts';
+import { SerialClient } from './serial-client.pg.ts';
 import { destroySocket } from './session.pg.ts';
 import { isConnectionError, sqlStateOf } from './sqlstate.ts';
 import { answerTimeoutMs, connectTimeoutMs, measureRoundTrip, type ConnectPatience } from './timeouts.ts';
@@ -154,7 +155,7 @@ export function connectionProblem(cause: unknown): string {
  * `node_unreachable` with the reason: the server may also have answered and refused the connection.
  */
 export async function connect(node: Server, options: ConnectOptions): Promise<pg.Client> {
-  const client = new pg.Client(clientConfig(node, options));
+  const client = new (options.pipeline === true ? pg.Client : SerialClient)(clientConfig(node, options));
   client.on('error', () => undefined); // the next query rejects
   try {
     await openCounted(node, client);

@@ -42,8 +42,6 @@ export class LockSession {
   /** How many callers hold a lock here, or are about to take one. */
   #users = 1;
   #closing: Promise<void> | null = null;
-  /** Settled when no statement is running. */
-  #asked: Promise<unknown> = Promise.resolve();
 
   /** The connection must not be used for anything else from now on. */
   constructor(client: pg.Client, onClosed: () => void = () => undefined) {
@@ -97,14 +95,7 @@ export class LockSession {
     return (this.#client as unknown as { processID: number }).processID;
   }
 
-  /** Runs one statement after the other, because the loops that share the session do not coordinate. */
-  query<R extends pg.QueryResultRow>(text: string, values: unknown[] = []): Promise<pg.QueryResult<R>> {
-    const answer = this.#asked.then(() => this.#ask<R>(text, values));
-    this.#asked = answer.catch(() => undefined); // the caller gets the error
-    return answer;
-  }
-
-  async #ask<R extends pg.QueryResultRow>(text: string, values: unknown[]): Promise<pg.QueryResult<R>> {
+  async query<R extends pg.QueryResultRow>(text: string, values: unknown[] = []): Promise<pg.QueryResult<R>> {
     try {
       return await this.#client.query<R>(text, values);
     } catch (cause) {
@@ -143,6 +134,10 @@ export class LockSession {
       const { rows } = await this.query<{ held: boolean }>('select pg_try_advisory_lock($1) as held', [key]);
       held = rows[0]!.held;
       return held;
+    } catch (cause) {
+      // A statement that is cancelled may have taken the lock already.
+      this.#lose(cause);
+      throw cause;
     } finally {
       if (!held) this.#held.delete(key);
     }
@@ -162,7 +157,8 @@ export class LockSession {
     this.#users -= 1;
     if (this.#users === 0) return this.#close();
     if (key === undefined) return;
-    await this.query('select pg_advisory_unlock($1)', [key]).catch(() => undefined); // a lost connection has no locks
+    // If this fails, only the end of the session releases the lock. Otherwise no other process could ever get it.
+    await this.query('select pg_advisory_unlock($1)', [key]).catch((cause: unknown) => this.#lose(cause));
     this.#held.delete(key);
   }
 
