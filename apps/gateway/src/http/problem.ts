@@ -5,7 +5,7 @@
 import type { FastifyError, FastifyReply, FastifyRequest } from 'fastify';
 import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
-import { requestError } from '#core/postgres/request-error.ts';
+import { requestError, troubleError } from '#core/postgres/request-error.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { retryAfterMsOf } from '../access/limits.ts';
 
@@ -47,7 +47,7 @@ const byFastifyCode: Readonly<Record<string, [ErrorCode, string]>> = {
 
 /** Translates errors of the framework and the driver. */
 export function toPgquorumError(error: unknown): PgquorumError {
-  const known = requestError(error);
+  const known = troubleError(error) ?? requestError(error);
   if (isPgquorumError(known)) return known;
   const { code, statusCode, status } = error as Partial<FastifyError> & { status?: number };
   const fastify = typeof code === 'string' ? byFastifyCode[code] : undefined;

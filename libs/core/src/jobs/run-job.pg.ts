@@ -12,6 +12,7 @@ import { TimeLeft } from '../platform/time-left.ts';
 import { every } from '../platform/turns.process.ts';
 import { withConnection } from '../postgres/connect.pg.ts';
 import { locks } from '../postgres/locks.ts';
+import { troubleError } from '../postgres/request-error.ts';
 import { classifySqlState, isConnectionError, sqlStateOf } from '../postgres/sqlstate.ts';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
 import { retryPauseMs, type JobError, type JobHandle, type JobWork } from './job.ts';
@@ -292,7 +293,8 @@ class JobRun {
  * texts contain values.
  */
 function errorOf(failure: unknown): JobError {
-  if (isPgquorumError(failure)) return { code: failure.code, detail: failure.detail };
+  const known = troubleError(failure) ?? failure;
+  if (isPgquorumError(known)) return { code: known.code, detail: known.detail };
   if (isConnectionError(failure))
     return { code: 'node_unreachable', detail: 'a connection to a node was lost' };
   const sqlstate = sqlStateOf(failure);

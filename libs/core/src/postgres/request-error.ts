@@ -36,6 +36,40 @@ const raised: Readonly<Record<string, readonly [code: ErrorCode, detail: string]
   PQ011: ['model_outdated', 'the vector has an embedding of a later model'],
 };
 
+const keptChanging = ['overloaded', 'other transactions changed the rows during every attempt'] as const;
+const waitedInVain: typeof raised = {
+  '57014': ['timeout', 'the database did not finish the statement in time'],
+  '55P03': ['timeout', 'another transaction did not release its lock in time'],
+  '40P01': keptChanging,
+  '40001': keptChanging,
+};
+
+/** What a server that answers may lack, by SQLSTATE or by its class. */
+const cannotServe: Readonly<Record<string, string>> = {
+  '25006': 'a node is read-only',
+  '53100': 'the disk of a node is full',
+  '53200': 'a node is out of memory',
+  '53300': 'a node has no free connection',
+  '3D000': 'the database of a node does not exist',
+  '28': 'a node refuses the login',
+  '53': 'a node has reached one of its limits',
+  '58': 'a node has a problem with its files',
+};
+
+/**
+ * The error for a database that is busy or in trouble, which is no fault of pgquorum and none of the caller. Null for
+ * any other error. Use it where no other node will be tried any more.
+ */
+export function troubleError(cause: unknown): PgquorumError | null {
+  const sqlstate = sqlStateOf(cause);
+  if (sqlstate === null) return null;
+  const waited = waitedInVain[sqlstate];
+  if (waited !== undefined) return new PgquorumError(...waited, { cause });
+  const lack = cannotServe[sqlstate] ?? cannotServe[sqlstate.slice(0, 2)];
+  if (lack === undefined) return null;
+  return new PgquorumError('node_cannot_serve', `${lack} (SQLSTATE ${sqlstate})`, { cause });
+}
+
 export function requestError(cause: unknown, collection?: string): unknown {
   if (isPgquorumError(cause)) return cause;
   const sqlstate = sqlStateOf(cause);
@@ -43,14 +77,8 @@ export function requestError(cause: unknown, collection?: string): unknown {
   const { message } = cause as DatabaseError;
   const make = (...[code, detail]: readonly [code: ErrorCode, detail: string]) =>
     new PgquorumError(code, detail, { cause });
+  if (Object.hasOwn(waitedInVain, sqlstate)) return make(...waitedInVain[sqlstate]!);
   switch (sqlstate) {
-    case '57014':
-      return make('timeout', 'the database did not finish the statement in time');
-    case '55P03':
-      return make('timeout', 'another transaction did not release its lock in time');
-    case '40P01':
-    case '40001':
-      return make('overloaded', 'other transactions changed the rows during every attempt');
     case '42P01':
       return collection === undefined ? cause : make('collection_not_found', `collection ${collection}`);
     case '42703':

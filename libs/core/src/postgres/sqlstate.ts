@@ -98,6 +98,13 @@ const networkCodes: ReadonlySet<string> = new Set([
   'EAI_AGAIN',
   'ENOENT',
   'ECONNABORTED',
+  'EHOSTDOWN',
+  'ENETDOWN',
+  // This process or its machine has no socket left.
+  'EMFILE',
+  'ENFILE',
+  'ENOBUFS',
+  'EADDRNOTAVAIL',
 ]);
 
 /** Messages of the driver for lost connections, which have no code. */

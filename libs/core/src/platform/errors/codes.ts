@@ -301,6 +301,14 @@ export const errorCodes = {
     'A migration failed',
     'The migration was rolled back. The detail contains the error of the statement.',
   ),
+  node_cannot_serve: entry(
+    503,
+    'UNAVAILABLE',
+    true,
+    'A node answers, but cannot do the work',
+    'GET /v1/cluster/health and the log of the server say what it lacks. Try again when that is repaired.',
+  ),
+
   node_unreachable: entry(
     503,
     'UNAVAILABLE',
