@@ -4,9 +4,9 @@
  * last run, which a new clone does not have. If a long test is missing in this list, the run only takes longer.
  */
 const longest = `
-  containers/cluster convergence mixed foreign-clients shard-membership failpoints-replication shard-removal fuzz
-  shard-filling failpoints-membership api-fuzzer shard-moves history network-faults replica-lost replica-remove
-  kafka-outage simulation kafka-identity identity replicator-standby kafka-gaps went-back-collections
+  containers/cluster starvation convergence mixed foreign-clients shard-membership failpoints-replication
+  shard-removal fuzz shard-filling failpoints-membership api-fuzzer shard-moves history network-faults replica-lost
+  replica-remove kafka-outage simulation kafka-identity identity replicator-standby kafka-gaps went-back-collections
 `
   .trim()
   .split(/\s+/);

@@ -4,7 +4,7 @@
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { appendFileSync } from 'node:fs';
-import { once } from 'node:events';
+import { on, once } from 'node:events';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.files.ts';
 
@@ -86,6 +86,16 @@ export class AppProcess {
         throw new Error(`the ${this.#app} ended before it listened; see ${this.#logFile}`);
       await Promise.race([once(this.#child, 'message'), once(this.#child, 'exit')]);
     }
+  }
+
+  /** Sends a message to the process, and returns its answer of the same kind. */
+  async ask<Answer>(kind: string): Promise<Answer> {
+    this.checkRunning();
+    const messages = on(this.#child!, 'message', { close: ['exit'] });
+    this.#child!.send({ kind });
+    for await (const [message] of messages)
+      if ((message as { kind: string }).kind === kind) return message as Answer;
+    throw new Error(`the ${this.#app} ended before it answered; see ${this.#logFile}`);
   }
 
   /** Waits until the process has ended, and returns the signal that ended it. Null if it ended on its own. */
