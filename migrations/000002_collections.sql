@@ -142,6 +142,19 @@ comment on column pgquorum.verified.complete is 'Whether all nodes answered and 
 comment on column pgquorum.verified.differences is 'How many were found since the collection was made.';
 comment on column pgquorum.verified.rounds is 'The rounds by which the purge horizon of the shard rises.';
 
+create table pgquorum.difference (
+  collection text collate "C" not null,
+  shard integer not null,
+  in_rows boolean not null,
+  keys bigint not null,
+  since timestamptz not null default clock_timestamp(),
+  constraint difference_pkey primary key (collection, shard, in_rows),
+  constraint difference_collection foreign key (collection) references pgquorum.collection (name) on delete cascade
+);
+comment on table pgquorum.difference is
+  'Shards in which the last verification has left keys that differ between the nodes. Health reports them.';
+comment on column pgquorum.difference.in_rows is 'Only a deep verification sees these differences.';
+
 create table pgquorum.horizon (
   collection text collate "C" not null,
   shard integer not null,

@@ -2677,6 +2677,30 @@ ALTER TABLE pgquorum.dead_letter ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTIT
 );
 
 --
+-- Name: difference; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.difference (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    shard integer NOT NULL,
+    in_rows boolean NOT NULL,
+    keys bigint NOT NULL,
+    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+);
+
+--
+-- Name: TABLE difference; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.difference IS 'Shards in which the last verification has left keys that differ between the nodes. Health reports them.';
+
+--
+-- Name: COLUMN difference.in_rows; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.difference.in_rows IS 'Only a deep verification sees these differences.';
+
+--
 -- Name: dot; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -4128,6 +4152,13 @@ ALTER TABLE ONLY pgquorum.dead_letter
     ADD CONSTRAINT dead_letter_pkey PRIMARY KEY (id);
 
 --
+-- Name: difference difference_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.difference
+    ADD CONSTRAINT difference_pkey PRIMARY KEY (collection, shard, in_rows);
+
+--
 -- Name: event_forgotten event_forgotten_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -4605,6 +4636,13 @@ ALTER TABLE pgquorum.pause ENABLE ALWAYS TRIGGER pause_explained;
 --
 
 CREATE TRIGGER throttle_set AFTER INSERT OR UPDATE ON pgquorum.topology_part FOR EACH ROW WHEN (((new.kind = 'settings'::text) AND (new.name = 'throttle'::text))) EXECUTE FUNCTION pgquorum.throttle_event();
+
+--
+-- Name: difference difference_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.difference
+    ADD CONSTRAINT difference_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
 
 --
 -- Name: index_check index_check_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

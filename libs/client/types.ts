@@ -1037,6 +1037,7 @@ export interface HealthProblem {
     | 'changes_parked'
     | 'wal_over_budget'
     | 'dead_letters'
+    | 'nodes_differ'
     | 'collection_paused'
     | 'collection_behind'
     | 'shards_without_writer'

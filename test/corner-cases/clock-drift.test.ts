@@ -12,6 +12,7 @@ import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import type { Health } from '#core/cluster/health/problem.ts';
+import { followAdvice } from '../integration/health-fixture.ts';
 
 const found = findFakeClock();
 const missing = 'missing' in found ? found.missing : undefined;
@@ -213,7 +214,11 @@ interface NodeItem {
   });
 
   test('a clock that is set right again is no problem any more', async () => {
-    clock.set(0);
+    clock.set(hour);
+    await followAdvice(gateway, { code: 'clock_drift', node: 'n3' }, ({ says }) => {
+      says(/synchronize the clock of its server/);
+      clock.set(0);
+    });
     await offsetIs(0);
     // Until the next heartbeat, the last one seems to be a day old.
     await eventually('all are alive', async () =>

@@ -10,6 +10,8 @@ import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import type { Health } from '#core/cluster/health/problem.ts';
+import { followAdvice } from '../integration/health-fixture.ts';
+import { metricIn } from '../integration/metric-lines.ts';
 
 let fresh: Awaited<ReturnType<typeof freshNodes>>;
 let gateway: TestGateway;
@@ -225,11 +227,9 @@ test('health names rows that a loader has written with the triggers off, and one
   );
   const problem = /on node n1, rows were written while the triggers of its table were disabled/;
   await healthSays(problem);
-  const verify = await gateway.send('POST', '/v1/verify', {
-    body: { collection: 'loads', repair: 'prefer:n1' },
-  });
-  await jobDone((verify.body as { job: { id: string } }).job.id);
-  await eventually('health is silent about it', async () => !problem.test(await health()));
+  const metrics = (await gateway.send('GET', '/metrics')).body as string;
+  expect(metricIn(metrics, 'pgquorum_problems', { code: 'rows_unversioned' })).toBe(1);
+  await followAdvice(gateway, { code: 'rows_unversioned', collection: 'loads' }, ({ call }) => call());
   const loaded = [
     [1, 'new'],
     [3, 'old'],
@@ -242,6 +242,7 @@ test('health names rows that a loader has written with the triggers off, and one
   await healthSays(
     /on node n2, public\.more inherits from the table of the collection, .* are not replicated/,
   );
-  await gateway.sql(1, 'alter table more no inherit loads');
-  await eventually('health is silent about it', async () => !/inherits/.test(await health()));
+  await followAdvice(gateway, { code: 'table_inherited', node: 'n2' }, ({ says }) =>
+    gateway.sql(1, says(/alter table .*/)),
+  );
 });

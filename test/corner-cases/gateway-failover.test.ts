@@ -9,6 +9,7 @@ import { createGateway } from '../../apps/gateway/src/gateway.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { eventually } from '#testing/wait.process.ts';
+import { followAdvice } from '../integration/health-fixture.ts';
 
 const vectors = '/v1/collections/docs/vectors';
 
@@ -179,7 +180,13 @@ test('without any node nothing is written and it says so, and the gateway stays 
     healthyNodes: 0,
   });
   expect((await gateway.send('GET', '/metrics')).status).toBe(200);
-  await Promise.all(servers.nodes.map((node) => node.start()));
+  await followAdvice(gateway, { code: 'no_writable_node' }, async ({ says }) => {
+    says(/repair any one of the nodes, as its own problem says/);
+    await followAdvice(gateway, { code: 'node_unreachable', node: 'n1' }, (own) => {
+      own.says(/^start the server/);
+      return servers.nodes[0]!.start();
+    });
+  });
   await eventually('writes work again', async () => (await upsert(gateway, ['b'])).status === 200);
 });
 

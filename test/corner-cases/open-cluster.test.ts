@@ -20,6 +20,7 @@ import { confirming } from '../integration/identity/confirming.ts';
 import { settingsFor, startGateway } from '../integration/gateway-fixture.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
+import { followAdvice } from '../integration/health-fixture.ts';
 
 const logger = createLogger({ app: 'test', level: 'silent' });
 
@@ -171,7 +172,11 @@ test('a new node that can not join holds up no start, and joins when it can', as
       async () => (await cluster.query(1, 'select from docs')).length === 1,
     );
 
-    await query(joiner, 'drop table docs');
+    await followAdvice(gateway, { code: 'node_cannot_join', node: 'n3' }, ({ says, why }) => {
+      says(/remove the cause, and the node joins by itself/);
+      expect(why).toContain('docs');
+      return query(joiner, 'drop table docs');
+    });
     await eventually('it has joined', async () => {
       const answer = await gateway.send('GET', '/v1/cluster/nodes');
       const { items } = answer.body as { items: { status: string }[] };

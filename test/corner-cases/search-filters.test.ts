@@ -12,6 +12,7 @@ import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { freshGateway, settingsFor, type TestGateway } from '../integration/gateway-fixture.ts';
 import type { Health } from '#core/cluster/health/problem.ts';
+import { followAdvice } from '../integration/health-fixture.ts';
 
 const dimension = 24;
 const isLarge = process.env['PGQUORUM_TEST_LARGE'] === '1';
@@ -289,6 +290,7 @@ test('an index that misses rows is rebuilt, gives way to other work meanwhile, a
 
   // A rebuild has to wait for older transactions.
   const old = new pg.Client({ connectionString: few.nodes[0]!.url });
+  old.on('error', () => undefined); // the advice ends it
   await old.connect();
   await old.query('begin isolation level repeatable read; select 1');
   const [{ cluster }] = (await few.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node')) as [
@@ -314,7 +316,9 @@ test('an index that misses rows is rebuilt, gives way to other work meanwhile, a
     await few.sql(0, 'alter table groups add column note text');
     await eventually('it is tried again', async () => (await rebuilding()).length === 1, forNow);
     await few.sql(0, 'select pg_terminate_backend($1)', [(await rebuilding())[0]!.pid]);
-    await old.query('rollback');
+    await followAdvice(few, { code: 'index_broken', node: 'n1', cause: 'lock' }, ({ says }) =>
+      few.sql(0, says(/select pg_terminate_backend\(\d+\)/)),
+    );
     const events = () => few.sql<{ body: object }>(0, `select body from pgquorum.event where type = 'index'`);
     await eventually('it was rebuilt', async () => (await events()).length === 1, forNow);
     expect((await events())[0]!.body).toMatchObject({

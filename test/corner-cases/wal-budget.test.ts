@@ -8,6 +8,7 @@ import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { freshGateway, settingsFor } from '../integration/gateway-fixture.ts';
 import type { Health } from '#core/cluster/health/problem.ts';
+import { followAdvice } from '../integration/health-fixture.ts';
 
 const budget = 2_000_000;
 
@@ -68,7 +69,19 @@ test('WAL beyond the budget for a dead peer is a problem, or is released; the pe
       ),
     );
     expect(await slots()).toMatchObject([{ active: false }]);
+    await followAdvice(gateway, { code: 'wal_over_budget', node: 'n1' }, ({ says }) =>
+      gateway.sql(0, says(/select pg_drop_replication_slot\('\w+'\)/)),
+    );
   }
+  {
+    await using _both = await start('n1,n2', 'keep');
+    await eventually(
+      'the peer is resynced',
+      async () => (await gateway.sql(1, 'select from docs')).length === 4000,
+    );
+    await eventually('the replica is active', async () => (await replica())?.status === 'active');
+  }
+  await write('4001, 6000');
   await using one = await start('n1', 'release');
   await eventually('the slot is let go', async () => (await slots()).length === 0);
   await eventually('it is logged', () => one.lines.some((line) => line.msg.includes('released the WAL')));
@@ -92,7 +105,7 @@ test('WAL beyond the budget for a dead peer is a problem, or is released; the pe
   await using _two = await start('n2', 'release');
   await eventually(
     'all of it is there',
-    async () => (await gateway.sql(1, 'select from docs')).length === 3999,
+    async () => (await gateway.sql(1, 'select from docs')).length === 5999,
   );
   await eventually('the replica is active again', async () => (await replica())?.status === 'active');
   const rows = (node: number) =>

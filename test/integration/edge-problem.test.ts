@@ -1,5 +1,5 @@
 /**
- * An edge that cannot start reports the reason in the row of its source, which status and readiness show to operators.
+ * An edge that cannot start reports the reason in the row of its source, which status and health show to operators.
  */
 import { expect, test } from '@jest/globals';
 import { loadSettings } from '#core/platform/config/settings.ts';

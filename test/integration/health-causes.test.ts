@@ -1,4 +1,4 @@
-/** Health names the cause of each problem. The causes are real, on servers of this test. */
+/** Health names the cause of each problem, and its advice helps. The causes are real, on servers of this test. */
 import { execFile } from 'node:child_process';
 import { existsSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -15,9 +15,10 @@ import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { settingsFor, startGateway, type TestGateway } from './gateway-fixture.ts';
+import { freshGateway, settingsFor, startGateway, type TestGateway } from './gateway-fixture.ts';
 import { GrpcClient } from './grpc-client.ts';
-import { healthOf, untilHealthy, untilProblem } from './health-fixture.ts';
+import { followAdvice, healthOf, untilHealthy, untilProblem, type Advice } from './health-fixture.ts';
+import { metricIn } from './metric-lines.ts';
 
 const cluster = 'causes';
 const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200', PGQUORUM_LAG_READY_MAX_MS: '2000' };
@@ -56,6 +57,7 @@ async function holding(statement: string, application = 'billing') {
     connectionString: servers.nodes[1]!.superUrl,
     application_name: application,
   });
+  client.on('error', () => undefined); // the advice may be to end it
   await client.connect();
   const { rows } = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
   await client.query(`begin; ${statement}`);
@@ -63,6 +65,10 @@ async function holding(statement: string, application = 'billing') {
   const named = `session ${pid} (role postgres, application "${application}") holds a lock`;
   return { client, pid, named, [Symbol.asyncDispose]: () => client.end() };
 }
+
+const terminating = /select pg_terminate_backend\(\d+\)/;
+const endSession = ({ says }: Advice) => asSuper(says(terminating));
+const codes = async (): Promise<string[]> => (await healthOf(gateway)).problems.map(({ code }) => code);
 
 /** Undoes a change at the end of the block. */
 async function changed(change: string, undo: string): Promise<AsyncDisposable> {
@@ -114,12 +120,12 @@ test('parked changes name who has locked their row, and never a statement or a r
   using grpc = new GrpcClient(gateway.gateway.grpcPort);
   const { problems } = (await grpc.call('Cluster', 'GetHealth', {})) as unknown as Health;
   expect(problems).toContainEqual(expect.objectContaining({ ...about, cause: 'lock', since: problem.since }));
+  await followAdvice(gateway, { code: 'changes_parked', cause: 'lock' }, endSession);
 });
 
 test('if the lock in the way is only wanted, the session is named that it waits for', async () => {
   await using forgotten = await holding('select from docs', 'forgotten');
   await using migration = await holding('select', 'migration');
-  migration.client.on('error', () => undefined); // it is closed while it waits
   migration.client.query('lock table docs').catch(() => undefined);
   await eventually(
     'it waits',
@@ -135,12 +141,11 @@ test('if the lock in the way is only wanted, the session is named that it waits 
 
 test('a lagging edge names the lock that stops it', async () => {
   await using user = await holding('lock table pgquorum.progress in exclusive mode');
-  const { why } = await untilProblem(gateway, {
-    code: 'edge_lagging',
-    node: 'n2',
-    origin: 'n1',
-    cause: 'lock',
-  });
+  const { why } = await followAdvice(
+    gateway,
+    { code: 'edge_lagging', node: 'n2', origin: 'n1', cause: 'lock' },
+    endSession,
+  );
   expect(why).toContain(`${user.named} on table pgquorum.progress`);
 });
 
@@ -158,6 +163,144 @@ test('a collection that cannot be brought up to date names the lock on its table
     'select problem_since as since from pgquorum.carried_out where problem is not null',
   );
   expect(problem.since).toBe(noted!.since.toISOString());
+  await followAdvice(gateway, { code: 'collection_behind', cause: 'lock' }, endSession);
+});
+
+test('an edge that cannot apply its first change names the lock in its way', async () => {
+  await using fresh = await freshGateway({ count: 2, env });
+  const [own] = await fresh.sql<{ cluster: string }>(0, 'select cluster from pgquorum.node');
+  const user = new pg.Client(fresh.nodes[1]!.url).on('error', () => undefined);
+  await user.connect();
+  await user.query('begin; lock table pgquorum.progress in exclusive mode');
+  const started = await startReplicator(
+    settingsFor(fresh.nodes, own!.cluster, env),
+    listeningLogger().logger,
+  );
+  try {
+    await followAdvice(fresh, { code: 'edge_starting', node: 'n2', cause: 'lock' }, ({ says }) =>
+      fresh.sql(1, says(terminating)),
+    );
+    await untilHealthy(fresh);
+  } finally {
+    await user.end();
+    await started.close();
+  }
+});
+
+/** The edge from n2 to n1 misses changes. */
+const dropSlot = () =>
+  eventually('the slot is dropped', async () => {
+    await asSuper(
+      'select pg_terminate_backend(active_pid, 1000), pg_drop_replication_slot(slot_name) from pg_replication_slots',
+    );
+    return true;
+  });
+
+test('a resync that waits for an open transaction names it', async () => {
+  await using user = await holding(`insert into docs (id) values ('never committed')`);
+  await dropSlot();
+  await eventually('it waits', async () =>
+    JSON.stringify(await healthOf(gateway)).includes(`process ${user.pid} `),
+  );
+  await followAdvice(gateway, { code: 'edge_resync', node: 'n1', origin: 'n2' }, async (advice) => {
+    expect(advice).toMatchObject({ cause: 'lock', why: expect.stringContaining('on node n2') });
+    expect((await gateway.send('GET', '/readyz')).status).toBe(200);
+    await endSession(advice);
+  });
+});
+
+test('the copy of one collection that waits for a prepared transaction names it', async () => {
+  await asSuper(`begin; insert into docs (id) values ('prepared'); prepare transaction 'it''s forgotten'`);
+  await gateway.sql(
+    0,
+    `insert into pgquorum.pause (collection, origin, missed, code, reason)
+      values ('docs', 2, true, 'position_lost', 'its table was not published')`,
+  );
+  await followAdvice(gateway, { code: 'collection_paused', node: 'n1', cause: 'lock' }, ({ says }) =>
+    asSuper(says(/commit prepared '.*?forgotten'/)),
+  );
+  await eventually(
+    'n1 has the row',
+    async () => (await gateway.sql(0, `select from docs where id = 'prepared'`)).length === 1,
+  );
+});
+
+test('an edge that finds no free WAL sender names that limit', async () => {
+  const readers: pg.Client[] = [];
+  const takeOne = async (): Promise<boolean> => {
+    const reader = new pg.Client({ connectionString: `${servers.nodes[1]!.superUrl}?replication=database` });
+    try {
+      await reader.connect();
+    } catch (cause) {
+      expect(cause).toMatchObject({ code: '53300' });
+      return false;
+    }
+    return readers.push(reader) > 0;
+  };
+  try {
+    while (await takeOne());
+    await eventually('the sender of the edge is taken too', async () => {
+      await asSuper('select pg_terminate_backend(active_pid, 1000) from pg_replication_slots');
+      return takeOne();
+    });
+    const why = 'the server of node n2 has no free WAL sender';
+    await followAdvice(gateway, { code: 'edge_down', node: 'n1', origin: 'n2', why }, ({ says }) => {
+      says(/end one of the readers in pg_stat_replication/);
+      return readers.pop()!.end();
+    });
+  } finally {
+    await Promise.all(readers.map((reader) => reader.end()));
+  }
+});
+
+const verified = async (body: object): Promise<void> => {
+  const { job } = (await gateway.send('POST', '/v1/verify', { body })).body as { job: { id: string } };
+  await eventually('it is verified', async () => {
+    const { state } = (await gateway.send('GET', `/v1/jobs/${job.id}`)).body as { state: string };
+    return state === 'done';
+  });
+};
+
+test('a dead letter is one problem, also after a verification, and ends with its replay', async () => {
+  await asSuper(`alter table docs add constraint only_here check (id <> 'dead')`);
+  await gateway.sql(0, `insert into docs (id) values ('dead')`);
+  await followAdvice(gateway, { code: 'dead_letters', node: 'n2' }, async ({ says, call }) => {
+    await verified({ collection: 'docs' });
+    expect(await codes()).not.toContain('nodes_differ');
+    const { items } = (await gateway.send('GET', says(/GET (\S+),/))).body as {
+      items: { id: string; message: string }[];
+    };
+    await asSuper(`alter table docs drop constraint ${/constraint "(\w+)"/.exec(items[0]!.message)![1]}`);
+    await call({ '{id}': items[0]!.id });
+  });
+  await verified({ collection: 'docs' });
+});
+
+test.each([
+  ['a row with its version', `delete from pgquorum.version_docs where id = 'lost'`, false],
+  ['only a row', '', true],
+])('a node that has lost %s is a problem from the verification until the repair', async (_, more, deep) => {
+  await gateway.sql(
+    0,
+    `insert into docs (id) values ('lost') on conflict (id) do update set metadata = '{}'`,
+  );
+  const versionOn = async (node: number) =>
+    JSON.stringify(await gateway.sql(node, `select counter from pgquorum.version_docs where id = 'lost'`));
+  await eventually('n2 has it', async () => (await versionOn(1)) === (await versionOn(0)));
+  await asSuper(
+    `alter table docs disable trigger user; delete from docs where id = 'lost'; ${more}; alter table docs enable trigger user`,
+  );
+  await verified({ collection: 'docs', deep });
+  // This cannot see the difference in the rows, so it must not end the problem.
+  if (deep) await verified({ collection: 'docs', repair: 'merge' });
+  await followAdvice(gateway, { code: 'nodes_differ', collection: 'docs' }, async ({ what, call }) => {
+    expect(what).toContain('differ in 1 of its keys');
+    const metrics = (await gateway.send('GET', '/metrics')).body as string;
+    expect(metricIn(metrics, 'pgquorum_problems', { code: 'nodes_differ' })).toBe(1);
+    expect(metricIn(metrics, 'pgquorum_health', { status: 'healthy' })).toBe(0);
+    await call({ '<node>': 'n1' });
+  });
+  expect(await gateway.sql(1, `select from docs where id = 'lost'`)).toHaveLength(1);
 });
 
 test('a read-only database is named', async () => {
@@ -174,7 +317,11 @@ test('a read-only database is named', async () => {
     });
     expect(why).toContain('default_transaction_read_only');
     await untilProblem(gateway, { code: 'too_few_voters', cause: 'read_only' });
-    await untilProblem(gateway, { node: 'n2', origin: 'n1', cause: 'read_only' });
+    // Its missing heartbeats and its edges are no problems of their own.
+    await eventually('the edge is named with it', async () =>
+      (await untilProblem(gateway, { code: 'node_read_only' })).what.includes('n1 to n2'),
+    );
+    expect((await codes()).filter((code) => /^(node|edge)_/.test(code))).toEqual(['node_read_only']);
     // No database knows when it began.
     expect(await untilProblem(gateway, { code: 'node_read_only' })).toMatchObject({ since });
   } finally {
@@ -213,6 +360,7 @@ test.each([
   await using _changed = await changed(change, undo);
   const problem = await untilProblem(gateway, { code: 'node_unfit', node: 'n2', cause: 'version' });
   expect(problem.next).toContain(next);
+  expect(await codes()).not.toContain('node_unreachable');
 });
 
 test('a missing privilege on a table is named', async () => {
@@ -225,14 +373,23 @@ test('a missing privilege on a table is named', async () => {
   });
   const [pause] = await asSuper<{ since: Date }>('select since from pgquorum.pause');
   expect(problem.since).toBe(pause!.since.toISOString());
+  await followAdvice(gateway, { code: 'collection_paused', cause: 'permission' }, ({ says, what }) => {
+    says(/grant the privilege on the object that the error names/);
+    return asSuper(`grant all on ${/denied for (table \w+)/.exec(what)![1]} to pgquorum`);
+  });
 });
 
-test('a role without REPLICATION is named, on the node and on the edge that it stops', async () => {
+test('a role without REPLICATION is one problem, with the edge that it stops', async () => {
   await using _ = await changed('alter role pgquorum noreplication', 'alter role pgquorum replication');
   await asSuper('select pg_terminate_backend(active_pid) from pg_replication_slots');
   const why = 'the role of pgquorum on node n2 lacks the attribute REPLICATION';
-  await untilProblem(gateway, { code: 'node_unfit', node: 'n2', cause: 'permission', why });
-  await untilProblem(gateway, { code: 'edge_down', node: 'n1', origin: 'n2', cause: 'permission', why });
+  await eventually('the edge is named with it', async () =>
+    (await untilProblem(gateway, { code: 'node_unfit' })).what.includes('n2 to n1'),
+  );
+  expect(await codes()).not.toContain('edge_down');
+  await followAdvice(gateway, { code: 'node_unfit', node: 'n2', cause: 'permission', why }, ({ says }) =>
+    asSuper(says(/alter role .*/).replace('<role>', 'pgquorum')),
+  );
 });
 
 test('pgquorum status prints each problem with its cause, and fails while there is one', async () => {

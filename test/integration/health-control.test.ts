@@ -3,13 +3,14 @@ import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import type { HealthProblem } from '#core/cluster/health/problem.ts';
 import type { Edge } from '#core/cluster/topology/status.ts';
 import { listeningLogger } from '#testing/cluster.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from './gateway-fixture.ts';
-import { healthOf, untilHealthy, untilProblem } from './health-fixture.ts';
+import { followAdvice, healthOf, untilHealthy, untilProblem, type Advice } from './health-fixture.ts';
 
 const cluster = 'control';
 const env = {
@@ -42,6 +43,17 @@ async function stop(...names: string[]): Promise<void> {
 const readinessOf = async (name: string): Promise<number> =>
   (await fetch(`http://127.0.0.1:${ports.get(name)}/readyz`)).status;
 
+/** Follows the advice to end a session on n3. */
+const endSession = ({ says }: Advice) => gateway.sql(2, says(/select pg_terminate_backend\(\d+\)/));
+
+/** Waits until health has only one problem, of n3, which includes what the leader has decided. */
+const untilOnlyProblem = (code: HealthProblem['code'], decided = 'declared down') =>
+  eventually(`${code} is the only problem`, async () => {
+    const { problems } = await healthOf(gateway);
+    expect(problems).toMatchObject([{ code, node: 'n3', what: expect.stringContaining(decided) }]);
+    return true;
+  });
+
 const store = () => new TopologyStore(settingsFor(servers.nodes, cluster).nodes!);
 
 beforeAll(async () => {
@@ -60,6 +72,7 @@ afterAll(async () => {
 
 test('a node that cannot carry out a decision for long is named, with the lock in its way', async () => {
   const user = new pg.Client({ connectionString: servers.nodes[2]!.url, application_name: 'a long write' });
+  user.on('error', () => undefined); // the advice ends it
   await user.connect();
   try {
     await user.query('begin; lock table pgquorum.member_lock in row share mode');
@@ -68,25 +81,57 @@ test('a node that cannot carry out a decision for long is named, with the lock i
     const problem = await untilProblem(gateway, { code: 'topology_behind', node: 'n3', cause: 'lock' });
     expect(problem.why).toContain('application "a long write") holds a lock on table pgquorum.member_lock');
     expect(problem.since).toBe([...history.values()].find((decision) => decision.index === index)!.at);
+    await followAdvice(gateway, { code: 'topology_behind', cause: 'lock' }, endSession);
   } finally {
     await user.end();
   }
   await untilHealthy(gateway);
 });
 
-test('a node that the leader has declared down is named, with the time of that decision', async () => {
-  await stop('n3');
-  await untilProblem(gateway, { code: 'node_silent', node: 'n3' });
-  const { since } = await untilProblem(gateway, {
-    code: 'node_declared_down',
-    node: 'n3',
-    cause: 'no_replicator',
+test('a dead node is one problem, which ends when its server is started', async () => {
+  await servers.nodes[2]!.stop();
+  await untilOnlyProblem('node_unreachable');
+  await followAdvice(gateway, { code: 'node_unreachable', node: 'n3' }, ({ says }) => {
+    says(/^start the server/);
+    return servers.nodes[2]!.start();
   });
-  await using decisions = store();
-  expect((await decisions.read()).liveness.get('3')).toMatchObject({ state: 'down', since });
+  await untilHealthy(gateway);
 });
 
-test('while one replicator is absent, the gateway and the other replicators are ready', async () => {
+test('what the leader says of a node is a problem if the gateway sees nothing wrong with that node', async () => {
+  const patient = { ...env, PGQUORUM_FAILURE_TIMEOUT_MS: '600000', PGQUORUM_LAG_READY_MAX_MS: '600000' };
+  await using other = await startGateway({ nodes: servers.nodes, cluster, env: patient });
+  const bringBack = ({ says }: Advice) => start(says(/check that node (\w+) and its replicator run/));
+  const stopped = stop('n3');
+  await followAdvice(other, { code: 'node_suspected', node: 'n3' }, async (advice) => {
+    await stopped;
+    await bringBack(advice);
+  });
+  await untilHealthy(gateway);
+
+  await stop('n3');
+  const user = new pg.Client(servers.nodes[2]!.url).on('error', () => undefined);
+  await user.connect();
+  try {
+    await user.query('begin; lock table pgquorum.progress in exclusive mode');
+    await followAdvice(other, { code: 'node_declared_down', node: 'n3' }, async (advice) => {
+      await using decisions = store();
+      expect((await decisions.read()).liveness.get('3')).toMatchObject({
+        state: 'down',
+        since: advice.since,
+      });
+      await bringBack(advice);
+    });
+    await untilOnlyProblem('node_returning', 'is back');
+    await followAdvice(gateway, { code: 'node_returning', node: 'n3', cause: 'lock' }, endSession);
+  } finally {
+    await user.end();
+  }
+  await untilHealthy(gateway);
+});
+
+test('an absent replicator is one problem, and the gateway and the other replicators stay ready', async () => {
+  await stop('n3');
   await gateway.sql(0, `insert into docs (id) values ('not on n3')`);
   await eventually('n3 lags', async () => {
     const { edges } = (await gateway.send('GET', '/v1/replication/lag')).body as { edges: Edge[] };
@@ -94,9 +139,15 @@ test('while one replicator is absent, the gateway and the other replicators are 
   });
   expect((await gateway.send('GET', '/readyz')).status).toBe(200);
   expect([await readinessOf('n1'), await readinessOf('n2')]).toEqual([200, 200]);
+  await untilOnlyProblem('node_silent');
+  await followAdvice(gateway, { code: 'node_silent', node: 'n3' }, ({ says }) =>
+    start(says(/start a replicator for node (\w+)/)),
+  );
+  await untilHealthy(gateway);
 });
 
 test('after a restart a member waits for the voter that has no replicator, and nobody leads', async () => {
+  await stop('n3');
   await servers.nodes[1]!.restart();
   const waiting = await untilProblem(gateway, { code: 'member_waiting', node: 'n2', cause: 'no_replicator' });
   const [server] = await gateway.sql<{ started: Date }>(1, 'select pg_postmaster_start_time() as started');

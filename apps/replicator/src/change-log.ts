@@ -141,7 +141,7 @@ export function notePosition(
   const { cluster } = replication.settings;
   if (replication.log === 'wal') return noteSlot({ cluster, origin, target }, source, wait);
   const end = () => topicEnd(kafkaOf(replication), topicName(cluster, origin.name));
-  return noteTopic(origin, end, wait.signal);
+  return noteTopic(origin, end, wait);
 }
 
 /** Opens the origin's own topic, to publish it in another format. */

@@ -22,7 +22,7 @@ export interface NewSlot {
   readonly position: bigint;
 }
 
-const tellEveryMs = 3000;
+export const tellEveryMs = 3000;
 
 export async function makeSlot(client: pg.Client, slot: string, wait: SlotWait): Promise<NewSlot> {
   const backend = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
@@ -66,10 +66,12 @@ async function watch(pid: number, { node, signal, onWaiting }: SlotWait, done: A
   if (!done.aborted) await ask('select pg_cancel_backend($1)::text as what');
 }
 
-const waitedFor = `
-select coalesce(
+/** Says who runs a transaction. Health takes its advice from these texts (cluster/health/causes.ts). */
+export const transactionTextSql = (xid: string): string => `coalesce(
   (select format('the prepared transaction %L in database %I is neither committed nor rolled back', p.gid, p.database)
-  from pg_prepared_xacts p where p.transaction = l.transactionid),
+  from pg_prepared_xacts p where p.transaction = ${xid}),
   (select format('process %s has an open transaction', h.pid) from pg_locks h
-  where h.locktype = 'transactionid' and h.granted and h.transactionid = l.transactionid)) as what
+  where h.locktype = 'transactionid' and h.granted and h.mode = 'ExclusiveLock' and h.transactionid = ${xid}))`;
+
+const waitedFor = `select ${transactionTextSql('l.transactionid')} as what
 from pg_locks l where l.pid = $1 and l.locktype = 'transactionid' and not l.granted`;

@@ -30,9 +30,32 @@ export const noReplicator = (node: string): Explanation => ({
   next: `start a replicator for node ${node}; if one runs, read its /readyz and its log`,
 });
 
+export const catchingUp = (node: string): Explanation =>
+  otherwise(
+    `node ${node} still lacks changes that the other nodes have accepted while it was away`,
+    'wait; GET /v1/replication/lag shows how far it is',
+  );
+
 const state = (...sqlstates: string[]): RegExp => new RegExp(`\\((SQLSTATE )?(${sqlstates.join('|')})\\)`);
 
-const known: readonly (readonly [RegExp, (node: string) => Explanation])[] = [
+const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) => Explanation])[] = [
+  // changelog/wal/make-slot.pg.ts writes these two texts.
+  [
+    /process (\d+) has an open transaction/,
+    (node, [, pid]) => ({
+      cause: 'lock',
+      why: `on node ${node}, session ${pid} has an open transaction, and nothing can be copied before it ends`,
+      next: `let that transaction end, or end it there with select pg_terminate_backend(${pid})`,
+    }),
+  ],
+  [
+    /the prepared transaction (.+) in database (.+) is neither committed/,
+    (node, [, name, database]) => ({
+      cause: 'lock',
+      why: `on node ${node}, a prepared transaction is open, and nothing can be copied before it ends`,
+      next: `run there, in database ${database}: commit prepared ${name}, or rollback prepared ${name}`,
+    }),
+  ],
   [state('53100'), diskFull],
   [state('25006'), (node) => readOnly(node)],
   [
@@ -92,6 +115,14 @@ const known: readonly (readonly [RegExp, (node: string) => Explanation])[] = [
     }),
   ],
   [
+    /max_wal_senders/,
+    (node) => ({
+      cause: 'connection',
+      why: `the server of node ${node} has no free WAL sender`,
+      next: 'end one of the readers in pg_stat_replication there, or raise max_wal_senders and restart the server',
+    }),
+  ],
+  [
     state('53300'),
     (node) => ({
       cause: 'connection',
@@ -128,7 +159,11 @@ const known: readonly (readonly [RegExp, (node: string) => Explanation])[] = [
 /** Returns undefined if the cause is not a known one. `node` has had the error, unless the text names another one. */
 export function explain(text: string, node: string): Explanation | undefined {
   const named = /(?:^|: )node ([\w-]+): /.exec(text)?.[1];
-  return known.find(([pattern]) => pattern.test(text))?.[1](named ?? node);
+  for (const [pattern, explanation] of known) {
+    const found = pattern.exec(text);
+    if (found !== null) return explanation(named ?? node, found);
+  }
+  return undefined;
 }
 
 export const explainState = (sqlstate: string | null | undefined, node: string): Explanation | undefined =>

@@ -3,14 +3,19 @@
  * and starts are normal, so most states count only after they have lasted. Pure.
  */
 import { isSilent } from '../topology/status.ts';
-import { otherwise } from './causes.ts';
+import { catchingUp, otherwise } from './causes.ts';
 import { newestControl, type ControlFacts, type Evidence, type HealthLimits } from './evidence.ts';
 import { whyUnwritable } from './node-problems.ts';
 import type { Explanation, Finding } from './problem.ts';
 
 const writesGoOn = 'writes and reads go on, but';
 /** The problems of a node that keep it from taking part. */
-const absences: readonly Finding['code'][] = ['node_unreachable', 'node_read_only', 'node_silent'];
+const absences: readonly Finding['code'][] = [
+  'node_unreachable',
+  'node_read_only',
+  'node_silent',
+  'node_unfit',
+];
 
 /** The group as this process sees it. */
 interface Group {
@@ -164,11 +169,11 @@ function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
     const usual =
       member.index < newest
         ? otherwise(
-            'the decisions do not reach it',
+            `the decisions do not reach node ${name}`,
             `check that the other replicators can reach node ${name}, and read the log of its replicator`,
           )
         : otherwise(
-            'it knows the decisions, but is still busy with one, or fails to carry it out',
+            `node ${name} knows the decisions, but is still busy with one, or fails to carry it out`,
             'wait if a large table is being altered; otherwise read the log of its replicator',
           );
     return [
@@ -200,10 +205,7 @@ function judgedByLeader({ nodes }: Evidence, ofNodes: readonly Finding[]): Findi
     const [code, text] = judgements[state];
     const usual: Explanation =
       state === 'returning'
-        ? otherwise(
-            'it still lacks changes that the other nodes have accepted while it was away',
-            'wait; GET /v1/replication/lag shows how far it is',
-          )
+        ? catchingUp(name)
         : {
             cause: 'connection',
             why: `the leader has had no steady answers from node ${name}`,
@@ -212,6 +214,7 @@ function judgedByLeader({ nodes }: Evidence, ofNodes: readonly Finding[]): Findi
     const { cause, why, next } =
       ofNodes.find((own) => own.node === name && absences.includes(own.code)) ?? usual;
     const sinceMs = since === undefined ? undefined : Date.parse(since);
-    return [{ code, node: name, what: `node ${name} ${text}`, sinceMs, cause, why, next }];
+    const mayWait = state === 'returning' ? 'apply' : undefined;
+    return [{ code, node: name, what: `node ${name} ${text}`, sinceMs, mayWait, cause, why, next }];
   });
 }

@@ -45,6 +45,10 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby", ${controlSql} as 
   ${rowsSql(leasedSql)} as leased,
   (select to_json(d) from (select sqlstate, ${sinceSql('at')} from pgquorum.dead_letter order by at, id limit 1) d)
     as "oldestDeadLetter",
+  array(select distinct collection from (select collection from pgquorum.dead_letter limit 10000) d
+    where collection is not null) as "withDeadLetters",
+  ${rowsSql(`select collection, sum(keys) as keys, bool_or(in_rows) as "inRows", ${sinceSql('min(since)')}
+    from pgquorum.difference group by collection order by collection`)} as differences,
   (select coalesce(json_object_agg(c.name, ${msSql('c.unversioned_at')}), '{}') from pgquorum.collection c
     where c.unversioned_at is not null) as "unversionedMs"`;
 

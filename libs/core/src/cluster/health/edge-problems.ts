@@ -1,6 +1,6 @@
 /** The problems of replication between nodes that can be reached. Pure. */
 import { describeEdge, describePause, failingEdges, isSilent, type Edge } from '../topology/status.ts';
-import { explain, explainState, noReplicator, otherwise } from './causes.ts';
+import { catchingUp, explain, explainState, noReplicator, otherwise } from './causes.ts';
 import type { Evidence, ExaminedNode, HealthLimits } from './evidence.ts';
 import { whyUnwritable } from './node-problems.ts';
 import type { Explanation, Finding } from './problem.ts';
@@ -19,9 +19,14 @@ export function edgeFindings({ nodes, edges, limits }: Evidence): Finding[] {
   return edges.flatMap((edge) => {
     const ends = { edge, from: byName.get(edge.from)!, to: byName.get(edge.to)!, limits };
     const paused = failing.has(edge) || edge.state === 'paused' ? pauses(ends) : [];
+    // A table that was changed, or that is behind, is a problem of its own, and causes its pauses.
+    const causing = [...(ends.to.facts?.changedTables ?? []), ...(ends.to.details?.behind ?? [])];
+    const ownPauses = paused.filter(
+      (one) => !causing.some(({ collection }) => collection === one.collection),
+    );
     const found = [
       ...(failing.has(edge) ? [stuck(ends)] : []),
-      ...(paused.length > 0 ? paused : parked(ends)),
+      ...(paused.length > 0 ? ownPauses : parked(ends)),
     ];
     return found.map(({ code, ...rest }) => ({ code, node: edge.to, origin: edge.from, ...rest }));
   });
@@ -42,27 +47,32 @@ function stuck(ends: Ends): OfEdge {
       ({ origin, target, state }) => origin === from.number && target === to.number && state === edge.state,
     )?.sinceMs;
   // Reading the WAL needs rights on the origin. Everything else happens on the target.
-  const failedOn = /WAL ?sender|replication (role|slots)/i.test(what) ? from.name : to.name;
+  const failedOn = /WAL[ _]?sender|replication (role|slots)/i.test(what) ? from.name : to.name;
   const known = explain(edge.problem ?? '', failedOn) ?? ofItsNodes(ends);
   switch (edge.state) {
     case 'lagging':
       return lagging(ends);
     case 'resync': {
-      const why = `node ${to.name} has missed changes of node ${from.name}, so all rows are compared and copied`;
+      const why = `node ${to.name} has missed changes, so all rows are compared and copied`;
       const usual = otherwise(why, 'wait: it ends by itself, unless a collection is paused');
       return { code: 'edge_resync', what, sinceMs, ...(known ?? usual) };
     }
-    case 'joining':
-    case 'syncing': {
+    case 'joining': {
       const why = `the edge is new; its slot must wait for all transactions that were open on node ${from.name}`;
       const usual = otherwise(
         why,
         "wait; if this lasts, end long transactions, and read the replicator's log",
       );
+      return { code: 'edge_starting', what, sinceMs, ...(known ?? usual) };
+    }
+    case 'syncing': {
+      const why = `the edge is new, and node ${to.name} has applied nothing yet`;
+      const usual = otherwise(why, `wait; if this lasts, ${noReplicator(to.name).next}`);
       return { code: 'edge_starting', what, sinceMs, mayWait: 'apply', ...(known ?? usual) };
     }
     default: {
-      const next = `the edge is tried again all the time; read the log of the replicator of node ${to.name}`;
+      const { name } = [from, to].find(({ facts }) => facts!.identity !== null) ?? to;
+      const next = `the edge is tried again all the time; read the log of the replicator of node ${name}`;
       return { code: 'edge_down', what, sinceMs, ...(known ?? otherwise(edge.problem!, next)) };
     }
   }
@@ -70,17 +80,17 @@ function stuck(ends: Ends): OfEdge {
 
 function lagging(ends: Ends): OfEdge {
   const { edge, from, to } = ends;
+  const slow = otherwise(
+    `node ${to.name} applies changes more slowly than they are written, or they do not arrive`,
+    `check the disk and processor of node ${to.name}, the network, and GET /v1/replication/throttle`,
+  );
   return {
     code: 'edge_lagging',
     // A paused collection is a problem of its own.
     what: describeEdge({ ...edge, problem: null }),
     sinceMs: from.facts!.nowMs - edge.ms!,
     mayWait: 'apply',
-    ...(ofItsNodes(ends) ??
-      otherwise(
-        `node ${to.name} applies changes more slowly than node ${from.name} writes them, or they do not arrive`,
-        `check the disk and processor of node ${to.name}, the network, and GET /v1/replication/throttle`,
-      )),
+    ...(ofItsNodes(ends) ?? (to.liveness === 'returning' ? catchingUp(to.name) : slow)),
   };
 }
 
@@ -94,7 +104,7 @@ function pauses({ edge, from, to }: Ends): OfEdge[] {
     const usual =
       code === 'position_lost'
         ? otherwise(
-            `node ${to.name} has missed changes of the collection, so its rows are copied from node ${from.name}`,
+            `node ${to.name} has missed changes of the collection, so its rows are copied again`,
             'wait; if the reason names an obstacle, remove it',
           )
         : otherwise(
@@ -124,7 +134,8 @@ function parked({ edge: { parked: count, parkedMs }, from, to, limits }: Ends): 
         (isSilent(to.facts, limits)
           ? noReplicator(to.name)
           : otherwise(
-              'no lock was found, so they probably wait for other rows that a foreign key or unique index requires',
+              `no lock was found on node ${to.name}, so they probably wait for rows that a foreign key or unique ` +
+                'index requires',
               'solve the problems of other edges first; a change whose row never arrives becomes a dead letter',
             ))),
     },

@@ -61,6 +61,14 @@ export interface NodeDetails {
   }[];
   readonly leased?: readonly LeasedFacts[];
   readonly oldestDeadLetter: { readonly sqlstate: string | null; readonly sinceMs: number } | null;
+  readonly withDeadLetters: readonly string[];
+  /** What verifications have found and not repaired. `inRows`: versions do not show some of it. */
+  readonly differences: readonly {
+    readonly collection: string;
+    readonly keys: number;
+    readonly inRows: boolean;
+    readonly sinceMs: number;
+  }[];
   /** Collection -> when rows were last written without its triggers. */
   readonly unversionedMs: Readonly<Record<string, number>>;
 }

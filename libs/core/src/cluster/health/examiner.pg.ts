@@ -12,7 +12,7 @@ import type { Edge, NodeReport } from '../topology/status.ts';
 import { needsWitnesses } from './control-problems.ts';
 import { readControl, readDecidedAfter, readDetails, readUnfit } from './details.pg.ts';
 import { newestControl, type ControlFacts, type ExaminedNode, type HealthLimits } from './evidence.ts';
-import { findProblems, healthOf } from './findings.ts';
+import { findProblems, healthOf, oncePerCause } from './findings.ts';
 import { readLockHolders } from './lock-holders.pg.ts';
 import { explainLock } from './lock-holders.ts';
 import { FirstSeen, type Finding, type Health } from './problem.ts';
@@ -46,7 +46,7 @@ export class Examiner {
     const nodes = await this.#withUndone(await Promise.all(reports.map((report) => this.#examined(report))));
     const known = { nodes, edges, limits: this.#limits, waiting: this.#nodes.waiting };
     const evidence = { ...known, witnesses: needsWitnesses(known) ? await this.#askWitnesses(nodes) : [] };
-    const findings = await this.#withLocks(findProblems(evidence));
+    const findings = oncePerCause(await this.#withLocks(findProblems(evidence)));
     return healthOf(evidence, this.#firstSeen.date(findings, Date.now()));
   }
 

@@ -10,13 +10,55 @@ import { writerFindings } from './writer-problems.ts';
 /** Problems that may cause others come first. */
 export function findProblems(evidence: Evidence): Finding[] {
   const ofNodes = nodeFindings(evidence);
-  return [
+  const ofEdges = edgeFindings(evidence);
+  return oncePerCause([
     ...ofNodes,
-    ...controlFindings(evidence, ofNodes),
-    ...edgeFindings(evidence),
+    ...controlFindings(evidence, ofNodes).filter((one) => !isHeldUp(one, ofEdges)),
+    ...ofEdges,
     ...dataFindings(evidence),
     ...writerFindings(evidence),
-  ];
+  ]);
+}
+
+/** A node cannot catch up while an edge into it does not run. The problem of that edge says what to do. */
+const isHeldUp = ({ code, node }: Finding, ofEdges: readonly Finding[]): boolean =>
+  code === 'node_returning' &&
+  ofEdges.some((edge) => edge.node === node && (edge.code === 'edge_resync' || edge.code === 'edge_down'));
+
+/** These may be mere effects of another problem. */
+const effects: ReadonlySet<Finding['code']> = new Set([
+  'node_silent',
+  'node_suspected',
+  'node_declared_down',
+  'topology_behind',
+  'edge_down',
+  'edge_starting',
+  'edge_lagging',
+  'edge_resync',
+  'changes_parked',
+  'collection_paused',
+  'collection_behind',
+]);
+const effectsNamedMax = 3;
+
+/**
+ * A finding with the same `why` and `next` as an earlier one has the same cause. It only adds to the `what` of that one.
+ * So an explanation must name the node that it is about.
+ */
+export function oncePerCause(findings: readonly Finding[]): Finding[] {
+  const causes: { readonly first: Finding; readonly more: string[] }[] = [];
+  for (const one of findings) {
+    const same = causes.find(
+      ({ first: { why, next, collection = one.collection } }) =>
+        effects.has(one.code) && why === one.why && next === one.next && collection === one.collection,
+    );
+    if (same === undefined) causes.push({ first: one, more: [] });
+    else same.more.push(one.what);
+  }
+  return causes.map(({ first, more }) => {
+    const rest = more.length > effectsNamedMax ? [`and ${more.length - effectsNamedMax} more effects`] : [];
+    return { ...first, what: [first.what, ...more.slice(0, effectsNamedMax), ...rest].join('; ') };
+  });
 }
 
 export function healthOf({ nodes, limits }: Evidence, problems: Health['problems']): Health {

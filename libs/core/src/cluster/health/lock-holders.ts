@@ -25,12 +25,14 @@ const waiters: Readonly<Record<LockedWork, RegExp>> = {
   apply: /^pgquorum (apply|edge) /,
   parked: /^pgquorum parked /,
   topology: /^pgquorum topology/,
+  index: /^pgquorum indexes/,
 };
 
 /** Our sessions wait only briefly and try again later. So at this moment there may be nobody who waits. */
 function wouldStop(holder: LockHolder, { mayWait, collection }: Finding): boolean {
   switch (mayWait!) {
     case 'heartbeat':
+    case 'index':
       return false;
     case 'apply':
       return holder.collection === null && holder.stopsWrites;

@@ -21,7 +21,9 @@ export function nodeFindings({ nodes, limits, waiting = [] }: Evidence): Finding
   const ofNodes = ofEach(nodes, (node) =>
     isReached(node)
       ? [...unwritable(node), ...unfit(node), ...silent(node, limits), ...clockDrift(node, limits)]
-      : [unreachable(node, nodes), ...unfit(node)],
+      : node.unfit === undefined
+        ? [unreachable(node, nodes)]
+        : unfit(node),
   );
   const notJoined = waiting.map(({ name, problem }): Finding => {
     const explanation =
@@ -38,7 +40,9 @@ export function nodeFindings({ nodes, limits, waiting = [] }: Evidence): Finding
 
 function noWrites(nodes: readonly ExaminedNode[], findings: readonly Finding[]): Finding[] {
   if (nodes.some(({ facts }) => facts?.writable === true)) return [];
-  const reasons = findings.filter(({ code }) => code === 'node_unreachable' || code === 'node_read_only');
+  const reasons = findings.filter(({ code }) =>
+    ['node_unreachable', 'node_unfit', 'node_read_only'].includes(code),
+  );
   const times = reasons.flatMap(({ sinceMs }) => sinceMs ?? []);
   return [
     {
@@ -55,7 +59,7 @@ function noWrites(nodes: readonly ExaminedNode[], findings: readonly Finding[]):
 function unreachable(node: ExaminedNode, all: readonly ExaminedNode[]): OfNode {
   const { name, problem } = node;
   const explanation: Explanation =
-    explain(node.unfit ?? problem ?? '', name) ??
+    explain(problem ?? '', name) ??
     (problem?.includes('its database') === true || problem?.includes('the database at') === true
       ? otherwise(problem, 'correct the address, restore the database, or declare the node lost')
       : {
@@ -139,19 +143,57 @@ function clockDrift({ name, clockOffsetMs }: Reached, { clockDriftMaxMs }: Healt
   ];
 }
 
-export const dataFindings = ({ nodes, limits }: Evidence): Finding[] =>
-  ofEach(nodes.filter(isReached), (node) => [
+export const dataFindings = ({ nodes, limits }: Evidence): Finding[] => [
+  ...ofEach(nodes.filter(isReached), (node) => [
     ...collectionsBehind(node),
     ...overBudget(node, limits),
     ...deadLetters(node),
     ...tables(node),
+  ]),
+  ...differences(nodes),
+];
+
+/** Dead letters and rows without versions are differences too. While they exist, their advice comes first. */
+function differences(nodes: readonly ExaminedNode[]): Finding[] {
+  const explained = nodes.flatMap(({ facts, details }) => [
+    ...(facts?.unversioned ?? []),
+    ...(details?.withDeadLetters ?? []),
   ]);
+  const found = nodes
+    .flatMap(({ details }) => details?.differences ?? [])
+    .filter(({ collection }) => !explained.includes(collection));
+  return [...Map.groupBy(found, ({ collection }) => collection)].map(([collection, reports]) => {
+    const repair = (how: string): string =>
+      `POST /v1/verify {"collection": "${collection}", "repair": "${how}"}`;
+    const keys = Math.max(...reports.map((report) => report.keys));
+    return {
+      code: 'nodes_differ',
+      collection,
+      what: `collection ${collection}: a verification has found that the nodes differ in ${keys} of its keys`,
+      sinceMs: Math.min(...reports.map(({ sinceMs }) => sinceMs)),
+      ...(reports.some(({ inRows }) => inRows)
+        ? otherwise(
+            'rows were written without the triggers, so their versions cannot decide which row is right',
+            `choose the node whose rows are right, then ${repair('prefer:<node>')}; the result of the ` +
+              'verification in GET /v1/jobs lists the keys',
+          )
+        : otherwise(
+            'a node has lost or refused changes, and the verification has not repaired that',
+            `${repair('merge')} repairs them; its result says why if a node refuses a row`,
+          )),
+    };
+  });
+}
 
 const collectionsBehind = ({ name, details }: Reached): OfNode[] =>
   (details?.behind ?? []).map(({ collection, problem, sinceMs }) => {
     const isLocked = problem.includes(lockNotAvailable);
     const explanation: Explanation = isLocked
-      ? { cause: 'lock', why: 'other sessions keep the table locked', next: 'wait: it is tried again' }
+      ? {
+          cause: 'lock',
+          why: `other sessions keep the table locked on node ${name}`,
+          next: 'wait: it is tried again',
+        }
       : (explain(problem, name) ??
         otherwise(problem, `remove the cause on node ${name}, and the change is made by itself`));
     return {
@@ -215,6 +257,7 @@ const tables = ({ name, facts, details }: Reached): OfNode[] => [
     code: 'index_broken',
     collection: broken.collection,
     object: broken.index,
+    mayWait: broken.state === 'rebuilding' ? 'index' : undefined,
     cause: 'other',
     why: 'parts of the graph of the index are not connected, which can happen after a vacuum',
     ...indexAdvice(name, broken),

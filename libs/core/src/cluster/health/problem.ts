@@ -24,6 +24,7 @@ export const problemCodes = [
   'changes_parked',
   'wal_over_budget',
   'dead_letters',
+  'nodes_differ',
   'collection_paused',
   'collection_behind',
   'shards_without_writer',
@@ -73,7 +74,7 @@ export interface Health {
 }
 
 /** The work that a lock of another session may hold up. */
-export type LockedWork = 'heartbeat' | 'apply' | 'parked' | 'topology';
+export type LockedWork = 'heartbeat' | 'apply' | 'parked' | 'topology' | 'index';
 
 /** A problem before its time and its lock are looked up. */
 export interface Finding extends Omit<HealthProblem, 'since'> {

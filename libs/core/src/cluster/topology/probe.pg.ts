@@ -47,7 +47,7 @@ const probeSql = `select n.joining_since is not null as joining,
       'before', (select coalesce(max(b.position), 0)::float8 from pgquorum.pulse b
       where b.at < clock_timestamp() - interval '${graceMs} milliseconds'), 'started', pg_postmaster_start_time(),
       'whole', ${confirmedSql} and not exists (select from pgquorum.source s where s.state = 'resync')
-      and not exists (select from pgquorum.pause u where u.missed and u.reason = ${quoteText(createdLate)}),
+      and not exists (select from pgquorum.pause u where u.missed and u.reason ^@ ${quoteText(createdLate)}),
       'beats', exists (select from pgquorum.pulse b where b.at between statement_timestamp() - interval '2 minutes'
       and statement_timestamp() + interval '2 minutes'),
       'applied', (select coalesce(json_object_agg(p.origin, json_build_object('position', p.reached, 'ms', p.at_ms)),

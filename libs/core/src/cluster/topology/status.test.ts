@@ -380,3 +380,60 @@ test('edges of a node that may not be the one that others remember are down, and
     ['down', 'n2: it was cloned'],
   ]);
 });
+
+describe('one cause is one problem', () => {
+  const following = (number: number, facts: Partial<NodeFacts> = {}, atMs = nowMs) => {
+    const others = [1, 2, 3].filter((other) => other !== number);
+    return report(number, {
+      sources: others.map(wal),
+      progress: others.map((other) => progress(other, 'wal', atMs)),
+      ...facts,
+    });
+  };
+  const withThird = (third: NodeReport) => {
+    const nodes = [following(1), following(2), third];
+    return findProblems({ nodes, edges: edges(nodes, limits, nowMs), limits });
+  };
+  const pauses = [1, 2].map((origin) => ({ origin, collection: 'docs', code: 'schema_drift', reason: 'x' }));
+  const dropped = {
+    collection: 'docs',
+    table: 'docs',
+    change: 'dropped',
+    now_named: null,
+    key_column: null,
+  } as const;
+
+  test.each([
+    ['node_unreachable', { ...report(3, null), liveness: 'down' }],
+    ['node_silent', { ...following(3, { heartbeatMs: 0 }, 0), liveness: 'suspect' }],
+    ['node_read_only', { ...following(3, { heartbeatMs: 0, writable: false }, 0), liveness: 'down' }],
+    ['node_returning', { ...following(3, {}, 0), liveness: 'returning' }],
+    ['edge_lagging', following(3, {}, 0)],
+    ['edge_down', following(3, { identity: 'it was cloned' })],
+    [
+      'edge_resync',
+      {
+        ...following(3, { sources: [1, 2].map((one) => ({ ...wal(one), state: 'resync' })) }),
+        liveness: 'returning',
+      },
+    ],
+    ['collection_paused', following(3, { pauses })],
+    ['table_changed', following(3, { pauses, changedTables: [dropped] })],
+  ] as const)('%s', (code, third) => {
+    expect(withThird(third).map((found) => found.code)).toEqual([code]);
+  });
+
+  test('the one problem says what follows from it', () => {
+    expect(withThird({ ...report(3, null), liveness: 'down' })[0]!.what).toBe(
+      'node n3 cannot be reached; node n3 was declared down by the leader',
+    );
+  });
+
+  test('two collections, or two nodes, are two problems', () => {
+    const two = [pauses[0]!, { ...pauses[0]!, collection: 'other' }];
+    expect(withThird(following(3, { pauses: two }))).toHaveLength(2);
+    const nodes = [following(1), following(2, {}, 0), following(3, {}, 0)];
+    const found = findProblems({ nodes, edges: edges(nodes, limits, nowMs), limits });
+    expect(found.map(({ node }) => node)).toEqual(['n2', 'n3']);
+  });
+});

@@ -76,7 +76,7 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
   });
   await using checks = WorkChecks.on(target.address);
   const fed = new FedCheck(origin, id);
-  const missed = new MissedCollections(id.origin, options.logger);
+  const missed = new MissedCollections(origin, options.logger);
   try {
     options.onHealthy?.();
     while (!signal.aborted) {

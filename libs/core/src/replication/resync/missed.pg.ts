@@ -41,12 +41,12 @@ export function ofCollection(cause: unknown, signal: AbortSignal): { code: strin
 }
 
 export class MissedCollections {
-  readonly #origin: number;
+  readonly #origin: { readonly name: string; readonly number: number };
   readonly #logger: Logger;
   /** Collection -> the time of its next attempt, and the pause before that. */
   readonly #resting = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
 
-  constructor(origin: number, logger: Logger) {
+  constructor(origin: { readonly name: string; readonly number: number }, logger: Logger) {
     this.#origin = origin;
     this.#logger = logger;
   }
@@ -63,7 +63,7 @@ export class MissedCollections {
        )
        select p.collection, p.times::text, p.place from pgquorum.pause p
        where p.origin = $1 and p.missed and p.collection not in (select collection from dropped) order by 1`,
-      [this.#origin],
+      [this.#origin.number],
     );
     return rows.filter(
       ({ collection }) => performance.now() >= (this.#resting.get(collection)?.untilMs ?? 0),
@@ -91,7 +91,7 @@ export class MissedCollections {
         const { rowCount } = await control.query(
           'update pgquorum.pause set code = $3, reason = $4 where collection = $1 and origin = $2 and missed and ' +
             '(code, reason) is distinct from ($3, $4)',
-          [collection, this.#origin, code, reason.slice(0, 500)],
+          [collection, this.#origin.number, code, reason.slice(0, 500)],
         );
         if (rowCount === 1)
           this.#logger.error(
@@ -109,23 +109,33 @@ export class MissedCollections {
     copyCollection: CopyCollection,
     signal: AbortSignal,
   ): Promise<void> {
-    if (place === null) await runningEnded(source, signal);
+    if (place === null) {
+      const onWaiting = async (what: string | null): Promise<void> => {
+        await control.query(
+          `update pgquorum.pause set reason = concat_ws('; it waits: ', split_part(reason, '; it waits: ', 1), $3::text)
+            where collection = $1 and origin = $2 and missed`,
+          [collection, this.#origin.number, what],
+        );
+      };
+      await runningEnded(source, signal, { node: this.#origin, onWaiting });
+      await onWaiting(null);
+    }
     const began = place?.times ?? times;
     await copyCollection(collection, place ?? { shard: 0, after: null }, async ({ shard, after }) => {
       await control.query(
         'update pgquorum.pause set place = $3 where collection = $1 and origin = $2 and missed',
-        [collection, this.#origin, JSON.stringify({ times: began, shard, after })],
+        [collection, this.#origin.number, JSON.stringify({ times: began, shard, after })],
       );
     });
     const ended = await control.query(
       'delete from pgquorum.pause where collection = $1 and origin = $2 and missed and times = $3',
-      [collection, this.#origin, began],
+      [collection, this.#origin.number, began],
     );
     if (ended.rowCount === 1) this.#logger.info({ collection }, 'copied the missed changes of a collection');
     else
       await control.query(
         'update pgquorum.pause set place = null where collection = $1 and origin = $2 and missed',
-        [collection, this.#origin],
+        [collection, this.#origin.number],
       );
   }
 }

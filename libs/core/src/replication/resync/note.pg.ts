@@ -70,14 +70,14 @@ async function refuseRemoved(client: pg.Client, target: Place): Promise<void> {
 export async function noteTopic(
   origin: Place,
   end: () => Promise<{ readonly generation: string; readonly positions: ReadonlyMap<number, bigint> }>,
-  signal: AbortSignal,
+  { signal, onWaiting }: NoteWait,
 ): Promise<NotedPosition> {
   return onOrigin(origin, signal, async (client) => {
     const { rows } = await client.query<{ fed: string }>(
       `select coalesce((select s.generation from pgquorum.source s where s.log = 'capture'), '') as fed`,
     );
     const { generation, positions } = await end();
-    await runningEnded(client, signal);
+    await runningEnded(client, signal, { node: origin, onWaiting });
     return { slot: null, publication: null, generation, positions, fed: rows[0]!.fed };
   });
 }

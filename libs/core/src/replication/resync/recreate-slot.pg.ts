@@ -14,7 +14,13 @@ import { until } from '../../platform/turns.process.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { makeSlot, type NewSlot, type SlotWait } from '../../changelog/wal/make-slot.pg.ts';
+import {
+  makeSlot,
+  tellEveryMs,
+  transactionTextSql,
+  type NewSlot,
+  type SlotWait,
+} from '../../changelog/wal/make-slot.pg.ts';
 import { publicationName } from '../../model/names.ts';
 
 export interface MadeSlot extends NewSlot {
@@ -43,7 +49,7 @@ export async function remakeSlot(
   );
   if (publication.rows.length === 0)
     throw new PgquorumError('not_ready', `the publication ${publicationName} was dropped again`);
-  await runningEnded(client, wait.signal);
+  await runningEnded(client, wait.signal, wait);
   return { ...made, publication: Number(publication.rows[0]!.oid) };
 }
 
@@ -98,13 +104,33 @@ async function completePublication(client: pg.Client): Promise<void> {
  * Waits until all currently running transactions have ended; their writes are visible then. It draws a transaction id
  * of its own, because a snapshot does not show running transactions that are newer than every finished one.
  */
-export async function runningEnded(client: pg.Client, signal: AbortSignal): Promise<void> {
+export async function runningEnded(
+  client: pg.Client,
+  signal: AbortSignal,
+  wait?: { readonly node: { readonly name: string }; readonly onWaiting?: SlotWait['onWaiting'] },
+): Promise<void> {
   const now = await client.query<{ xid: string }>('select pg_current_xact_id()::text as xid');
+  let lookedAtMs = performance.now();
+  let told: string | null = null;
+  const tellOldest = async (): Promise<void> => {
+    if (wait?.onWaiting === undefined || performance.now() - lookedAtMs < tellEveryMs) return;
+    lookedAtMs = performance.now();
+    const { rows } = await client.query<{ what: string | null }>(
+      `select ${transactionTextSql('pg_snapshot_xmin(pg_current_snapshot())::xid')} as what`,
+    );
+    const { what } = rows[0]!;
+    if (what !== null && what !== told)
+      await wait.onWaiting(
+        `node ${wait.node.name}: the copy begins when all transactions that were open have ended; ${what}`,
+      );
+    told = what;
+  };
   const areEnded = async (): Promise<boolean> => {
     const { rows } = await client.query<{ ended: boolean }>(
       'select pg_snapshot_xmin(pg_current_snapshot()) > $1::xid8 as ended',
       [now.rows[0]!.xid],
     );
+    if (!rows[0]!.ended) await tellOldest();
     return rows[0]!.ended;
   };
   await until(areEnded, { everyMs: runningPollMs, signal });

@@ -3,7 +3,7 @@
  * 1. Reads digests of all shards in one pass over each version table.
  * 2. Compares the keys of differing buckets, in pages of limited size.
  * 3. Waits until everything committed so far is applied everywhere, and looks at the differing keys again.
- * 4. Repairs them, if asked to. Nothing else writes.
+ * 4. Repairs them, if asked to. Nothing else writes rows.
  */
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import type { KeyTexts } from '../../model/changes/change.ts';
@@ -17,6 +17,7 @@ import { caughtUp, markNow } from './catch-up.pg.ts';
 import {
   differenceOf,
   differingBuckets,
+  isBehindTriggers,
   isLate,
   judge,
   type BucketDigest,
@@ -25,6 +26,7 @@ import {
 import { lookAt, mergeKeys, repairKeys, type FoundDifference } from './repair.pg.ts';
 import { addDifference, note, reportedViews, type Report } from './report.ts';
 import type { Repair } from './request.ts';
+import { differingShards, noteDifference } from './verified.pg.ts';
 import { VerifyNode, type Horizons } from './verify-node.pg.ts';
 
 export interface PassOptions {
@@ -65,6 +67,12 @@ export class CollectionPass implements AsyncDisposable {
   #digests: ReadonlyMap<string, readonly BucketDigest[]> = new Map();
   #differing: ReadonlyMap<number, readonly number[]> = new Map();
   #lagging = false;
+  /** Shard -> the keys that differ and were not repaired. */
+  readonly #left = new Map<number, { inVersions: number; inRows: number }>();
+  /** Shards with keys that could not be judged, because changes did not arrive or the shard was moved. */
+  readonly #unjudged = new Set<number>();
+  /** The shards with differences that earlier verifications have left. */
+  #differedBefore: ReadonlySet<number> | undefined;
 
   private constructor(options: PassOptions, nodes: readonly VerifyNode[], report: Report) {
     this.#options = options;
@@ -228,6 +236,30 @@ export class CollectionPass implements AsyncDisposable {
   }
 
   /**
+   * Stores for health what `shard` has left different. An earlier difference ends only if this pass would have seen it.
+   * One node is enough to report it, so a node that cannot write does not fail the verification.
+   */
+  async noteLeft(shard: number): Promise<void> {
+    const { collection, deep, logger } = this.#options;
+    this.#differedBefore ??= new Set(
+      (await Promise.all(this.nodes.map(({ client }) => differingShards(client, collection)))).flat(),
+    );
+    const mayEnd = this.complete && !this.#unjudged.has(shard) && this.#differedBefore.has(shard);
+    const left = this.#left.get(shard);
+    for (const inRows of deep ? [false, true] : [false]) {
+      const keys = (inRows ? left?.inRows : left?.inVersions) ?? 0;
+      if (keys === 0 && !mayEnd) continue;
+      const noted = await Promise.allSettled(
+        this.nodes.map(({ client }) => noteDifference(client, { collection, shard, inRows, keys })),
+      );
+      const failed = noted.flatMap((one) => (one.status === 'rejected' ? [one.reason as unknown] : []));
+      if (failed.length === noted.length) throw failed[0];
+      for (const err of failed)
+        logger.warn({ err, collection, shard }, 'a node cannot store the result of a verification');
+    }
+  }
+
+  /**
    * Whether every node of the cluster holds either all of a shard or nothing of it. `digest` must have read the shard.
    * Data on a node that does not hold the shard (because the shard was moved, or SQL wrote there) was not compared.
    */
@@ -291,12 +323,18 @@ export class CollectionPass implements AsyncDisposable {
     // The next pass compares the new holders.
     if (found.length > 0 && joining === undefined && (await this.#hasMoved(shard))) {
       this.#report.inFlight += found.length + open.length;
+      this.#unjudged.add(shard);
       return;
     }
+    if (open.length > 0 && this.#lagging) this.#unjudged.add(shard);
     const even = !this.#uneven.has(shard);
     const options = { cluster, collection, repair, holders, guests, horizon, even, paces, logger, signal };
     const repaired = await repairKeys(options, found);
-    for (const [at, { key, kind, views }] of found.entries())
+    const left = this.#left.get(shard) ?? { inVersions: 0, inRows: 0 };
+    this.#left.set(shard, left);
+    for (const [at, { key, kind, views }] of found.entries()) {
+      if (repaired[at]!.outcome !== 'repaired')
+        left[isBehindTriggers(kind) || kind === 'unversioned-row' ? 'inRows' : 'inVersions'] += 1;
       addDifference(this.#report, {
         collection,
         key: keyText(key),
@@ -305,6 +343,7 @@ export class CollectionPass implements AsyncDisposable {
         nodes: reportedViews(views),
         ...repaired[at]!,
       });
+    }
     this.#report.inFlight += open.length + late.length;
     // These keys lack only writes of an unreachable node. It may be away for long, and other nodes have its writes.
     if (repair.kind !== 'none') await repairKeys({ ...options, repair: { kind: 'merge' } }, late);

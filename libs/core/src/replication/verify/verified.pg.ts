@@ -1,6 +1,6 @@
 /**
  * Stores the verification progress of a node's replicator on that node: when each shard was compared, and the rounds of
- * purging.
+ * purging. The differences that a verification leaves are stored on all nodes.
  */
 import type pg from 'pg';
 import type { PurgeRounds } from '../../model/versioning/purge.ts';
@@ -63,6 +63,35 @@ export async function verifiedSince(
     [collection, shards],
   );
   return rows[0]!.at;
+}
+
+export async function differingShards(client: Client, collection: string): Promise<number[]> {
+  const { rows } = await client.query<{ shard: number }>(
+    'select distinct shard from pgquorum.difference where collection = $1',
+    [collection],
+  );
+  return rows.map(({ shard }) => shard);
+}
+
+/** With 0 keys, the difference has ended. */
+export async function noteDifference(
+  client: Client,
+  one: {
+    readonly collection: string;
+    readonly shard: number;
+    readonly inRows: boolean;
+    readonly keys: number;
+  },
+): Promise<void> {
+  await client.query(
+    `with ended as (
+       delete from pgquorum.difference where collection = $1 and shard = $2 and in_rows = $3 and $4::bigint = 0
+     )
+     insert into pgquorum.difference (collection, shard, in_rows, keys)
+     select c.name, $2, $3, $4 from pgquorum.collection c where c.name = $1 and $4 > 0
+     on conflict (collection, shard, in_rows) do update set keys = excluded.keys`,
+    [one.collection, one.shard, one.inRows, one.keys],
+  );
 }
 
 export async function readRounds(

@@ -132,6 +132,7 @@ async function verifyCollection(
     job.signal.throwIfAborted();
     const { differences } = report;
     await pass.shard(shard);
+    await pass.noteLeft(shard);
     progress.done += 1;
     const keep =
       report.differences > differences || progress.done % checkpointEvery === 0 || shard === shards.at(-1);
