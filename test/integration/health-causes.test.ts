@@ -288,7 +288,8 @@ test.each([
     JSON.stringify(await gateway.sql(node, `select counter from pgquorum.version_docs where id = 'lost'`));
   await eventually('n2 has it', async () => (await versionOn(1)) === (await versionOn(0)));
   await asSuper(
-    `alter table docs disable trigger user; delete from docs where id = 'lost'; ${more}; alter table docs enable trigger user`,
+    `alter table docs disable trigger user; delete from docs where id = 'lost'; ${more};
+     alter table docs enable trigger user`,
   );
   await verified({ collection: 'docs', deep });
   // This cannot see the difference in the rows, so it must not end the problem.

@@ -6,6 +6,7 @@ import { randomUUID } from 'node:crypto';
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, jest, test } from '@jest/globals';
+import pg from 'pg';
 import { WalBudget } from '#core/changelog/wal/wal-budget.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.process.ts';
 import { foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
@@ -21,6 +22,8 @@ import { copying } from '#testing/copier.pg.ts';
 import { confirming } from './identity/confirming.ts';
 import { baseBackup, copyFolder, identityOf, promote } from './identity/scene.ts';
 import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { startGateway } from './gateway-fixture.ts';
+import { followAdvice } from './health-fixture.ts';
 
 const cluster = `renumbering-${Math.random().toString(36).slice(2, 8)}`;
 const logger = createLogger({ app: 'test', level: 'silent' });
@@ -146,6 +149,31 @@ test('writes of a confirmed node keep their dots, and later writes have others, 
     { id: 'meanwhile', origin: node.spare },
     { id: 'older snapshot', origin: node.spare },
   ]);
+});
+
+test('health names the open transaction for which a new number waits', async () => {
+  await withTwo(async ({ servers, second }) => {
+    const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '600000' }; // no replicator runs
+    await using gateway = await startGateway({ nodes: servers.nodes, cluster, env });
+    const [user, worker] = [new pg.Client(second.address.url), new pg.Client(second.address.url)];
+    user.on('error', () => undefined); // the advice ends it
+    await Promise.all([user.connect(), worker.connect()]);
+    try {
+      await user.query('begin; select pg_current_xact_id()');
+      const { name, number, spare, address } = second;
+      const next = { number: spare!, former: [], reason: 'it was restored' };
+      await startRenumbering(worker, { name, number, spare, zone: address.zone }, next);
+      const finished = finishRenumbering(worker, new AbortController().signal, () => Promise.resolve());
+      await followAdvice(gateway, { code: 'edge_down', node: 'n2', cause: 'lock' }, async ({ says, why }) => {
+        expect(why).toContain('on node n2');
+        await gateway.sql(1, says(/select pg_terminate_backend\(\d+\)/));
+        await finished;
+      });
+      expect(await gateway.sql(1, 'select reason from pgquorum.resync')).toEqual([{ reason: next.reason }]);
+    } finally {
+      await Promise.all([user.end(), worker.end()]);
+    }
+  });
 });
 
 test('a node that is put back to one copy again and again takes a number that nobody has had each time', async () => {

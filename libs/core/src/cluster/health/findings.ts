@@ -30,6 +30,7 @@ const effects: ReadonlySet<Finding['code']> = new Set([
   'node_silent',
   'node_suspected',
   'node_declared_down',
+  'node_returning',
   'topology_behind',
   'edge_down',
   'edge_starting',
@@ -42,8 +43,8 @@ const effects: ReadonlySet<Finding['code']> = new Set([
 const effectsNamedMax = 3;
 
 /**
- * A finding with the same `why` and `next` as an earlier one has the same cause. It only adds to the `what` of that one.
- * So an explanation must name the node that it is about.
+ * A finding with the same `why` and `next` as an earlier one has the same cause. It only adds to the `what` of that
+ * one. So an explanation must name the node that it is about.
  */
 export function oncePerCause(findings: readonly Finding[]): Finding[] {
   const causes: { readonly first: Finding; readonly more: string[] }[] = [];

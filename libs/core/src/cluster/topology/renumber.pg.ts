@@ -22,7 +22,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { tellEvent } from '../../jobs/events/tell.pg.ts';
-import { runningEnded } from '../../replication/resync/recreate-slot.pg.ts';
+import { runningEnded, withWaitSql } from '../../replication/resync/recreate-slot.pg.ts';
 import { beginResync } from '../../changelog/resync-state.pg.ts';
 import { keepMember, type PeerIdentity } from './adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
@@ -92,7 +92,15 @@ export async function finishRenumbering(
   // Transactions with an older snapshot still see the former number in the table, and `runningEnded` does not wait for
   // transactions that have not written yet. So fill the cache first: writes read the new number from there.
   await client.query('select pgquorum.fill_number_cache()');
-  await runningEnded(client, signal);
+  const [node] = (await client.query<{ name: string }>('select name from pgquorum.node')).rows;
+  const onWaiting = async (what: string | null): Promise<void> => {
+    await client.query(
+      `update pgquorum.node set identity_problem = ${withWaitSql('identity_problem', '$1')}`,
+      [what],
+    );
+  };
+  await runningEnded(client, signal, { node: node!, onWaiting });
+  await onWaiting(null);
   const { rows } = await client.query<{
     log: string;
     problem: string | null;

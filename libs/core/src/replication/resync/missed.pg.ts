@@ -11,7 +11,7 @@ import { isPgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { StatePlace } from '../../model/changes/change.ts';
-import { runningEnded } from './recreate-slot.pg.ts';
+import { runningEnded, withWaitSql } from './recreate-slot.pg.ts';
 
 interface Missed {
   readonly collection: string;
@@ -112,7 +112,7 @@ export class MissedCollections {
     if (place === null) {
       const onWaiting = async (what: string | null): Promise<void> => {
         await control.query(
-          `update pgquorum.pause set reason = concat_ws('; it waits: ', split_part(reason, '; it waits: ', 1), $3::text)
+          `update pgquorum.pause set reason = ${withWaitSql('reason', '$3')}
             where collection = $1 and origin = $2 and missed`,
           [collection, this.#origin.number, what],
         );

@@ -100,6 +100,10 @@ async function completePublication(client: pg.Client): Promise<void> {
   });
 }
 
+/** A stored reason with what the work waits for now. If `what` is null, the reason alone. */
+export const withWaitSql = (reason: string, what: string): string =>
+  `split_part(${reason}, '; it waits: ', 1) || coalesce('; it waits: ' || ${what}::text, '')`;
+
 /**
  * Waits until all currently running transactions have ended; their writes are visible then. It draws a transaction id
  * of its own, because a snapshot does not show running transactions that are newer than every finished one.
