@@ -405,7 +405,7 @@ export interface ImportReport {
   readonly secondsLeft?: number;
   /** The import is large, so this job builds the vector index afterwards. Until then searches compare all rows. */
   readonly indexJob?: string;
-  /** What would make the import faster. */
+  /** Why the import is slow, or what would make it faster. */
   readonly hint?: string;
   /** Why the import ended before the end of its body. */
   readonly error?: Problem;

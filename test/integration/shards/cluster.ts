@@ -21,6 +21,8 @@ export interface ShardedCluster extends AsyncDisposable {
   readonly cluster: string;
   readonly nodes: readonly ClusterNode[];
   readonly clients: readonly pg.Client[];
+  /** The addresses of the databases for a superuser. */
+  readonly superUrls: readonly string[];
   create(name: string, definition?: Partial<CollectionDefinition>): Promise<ShardMap>;
   /** The shard map of the first node. */
   map(name: string): Promise<ShardMap>;
@@ -57,6 +59,7 @@ export async function shardedCluster(
     cluster: fresh.cluster,
     nodes,
     clients,
+    superUrls: fresh.nodes.map(({ superUrl }) => superUrl),
     create: async (name, definition) => {
       const whole = { ...testDefinition, replicationFactor: 2, ...definition };
       const names = nodes.map((node) => node.name);

@@ -37,7 +37,7 @@ export const importReport = shows<ImportReport>()(
         .describe(
           'The import is large, so this job builds the vector index afterwards. Until then searches compare all rows.',
         ),
-      hint: z.string().optional().describe('What would make the import faster.'),
+      hint: z.string().optional().describe('Why the import is slow, or what would make it faster.'),
       error: itemProblem.optional().describe('Why the import ended before the end of its body.'),
     })
     .meta({ id: 'ImportReport' }),

@@ -162,6 +162,7 @@ export class ImportOperations implements OnModuleDestroy {
     block: Block,
     { from, call, parse }: { readonly from: number; readonly call: WriteCall; readonly parse: ParseLine },
   ): Promise<ReadyBlock> {
+    await this.#loads.waitForRebuild(name);
     const digest = call.idempotencyKey === null ? '' : blockDigest(block);
     const context = (): Promise<WriteContext> =>
       patiently(deadlineIn(blockTimeoutMs, call.caller.signal), () =>

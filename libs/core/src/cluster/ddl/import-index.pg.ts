@@ -9,7 +9,7 @@
  *
  * Invariant: a node is in the stored list `lacking` before its index is removed, until it has the index again. So no
  * crash leaves a node without its index. A joining node builds its own (membership/finish-join.pg.ts). If the job is
- * cancelled, it builds the index at once.
+ * cancelled, it builds the index at once, and gateways slow their imports down (gateway/imports/large-loads.pg.ts).
  *
  * Postgres removes and builds an index only when older transactions have ended, which takes hours during a pg_dump. So
  * a node with a long transaction keeps its index, or gets it after the other nodes.

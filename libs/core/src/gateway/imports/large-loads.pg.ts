@@ -6,6 +6,9 @@
  * The index stays if the collection already had many rows, because searches that compare all of them would be slow. It
  * comes back when imports have become slow or have ended. The indexes of attached tables belong to their owners, who
  * only get a hint.
+ *
+ * If somebody cancels the job, imports are slowed down until the index is back. Otherwise they would outrun the build:
+ * Postgres adds the rows that arrive during a build one by one, and the next node begins with a much larger table.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { importIndexJob, type ImportIndexArguments } from '../../cluster/ddl/import-index.pg.ts';
@@ -13,6 +16,7 @@ import type { Node } from '../../cluster/topology/node.pg.ts';
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
+import { every, until } from '../../platform/turns.process.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { keepAliveSql, LockSession } from '../../postgres/lock-session.pg.ts';
 import { locks } from '../../postgres/locks.ts';
@@ -26,13 +30,20 @@ const rowsMax = 200_000;
 const turnMs = 5000;
 const rowsPerTurnMin = 500;
 const answerWithinMs = 10_000;
+const watchEveryMs = 500;
+/** A job that reports no progress waits for something else, such as a long transaction. Slow imports do not help it. */
+const isRebuildingSql = `select from pgquorum.job j where j.id = $1 and j.cancel_requested
+  and (j.state = 'running' or j.state = 'waiting' and j.due_at <= clock_timestamp())
+  and j.updated_at > clock_timestamp() - interval '30 seconds'`;
+const slowedHint =
+  'the job was cancelled, so this import is slowed down until the vector index is built again';
 /** If this process freezes, or its machine disappears, the server ends the session, and the index is built. */
 const holdingSql = `${keepAliveSql}; set idle_session_timeout = 30000`;
 
 export interface LoadView {
   /** The job that builds the vector index after the import. */
   readonly indexJob?: string;
-  /** What would make the import faster. */
+  /** Why the import is slow, or what would make it faster. */
   readonly hint?: string;
 }
 
@@ -46,7 +57,12 @@ interface Load {
   view: LoadView;
   /** While it is open, the job waits. */
   held: LockSession | null;
+  /** The job was cancelled, and builds the index now. */
+  isRebuilding: boolean;
+  /** In this turn. Such a load goes on, or else its next rows could remove the index again. */
+  wasSlowed: boolean;
   readonly timer: NodeJS.Timeout;
+  readonly over: AbortController;
 }
 
 export class LargeLoads {
@@ -76,17 +92,23 @@ export class LargeLoads {
       );
   }
 
+  /** Called before a block is written. The wait is limited, so that no client runs into its timeout. */
+  async waitForRebuild(collection: string): Promise<void> {
+    await until(() => this.#loads.get(collection)?.isRebuilding !== true, { everyMs: 100, withinMs: turnMs });
+  }
+
   /** What the callers of imports should know. */
   async view(collection: string): Promise<LoadView> {
     const load = this.#loads.get(collection);
     await load?.looking;
-    return load?.view ?? {};
+    return { ...load?.view, ...(load?.isRebuilding === true ? { hint: slowedHint } : {}) };
   }
 
   #begin(name: string): Load {
     const onTurn = (): void => {
-      if (load.rowsThisTurn < rowsPerTurnMin) void this.#end(name, load);
+      if (load.rowsThisTurn < rowsPerTurnMin && !load.wasSlowed) void this.#end(name, load);
       load.rowsThisTurn = 0;
+      load.wasSlowed = false;
     };
     const load: Load = {
       rows: 0,
@@ -95,7 +117,10 @@ export class LargeLoads {
       looking: Promise.resolve(),
       view: {},
       held: null,
+      isRebuilding: false,
+      wasSlowed: false,
       timer: setInterval(onTurn, turnMs).unref(),
+      over: new AbortController(),
     };
     this.#loads.set(name, load);
     return load;
@@ -103,6 +128,7 @@ export class LargeLoads {
 
   async #end(name: string, load: Load): Promise<void> {
     clearInterval(load.timer);
+    load.over.abort();
     this.#loads.delete(name);
     await load.looking;
     await load.held?.leave();
@@ -135,6 +161,21 @@ export class LargeLoads {
       load.held = null;
       load.lookAt = load.rows;
     });
+    void this.#watchJob(load, session);
+  }
+
+  async #watchJob(load: Load, session: LockSession): Promise<void> {
+    const signal = AbortSignal.any([load.over.signal, session.lost]);
+    try {
+      await every({ everyMs: watchEveryMs, signal }, async () => {
+        load.isRebuilding = (await session.query(isRebuildingSql, [load.view.indexJob])).rows.length > 0;
+        load.wasSlowed ||= load.isRebuilding;
+      });
+    } catch (cause) {
+      if (!signal.aborted) this.#logger.warn({ err: cause }, 'the job of an import cannot be watched');
+    } finally {
+      load.isRebuilding = false;
+    }
   }
 
   /** The indexes are built from now on. */
