@@ -12,6 +12,7 @@ import { projectRoot } from '#core/platform/config/project-root.files.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
+import { serviceLinks } from '#testing/service-links.ts';
 import { withServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
@@ -46,6 +47,9 @@ test('files beside the one file are found', async () => {
     for (const [place, { url }] of nodes.entries())
       await query(url, `insert into docs values ('k', '[1,2,3]', '{"tag": ${place}}')`);
     const env = {
+      // Both programs must also start beside such Services. The second one sets PGQUORUM_METRICS_PORT.
+      ...serviceLinks('pgquorum-gateway', '10.0.0.7', { port: 8080, name: 'http' }),
+      ...serviceLinks('pgquorum-metrics', '10.0.0.8', { port: 9090 }),
       PGQUORUM_NODES: JSON.stringify(nodes),
       PGQUORUM_CLUSTER: cluster,
       PGQUORUM_RESOLVERS_DIR: servers.folder,

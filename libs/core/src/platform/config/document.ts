@@ -66,6 +66,9 @@ export function settingsDocument(): string {
 pgquorum reads each setting from the environment, or under the same name from \`pgquorum.yaml\` in the current folder.
 The environment wins. An unknown name that begins with \`PGQUORUM_\` is an error. All mistakes are reported together.
 
+The variables that Kubernetes sets for a Service are ignored, also if one has the name of a setting. A Service named
+\`pgquorum-http\` gives the setting \`PGQUORUM_HTTP_PORT\` the value \`tcp://…\`, which counts as unset.
+
 This page is generated from \`libs/core/src/platform/config/settings.ts\`. A test compares the two.
 
 ${sections.join('\n')}`;

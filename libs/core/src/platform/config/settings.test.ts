@@ -1,4 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
+import { serviceLinks } from '#testing/service-links.ts';
 import { PgquorumError } from '../errors/error.ts';
 import { describeSettings, loadSettings, settingsTable } from './settings.ts';
 
@@ -92,6 +93,45 @@ PGQUORUM_NODES:
   test('of an empty file are none', () => {
     expect(loadSettings({}, '')).toEqual(loadSettings({}));
     expect(loadSettings({}, '# nothing\n')).toEqual(loadSettings({}));
+  });
+});
+
+describe('beside Kubernetes Services', () => {
+  const http = serviceLinks('pgquorum-http', '10.0.0.8', { port: 80 });
+  const links = {
+    ...serviceLinks('pgquorum', '10.0.0.6', { port: 8080 }),
+    ...serviceLinks(
+      'pgquorum-gateway-2',
+      'fd00::7',
+      { port: 8080, name: 'http-api' },
+      { port: 53, name: 'dns', protocol: 'udp' },
+      { port: 9, name: 'other', protocol: 'sctp' },
+    ),
+    ...http,
+    ...serviceLinks('pgquorum-grpc', '10.0.0.9', { port: 50051 }),
+    ...serviceLinks('pgquorum-metrics', '10.0.0.10', { port: 9090 }),
+  };
+
+  test('their variables are ignored, also those with the name of a setting', () => {
+    expect(links).toMatchObject({ PGQUORUM_HTTP_PORT: 'tcp://10.0.0.8:80' });
+    expect(loadSettings(links)).toEqual(loadSettings({}));
+  });
+
+  test('a setting with the name of such a variable can be given in both ways', () => {
+    expect(loadSettings({ ...links, PGQUORUM_HTTP_PORT: '81' }).httpPort).toBe(81);
+    expect(loadSettings(links, 'PGQUORUM_HTTP_PORT: 82').httpPort).toBe(82);
+  });
+
+  test.each([
+    ['PGQUORUM_HTTP_PROT', '8080', links],
+    ['PGQUORUM_HTPP_PORT', '8080', links],
+    ['PGQUORUM_PORT', '8080', links],
+    ['PGQUORUM_HTTP_PORT', 'eighty', links],
+    ['PGQUORUM_GRPC_PORT', 'tcp://10.0.0.9:50051', http],
+    ['PGQUORUM_SERVICE_PORT', '8080', http],
+    ['PGQUORUM_SERVICE_HOST', '0.0.0.0', http],
+  ])('%s=%s is still a mistake', (name, value, others) => {
+    expect(mistakes({ ...others, [name]: value }).map((mistake) => mistake.split(':')[0])).toEqual([name]);
   });
 });
 

@@ -14,6 +14,7 @@ import { placementKinds } from './placement-kinds.ts';
 import { accessSettings, type UnsetAccessKey } from './access-settings.ts';
 import { limitSettings, type UnsetLimitKey } from './limit-settings.ts';
 import { replicationSettings } from './replication-settings.ts';
+import { withoutServiceLinks } from './service-links.ts';
 import { kafkaSecuritySettings } from './kafka-security-settings.ts';
 import { levels } from './levels.ts';
 import { commaList, integer, MIB, setting, text, type Setting } from './setting.ts';
@@ -273,7 +274,8 @@ const foreignPrefix = 'PGQUORUM_TEST_';
  * Reads the environment, and the text of `pgquorum.yaml` for settings that are not in the environment. If there are
  * mistakes, throws one `settings_invalid` that lists all of them.
  */
-export function loadSettings(env: Readonly<Record<string, string | undefined>>, yamlText?: string): Settings {
+export function loadSettings(given: Readonly<Record<string, string | undefined>>, yamlText?: string): Settings {
+  const env = withoutServiceLinks(given);
   const mistakes: string[] = [];
   const fromFile = yamlText === undefined ? {} : readYaml(yamlText, mistakes);
   const known = new Set<string>(Object.values(settingsTable).map((entry) => entry.env));
