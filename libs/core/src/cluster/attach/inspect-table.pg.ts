@@ -5,6 +5,7 @@
 import type pg from 'pg';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
+import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import type { ExistingColumn, ExistingTable, NodeTable, TableName } from './existing-table.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 import { baseTypeNameSql } from '../../collections/type-name.ts';
@@ -66,7 +67,7 @@ const foreignKeysSql = (side: 'conrelid' | 'confrelid'): string =>
  */
 const tableSql = `select jsonb_build_object(
   'schema', n.nspname, 'name', r.relname, 'kind', r.relkind, 'persistence', r.relpersistence, 'owner',
-  pg_get_userbyid(r.relowner), 'isOwned', pg_has_role(r.relowner, 'usage'),
+  pg_get_userbyid(r.relowner),
   'isPartition', r.relispartition, 'isInherited',
   exists (select from pg_inherits i where i.inhrelid = r.oid or i.inhparent = r.oid), 'replicaIdentity', r.relreplident,
   'hidesRows', r.relrowsecurity and row_security_active(r.oid), 'policies',
@@ -117,12 +118,16 @@ export async function inspectTable(client: pg.Client, node: string, name: TableN
     `select to_regclass('pgquorum.collection') is not null as known`,
   );
   const sql = founded.rows[0]!.known ? tableSql : tableSql.replaceAll(collections, noCollections);
-  const found = await client.query<{ found: Omit<ExistingTable, 'hasRows'> }>(sql, [
+  const found = await client.query<{ found: Omit<ExistingTable, 'hasRows' | 'isOwned'> }>(sql, [
     name.schema,
     name.name,
     replica ? 'R' : 'O',
   ]);
-  const table = found.rows[0]?.found;
+  const read = found.rows[0]?.found;
+  const table = read && {
+    ...read,
+    isOwned: read.owner === role || (await mayRun(client, trials.ownRelation(quoteTable(read)))),
+  };
   return {
     node,
     role,
@@ -163,11 +168,7 @@ async function withPositions(
 /** Also returns false if the role may not read the table. That is refused for its own reason. */
 async function hasRows(client: pg.Client, table: Omit<ExistingTable, 'hasRows'>): Promise<boolean> {
   if (table.kind !== 'r') return false;
-  const allowed = await client.query<{ allowed: boolean }>(
-    `select has_schema_privilege($1, 'usage') and has_table_privilege($2, 'select') as allowed`,
-    [table.schema, quoteTable(table)],
-  );
-  if (!allowed.rows[0]!.allowed) return false;
+  if (!(await mayRun(client, `select from ${quoteTable(table)} limit 0`))) return false;
   const rows = await client.query(`select from ${quoteTable(table)} limit 1`);
   return rows.rows.length > 0;
 }

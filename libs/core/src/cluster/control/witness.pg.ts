@@ -10,6 +10,7 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/turns.process.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { migrate } from '../../postgres/migrate.pg.ts';
+import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { leaveTables } from '../membership/left.pg.ts';
 import { sealAddress } from '../membership/seal-address.process.ts';
@@ -93,14 +94,13 @@ async function prepare(
 ): Promise<void> {
   const unfit = (what: string): PgquorumError =>
     new PgquorumError('preflight_failed', `witness ${name}: ${what}`);
-  const { rows } = await client.query<{ version: number; standby: boolean; creates: boolean }>(
-    `select current_setting('server_version_num')::int as version, pg_is_in_recovery() as standby,
-      has_database_privilege(current_database(), 'create') as creates`,
+  const { rows } = await client.query<{ version: number; standby: boolean }>(
+    `select current_setting('server_version_num')::int as version, pg_is_in_recovery() as standby`,
   );
-  const { version, standby, creates } = rows[0]!;
+  const { version, standby } = rows[0]!;
   if (version < 150000) throw unfit(`Postgres 15 or newer is needed, but this server has ${version}`);
   if (standby) throw unfit('the server is a standby, but a witness must be able to write');
-  if (!creates)
+  if (!(await mayRun(client, trials.createSchema)))
     throw unfit('the role may not create a schema: grant create on database <database> to <role>');
   const status = (await hasTopologyTables(client)) ? await readMemberStatus(client) : null;
   if (status !== null) {

@@ -63,7 +63,9 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     (node) => ({
       cause: 'permission',
       why: `the role of pgquorum on node ${node} lacks the attribute REPLICATION`,
-      next: 'as a superuser, run there: alter role <role> replication',
+      next:
+        'as a superuser, run there: alter role <role> replication; ' +
+        'on RDS and Aurora: grant rds_replication to <role>',
     }),
   ],
   [

@@ -3,6 +3,7 @@ import type pg from 'pg';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import { pendingMigrations, type AppliedMigration, type Migration } from '../../postgres/migrations.ts';
+import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import { msSql } from '../../postgres/time.ts';
 import { memberStatusSql } from '../control/tables.pg.ts';
 import { readServer } from '../topology/check-server.pg.ts';
@@ -75,7 +76,8 @@ export async function readDecidedAfter(client: Client, index: number): Promise<n
  * pgquorum may have changed the schema. Returns undefined if the database fits.
  */
 export async function readUnfit(client: Client, known: readonly Migration[]): Promise<string | undefined> {
-  const { problem } = await readServer(client);
+  // Slots need the same right as a replication connection, which would take a WAL sender each time.
+  const { problem } = await readServer(client, { mayReplicate: await mayRun(client, trials.useSlots) });
   if (problem !== null) return problem;
   const { rows } = await client.query<AppliedMigration>(
     'select number, checksum from pgquorum.migration order by number',

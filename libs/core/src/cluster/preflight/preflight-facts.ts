@@ -14,7 +14,8 @@ export type Severity =
 export interface Fix {
   /** Run them in this order, each one separately. */
   readonly statements: readonly string[];
-  readonly as: 'superuser' | 'role';
+  /** `owner` is the owner of the database, and `role` is the role of pgquorum. */
+  readonly as: 'superuser' | 'owner' | 'role';
   /** The server must be restarted afterwards. */
   readonly restart: boolean;
 }
@@ -60,15 +61,22 @@ export interface ServerFacts {
   readonly systemIdentifier: string;
   readonly databaseOid: string;
   readonly database: string;
+  readonly databaseOwner: string;
+  /** Whom the schema public belongs to: the owner of the database, or another role. Null if there is no such schema. */
+  readonly publicOwner: 'owner' | 'other' | null;
+  /** On RDS and Aurora, this role gives the right to replicate. */
+  readonly hasRdsReplication: boolean;
   readonly role: {
     readonly name: string;
     readonly superuser: boolean;
-    readonly replication: boolean;
     readonly connectionLimit: number;
   };
+  /** What the role was able to do when it tried. */
   readonly may: {
+    readonly replicate: boolean;
     readonly createInDatabase: boolean;
     readonly createInPublic: boolean;
+    readonly createTemporary: boolean;
     readonly replicaRole: boolean;
     readonly readSettings: boolean;
     /** Signatures of the functions for replication origins that the role may not execute. */
@@ -76,6 +84,12 @@ export interface ServerFacts {
   };
   /** Objects in the schema pgquorum that belong to another role. */
   readonly foreignObjects: readonly { readonly kind: string; readonly name: string }[];
+  /** Tables with vectors that are no collections, and whose owner the role may not act as. The names are quoted. */
+  readonly foreignTables: readonly {
+    readonly name: string;
+    readonly owner: string;
+    readonly isOwnerSuperuser: boolean;
+  }[];
   readonly vector: { readonly installed: string | null; readonly available: string | null };
   /** Counted on the whole server. `ours` belong to this cluster, and count as free. */
   readonly slots: { readonly used: number; readonly ours: number };
@@ -105,6 +119,7 @@ export type NodeLook =
   | {
       readonly name: string;
       readonly reached: false;
+      readonly login: { readonly role: string; readonly database: string };
       readonly sqlstate: string | null;
       /** The error of the server. It contains at most the name of the role or the database. */
       readonly message: string;

@@ -17,6 +17,7 @@ export const bySuperuser = (...statements: string[]): Fix => ({
   as: 'superuser',
   restart: false,
 });
+export const byOwner = (...statements: string[]): Fix => ({ statements, as: 'owner', restart: false });
 const afterRestart = (statement: string): Fix => ({
   statements: [statement],
   as: 'superuser',

@@ -1,9 +1,10 @@
 /**
- * Reads the facts that preflight.ts judges from each database, as the role of pgquorum. Changes nothing. The database
+ * Reads the facts that preflight.ts judges from each database, as the role of pgquorum. Changes nothing: what it tries is
+ * rolled back. The database
  * may already be a node or not.
  */
 import { performance } from 'node:perf_hooks';
-import type pg from 'pg';
+import pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { othersSql } from './preflight-rights.ts';
@@ -14,6 +15,7 @@ import { withConnection, type ConnectOptions, type Server } from '../../postgres
 import { freeDisk } from '../../postgres/free-disk.os.ts';
 import {
   lookedAtSettings,
+  type CollectionFact,
   type NodeLook,
   type Pooler,
   type PreflightNeeds,
@@ -21,8 +23,9 @@ import {
 } from './preflight-facts.ts';
 import { preflightReport, type PreflightReport } from './preflight.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
+import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
 import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
-import { transaction } from '../../postgres/transaction.pg.ts';
+import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
 
 const answerWithinMs = 5000;
 const clockSamples = 5;
@@ -60,18 +63,31 @@ const connection: ConnectOptions = { application: 'pgquorum preflight', answerWi
 
 async function lookAt(node: NodeAddress, needs: PreflightNeeds): Promise<NodeLook> {
   try {
-    return await withConnection(node, connection, async (client) => ({
-      name: node.name,
-      reached: true,
-      facts: await readFacts(client, node, needs),
-      pooler: await poolerBetween(client, node),
-      replicationRefused: await replicationRefused(node),
-      clock: await measureClock(client),
-    }));
+    return await withConnection(node, connection, async (client) => {
+      const replication = await tryReplication(node, connection);
+      const facts = await readFacts(client, node, needs);
+      const replicate = facts.may.replicate && replication?.lacksRight !== true;
+      return {
+        name: node.name,
+        reached: true,
+        facts: { ...facts, may: { ...facts.may, replicate } },
+        pooler: await poolerBetween(client, node),
+        replicationRefused: replication && messageOf(replication.cause),
+        clock: await measureClock(client),
+      };
+    });
   } catch (cause) {
     const failure = driverError(cause);
     if (!isConnectionError(failure) && sqlStateOf(failure) === null) throw cause;
-    return { name: node.name, reached: false, sqlstate: sqlStateOf(failure), message: messageOf(failure) };
+    // The driver knows the defaults for what the address leaves out.
+    const { user: role = '', database = '' } = new pg.Client(node.url);
+    return {
+      name: node.name,
+      reached: false,
+      login: { role, database },
+      sqlstate: sqlStateOf(failure),
+      message: messageOf(failure),
+    };
   }
 }
 
@@ -88,20 +104,12 @@ const catalogSql = `
   select current_setting('server_version_num')::integer as version, pg_is_in_recovery() as "inRecovery",
     pg_encoding_to_char(d.encoding) as encoding, d.datname as database, d.oid::text as "databaseOid",
     (select c.system_identifier::text from pg_control_system() c) as "systemIdentifier",
-    jsonb_build_object('name', r.rolname, 'superuser', r.rolsuper, 'replication', r.rolreplication,
-      'connectionLimit', r.rolconnlimit) as role,
-    jsonb_build_object(
-      'createInDatabase', has_database_privilege(d.oid, 'create'),
-      'createInPublic', coalesce((
-        select has_schema_privilege(n.oid, 'create') from pg_namespace n where n.nspname = 'public'
-      ), false),
-      'readSettings', r.rolsuper or pg_has_role('pg_read_all_settings', 'usage'),
-      'originsRefused', (
-        select coalesce(jsonb_agg(p.oid::regprocedure::text order by p.oid::regprocedure::text), '[]') from pg_proc p
-        where p.pronamespace = 'pg_catalog'::regnamespace and not has_function_privilege(p.oid, 'execute')
-          and p.proname in ('pg_replication_origin_create', 'pg_replication_origin_oid',
-            'pg_replication_origin_session_setup', 'pg_replication_origin_session_reset')
-      )) as may,
+    jsonb_build_object('name', r.rolname, 'superuser', r.rolsuper, 'connectionLimit', r.rolconnlimit) as role,
+    pg_get_userbyid(d.datdba) as "databaseOwner", to_regrole('rds_replication') is not null as "hasRdsReplication",
+    (select case when n.nspowner in (d.datdba, to_regrole('pg_database_owner')) then 'owner' else 'other' end
+      from pg_namespace n where n.nspname = 'public') as "publicOwner",
+    (select count(*) = 2 from pg_class c where c.relnamespace = to_regnamespace('pgquorum')
+      and c.relname in ('node', 'collection')) as "hasSchema",
     jsonb_build_object(
       'installed', (select e.extversion from pg_extension e where e.extname = 'vector'),
       'available', (select a.default_version from pg_available_extensions a where a.name = 'vector')) as vector,
@@ -121,22 +129,32 @@ const catalogSql = `
  * the owner of their table.
  */
 const foreignSql = `
-  select case c.relkind when 'S' then 'sequence' when 'v' then 'view' else 'table' end as kind,
-    c.oid::regclass::text as name
-  from pg_class c where c.relnamespace = to_regnamespace('pgquorum') and c.relkind in ('r', 'p', 'S', 'v')
-    and not pg_has_role(c.relowner, 'usage')
-    and not exists (select from pg_depend d where d.objid = c.oid and d.deptype = 'i')
-  union all select 'function', p.oid::regprocedure::text from pg_proc p
-    where p.pronamespace = to_regnamespace('pgquorum') and not pg_has_role(p.proowner, 'usage')
-  union all select 'schema', quote_ident(n.nspname) from pg_namespace n
-    where n.nspname = 'pgquorum' and not pg_has_role(n.nspowner, 'usage')
-  union all select 'publication', quote_ident(p.pubname) from pg_publication p
-    where p.pubname = 'pgquorum' and not pg_has_role(p.pubowner, 'usage')
-  order by 1, 2`;
+  select o.kind, o.name from (
+    select case c.relkind when 'S' then 'sequence' when 'v' then 'view' else 'table' end, c.oid::regclass::text,
+      c.relowner
+    from pg_class c where c.relnamespace = to_regnamespace('pgquorum') and c.relkind in ('r', 'p', 'S', 'v')
+      and not exists (select from pg_depend d where d.objid = c.oid and d.deptype = 'i')
+    union all select 'function', p.oid::regprocedure::text, p.proowner from pg_proc p
+      where p.pronamespace = to_regnamespace('pgquorum')
+    union all select 'schema', quote_ident(n.nspname), n.nspowner from pg_namespace n where n.nspname = 'pgquorum'
+    union all select 'publication', quote_ident(p.pubname), p.pubowner from pg_publication p
+      where p.pubname = 'pgquorum'
+  ) o(kind, name, owner) where pg_get_userbyid(o.owner) <> current_user order by 1, 2`;
+
+/** Tables of other roles with a vector column. $1: the quoted names of the tables of collections. */
+const foreignTablesSql = `
+  select format('%I.%I', n.nspname, c.relname) as name, r.rolname as owner, r.rolsuper as "isOwnerSuperuser"
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace join pg_roles r on r.oid = c.relowner
+  where c.relkind = 'r' and c.relpersistence = 'p' and not c.relispartition and n.nspname <> 'pgquorum'
+    and r.rolname <> current_user
+    and not exists (select from unnest($1::text[]) t where parse_ident(t) = array[n.nspname, c.relname]::text[])
+    and exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid
+      where a.attrelid = c.oid and t.typname in ('vector', 'halfvec', 'sparsevec'))
+  order by 1`;
 
 const collectionsSql = `
   select s.name, s.table_schema as schema, s.table_name as "table", t.relreplident as identity,
-    pg_has_role(t.relowner, 'usage') as owned, greatest(0, t.reltuples)::float8 as rows,
+    pg_get_userbyid(t.relowner) = current_user as owned, greatest(0, t.reltuples)::float8 as rows,
     pg_stat_get_numscans(t.oid)::float8 as scans, m.name as metadata, s.definition ? 'attached' as "isAttached",
     exists (
       select from pg_index i join pg_attribute a on a.attrelid = t.oid and a.attnum = any(i.indkey::int2[])
@@ -151,43 +169,79 @@ const collectionsSql = `
     ) m
   order by 1`;
 
+type Tried = Pick<ServerFacts, 'may' | 'foreignObjects' | 'foreignTables' | 'founded' | 'collections'>;
+type Catalog = Omit<ServerFacts, keyof Tried | 'others' | 'disk'> & { readonly hasSchema: boolean };
+
+const tableOf = ({ schema, table }: CollectionFact): string => quoteTable({ schema, name: table });
+
 async function readFacts(client: pg.Client, node: NodeAddress, needs: PreflightNeeds): Promise<ServerFacts> {
   const ours = `pgquorum_${needs.cluster.replaceAll('-', '_')}_`;
-  const { rows } = await client.query<
-    Omit<ServerFacts, 'may' | 'foreignObjects' | 'founded' | 'collections' | 'others' | 'disk'> & {
-      readonly may: Omit<ServerFacts['may'], 'replicaRole'>;
-    }
-  >(catalogSql, [ours, lookedAtSettings]);
-  const facts = rows[0]!;
-  const replicaRole = await transaction(client, () => mayBeReplica(client));
-  const foreign = await client.query<ServerFacts['foreignObjects'][number]>(foreignSql);
-  const { rows: known } = await client.query<{ readable: boolean }>(
-    `select coalesce(has_schema_privilege(to_regnamespace('pgquorum')::oid, 'usage')
-       and has_table_privilege(to_regclass('pgquorum.node')::oid, 'select')
-       and has_table_privilege(to_regclass('pgquorum.collection')::oid, 'select'), false) as readable`,
-  );
-  const readable = known[0]!.readable;
-  const founded = readable
-    ? (
-        await client.query<NonNullable<ServerFacts['founded']>>(
-          'select cluster, name, log from pgquorum.node',
-        )
-      ).rows[0]
-    : undefined;
-  const collections = readable
-    ? (await client.query<ServerFacts['collections'][number]>(collectionsSql)).rows
-    : [];
-  const tables = collections.map(({ schema, table }) => quoteTable({ schema, name: table }));
-  const others = await client.query<ServerFacts['others']>(othersSql, [tables]);
+  const facts = (await client.query<Catalog>(catalogSql, [ours, lookedAtSettings])).rows[0]!;
+  // In a read-only transaction the server would not check the rights.
+  const begin = facts.inRecovery ? 'begin' : 'begin read write';
+  const tried = await transactionBegunBy(client, begin, async () => ({
+    may: await tryRights(client, facts),
+    ...(await readObjects(client, facts)),
+  }));
+  const others = await client.query<ServerFacts['others']>(othersSql, [tried.collections.map(tableOf)]);
   return {
     ...facts,
-    may: { ...facts.may, replicaRole },
-    foreignObjects: foreign.rows,
-    founded: founded ?? null,
-    collections,
+    ...tried,
     others: others.rows[0]!,
     disk: await freeDisk(node.url, facts.settings['data_directory']?.value),
   };
+}
+
+async function tryRights(client: pg.Client, { settings }: Catalog): Promise<ServerFacts['may']> {
+  const origins = await refused(client, Object.entries(originTrials), ([, trial]) => trial);
+  return {
+    replicate: await mayRun(client, trials.useSlots),
+    createInDatabase: await mayRun(client, trials.createSchema),
+    createInPublic: await mayRun(client, trials.createInPublic),
+    createTemporary: await mayRun(client, trials.createTemporary),
+    replicaRole: await mayBeReplica(client),
+    // The server shows this setting only to roles that may read all settings.
+    readSettings: settings['data_directory'] !== undefined,
+    originsRefused: origins.map(([signature]) => signature),
+  };
+}
+
+async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<Omit<Tried, 'may'>> {
+  const rowsOf = async <R extends pg.QueryResultRow>(sql: string, ...values: unknown[]): Promise<R[]> =>
+    (await client.query<R>(sql, values)).rows;
+  const isReadable =
+    hasSchema && (await mayRun(client, 'select from pgquorum.node, pgquorum.collection limit 0'));
+  const [founded = null] = isReadable
+    ? await rowsOf<NonNullable<ServerFacts['founded']>>('select cluster, name, log from pgquorum.node')
+    : [];
+  const collections = isReadable ? await rowsOf<CollectionFact>(collectionsSql) : [];
+  const ofOthers = collections.filter(({ owned }) => !owned);
+  const notOwned = await refused(client, ofOthers, (one) => trials.ownRelation(tableOf(one)));
+  const objects = await rowsOf<ServerFacts['foreignObjects'][number]>(foreignSql);
+  const tables = await rowsOf<ServerFacts['foreignTables'][number]>(
+    foreignTablesSql,
+    collections.map(tableOf),
+  );
+  return {
+    founded,
+    collections: collections.map((one) => ({ ...one, owned: !notOwned.includes(one) })),
+    foreignObjects: await refused(client, objects, ({ kind, name }) =>
+      ['table', 'view', 'sequence'].includes(kind)
+        ? trials.ownRelation(name)
+        : `comment on ${kind} ${name} is null`,
+    ),
+    foreignTables: await refused(client, tables, ({ name }) => trials.ownRelation(name)),
+  };
+}
+
+/** Returns the items whose statement the role may not run. */
+async function refused<T>(
+  client: pg.Client,
+  items: readonly T[],
+  trialOf: (item: T) => string,
+): Promise<T[]> {
+  const permitted = await mayRunEach(client, items.map(trialOf));
+  return items.filter((_, at) => !permitted[at]);
 }
 
 /**
@@ -223,17 +277,6 @@ const pidOf = async (client: pg.Client): Promise<number> =>
 /** False behind a connection pooler. */
 export const hasOwnProcess = async (client: pg.Client): Promise<boolean> =>
   (client as unknown as { processID: number | null }).processID === (await pidOf(client));
-
-async function replicationRefused(node: NodeAddress): Promise<string | null> {
-  try {
-    await withConnection(node, { ...connection, replication: true }, (client) =>
-      client.query('IDENTIFY_SYSTEM'),
-    );
-    return null;
-  } catch (cause) {
-    return messageOf(driverError(cause));
-  }
-}
 
 async function measureClock(client: pg.Client): Promise<ClockSample | null> {
   const samples: ClockSample[] = [];

@@ -18,8 +18,13 @@ const facts: ServerFacts = {
   systemIdentifier: '1',
   databaseOid: '1',
   database: 'db',
-  role: { name: 'pgquorum', superuser: false, replication: true, connectionLimit: -1 },
+  databaseOwner: 'pgquorum',
+  publicOwner: 'owner',
+  hasRdsReplication: false,
+  role: { name: 'pgquorum', superuser: false, connectionLimit: -1 },
   may: {
+    replicate: true,
+    createTemporary: true,
     createInDatabase: true,
     createInPublic: true,
     replicaRole: true,
@@ -27,8 +32,9 @@ const facts: ServerFacts = {
     originsRefused: [],
   },
   foreignObjects: [],
+  foreignTables: [],
   others: { grants: [], publicMayCreate: false, lockers: [] },
-  vector: { installed: '0.8.0', available: '0.8.0' },
+  vector: { installed: '0.8.4', available: '0.8.4' },
   slots: { used: 0, ours: 0 },
   walSenders: { used: 0, ours: 0 },
   connections: 5,
@@ -65,7 +71,7 @@ test('a clock beyond the bound is found against the median of the others', () =>
 });
 
 test('finds a pgvector that is too old or behind, with the statement if that helps', () => {
-  const old = node(2, { vector: { installed: '0.7.4', available: '0.8.0' } });
+  const old = node(2, { vector: { installed: '0.7.4', available: '0.8.4' } });
   const stuck = node(3, { vector: { installed: '0.7.4', available: '0.7.4' } });
   const { findings } = report([
     node(1),
@@ -80,6 +86,21 @@ test('finds a pgvector that is too old or behind, with the statement if that hel
   ]);
   expect(compareVersions('0.10.0', '0.9.9')).toBeGreaterThan(0);
   expect(compareVersions('1.0', '1.0.0')).toBe(0);
+});
+
+test('warns if the server has a pgvector before 0.8.4, which can damage HNSW indexes', () => {
+  const withVector = (installed: string | null, available: string) => [
+    node(1, { vector: { installed, available } }),
+  ];
+  for (const version of ['0.8.0', '0.8.3'])
+    expect(report(withVector(version, version))).toMatchObject({
+      ok: true,
+      findings: [{ check: 'pgvector_faults', severity: 'warning', why: expect.stringContaining('0.8.4') }],
+    });
+  expect(said(withVector(null, '0.8.1'))).toEqual(['error n1 pgvector', 'warning n1 pgvector_faults']);
+  expect(said(withVector('0.8.10', '0.8.10'))).toEqual([]);
+  // The faults are in the library, which the server has already replaced.
+  expect(said(withVector('0.8.1', '0.8.4'))).toEqual(['advice n1 pgvector']);
 });
 
 test('servers that can not be nodes are found: old ones, standbys, other encodings', () => {

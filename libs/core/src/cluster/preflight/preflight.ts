@@ -4,9 +4,9 @@
  */
 import { drifts, offsetsAgainstMedian, type ClockSample } from '../../model/clock-drift.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import type { Finding, NodeLook, PreflightNeeds, ServerFacts, Severity } from './preflight-facts.ts';
+import type { Finding, Fix, NodeLook, PreflightNeeds, ServerFacts, Severity } from './preflight-facts.ts';
 import { othersRule } from './preflight-rights.ts';
-import { bySuperuser, finding, serverRules, type Reached } from './preflight-server.ts';
+import { byOwner, bySuperuser, finding, serverRules, type Reached } from './preflight-server.ts';
 
 export interface PreflightNode {
   readonly name: string;
@@ -35,6 +35,8 @@ export function preflightReport(looks: readonly NodeLook[], needs: PreflightNeed
       ...serverRules.flatMap((rule) => rule(look, needs, looks.length)),
       ...between(look),
       ...rights(look),
+      ...foreignTables(look),
+      ...vectorFaults(look),
       ...othersRule(look),
       ...collections(look),
       ...filters(look),
@@ -57,6 +59,13 @@ export function preflightReport(looks: readonly NodeLook[], needs: PreflightNeed
 }
 
 function unreached(look: Extract<NodeLook, { reached: false }>): Finding {
+  const { role, database } = look.login;
+  if (look.sqlstate === '42501')
+    return finding(look, 'connection', 'error', {
+      seen: look.message,
+      why: `the owner of the database must allow role ${role} to connect`,
+      fix: byOwner(`grant connect on database ${quoteName(database)} to ${quoteName(role)}`),
+    });
   const why: Readonly<Record<string, string>> = {
     '28P01': 'the password in the address is wrong',
     '28000': 'pg_hba.conf does not allow the role to connect from here, or there is no such role',
@@ -92,9 +101,6 @@ function between(look: Reached): Finding[] {
         why:
           'pgquorum reads changes over a replication connection: the role needs REPLICATION, and pg_hba.conf ' +
           'needs a line for this database (a line for "replication" does not count)',
-        fix: look.facts.role.replication
-          ? null
-          : bySuperuser(`alter role ${quoteName(look.facts.role.name)} replication`),
       }),
     );
   return found;
@@ -106,42 +112,26 @@ interface Right {
   readonly lacks: boolean;
   readonly seen: string;
   readonly why: string;
-  readonly statements: readonly string[];
+  readonly fix: Fix;
 }
 
 const rights = (look: Reached): Finding[] =>
-  [...neededRights(look.facts), ...usefulRights(look.facts)]
+  [...neededRights(look.facts), ...databaseRights(look.facts), ...usefulRights(look.facts)]
     .filter(({ lacks }) => lacks)
-    .map(({ check, severity, seen, why, statements }) =>
-      finding(look, check, severity, { seen, why, fix: bySuperuser(...statements) }),
-    );
+    .map(({ check, severity, seen, why, fix }) => finding(look, check, severity, { seen, why, fix }));
 
-function neededRights({ role, may, database, foreignObjects }: ServerFacts): Right[] {
+function neededRights({ role, may, hasRdsReplication, foreignObjects }: ServerFacts): Right[] {
   const name = quoteName(role.name);
   return [
     {
       check: 'replication_role',
       severity: 'error',
-      lacks: !role.replication && !role.superuser,
-      seen: `role ${role.name} does not have REPLICATION`,
+      lacks: !may.replicate,
+      seen: `role ${role.name} may not replicate`,
       why: 'pgquorum creates and reads replication slots',
-      statements: [`alter role ${name} replication`],
-    },
-    {
-      check: 'create_in_database',
-      severity: 'error',
-      lacks: !may.createInDatabase,
-      seen: `role ${role.name} may not create schemas in database ${database}`,
-      why: 'pgquorum creates its schema and a publication',
-      statements: [`grant create on database ${quoteName(database)} to ${name}`],
-    },
-    {
-      check: 'create_in_public',
-      severity: 'error',
-      lacks: !may.createInPublic,
-      seen: `role ${role.name} may not create tables in schema public`,
-      why: 'pgquorum creates the tables of new collections there',
-      statements: [`grant usage, create on schema public to ${name}`],
+      fix: bySuperuser(
+        hasRdsReplication ? `grant rds_replication to ${name}` : `alter role ${name} replication`,
+      ),
     },
     {
       check: 'ownership',
@@ -149,9 +139,62 @@ function neededRights({ role, may, database, foreignObjects }: ServerFacts): Rig
       lacks: foreignObjects.length > 0,
       seen: `other roles own ${foreignObjects.length} objects of schema pgquorum, such as ${foreignObjects[0]?.name}`,
       why: 'triggers and migrations run as the owner',
-      statements: foreignObjects.map(({ kind, name: object }) => `alter ${kind} ${object} owner to ${name}`),
+      fix: bySuperuser(
+        ...foreignObjects.map(({ kind, name: object }) => `alter ${kind} ${object} owner to ${name}`),
+      ),
     },
   ];
+}
+
+/** The owner of a database has these rights. If that is another role, it has to grant them. */
+function databaseRights({ role, may, database, databaseOwner, publicOwner }: ServerFacts): Right[] {
+  const name = quoteName(role.name);
+  const where = `in database ${database}, which belongs to role ${databaseOwner}`;
+  const inPublic = `grant usage, create on schema public to ${name}`;
+  return [
+    {
+      check: 'create_in_database',
+      severity: 'error',
+      lacks: !may.createInDatabase,
+      seen: `role ${role.name} may not create schemas ${where}`,
+      why: 'pgquorum creates its schema and a publication',
+      fix: byOwner(`grant create on database ${quoteName(database)} to ${name}`),
+    },
+    {
+      check: 'create_in_public',
+      severity: 'error',
+      lacks: !may.createInPublic || publicOwner === null,
+      seen: `role ${role.name} may not create tables in schema public`,
+      why: 'pgquorum creates the tables of new collections there',
+      fix:
+        publicOwner === 'other'
+          ? bySuperuser(inPublic)
+          : byOwner(...(publicOwner === null ? ['create schema public'] : []), inPublic),
+    },
+    {
+      check: 'create_temporary',
+      severity: 'warning',
+      lacks: !may.createTemporary,
+      seen: `role ${role.name} may not create temporary tables ${where}`,
+      why: 'pgquorum tries each change of a table on a temporary copy first',
+      fix: byOwner(`grant temporary on database ${quoteName(database)} to ${name}`),
+    },
+  ];
+}
+
+/** A role that may act as a superuser could damage the whole server, so the tables of a superuser change owner. */
+function foreignTables(look: Reached): Finding[] {
+  const { role, foreignTables: all } = look.facts;
+  const name = quoteName(role.name);
+  return [...Map.groupBy(all, ({ owner }) => owner)].map(([owner, tables]) =>
+    finding(look, 'table_owner', 'advice', {
+      seen: `role ${owner} owns tables with vectors, such as ${tables[0]!.name}`,
+      why: `to attach a table, role ${role.name} needs the rights of its owner`,
+      fix: tables[0]!.isOwnerSuperuser
+        ? bySuperuser(...tables.map((table) => `alter table ${table.name} owner to ${name}`))
+        : bySuperuser(`grant ${quoteName(owner)} to ${name}`),
+    }),
+  );
 }
 
 function usefulRights({ role, may }: ServerFacts): Right[] {
@@ -163,7 +206,7 @@ function usefulRights({ role, may }: ServerFacts): Right[] {
       lacks: role.superuser,
       seen: `role ${role.name} is a superuser`,
       why: 'pgquorum needs no superuser: a mistake, or a stolen password, could damage the whole server',
-      statements: [`alter role ${name} nosuperuser`],
+      fix: bySuperuser(`alter role ${name} nosuperuser`),
     },
     {
       check: 'session_replication_role',
@@ -171,7 +214,7 @@ function usefulRights({ role, may }: ServerFacts): Right[] {
       lacks: !may.replicaRole,
       seen: `role ${role.name} may not set session_replication_role`,
       why: "the users' own triggers and foreign keys run again on each node that applies a change",
-      statements: [`grant set on parameter session_replication_role to ${name}`],
+      fix: bySuperuser(`grant set on parameter session_replication_role to ${name}`),
     },
     {
       check: 'replication_origins',
@@ -179,10 +222,10 @@ function usefulRights({ role, may }: ServerFacts): Right[] {
       lacks: may.originsRefused.length > 0,
       seen: `role ${role.name} may not use replication origins`,
       why: 'replicators then also read the changes that other nodes have sent from the WAL, and discard them',
-      statements: [
+      fix: bySuperuser(
         `grant execute on function ${may.originsRefused.join(', ')} to ${name}`,
         `grant select on pg_catalog.pg_replication_origin_status to ${name}`,
-      ],
+      ),
     },
   ];
 }
@@ -289,6 +332,7 @@ export function compareVersions(a: string, b: string): number {
  */
 const extensionMin = '0.7.0';
 const pgvectorMin = '0.8.0';
+const pgvectorSafe = '0.8.4';
 
 /**
  * `installed` is the version of the extension in the database. `available` is the version that the server would
@@ -296,6 +340,22 @@ const pgvectorMin = '0.8.0';
  */
 export const isPgvectorTooOld = (installed: string, available: string | null): boolean =>
   compareVersions(installed, extensionMin) < 0 || compareVersions(available ?? installed, pgvectorMin) < 0;
+
+/** The version of the library counts, not that of the extension in the database. */
+function vectorFaults(look: Reached): Finding[] {
+  const { installed, available } = look.facts.vector;
+  const library = available ?? installed;
+  if (library === null || compareVersions(library, pgvectorMin) < 0) return [];
+  if (compareVersions(library, pgvectorSafe) >= 0) return [];
+  return [
+    finding(look, 'pgvector_faults', 'warning', {
+      seen: `the server has pgvector ${library}`,
+      why:
+        `before ${pgvectorSafe}, vacuum can corrupt HNSW indexes, and before 0.8.2 a parallel build of one can ` +
+        `overflow a buffer: install ${pgvectorSafe} or newer on the server, then run alter extension vector update`,
+    }),
+  ];
+}
 
 function vectors(looks: readonly Reached[]): Finding[] {
   const newest = looks

@@ -1,30 +1,35 @@
 /** Checks whether a server can be a node, before anything else is created on it. Installs pgvector if it is missing. */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { tryReplication } from '../../postgres/rights.pg.ts';
 import { isPgvectorTooOld } from '../preflight/preflight.ts';
 
+const connection = { application: 'pgquorum preflight', answerWithinMs: 10_000 };
+
 /** Throws `preflight_failed` with instructions how to fix the problem. */
-export async function checkServer(client: pg.Client, name: string): Promise<void> {
-  const { problem, hasExtension } = await readServer(client);
-  if (problem !== null) throw new PgquorumError('preflight_failed', `node ${name}: ${problem}`);
+export async function checkServer(client: pg.Client, node: NodeAddress): Promise<void> {
+  // Other failures may pass, and health reports them for the edges.
+  const mayReplicate = (await tryReplication(node, connection))?.lacksRight !== true;
+  const { problem, hasExtension } = await readServer(client, { mayReplicate });
+  if (problem !== null) throw new PgquorumError('preflight_failed', `node ${node.name}: ${problem}`);
   if (!hasExtension) await createExtension(client);
 }
 
 /** Changes nothing. `problem` says why the server cannot be a node. */
 export async function readServer(
   client: Pick<pg.Pool, 'query'>,
+  { mayReplicate }: { readonly mayReplicate: boolean },
 ): Promise<{ readonly problem: string | null; readonly hasExtension: boolean }> {
   const rows = await client.query<{
     wal_level: string;
     extension: string | null;
     available: string | null;
-    can_replicate: boolean;
     version: number;
   }>(
     `select current_setting('wal_level') as wal_level,
       (select extversion from pg_extension where extname = 'vector') as extension,
        (select default_version from pg_available_extensions where name = 'vector') as available,
-       (select rolreplication or rolsuper from pg_roles where rolname = current_user) as can_replicate,
        current_setting('server_version_num')::int as version`,
   );
   const server = rows.rows[0]!;
@@ -35,7 +40,11 @@ export async function readServer(
     return found(
       `wal_level is ${server.wal_level}: alter system set wal_level = 'logical', then restart the server`,
     );
-  if (!server.can_replicate) return found('the role lacks REPLICATION: alter role <role> replication');
+  if (!mayReplicate)
+    return found(
+      'the role lacks REPLICATION: alter role <role> replication, or on ' +
+        'RDS and Aurora grant rds_replication to <role>',
+    );
   const extension = server.extension ?? server.available;
   if (extension !== null && isPgvectorTooOld(extension, server.available))
     return found(`pgvector 0.8.0 or newer is needed, but this database has ${extension}`);

@@ -107,7 +107,7 @@ export async function setUp(options: FoundOptions, surveyed: Survey): Promise<Cl
     const places = open.map((one, at) => ({ ...one, ...judged(found[at]!, topology, options) }));
     for (const { problem } of places) if (problem !== null) throw problem;
     await answered(open, () =>
-      settled(places.map(async ({ identity, client, name }) => identity ?? updateSchema(client, name))),
+      settled(places.map(async ({ identity, client, address }) => identity ?? updateSchema(client, address))),
     );
     return topology.index === 0 ? foundFirst(options, places) : admit(options, places, topology);
   });

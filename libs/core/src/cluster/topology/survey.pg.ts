@@ -144,15 +144,15 @@ export function judged(look: Look, topology: Topology, { cluster, log }: SurveyO
 async function migrated(look: Look): Promise<Look> {
   if (look.problem !== null || look.identity === null) return look;
   try {
-    await reaching(look.address, (client) => updateSchema(client, look.address.name));
+    await reaching(look.address, (client) => updateSchema(client, look.address));
     return look;
   } catch (problem) {
     return { ...look, problem };
   }
 }
 
-export async function updateSchema(client: pg.Client, name: string): Promise<void> {
-  await checkServer(client, name);
+export async function updateSchema(client: pg.Client, node: NodeAddress): Promise<void> {
+  await checkServer(client, node);
   await migrate(client);
   await renewTriggers(client);
 }

@@ -5,6 +5,7 @@
  */
 import type pg from 'pg';
 import { quoteName } from '../../postgres/identifier.ts';
+import { mayRun } from '../../postgres/rights.pg.ts';
 import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { ResolverFailure, resolverVersion, type Resolver } from './resolver.ts';
@@ -21,13 +22,11 @@ export async function readFunction(
     text: string;
     type: string;
     plain: boolean;
-    allowed: boolean;
     owner: string;
     trusted: boolean;
   }>(
     `select pg_get_functiondef(p.oid) as text, format_type(p.prorettype, null) as type, p.prokind = 'f'
       and not p.proretset as plain,
-       has_function_privilege(p.oid, 'execute') and has_schema_privilege(n.oid, 'usage') as allowed,
        p.proowner::regrole::text as owner, pg_has_role(p.proowner, current_user, 'member') as trusted
      from pg_proc p join pg_namespace n on n.oid = p.pronamespace
      where n.nspname = $1 and p.proname = $2 and p.prokind in ('f', 'p', 'w')
@@ -37,7 +36,6 @@ export async function readFunction(
   const found = rows[0];
   if (found === undefined) return { missing: `there is no function ${shown}` };
   if (!found.plain || found.type !== 'jsonb') return { missing: `${shown} must return one jsonb value` };
-  if (!found.allowed) return { missing: `pgquorum's role may not execute ${shown}` };
   // The function runs with the rights of pgquorum's role, so its owner must have these rights already.
   if (!found.trusted)
     return {
@@ -45,6 +43,10 @@ export async function readFunction(
         `${shown} belongs to role ${found.owner}, which may not act as pgquorum's role: alter function ` +
         `${shown} owner to that role`,
     };
+  // The server checks the privilege, but calls the function for no row. It would call it at once for constants.
+  const trial = `select ${quoteName(schema)}.${quoteName(name)}(a, a, a)
+    from (select null::jsonb offset 0) s(a) limit 0`;
+  if (!(await mayRun(client, trial))) return { missing: `pgquorum's role may not execute ${shown}` };
   return { text: found.text };
 }
 

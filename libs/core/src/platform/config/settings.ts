@@ -274,7 +274,10 @@ const foreignPrefix = 'PGQUORUM_TEST_';
  * Reads the environment, and the text of `pgquorum.yaml` for settings that are not in the environment. If there are
  * mistakes, throws one `settings_invalid` that lists all of them.
  */
-export function loadSettings(given: Readonly<Record<string, string | undefined>>, yamlText?: string): Settings {
+export function loadSettings(
+  given: Readonly<Record<string, string | undefined>>,
+  yamlText?: string,
+): Settings {
   const env = withoutServiceLinks(given);
   const mistakes: string[] = [];
   const fromFile = yamlText === undefined ? {} : readYaml(yamlText, mistakes);

@@ -14,6 +14,7 @@ import { clientConfig, closeClient, openCounted } from '../../../postgres/connec
 import { quoteText } from '../../../postgres/identifier.ts';
 import { sendTogether } from '../../../postgres/together.pg.ts';
 import { runPrepared } from '../../../postgres/prepared.pg.ts';
+import { mayRun, originTrials } from '../../../postgres/rights.pg.ts';
 import { sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { becomeReplica } from '../../../postgres/replica-role.pg.ts';
 import { KnownRoles } from '../transaction/shard-roles.ts';
@@ -175,13 +176,7 @@ export class ApplySession {
  * costs time: each version also says who wrote it.
  */
 async function mark(client: pg.Client, name: string): Promise<boolean> {
-  const allowed = await client.query<{ allowed: boolean }>(
-    `select bool_and(has_function_privilege(p.oid, 'execute')) as allowed from pg_proc p
-      where p.pronamespace = 'pg_catalog'::regnamespace
-     and p.proname in ('pg_replication_origin_create', 'pg_replication_origin_oid',
-     'pg_replication_origin_session_setup', 'pg_replication_origin_session_reset')`,
-  );
-  return allowed.rows[0]!.allowed && setUp(client, name);
+  return (await mayRun(client, ...Object.values(originTrials))) && setUp(client, name);
 }
 
 async function setUp(client: pg.Client, name: string): Promise<boolean> {

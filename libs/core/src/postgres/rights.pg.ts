@@ -1,0 +1,88 @@
+/**
+ * Finds out what the role of this session may do, by trying it. The catalog does not always know: providers give rights
+ * in their own ways. For example, on RDS a role may replicate although its `rolreplication` is false.
+ *
+ * Only the rights of other roles are read from the catalog, because this session cannot act as them.
+ */
+import type pg from 'pg';
+import { PgquorumError } from '../platform/errors/error.ts';
+import { withConnection, type ConnectOptions, type Server } from './connect.pg.ts';
+import { quoteText } from './identifier.ts';
+import { sqlStateOf } from './sqlstate.ts';
+
+type Client = Pick<pg.Pool, 'query'>;
+
+export const insufficientPrivilege = '42501';
+
+/**
+ * Returns for each statement whether the server permits it. A statement that fails for another reason counts as
+ * permitted, so the server must check the privilege first. A read-only transaction checks none for DDL.
+ *
+ * Each statement is rolled back, and waits for no lock. Its error neither aborts the caller's transaction nor goes to
+ * the server's log.
+ */
+export async function mayRunEach(client: Client, statements: readonly string[]): Promise<boolean[]> {
+  if (statements.length === 0) return [];
+  const block = `declare trial text; answers boolean[]; begin
+    foreach trial in array array[${statements.map(quoteText).join(', ')}] loop
+      begin
+        set local lock_timeout = 1;
+        execute trial;
+        raise 'roll back';
+      exception when others then answers := answers || (sqlstate <> '${insufficientPrivilege}');
+      end;
+    end loop;
+    perform set_config('pgquorum.permitted', answers::text, true);
+  end`;
+  const results: unknown = await client.query(
+    `do ${quoteText(block)}; select current_setting('pgquorum.permitted')::boolean[] as answers`,
+  );
+  return (results as pg.QueryResult<{ answers: boolean[] }>[])[1]!.rows[0]!.answers;
+}
+
+/** Whether the server permits all of these statements. */
+export const mayRun = async (client: Client, ...statements: string[]): Promise<boolean> =>
+  (await mayRunEach(client, statements)).every(Boolean);
+
+/** Statements that each need one right. */
+export const trials = {
+  createSchema: 'create schema pgquorum_trial',
+  createInPublic: 'create table public.pgquorum_trial ()',
+  createTemporary: 'create temporary table pgquorum_trial ()',
+  /** No slot can have this name. */
+  useSlots: `select pg_drop_replication_slot('no such slot')`,
+  /** The server checks the owner before it locks. The lock blocks neither reads nor writes. */
+  ownRelation: (quoted: string): string => `alter table ${quoted} reset (fillfactor)`,
+} as const;
+
+/** By the signature of their function. No origin can have this name. The session must not have an origin. */
+export const originTrials = {
+  'pg_replication_origin_create(text)': `select pg_replication_origin_create('pg_trial')`,
+  'pg_replication_origin_oid(text)': `select pg_replication_origin_oid('pg_trial')`,
+  'pg_replication_origin_session_reset()': 'select pg_replication_origin_session_reset()',
+  'pg_replication_origin_session_setup(text)': `select pg_replication_origin_session_setup('pg_trial')`,
+} as const;
+
+export interface ReplicationFailure {
+  /** The role may not replicate. Otherwise the failure has another reason, for example that no WAL sender is free. */
+  readonly lacksRight: boolean;
+  /** The error of the driver. */
+  readonly cause: unknown;
+}
+
+/** Opens a replication connection, and closes it. Returns null if that works. */
+export async function tryReplication(
+  node: Server,
+  options: ConnectOptions,
+): Promise<ReplicationFailure | null> {
+  try {
+    // A WAL sender does not count as a connection. It also needs no check which node it leads to.
+    await withConnection({ url: node.url }, { ...options, replication: true }, (client) =>
+      client.query('IDENTIFY_SYSTEM'),
+    );
+    return null;
+  } catch (failure) {
+    const cause = failure instanceof PgquorumError ? (failure.cause ?? failure) : failure;
+    return { lacksRight: sqlStateOf(cause) === insufficientPrivilege, cause };
+  }
+}
