@@ -4,23 +4,27 @@
  * whether the build is older than the sources; `npm start` and the other npm scripts do.
  */
 import { spawn } from 'node:child_process';
-import { existsSync, realpathSync } from 'node:fs';
+import { existsSync, readFileSync, realpathSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { buildWhatIsOld, projectNode, projectRoot, requireInstalled } from './prepare.mjs';
 
 const program = join(projectRoot, 'dist/apps/cli/src/main.js');
+const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'];
 
 /**
  * Runs the command in the same process group and with the same terminal. Signals are passed on, so the command gets a
- * Ctrl-C twice and treats both as one. Resolves with the exit code.
+ * Ctrl-C twice and treats both as one. If this process is killed, the command sees its channel close, and ends too.
+ * Resolves with the exit code.
  */
 export function runPgquorum(args, options = {}) {
   return new Promise((resolve) => {
     // If the package was installed without dev dependencies, it does not have its own Node.
     const node = existsSync(projectNode) ? projectNode : process.execPath;
-    const child = spawn(node, ['--enable-source-maps', program, ...args], { stdio: 'inherit', ...options });
-    const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'];
+    const child = spawn(node, ['--enable-source-maps', program, ...args], {
+      stdio: ['inherit', 'inherit', 'inherit', 'ipc'],
+      ...options,
+    });
     const passOn = (signal) => child.kill(signal);
     for (const signal of signals) process.on(signal, passOn);
     child.once('error', (cause) => {
@@ -34,10 +38,39 @@ export function runPgquorum(args, options = {}) {
   });
 }
 
+/** On Linux, the parent of the shell that has started this process. Elsewhere the shell replaces itself. */
+function parentOfShell() {
+  try {
+    if (readFileSync(`/proc/${process.ppid}/cmdline`, 'latin1').split('\0')[1] !== '-c') return undefined;
+    return /^PPid:\s*(\d+)/m.exec(readFileSync(`/proc/${process.ppid}/status`, 'latin1'))?.[1];
+  } catch {
+    return undefined; // there is no /proc, or the parent has ended
+  }
+}
+
+/**
+ * npx stays between the user and this process, so `kill -9` reaches only npx. Then this process, or the shell between
+ * the two, gets another parent. Other parents may end without that meaning anything, as with `nohup`.
+ */
+function endWithNpx() {
+  const { npm_lifecycle_event: event, npm_lifecycle_script: script = '' } = process.env;
+  if (event !== 'npx' || !/^\W?pgquorum\b/.test(script)) return;
+  const [parent, npx] = [process.ppid, parentOfShell()];
+  const timer = setInterval(() => {
+    if (process.ppid === parent && parentOfShell() === npx) return;
+    clearInterval(timer);
+    // npx passes SIGTERM on to the shell, which ends without passing it on.
+    process.kill(process.pid, npx !== undefined && process.ppid !== parent ? 'SIGTERM' : 'SIGKILL');
+  }, 100).unref();
+  // A signal to the whole group ends npx too. The command may take its time then.
+  for (const signal of signals) process.once(signal, () => clearInterval(timer));
+}
+
 if (process.argv[1] !== undefined && realpathSync(process.argv[1]) === fileURLToPath(import.meta.url)) {
   if (!existsSync(program)) {
     await requireInstalled();
     await buildWhatIsOld();
   }
+  endWithNpx();
   process.exitCode = await runPgquorum(process.argv.slice(2));
 }

@@ -1,17 +1,20 @@
 /** `pgquorum lease run` and `pgquorum leases`, as processes. */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { LeaseStore } from '#core/cluster/leases/store.ts';
 import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { identify } from '#embedded/process.os.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { granted, leaseScene, type LeaseScene } from './leases/scene.ts';
 
 let scene: LeaseScene;
 let store: LeaseStore;
 const children: ChildProcess[] = [];
+const npmCache = mkdtempSync(join(tmpdir(), 'pgquorum-npm-'));
 
 beforeAll(async () => {
   scene = await leaseScene();
@@ -19,15 +22,20 @@ beforeAll(async () => {
 });
 afterAll(async () => {
   for (const child of children) child.kill('SIGKILL');
+  rmSync(npmCache, { recursive: true });
   await scene[Symbol.asyncDispose]();
 });
 
+const main = [process.execPath, join(projectRoot, 'dist/apps/cli/src/main.js')];
+const npx = ['npx', '--offline', '--cache', npmCache, 'pgquorum'];
+const cli = (...args: string[]) => start([...main, ...args]);
+
 /** `ended` resolves when no process has the output open any more, so the processes of the command have ended too. */
-function cli(...args: string[]) {
+function start([program, ...args]: readonly string[], cwd = tmpdir()) {
   const { cluster, nodes } = scene.fresh;
   const listed = JSON.stringify(nodes.map(({ name, url }) => ({ name, url })));
-  const child = spawn(process.execPath, [join(projectRoot, 'dist/apps/cli/src/main.js'), ...args], {
-    cwd: tmpdir(),
+  const child = spawn(program!, args, {
+    cwd,
     env: { PATH: process.env['PATH'], PGQUORUM_CLUSTER: cluster, PGQUORUM_NODES: listed },
   });
   children.push(child);
@@ -37,6 +45,7 @@ function cli(...args: string[]) {
   return {
     child,
     ended: once(child, 'close').then(([code]) => ({ code: code as number | null, ...printed })),
+    printed,
     prints: (text: string) => eventually(`the command prints ${text}`, () => printed.out.includes(text)),
   };
 }
@@ -96,12 +105,70 @@ test('a signal reaches the command', async () => {
   expect(await store.get('signalled')).toBeNull();
 });
 
-test('the command and the lease end with a process that is killed', async () => {
-  const running = run('killed', 'sleep 900 & echo ready; wait', '--ttl-ms', '3600000');
-  await running.prints('ready');
+/** Prints the ids of its processes. On Linux, one of them has left the process group, and one also the session. */
+const family = [
+  ...(process.platform === 'linux' ? ['env -i timeout 900', 'setsid'] : []).map(
+    (way) => `${way} sh -c 'echo $$; exec sleep 900' & `,
+  ),
+  `sh -c 'trap "" TERM; echo $$; exec sleep 900' & echo $$; `,
+];
+
+async function familyOf({ printed }: ReturnType<typeof start>) {
+  const ids = await eventually('all processes of the command run', () => {
+    const lines = printed.out.split('\n').slice(0, -1);
+    return lines.length === family.length + 1 && lines;
+  });
+  const running = (): string[] => ids.filter((id) => identify(Number(id)) !== undefined);
+  const allRun = (): boolean => running().length === ids.length;
+  expect(allRun()).toBe(true);
+  return { allRun, hasEnded: () => running().length === 0 };
+}
+
+test.each([
+  ['the program', main],
+  ['the script that starts it', [process.execPath, join(projectRoot, 'scripts/run.mjs')]],
+  ['npx', npx],
+])('kill -9 of %s ends all processes of the command, and the lease', async (_, program) => {
+  const args = ['lease', 'run', 'killed', '--ttl-ms', '3600000', '--', 'sh', '-c', `${family.join('')}wait`];
+  const running = start([...program, ...args], program === npx ? projectRoot : tmpdir());
+  const { hasEnded } = await familyOf(running);
   running.child.kill('SIGKILL');
+  await eventually('the processes have ended', hasEnded);
   expect(await running.ended).toMatchObject({ code: null });
-  expect(await store.acquire('killed', { waitMs: 120_000 })).toMatchObject({ kind: 'granted' });
+  await (await granted(store.acquire('killed', { waitMs: 120_000 }))).release();
+});
+
+test('SIGTERM to npx lets the command end by itself', async () => {
+  const script = `trap 'echo asked; exit' TERM; echo ready; sleep 900 & wait`;
+  const running = start(
+    [...npx, 'lease', 'run', 'npx', '--ttl-ms', '16000', '--', 'sh', '-c', script],
+    projectRoot,
+  );
+  await running.prints('ready');
+  running.child.kill('SIGTERM');
+  expect(await running.ended).toMatchObject({ out: 'ready\nasked\n' });
+});
+
+test('a command that exits leaves no process behind', async () => {
+  const running = run('left', `${family.join('')}read line`);
+  const { hasEnded } = await familyOf(running);
+  running.child.stdin.write('\n');
+  await eventually('the processes have ended', hasEnded);
+  expect(await running.ended).toMatchObject({ code: 0 });
+});
+
+test('the command outlasts its TTL, but is ended while the program is frozen and loses the lease', async () => {
+  const ttlMs = 5000;
+  const running = run('frozen', `${family.join('')}wait`, '--ttl-ms', String(ttlMs));
+  const { hasEnded, allRun } = await familyOf(running);
+  const beganMs = performance.now();
+  await eventually('a TTL has passed', () => performance.now() > beganMs + ttlMs);
+  expect(allRun()).toBe(true);
+  running.child.kill('SIGSTOP');
+  await eventually('the processes have ended', hasEnded);
+  await (await granted(store.acquire('frozen'))).release();
+  running.child.kill('SIGCONT');
+  expect(await running.ended).toMatchObject({ code: 1, err: expect.stringContaining('lost the lease') });
 });
 
 test.each([

@@ -53,8 +53,21 @@ const commands: readonly Command[] = [
   },
 ];
 
+/**
+ * scripts/run.mjs starts this program with a channel, which closes if the script is killed. Whoever killed it meant
+ * this process. `up` first stops its servers.
+ */
+function endWithParent(command: string): void {
+  if (process.send === undefined) return;
+  const end = (): void => void process.kill(process.pid, command === 'up' ? 'SIGTERM' : 'SIGKILL');
+  if (!process.connected) end();
+  process.once('disconnect', end);
+  process.channel?.unref();
+}
+
 async function main(args: readonly string[]): Promise<number> {
   const [name = 'up', ...rest] = args;
+  endWithParent(name);
   const isHelp = ['help', '--help', '-h'].includes(name);
   const asked = isHelp ? rest[0] : name;
   const command = commands.find((one) => one.name === asked);

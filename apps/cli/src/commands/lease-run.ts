@@ -54,9 +54,9 @@ export const leaseRun: RunCommand = async (args) => {
     LEASE_EPOCH: lease.epoch,
     LEASE_HOLDER: lease.holder,
   });
-  const code = lease.isHeld ? await runGuarded(command, { env, signal: lease.signal }) : 1;
-  if (lease.isHeld) return code;
-  const { detail } = lease.signal.reason as PgquorumError;
+  const code = lease.isHeld ? await runGuarded(command, { env, permit: lease }) : null;
+  if (lease.isHeld && code !== null) return code;
+  const detail = (lease.signal.reason as PgquorumError | undefined)?.detail ?? 'it was not renewed in time';
   say(`lost the lease of ${resource}, and ended the command: ${detail}`, { kind: 'lost', resource, detail });
   return 1;
 };

@@ -78,6 +78,11 @@ export class Presence {
     return !this.over.aborted;
   }
 
+  /** How long it stays alive if no node answers any more. */
+  remainingMs(): number {
+    return this.isAlive() ? Math.max(0, this.#safeUntilMs() - this.#timers.now()) : 0;
+  }
+
   /**
    * The owner must call this at least four times in each TTL. If the answers take longer than that, this asks again to
    * keep the locks. It still waits for the earlier answers: they may say that a lease is over.

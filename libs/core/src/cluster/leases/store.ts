@@ -261,9 +261,16 @@ export class LeaseStore implements AsyncDisposable {
       await orAfter(this.#network.timers, decidedWithinMs, session.drop(claim, 'the lease was released'));
     };
     const isHeld = (): boolean => session.presence.isAlive() && !claim.ended.signal.aborted;
+    const remainingMs = (): number => (isHeld() ? session.presence.remainingMs() : 0);
     return {
       kind: 'granted',
-      lease: new WriterLease(lease, { store: this, signal: claim.ended.signal, isHeld, release }),
+      lease: new WriterLease(lease, {
+        store: this,
+        signal: claim.ended.signal,
+        isHeld,
+        remainingMs,
+        release,
+      }),
     };
   }
 
@@ -339,6 +346,7 @@ interface Holding {
   readonly store: LeaseStore;
   readonly signal: AbortSignal;
   readonly isHeld: () => boolean;
+  readonly remainingMs: () => number;
   readonly release: () => Promise<void>;
 }
 
@@ -370,6 +378,11 @@ export class WriterLease implements AsyncDisposable {
   /** This process answers it without asking the cluster. Only a fence makes a write safe. */
   get isHeld(): boolean {
     return this.#holding.isHeld();
+  }
+
+  /** How long the lease lasts if this process freezes now. Others can still release it earlier. */
+  get remainingMs(): number {
+    return this.#holding.remainingMs();
   }
 
   /** False if another claim has adopted the lease, or has it under another epoch. */

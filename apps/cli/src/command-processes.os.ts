@@ -1,0 +1,66 @@
+/**
+ * Sends signals to all processes of a command. The command leads a session and a process group, but its children may
+ * leave both: `timeout` and daemons do. On Linux they are found by their session, or by a variable that they inherit.
+ * Other systems have no /proc, so only the group gets the signal there.
+ */
+import { existsSync, readdirSync, readFileSync } from 'node:fs';
+
+export const markVariable = 'LEASE_RUN_ID';
+
+export interface CommandProcesses {
+  /** The id of the first process, which is also that of its group and its session. */
+  readonly leader: number;
+  /** The value of `markVariable` in its environment. */
+  readonly mark: string;
+}
+
+/** A negative id means a process group. */
+export function signalProcess(id: number, name: NodeJS.Signals): void {
+  try {
+    process.kill(id, name);
+  } catch (cause) {
+    // It has ended, or belongs to another user. macOS reports EPERM for a group whose processes have all ended.
+    if (!['ESRCH', 'EPERM'].includes((cause as NodeJS.ErrnoException).code ?? '')) throw cause;
+  }
+}
+
+export function terminateAll(command: CommandProcesses): void {
+  const outside = find(command).filter(({ group }) => group !== command.leader);
+  for (const id of [-command.leader, ...outside.map(({ pid }) => pid)]) signalProcess(id, 'SIGTERM');
+}
+
+/** Looks again until it finds no new process, because a process may start another one before the signal arrives. */
+export function killAll(command: CommandProcesses): void {
+  signalProcess(-command.leader, 'SIGKILL');
+  const killed = new Set<number>();
+  for (;;) {
+    const found = find(command).filter(({ pid }) => !killed.has(pid));
+    if (found.length === 0) return;
+    for (const { pid } of found) {
+      signalProcess(pid, 'SIGKILL');
+      killed.add(pid);
+    }
+  }
+}
+
+function find({ leader, mark }: CommandProcesses): { readonly pid: number; readonly group: number }[] {
+  if (!existsSync('/proc/self/stat')) return [];
+  return readdirSync('/proc')
+    .filter((name) => /^\d+$/.test(name))
+    .flatMap((pid) => {
+      const stat = read(`/proc/${pid}/stat`);
+      // The name of the program comes before these fields, in parentheses. It may contain spaces.
+      const [, , group, session] = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
+      const belongs =
+        Number(session) === leader || read(`/proc/${pid}/environ`).includes(`${markVariable}=${mark}\0`);
+      return belongs ? [{ pid: Number(pid), group: Number(group) }] : [];
+    });
+}
+
+function read(path: string): string {
+  try {
+    return readFileSync(path, 'latin1');
+  } catch {
+    return ''; // the process has ended, or belongs to another user
+  }
+}
