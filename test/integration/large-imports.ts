@@ -23,7 +23,8 @@ export const indexNames = ({ clients }: ShardedCluster, table: string): Promise<
   Promise.all(
     clients.map(async (client) => {
       const { rows } = await client.query<{ name: string }>(
-        `select c.relname as name from pg_index i join pg_class c on c.oid = i.indexrelid join pg_am a on a.oid = c.relam
+        `select c.relname as name from pg_index i join pg_class c on c.oid = i.indexrelid
+           join pg_am a on a.oid = c.relam
          where i.indrelid = $1::regclass and i.indisvalid and a.amname = 'hnsw'`,
         [table],
       );

@@ -94,6 +94,12 @@ export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOpt
   };
 }
 
+/** The role and the database of an address, with the defaults of the driver. Opens no connection. */
+export function loginOf({ url }: Server): { readonly role: string; readonly database: string } {
+  const { user: role = '', database = '' } = new pg.Client(url);
+  return { role, database };
+}
+
 /** Throws `node_unreachable` if the database at the address is not the expected node. */
 async function checkExpected(client: pg.ClientBase, { cluster, name, removed }: ExpectedNode): Promise<void> {
   const found = await client

@@ -64,8 +64,8 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
       cause: 'permission',
       why: `the role of pgquorum on node ${node} lacks the attribute REPLICATION`,
       next:
-        'as a superuser, run there: alter role <role> replication; ' +
-        'on RDS and Aurora: grant rds_replication to <role>',
+        'on RDS and Aurora, grant rds_replication to the role; elsewhere, ' +
+        'as a superuser, run there: alter role <role> replication',
     }),
   ],
   [

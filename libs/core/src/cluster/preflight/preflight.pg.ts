@@ -1,17 +1,16 @@
 /**
- * Reads the facts that preflight.ts judges from each database, as the role of pgquorum. Changes nothing: what it tries is
- * rolled back. The database
- * may already be a node or not.
+ * Reads the facts that preflight.ts judges from each database, as the role of pgquorum. Changes nothing: what it tries
+ * is rolled back. The database may already be a node or not.
  */
 import { performance } from 'node:perf_hooks';
-import pg from 'pg';
+import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { othersSql } from './preflight-rights.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
-import { withConnection, type ConnectOptions, type Server } from '../../postgres/connect.pg.ts';
+import { loginOf, withConnection, type ConnectOptions, type Server } from '../../postgres/connect.pg.ts';
 import { freeDisk } from '../../postgres/free-disk.os.ts';
 import {
   lookedAtSettings,
@@ -79,12 +78,10 @@ async function lookAt(node: NodeAddress, needs: PreflightNeeds): Promise<NodeLoo
   } catch (cause) {
     const failure = driverError(cause);
     if (!isConnectionError(failure) && sqlStateOf(failure) === null) throw cause;
-    // The driver knows the defaults for what the address leaves out.
-    const { user: role = '', database = '' } = new pg.Client(node.url);
     return {
       name: node.name,
       reached: false,
-      login: { role, database },
+      login: loginOf(node),
       sqlstate: sqlStateOf(failure),
       message: messageOf(failure),
     };
