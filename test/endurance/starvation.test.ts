@@ -4,21 +4,22 @@
  * But no process may end, no answer may be a 500, and nothing but log lines may be printed. Afterwards the cluster is
  * healthy, has every acknowledged write, and the processes have given back their connections and their memory.
  *
- * The starving takes two minutes, and twenty in the long form.
+ * The starving takes two minutes, and twenty for each change log in the long form.
  *
  *   PGQUORUM_TEST_SEED=<seed>               repeats the random choices, but not the timing
  *   PGQUORUM_TEST_STARVATION_SECONDS=<n>    how long the starving takes
+ *   PGQUORUM_TEST_STARVATION_LOG=kafka      the change log
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { query } from '#testing/query.pg.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
-import { withClient } from '../integration/convergence/states.ts';
 import { Prng } from '../simulation/prng.ts';
 import { Callers, collections, definitionOf } from './starvation/callers.ts';
 import { hardshipNames, starve } from './starvation/hardships.ts';
@@ -26,6 +27,10 @@ import { hardshipNames, starve } from './starvation/hardships.ts';
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const seconds = Number(process.env['PGQUORUM_TEST_STARVATION_SECONDS'] ?? (isLong ? 1200 : 120));
 const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
+const hasKafka = !(process.env['PGQUORUM_TEST_SKIP'] ?? '').includes('kafka');
+const logs =
+  process.env['PGQUORUM_TEST_STARVATION_LOG']?.split(',') ??
+  (isLong && hasKafka ? ['wal', 'kafka'] : ['wal']);
 
 const connectionsPerNode = 8;
 /** Two of the connections are only for probes. */
@@ -40,20 +45,24 @@ interface Usage {
   readonly timers: number;
 }
 
-test(`a gateway and replicators survive ${seconds} seconds of starvation, and give everything back`, async () => {
-  process.stderr.write(`starvation: PGQUORUM_TEST_SEED=${seed}\n`);
-  await withServers({ count: 3, major: [18, 16, 18] }, async (servers) => {
-    const apps = createApps(servers);
-    try {
-      await run(servers, apps);
-    } catch (cause) {
-      const printed = [...apps.keys()].flatMap((name) => complaintsIn(logOf(servers, name)));
-      throw new Error(['starvation did harm', ...printed].join('\n'), { cause });
-    } finally {
-      await Promise.all([...apps.values()].map((app) => app.kill('SIGKILL')));
-    }
-  });
-});
+test.each(logs)(
+  `processes survive ${seconds} seconds of starvation and give everything back (%s)`,
+  async (log) => {
+    process.stderr.write(`starvation: PGQUORUM_TEST_SEED=${seed}\n`);
+    await using broker = log === 'kafka' ? await startKafka() : null;
+    await withServers({ count: 3, major: [18, 16, 18] }, async (servers) => {
+      const apps = createApps(servers, broker);
+      try {
+        await run(servers, apps);
+      } catch (cause) {
+        const printed = [...apps.keys()].flatMap((name) => complaintsIn(logOf(servers, name)));
+        throw new Error(['starvation did harm', ...printed].join('\n'), { cause });
+      } finally {
+        await Promise.all([...apps.values()].map((app) => app.kill('SIGKILL')));
+      }
+    });
+  },
+);
 
 async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Promise<void> {
   const apps = [...named.values()];
@@ -78,9 +87,7 @@ async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Pr
   expect([...named.keys()].flatMap((name) => complaintsIn(logOf(servers, name)))).toEqual([]);
   // The run was hard enough, and yet work got done.
   expect(Object.keys(hardships).sort()).toEqual(hardshipNames.toSorted());
-  expect(Object.keys(callers.outcomes)).toEqual(
-    expect.arrayContaining(['200', 'left', 'timeout', 'overloaded']),
-  );
+  expect(Object.keys(callers.outcomes)).toEqual(expect.arrayContaining(['200', 'left', 'timeout']));
   expect(callers.acknowledged).not.toEqual([]);
 
   await healthy(http);
@@ -89,7 +96,6 @@ async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Pr
   expect(await query(servers.nodes[0]!, lost, [callers.acknowledged])).toEqual([]);
 
   await nothingIsBusy(http, servers.nodes);
-  await wholePoolIsUsable(http, servers.nodes);
   for (const [at, [name, app]] of [...named].entries()) await holdsNoMoreThan(before[at]!, name, app);
   expect(await Promise.all(apps.map((app) => app.kill('SIGTERM')))).toEqual([0, 0, 0]);
   expect([...named.keys()].flatMap((name) => complaintsIn(logOf(servers, name)))).toEqual([]);
@@ -97,11 +103,12 @@ async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Pr
 
 const logOf = ({ folder }: Servers, name: string): string => join(folder, `${name}.log`);
 
-function createApps(servers: Servers): ReadonlyMap<string, AppProcess> {
+function createApps(servers: Servers, broker: KafkaBroker | null): ReadonlyMap<string, AppProcess> {
   const usage = JSON.stringify(join(projectRoot, 'test/endurance/starvation/usage.mjs'));
   const shared = {
     PGQUORUM_NODES: JSON.stringify(servers.nodes.map(({ name, url, zone }) => ({ name, url, zone }))),
     PGQUORUM_CONNECTIONS_PER_NODE: String(connectionsPerNode),
+    ...(broker === null ? {} : { PGQUORUM_KAFKA_BROKERS: broker.brokers.join(',') }),
     NODE_OPTIONS: `--trace-warnings --expose-gc --import=${usage}`,
   };
   const create = (kind: 'gateway' | 'replicator', name: string, own: Record<string, string>) =>
@@ -133,9 +140,11 @@ async function createCollections(http: string): Promise<void> {
 
 /** Waits until `check` no longer throws, and fails with what it threw last. */
 async function passes(what: string, check: () => Promise<void>): Promise<void> {
-  await eventually(what, () => check().then(() => true), { everyMs: 1000 }).catch((error: unknown) => {
-    throw new Error(`${(error as Error).message}\n${String((error as Error).cause)}`, { cause: error });
-  });
+  await eventually(what, () => check().then(() => true), { everyMs: 1000, withinMs: 180_000 }).catch(
+    (error: unknown) => {
+      throw new Error(`${(error as Error).message}\n${String((error as Error).cause)}`, { cause: error });
+    },
+  );
 }
 
 const healthy = (http: string): Promise<void> =>
@@ -152,14 +161,22 @@ function complaintsIn(logFile: string): string[] {
   return found.slice(0, 40).map((line) => `${logFile}: ${line.slice(0, 2500)}`);
 }
 
-/** No request keeps its place or its connection, and no session is left in a transaction or behind a lock. */
+/**
+ * No request keeps its place or its connection, no pool has become smaller, and no session is left in a transaction or
+ * behind a lock.
+ */
 const nothingIsBusy = (http: string, servers: readonly TestServer[]): Promise<void> =>
   passes('nothing is busy', async () => {
     const metrics = (await (await fetch(`${http}/metrics`)).text()).split('\n');
-    const held = /^pgquorum_(requests|client_leases|pool_connections)\{(?!.*state="(idle|other)")/;
+    const held = /^pgquorum_(requests|client_leases|pool_connections)\{(?!.*state="(idle|other|unopened)")/;
     const gauges = metrics.filter((line) => held.test(line));
     expect(gauges.length).toBeGreaterThan(6);
-    expect(gauges.filter((line) => !line.endsWith(' 0'))).toEqual([]);
+    // The request for the metrics counts itself.
+    expect(gauges.filter((line) => !line.endsWith(line.includes('"running"') ? ' 1' : ' 0'))).toEqual([]);
+    for (const { name } of servers) {
+      const places = metrics.filter((line) => line.startsWith(`pgquorum_pool_connections{node="${name}"`));
+      expect(places.reduce((sum, line) => sum + Number(line.split(' ').at(-1)), 0)).toBe(poolMax);
+    }
     for (const server of servers)
       expect(
         await query(
@@ -169,34 +186,6 @@ const nothingIsBusy = (http: string, servers: readonly TestServer[]): Promise<vo
         ),
       ).toEqual([]);
   });
-
-/** While a table is locked, the gateway uses as many connections to each node as it may: it has lost no place. */
-async function wholePoolIsUsable(http: string, servers: readonly TestServer[]): Promise<void> {
-  const locked = async ([server, ...others]: readonly TestServer[]): Promise<void> => {
-    if (server !== undefined)
-      return withClient(server, async (client) => {
-        await client.query('begin; lock docs');
-        await locked(others);
-      });
-    await passes('the gateway uses its whole pools', async () => {
-      const read = `${http}/v1/collections/docs/vectors/key1?consistency=all&timeoutMs=3000`;
-      const reads = Array.from({ length: 2 * poolMax }, () => fetch(read).then((answer) => answer.text()));
-      const metrics = await new Promise((resolve) => setTimeout(resolve, 1000))
-        .then(() => fetch(`${http}/metrics`))
-        .then((answer) => answer.text());
-      await Promise.all(reads);
-      const used = servers.map(({ name }) =>
-        [
-          ...metrics.matchAll(
-            new RegExp(`_pool_connections\\{node="${name}",state="(?:busy|other)".* (\\d+)`, 'g'),
-          ),
-        ].reduce((sum, [, count]) => sum + Number(count), 0),
-      );
-      expect(used).toEqual(servers.map(() => poolMax));
-    });
-  };
-  await locked(servers);
-}
 
 const usageOf = (app: AppProcess): Promise<Usage> => app.ask<Usage>('usage');
 

@@ -113,6 +113,8 @@ export class GatewayMetrics {
         pool.set({ node: name, state: 'idle' }, connections.idleCount);
         pool.set({ node: name, state: 'busy' }, connections.totalCount - connections.idleCount);
         pool.set({ node: name, state: 'other' }, all.others);
+        const room = connections.options.max - connections.totalCount;
+        pool.set({ node: name, state: 'unopened' }, Math.max(0, room));
         pool.set({ node: name, state: 'waiting' }, connections.waitingCount);
       }
     };

@@ -80,11 +80,13 @@ export class Callers implements Disposable {
 
   /**
    * Requests arrive at their own pace, whether or not earlier ones were answered. So they pile up when the gateway
-   * waits, as those of real users do.
+   * waits for a node, as those of real users do. But none is sent while the gateway does not even read requests: on a
+   * slow machine, all callers would have left before it has seen them.
    */
   async run(perSecond: number, signal: AbortSignal): Promise<void> {
     const running = new Set<Promise<unknown>>();
-    while (!signal.aborted) {
+    for (let round = 0; !signal.aborted; round += 1) {
+      if (round % 3 === 0) await this.#isListening();
       const burst = this.#prng.chance(2) ? 30 : 1;
       for (let sent = 0; sent < burst; sent += 1) {
         const call = pick(this.#prng, this.#kinds)()
@@ -100,6 +102,15 @@ export class Callers implements Disposable {
   [Symbol.dispose](): void {
     this.#agent.destroy();
     this.#grpc[Symbol.dispose]();
+  }
+
+  async #isListening(): Promise<void> {
+    // After a freeze, the gateway may close an idle connection just when it is used again. The test checks elsewhere
+    // that the process runs.
+    await fetch(`${this.#url}/healthz`).then(
+      (answer) => answer.text(),
+      () => undefined,
+    );
   }
 
   #timeoutMs(): number {

@@ -73,10 +73,19 @@ const hardships: Readonly<Record<string, (chosen: Chosen) => Promise<unknown>>> 
       }
     }),
   'sessions terminated': ({ server }) => asSuper(server, someSessions('pg_terminate_backend')),
+  'server restarted': ({ server }) => server.restart(),
+  'server read-only': async ({ server, ms }) => {
+    for (const isOn of [true, false]) {
+      await asSuper(server, `alter system set default_transaction_read_only = ${isOn}`);
+      await asSuper(server, 'select pg_reload_conf()');
+      await sleep(isOn ? ms : 500);
+    }
+  },
   'no free connection': async ({ server, ms }) => {
     const limit = (count: number): string =>
       `alter role ${new URL(server.url).username} connection limit ${count}`;
-    await asSuper(server, `${limit(1)}; ${someSessions('pg_terminate_backend')}`);
+    await asSuper(server, limit(1));
+    await asSuper(server, someSessions('pg_terminate_backend'));
     await sleep(ms);
     await asSuper(server, limit(-1));
   },
