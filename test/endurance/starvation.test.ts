@@ -36,11 +36,12 @@ const connectionsPerNode = 8;
 /** Two of the connections are only for probes. */
 const poolMax = connectionsPerNode - 2;
 const requestsPerSecond = 25;
-/** A process keeps the code that it has compiled for paths that it had not run before. */
-const bytesMoreMax = 12 * 1024 * 1024;
+/** What a process sets up when a path runs for the first time stays. The limit is the same for a run of any length. */
+const bytesMoreMax = 7 * 1024 * 1024;
 
 interface Usage {
-  readonly bytes: number;
+  readonly heapBytes: number;
+  readonly bufferBytes: number;
   readonly sockets: number;
   readonly timers: number;
 }
@@ -195,6 +196,7 @@ const holdsNoMoreThan = (before: Usage, name: string, app: AppProcess): Promise<
     const after = await usageOf(app);
     expect(after.sockets).toBeLessThanOrEqual(before.sockets + 6);
     expect(after.timers).toBeLessThanOrEqual(before.timers + 10);
-    expect(after.bytes).toBeLessThanOrEqual(before.bytes + bytesMoreMax);
+    expect(after.heapBytes).toBeLessThanOrEqual(before.heapBytes + bytesMoreMax);
+    expect(after.bufferBytes).toBeLessThanOrEqual(before.bufferBytes + bytesMoreMax);
     process.stderr.write(`starvation: ${name} ${JSON.stringify({ before, after })}\n`);
   });

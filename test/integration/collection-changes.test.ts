@@ -1,10 +1,12 @@
 /** Allowed changes to a collection are made on all nodes at once. Other changes are made on none. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
+import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
 import { locks } from '#core/postgres/locks.ts';
 import { parseChange } from '#core/gateway/collections/definition-request.ts';
 import { addRecord } from './conflict-records.ts';
+import { eventually } from '#testing/wait.process.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 import { changeCollection } from '#core/cluster/collections/change.pg.ts';
 
@@ -197,3 +199,39 @@ test('triggers that an earlier state of the code made are made anew at a start, 
   );
   expect(made).toMatchObject({ definer: true, settings: expect.arrayContaining(['enable_seqscan=off']) });
 });
+
+test.each([{}, { replicationFactor: 2 }])(
+  'requests for a collection that another process has just dropped are no fault of the gateway: %j',
+  async (more) => {
+    const path = '/v1/collections/fleeting';
+    const near = { embedding: [1, 0, 0] };
+    const calls: readonly (readonly [method: string, path: string, body?: object])[] = [
+      ['GET', path],
+      ['GET', `${path}/vectors/a?consistency=quorum`],
+      ['GET', `${path}/export`],
+      ['POST', `${path}/search`, { ...near, filter: { a: 1 } }],
+      ['POST', `${path}/search`, { id: 'a' }],
+      ['POST', `${path}/vectors`, { vectors: [{ id: 'a', ...near }] }],
+      ['PATCH', `${path}/vectors/a`, { metadata: {} }],
+      ['DELETE', `${path}/vectors/a`],
+    ];
+    expect((await gateway.send('PUT', path, { body: { dimension: 3, shards: 2, ...more } })).status).toBe(
+      201,
+    );
+    // The table is locked on every node, so the requests have found the collection and wait when it is dropped.
+    const sessions = await Promise.all(gateway.nodes.map((node) => connect(node, { application: 'a user' })));
+    for (const session of sessions) await session.query('begin; lock fleeting, pgquorum.version_fleeting');
+    const measuring = gateway.send('GET', path);
+    await eventually('the request waits', async () => {
+      const waiting = `select from pg_locks where not granted and relation = to_regclass('pgquorum.version_fleeting')`;
+      return (await Promise.all(all.map((node) => gateway.sql(node, waiting)))).flat().length > 0;
+    });
+    const answers = calls.map(([method, route, body]) => gateway.send(method, route, { body }));
+    for (const session of sessions)
+      await session.query('drop table fleeting, pgquorum.version_fleeting; commit');
+    await Promise.all(sessions.map(closeClient));
+    expect((await measuring).body).toMatchObject({ code: 'collection_not_found' });
+    expect((await Promise.all(answers)).filter(({ status }) => status === 500)).toEqual([]);
+    expect(await gateway.send('DELETE', path)).toMatchObject({ status: 204, body: '' });
+  },
+);

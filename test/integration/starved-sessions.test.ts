@@ -78,6 +78,7 @@ test.each([
   [`do $$ begin raise out_of_memory; end $$`, 'node_cannot_serve'],
   [`do $$ begin raise disk_full; end $$`, 'node_cannot_serve'],
   [`do $$ begin raise io_error; end $$`, 'node_cannot_serve'],
+  ['table dropped_meanwhile', 'node_cannot_serve'],
   ['select 1 / 0', undefined],
 ])('the error of "%s" has the code %s', async (statement, code) => {
   const cause = await withConnection(node, { application }, (client) =>

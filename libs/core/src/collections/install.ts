@@ -182,7 +182,7 @@ begin
 end`)}`,
     // `cascade` drops the triggers too, whatever the name of their table is now.
     ...functions.map((name) => `drop function ${name}() cascade`),
-    `drop table ${versionTable(table)}`,
+    `drop table if exists ${versionTable(table)}`,
   ];
 }
 

@@ -47,6 +47,7 @@ const waitedInVain: typeof raised = {
 /** What a server that answers may lack, by SQLSTATE or by its class. */
 const cannotServe: Readonly<Record<string, string>> = {
   '25006': 'a node is read-only',
+  '42P01': 'a node lacks a table, probably that of a collection that was just dropped',
   '53100': 'the disk of a node is full',
   '53200': 'a node is out of memory',
   '53300': 'a node has no free connection',

@@ -24,6 +24,7 @@ import type { TableName } from '../../cluster/attach/existing-table.ts';
 import { checkDdl } from '../../cluster/ddl/check.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { requestError } from '../../postgres/request-error.ts';
 import { deadlineIn, isOver, within } from '../../postgres/session.pg.ts';
 import { coverShards } from '../../model/shards/cover.ts';
 import { newest } from '../../model/shards/entry.ts';
@@ -180,11 +181,17 @@ export class CollectionDirectory {
 
   async measure(name: string, deadline: Deadline): Promise<MeasuredCollection> {
     const row = await this.get(name, deadline);
-    if (row.map !== undefined) return { ...row, ...(await this.#measureParts(row, deadline)) };
-    const measured = await onFirst(this.#nodes.anyOrder(name), deadline, (client) =>
-      measureCollection(client, row.table, null),
-    );
-    return { ...row, ...measured };
+    const measuring =
+      row.map === undefined
+        ? onFirst(this.#nodes.anyOrder(name), deadline, (client) =>
+            measureCollection(client, row.table, null),
+          )
+        : this.#measureParts(row, deadline);
+    try {
+      return { ...row, ...(await measuring) };
+    } catch (cause) {
+      throw requestError(cause, name); // it may have been dropped since it was read
+    }
   }
 
   /** Counts each shard on one of its replicas. `bytes` is the sum for the nodes that were asked. */
