@@ -136,6 +136,35 @@ comment on function pgquorum.keep_request() is
   ' node, and that write may still be on its way.';
 revoke execute on function pgquorum.keep_request() from public;
 
+create table pgquorum.lost_write (
+  collection text collate "C" not null,
+  key text collate "C" not null,
+  origin smallint not null,
+  first_counter bigint not null,
+  last_counter bigint not null,
+  at timestamptz not null default clock_timestamp(),
+  constraint lost_write_pkey primary key (collection, key, origin, last_counter)
+);
+create index lost_write_at on pgquorum.lost_write (at);
+comment on table pgquorum.lost_write is
+  'In leased collections: writes of a row by the origin with these counters have lost against another writer. Kept as'
+  ' long as requests, so that a repeated request is not told that such a write was done. Not replicated.';
+
+create function pgquorum.note_lost_writes(collection text, key text, clock jsonb, seen jsonb) returns boolean
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  insert into pgquorum.lost_write (collection, key, origin, first_counter, last_counter)
+    select note_lost_writes.collection, note_lost_writes.key, s.key::smallint,
+      coalesce((clock ->> s.key)::bigint, 0) + 1, s.value::bigint
+    from jsonb_each_text(seen) s where s.value::bigint > coalesce((clock ->> s.key)::bigint, 0)
+    on conflict do nothing;
+  return true;
+end
+$$;
+comment on function pgquorum.note_lost_writes(text, text, jsonb, jsonb) is
+  'Notes what a key has seen beyond the clock of its version, before a new version covers both.';
+revoke execute on function pgquorum.note_lost_writes(text, text, jsonb, jsonb) from public;
+
 create table pgquorum.gateway_request (
   request uuid not null,
   body_hash text collate "C" not null,

@@ -1501,6 +1501,30 @@ $$;
 COMMENT ON FUNCTION pgquorum.merge_patch(target jsonb, patch jsonb) IS 'A JSON merge patch (RFC 7386): objects are merged, null removes a field, anything else replaces what is there.';
 
 --
+-- Name: note_lost_writes(text, text, jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.note_lost_writes(collection text, key text, clock jsonb, seen jsonb) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  insert into pgquorum.lost_write (collection, key, origin, first_counter, last_counter)
+    select note_lost_writes.collection, note_lost_writes.key, s.key::smallint,
+      coalesce((clock ->> s.key)::bigint, 0) + 1, s.value::bigint
+    from jsonb_each_text(seen) s where s.value::bigint > coalesce((clock ->> s.key)::bigint, 0)
+    on conflict do nothing;
+  return true;
+end
+$$;
+
+--
+-- Name: FUNCTION note_lost_writes(collection text, key text, clock jsonb, seen jsonb); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.note_lost_writes(collection text, key text, clock jsonb, seen jsonb) IS 'Notes what a key has seen beyond the clock of its version, before a new version covers both.';
+
+--
 -- Name: now_hlc(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3193,6 +3217,25 @@ CREATE TABLE pgquorum.lock (
 COMMENT ON TABLE pgquorum.lock IS 'Work that one process at a time does for this node, with the key of its advisory lock. The session that holds the lock may do the work, as long as the key is still the same.';
 
 --
+-- Name: lost_write; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.lost_write (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    key text NOT NULL COLLATE pg_catalog."C",
+    origin smallint NOT NULL,
+    first_counter bigint NOT NULL,
+    last_counter bigint NOT NULL,
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+);
+
+--
+-- Name: TABLE lost_write; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.lost_write IS 'In leased collections: writes of a row by the origin with these counters have lost against another writer. Kept as long as requests, so that a repeated request is not told that such a write was done. Not replicated.';
+
+--
 -- Name: member; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -4250,6 +4293,13 @@ ALTER TABLE ONLY pgquorum.lock
     ADD CONSTRAINT lock_pkey PRIMARY KEY (resource);
 
 --
+-- Name: lost_write lost_write_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.lost_write
+    ADD CONSTRAINT lost_write_pkey PRIMARY KEY (collection, key, origin, last_counter);
+
+--
 -- Name: member_lock member_lock_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -4540,6 +4590,12 @@ CREATE INDEX job_listing ON pgquorum.job USING btree (created_at DESC, id);
 --
 
 CREATE INDEX job_unfinished ON pgquorum.job USING btree (created_at, id) WHERE (state = ANY (ARRAY['waiting'::text, 'running'::text]));
+
+--
+-- Name: lost_write_at; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX lost_write_at ON pgquorum.lost_write USING btree (at);
 
 --
 -- Name: parked_collection; Type: INDEX; Schema: pgquorum; Owner: -

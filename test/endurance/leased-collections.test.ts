@@ -6,14 +6,18 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
-import { FaultyCluster, partition } from './leases/cluster.ts';
+import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
+import { clusterName, FaultyCluster, partition } from './leases/cluster.ts';
 import { Load, losersOn } from './leases/load.ts';
+import { Registers } from './leases/registers.ts';
 import { nowMs, Times } from './leases/times.ts';
 import { Writers } from './leases/writers.ts';
+import { check, hasGo } from './linearizability/check.ts';
 
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';
 const handOvers = Number(process.env['PGQUORUM_TEST_ROUNDS'] ?? (long ? 100 : 3));
@@ -126,6 +130,13 @@ const faults: [string, (node: TestServer) => Promise<Mend> | Mend][] = [
     },
   ],
 ];
+
+const secondGateway = async (): Promise<TestGateway> =>
+  startGateway({ nodes: await cluster.through('second'), cluster: clusterName });
+
+/** The connections between a node with the first gateway, and the other nodes with the second gateway. */
+const around = ({ name }: TestNode) =>
+  cluster.proxies((from, to) => ['gateway', name].includes(from) !== (to === name));
 
 describe('on three nodes', () => {
   withCluster({ proxied: true });
@@ -258,6 +269,132 @@ describe('on three nodes', () => {
     expect(losers).toEqual([{ key: 'unseen', count: 2 }]);
     await drop('late');
   });
+
+  test('a repeated request is not told that its write was done if that has lost against the new writer', async () => {
+    const [old, ...others] = cluster.nodes as [TestServer, TestServer, TestServer];
+    await create('repeated', old, { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
+    await using second = await secondGateway();
+    const vectors = '/v1/collections/repeated/vectors';
+    const contested = ['compared', 'buried', 'patched', 'upserted', 'deleted', 'counted', 'both'];
+    const ids = [...contested, 'alone', 'replaced'];
+    const { body } = await upsert('repeated', [...ids, 'ahead'], 1, 'all&timeoutMs=60000');
+    const { results } = body as { results: { id: string; version: { text: string } }[] };
+    const versions = new Map(results.map(({ id, version }) => [id, version.text]));
+    const patch = (gateway: TestGateway, id: string, ifMatch: string, level = 'quorum') =>
+      gateway.send('PATCH', `${vectors}/${id}?consistency=${level}`, {
+        body: { metadata: { count: 3 } },
+        headers: { 'if-match': ifMatch, 'idempotency-key': `${id} ${ifMatch}` },
+      });
+    const send = (id: string, level: string) => {
+      const how = `?consistency=${level}&timeoutMs=60000`;
+      const isCompared = ['compared', 'buried', 'both', 'alone', 'replaced'].includes(id);
+      const headers = { 'idempotency-key': id, ...(isCompared ? { 'if-match': versions.get(id)! } : {}) };
+      const [metadata, crdt] = [{ count: 2 }, { views: { increment: 1 } }];
+      if (id === 'deleted') return cluster.gateway.send('DELETE', `${vectors}/${id}${how}`, { headers });
+      if (id === 'upserted')
+        return cluster.gateway.send('POST', vectors + how, {
+          body: { vectors: [{ id, embedding: [1, 2], metadata }] },
+          headers,
+        });
+      const changes = ['counted', 'both'].includes(id) ? { metadata, crdt } : { metadata };
+      return cluster.gateway.send('PATCH', `${vectors}/${id}${how}`, { body: changes, headers });
+    };
+    const versionOf = (answer: { body: unknown }) =>
+      (answer.body as { version: { text: string } }).version.text;
+
+    // The old writer does not learn that its leases have ended.
+    await replicatorOf(old).kill('SIGKILL');
+    const heal = partition(around(old));
+    try {
+      await takenOver(others, (node) => openOn(node, 'repeated'));
+      for (const id of ids) expect(await send(id, 'one')).toMatchObject({ status: 200 });
+      for (const id of contested)
+        await eventually(
+          'the new writer writes',
+          async () => (await patch(second, id, versions.get(id)!)).status === 200,
+        );
+      // This try takes effect when the old writer is back. So its repeat must not be refused.
+      const ahead = versionOf(await patch(cluster.gateway, 'ahead', versions.get('ahead')!, 'one'));
+      expect(await patch(cluster.gateway, 'ahead', ahead, 'one')).toMatchObject({ status: 200 });
+      expect(await patch(second, 'ahead', ahead)).toMatchObject({ body: { code: 'write_outcome_unknown' } });
+    } finally {
+      heal();
+      replicatorOf(old).start();
+    }
+    await writers.areOn('repeated', old.name);
+    await cluster.isWhole();
+    await convergedServers(cluster.nodes, 'repeated');
+    // These writes have seen winner and loser alike, and the records of their conflicts expire.
+    expect(await upsert('repeated', ['buried', 'replaced'], 4, 'all&timeoutMs=60000')).toMatchObject({
+      status: 200,
+    });
+    await convergedServers(cluster.nodes, 'repeated');
+    for (const node of cluster.nodes) await query(node, `delete from pgquorum.conflict where key = 'buried'`);
+    const repeatAll = async () => {
+      const answers = await Promise.all(ids.map((id) => send(id, 'quorum')));
+      const refused = ids.filter((_, at) => answers[at]!.status !== 200);
+      expect(refused).toEqual(['compared', 'buried', 'both']);
+      for (const id of refused) expect(answers[ids.indexOf(id)]).toMatchObject({ status: 412 });
+    };
+    await repeatAll();
+    const counts = { compared: 3, buried: 4, both: 3, counted: 2, alone: 2, replaced: 4, ahead: 3 };
+    expect(await countsOn(old, 'repeated')).toEqual({ ...counts, patched: 2, upserted: 2 });
+    expect(await query(old, `select pgquorum.crdt_get('repeated', 'counted') as crdt`)).toEqual([
+      { crdt: { views: 1 } },
+    ]);
+    // What was done again is not done a third time.
+    expect(await upsert('repeated', ['patched', 'upserted', 'deleted'], 5)).toMatchObject({ status: 200 });
+    await repeatAll();
+    expect(await countsOn(old, 'repeated')).toEqual({ ...counts, patched: 5, upserted: 5, deleted: 5 });
+    await drop('repeated');
+  });
+
+  const linearizable = 'compare-and-set with repeats and partitions is linearizable';
+  if (hasGo)
+    test(linearizable, async () => {
+      await create('compared', cluster.nodes[1]!, { shards: 4, conflicts: { strategy: 'lww' } });
+      await using second = await secondGateway();
+      await using registers = new Registers('compared', [cluster.gateway, second]);
+      expect(await upsert('compared', registers.ids, 0)).toMatchObject({ status: 200 });
+      await registers.start();
+      for (let round = 1; round <= (long ? 12 : 1); round += 1) {
+        const old = cluster.nodes[round % cluster.nodes.length]!;
+        await writers.handTo('compared', old.name);
+        await registers.goOn();
+        // The lock makes sure that the writer is cut off just before it commits.
+        const heal = await withConnection(old, { application: 'a test' }, async (client) => {
+          await registers.pause();
+          await client.query('begin; select from compared for update');
+          registers.resume([cluster.gateway]);
+          const waiting = `select from pg_locks where locktype = 'transactionid' and not granted`;
+          await eventually(
+            'writes wait',
+            async () => (await client.query(waiting)).rows.length >= registers.ids.length,
+          );
+          return partition(around(old));
+        });
+        try {
+          registers.resume([second]);
+          await registers.goOn([second]);
+        } finally {
+          heal();
+        }
+        await cluster.isWhole();
+        await registers.goOn();
+      }
+      const histories = await registers.stop();
+      expect(registers.repeated).toBeGreaterThan(0);
+      // The checker must find two successes for one version, and a refusal of the current version.
+      const won = { client: 0, write: 1, found: 0, call: 1, return: 4 };
+      const refused = { client: 1, write: null, found: null, missed: 1, call: 5, return: 6 };
+      expect(await check([...histories, [won, { ...won, client: 1, write: 2 }], [won, refused]])).toEqual([
+        ...histories.map(() => 'Ok'),
+        'Illegal',
+        'Illegal',
+      ]);
+      await drop('compared');
+    });
+  else test.skip(`${linearizable}: Go is not available`, () => {});
 
   test('without a majority nobody takes over, and the gateway says so', async () => {
     const [alone, ...failed] = cluster.nodes as [TestServer, TestServer, TestServer];

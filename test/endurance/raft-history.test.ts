@@ -3,10 +3,6 @@
  * Porcupine, a checker that others wrote, then says whether the answers fit a single register. It needs Go.
  */
 import { expect, test } from '@jest/globals';
-import { spawnSync } from 'node:child_process';
-import { cpSync, mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import { MemoryNetwork } from '#core/cluster/consensus/memory-network.process.ts';
 import { MemoryRaftDisk } from '#core/cluster/consensus/memory-storage.ts';
 import { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
@@ -14,6 +10,7 @@ import type { StateMachine } from '#core/cluster/consensus/state-machine.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { pause } from '#core/platform/turns.process.ts';
 import { Prng } from '../simulation/prng.ts';
+import { check, hasGo, microseconds, type Operation } from './linearizability/check.ts';
 
 class Register implements StateMachine {
   value = 0;
@@ -34,20 +31,10 @@ class Register implements StateMachine {
   }
 }
 
-interface Operation {
-  readonly client: number;
-  readonly write: number | null;
-  /** Null if the answer got lost. */
-  readonly found: number | null;
-  readonly call: number;
-  readonly return: number;
-}
-
 const size = 5;
 const faults = 25;
 const answersMin = 500;
 const never = Number.MAX_SAFE_INTEGER;
-const microseconds = (): number => Math.round(performance.now() * 1_000);
 
 class Group {
   readonly #network = new MemoryNetwork();
@@ -134,28 +121,9 @@ const withEnds = (history: readonly Operation[]): Operation[] =>
     return ends.length === 0 ? [] : [{ ...one, return: Math.max(one.call, Math.min(...ends)) }];
   });
 
-/** Builds the checker, and returns what it says about each history. */
-function check(histories: readonly (readonly Operation[])[]): string[] {
-  const folder = mkdtempSync(join(tmpdir(), 'pgquorum-porcupine-'));
-  try {
-    cpSync(join(import.meta.dirname, 'linearizability'), folder, { recursive: true });
-    const built = spawnSync('go', ['build', '-o', 'check', '.'], { cwd: folder, encoding: 'utf8' });
-    if (built.status !== 0) throw new Error(`Porcupine cannot be built: ${built.stderr}`);
-    return histories.map((history) => {
-      const { stdout } = spawnSync(join(folder, 'check'), {
-        input: JSON.stringify(withEnds(history)),
-        encoding: 'utf8',
-      });
-      return stdout.trim();
-    });
-  } finally {
-    rmSync(folder, { recursive: true });
-  }
-}
-
 const name = 'what a Raft group answers while nodes fail fits a single register';
 
-if (spawnSync('go', ['version']).error === undefined)
+if (hasGo)
   test(name, async () => {
     const random = new Prng(4_711);
     const group = new Group();
@@ -172,6 +140,10 @@ if (spawnSync('go', ['version']).error === undefined)
     // And a read of a value whose write began only later, and was never answered.
     const early = { ...stale, found: 7 };
     const lost = { ...written, found: null, call: 5, return: never };
-    expect(check([history, [written, stale], [early, lost]])).toEqual(['Ok', 'Illegal', 'Illegal']);
+    expect(await check([history, [written, stale], [early, lost]].map(withEnds))).toEqual([
+      'Ok',
+      'Illegal',
+      'Illegal',
+    ]);
   });
 else test.skip(`${name}: Go is not available`, () => {});

@@ -2,7 +2,6 @@
  * Searches while a node is slow or does not answer. Another node must answer soon, and no query may continue when
  * nobody waits for it any more.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
@@ -111,15 +110,13 @@ test('a vector is read by its id from its primary, however slow, and elsewhere s
   await gateway.sql(1, `insert into docs values ('${id}', '[1,2]'), ('elsewhere', '[1,2]')`);
   await gateway.sql(0, `insert into docs values ('${id}', '[3,4]')`);
 
-  // This statement blocks the read, but the server still answers other queries.
-  const user = new pg.Client(direct);
-  await user.connect();
-  await user.query('begin; lock table docs in access exclusive mode');
-  const slow = read(id);
-  await sleep(1200);
-  await user.query('commit');
-  await user.end();
-  expect(await slow).toMatchObject({ status: 200, embedding: [3, 4] });
+  // This policy delays the read, but the server still answers other queries.
+  await gateway.sql(0, `create policy slow on docs using ((select pg_sleep(1.2)::text) = '')`);
+  await gateway.sql(0, 'alter table docs enable row level security, force row level security');
+  const slow = await read(id);
+  await gateway.sql(0, 'alter table docs disable row level security, no force row level security');
+  expect(slow).toMatchObject({ status: 200, embedding: [3, 4] });
+  expect(slow.ms).toBeGreaterThan(1000);
 
   proxy.blackHole();
   const { ms, ...found } = await read(id);

@@ -216,9 +216,9 @@ test('a delete whose reading fails does not say that there is nothing', async ()
   const others = [0, 1, 2].filter((place) => place !== primary);
   await cluster.query(others[0]!, `insert into docs (id) values ('gone')`);
   const answer = await shut(others, 'docs, pgquorum.version_docs', () =>
-    gateway.send('DELETE', '/v1/collections/docs/vectors/gone?consistency=quorum&timeoutMs=500'),
+    gateway.send('DELETE', '/v1/collections/docs/vectors/gone?consistency=quorum&timeoutMs=2000'),
   );
-  expect(answer).toMatchObject({ status: 504, body: { code: 'timeout' } });
+  expect(answer).toMatchObject({ status: 503, body: { code: 'table_busy' } });
 });
 
 test('a database that may not be the one that others remember is not counted by a read', async () => {

@@ -98,6 +98,39 @@ test('an increment that is repeated under its key on a second node counts once o
   }
 });
 
+test('a repeated compare-and-set that has lost is refused, and no other write is done twice', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using first = await gatewayWithout(cluster, 1);
+  await using second = await gatewayWithout(cluster, 0);
+  await cluster.query(0, `insert into docs select unnest('{lost,buried,twice,plain}'::text[]), '[1,2,3]'`);
+  cluster.replicate();
+  await settled(cluster);
+  await cluster.stopEdges();
+  const sql = `select id, origin || '.' || counter as text from pgquorum.version_docs where id <> 'plain'`;
+  const versions = await cluster.query<{ id: string; text: string }>(0, sql);
+  const send = async (gateway: TestGateway, id: string, by: string) => {
+    const ifMatch = versions.find((one) => one.id === id)?.text;
+    const headers = { 'idempotency-key': `${id} ${by}`, ...(ifMatch ? { 'if-match': ifMatch } : {}) };
+    return (await gateway.send('PATCH', `${vectors}/${id}`, { body: { metadata: { by } }, headers })).status;
+  };
+  const sendAll = async (gateway: TestGateway, by: string) => ({
+    lost: await send(gateway, 'lost', by),
+    buried: await send(gateway, 'buried', by),
+    twice: await send(gateway, 'twice', 'both'),
+    plain: await send(gateway, 'plain', by),
+  });
+  const done = { lost: 200, buried: 200, twice: 200, plain: 200 };
+  expect(await sendAll(first, 'loser')).toEqual(done);
+  expect(await sendAll(second, 'winner')).toEqual(done);
+  cluster.replicate();
+  await settled(cluster);
+  await cluster.query(0, `update docs set embedding = null where id in ('buried', 'twice')`);
+  await settled(cluster);
+  expect(await sendAll(first, 'loser')).toEqual({ ...done, lost: 412, buried: 412 });
+  expect(await sendAll(first, 'winner')).toEqual(done);
+  expect(await cluster.query(0, `select from docs where metadata ->> 'by' = 'loser'`)).toEqual([]);
+});
+
 test('a repeat through another gateway is answered with what the first one did', async () => {
   await using cluster = await foundTestCluster({ count: 2 });
   await cluster.create('docs', { conflicts });

@@ -167,6 +167,56 @@ test('a collection becomes leased and free again while it is written', async () 
   await hasCounts('switched', counts);
 });
 
+test('a write waits for a locked table on the writer, and is then told who holds the lock', async () => {
+  await create('locked');
+  await handTo('locked', 'n2');
+  await withConnection(scene.fresh.nodes[1]!, { application: 'a migration' }, async (client) => {
+    await client.query('begin; lock table locked in share mode');
+    const body = { vectors: [{ id: 'a', embedding: [1, 2] }] };
+    const detail = expect.stringMatching(
+      /^on node n2, session \d+ .*"a migration".* table (public.)?locked in SHARE mode/,
+    );
+    expect(
+      await scene.gateway.send('POST', '/v1/collections/locked/vectors?timeoutMs=2000', { body }),
+    ).toMatchObject({
+      status: 503,
+      body: { code: 'table_busy', detail },
+    });
+    const waiting = write('locked', 'a');
+    await client.query('commit');
+    expect(await waiting).toMatchObject({ status: 200, body: { results: [{ coordinator: 'n2' }] } });
+  });
+});
+
+test('a version that only the writer has is no reason for 412 at QUORUM: it may still be lost', async () => {
+  await create('refusing', { shards: 1 });
+  await handTo('refusing', 'n1');
+  const { results } = (await write('refusing', 'a', {}, 'all')).body as {
+    results: { version: { text: string } }[];
+  };
+  const compare = (timeoutMs: number) =>
+    scene.gateway.send(
+      'PATCH',
+      `/v1/collections/refusing/vectors/a?consistency=quorum&timeoutMs=${timeoutMs}`,
+      {
+        body: { metadata: { n: 2 } },
+        headers: { 'if-match': results[0]!.version.text },
+      },
+    );
+  const whileLocked = (place: number, work: () => Promise<void>) =>
+    withConnection(scene.fresh.nodes[place]!, { application: 'a test' }, async (client) => {
+      await client.query('begin; select from refusing for update');
+      await work();
+    });
+  await whileLocked(1, () =>
+    whileLocked(2, async () => {
+      expect(await write('refusing', 'a', { n: 1 }, 'one')).toMatchObject({ status: 200 });
+      expect(await compare(2000)).toMatchObject({ status: 503, body: { code: 'replicas_unavailable' } });
+    }),
+  );
+  expect(await compare(60_000)).toMatchObject({ status: 412 });
+});
+
 test('operations on CRDT fields are writes too', async () => {
   await create('counted', { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
   await handTo('counted', 'n1');

@@ -224,11 +224,10 @@ test('locked tables do not keep the sessions that another collection needs', asy
   const waiting = locked.flatMap((collection) =>
     idsOf('waits', 6).map((id) => upsert(id, { collection, timeoutMs: 120_000 })),
   );
-  await waitingForLocks(9);
-  const [free] = await Promise.allSettled([upsert('beside locked tables')]);
+  const [free, ...refused] = await Promise.allSettled([upsert('beside locked tables'), ...waiting]);
   await holder.query('rollback');
-  const all = [free, ...(await Promise.allSettled(waiting))];
-  expect(all.filter(({ status }) => status === 'rejected')).toEqual([]);
+  expect(free).toMatchObject({ status: 'fulfilled' });
+  expect(refused).toMatchObject(waiting.map(() => ({ reason: { code: 'table_busy' } })));
 });
 
 test('requests for one key keep their order, in transactions of their own', async () => {

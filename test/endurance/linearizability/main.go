@@ -16,7 +16,9 @@ type operation struct {
 	// What was written. Nil for a read.
 	Write *int
 	// What the register held before. Nil if nobody knows, because the answer got lost.
-	Found  *int
+	Found *int
+	// What the register did not hold, for a compare-and-set that was refused.
+	Missed *int
 	Call   int64
 	Return int64
 }
@@ -30,14 +32,14 @@ func main() {
 	operations := make([]porcupine.Operation, len(history))
 	for i, one := range history {
 		operations[i] = porcupine.Operation{
-			ClientId: one.Client, Input: one.Write, Output: one.Found, Call: one.Call, Return: one.Return,
+			ClientId: one.Client, Input: one.Write, Output: one, Call: one.Call, Return: one.Return,
 		}
 	}
 	register := porcupine.Model{
 		Init: func() interface{} { return 0 },
 		Step: func(state, input, output interface{}) (bool, interface{}) {
-			found, write := output.(*int), input.(*int)
-			fits := found == nil || *found == state.(int)
+			one, write := output.(operation), input.(*int)
+			fits := (one.Found == nil || *one.Found == state.(int)) && (one.Missed == nil || *one.Missed != state.(int))
 			if write == nil {
 				return fits, state
 			}

@@ -19,6 +19,15 @@ export async function beginAnew(client: pg.Client, name: string): Promise<void> 
 }
 
 async function forgetProgress(client: pg.Client, name: string): Promise<void> {
-  for (const table of ['request', 'unfolded', 'parked', 'pause', 'dead_letter', 'horizon', 'gap'])
+  for (const table of [
+    'request',
+    'lost_write',
+    'unfolded',
+    'parked',
+    'pause',
+    'dead_letter',
+    'horizon',
+    'gap',
+  ])
     await client.query(`delete from pgquorum.${table} where collection = $1`, [name]);
 }

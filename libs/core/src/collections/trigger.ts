@@ -298,6 +298,14 @@ function drawAgain(table: CollectionTable, event: TriggerEvent, { strategy }: Co
 `;
 }
 
+/** A branch that is never taken, for its side effect. gateway/writes/lost-writes.pg.ts reads the notes. */
+const noteLost = (table: CollectionTable): string =>
+  table.isLeased
+    ? `
+      when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(table, 'v.')}, v.clock, v.seen)
+      then null`
+    : '';
+
 /** Writes the versions of any number of keys in any state. */
 function bulkStatements(
   table: CollectionTable,
@@ -331,7 +339,8 @@ function bulkStatements(
       when excluded.counter > ${seenOwn} then excluded.counter
       when set_config('pgquorum.dot_behind', 'on', true) = 'on' then ${seenOwn} + 1 end,
     clock = coalesce(v.seen, v.clock) || ${inserts ? ownClock('excluded.counter') : 'excluded.clock'},
-    seen = case when v.seen is not null and set_config('pgquorum.seen_more', 'on', true) is null then v.seen end,
+    seen = case when v.seen is null then null${noteLost(table)}
+      when set_config('pgquorum.seen_more', 'on', true) is null then v.seen end,
     deleted = excluded.deleted, applied = false, request = excluded.request${
       ranked
         ? `,

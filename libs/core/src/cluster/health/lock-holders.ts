@@ -1,14 +1,9 @@
 /** Decides which of the locks on a node explain a problem, and names their holders. Pure. */
+import { describeSession, howToEnd, type HoldingSession } from '../../postgres/lock-holder.ts';
 import type { Explanation, Finding, LockedWork } from './problem.ts';
 
 /** A session that is in the way, and waits for nobody itself. */
-export interface LockHolder {
-  /** 0 for a prepared transaction. */
-  readonly pid: number;
-  readonly role: string | null;
-  readonly application: string | null;
-  /** The start of its transaction. Null if our role may not see it. */
-  readonly sinceMs: number | null;
+export interface LockHolder extends HoldingSession {
   /** Null if the lock is on a row, or is an advisory lock. */
   readonly table: string | null;
   readonly collection: string | null;
@@ -62,19 +57,9 @@ export function explainLock(finding: Finding, all: readonly LockHolder[]): Expla
   return {
     cause: 'lock',
     why: `on node ${finding.node}, ${[...holders.slice(0, namedMax).map(describe), ...more].join('; ')}`,
-    next:
-      first.pid === 0
-        ? 'find the transaction in pg_prepared_xacts, and run commit prepared or rollback prepared'
-        : `let that transaction end, or end it there with select pg_terminate_backend(${first.pid})`,
+    next: howToEnd(first.pid),
   };
 }
 
-function describe({ pid, role, application, sinceMs, table }: LockHolder): string {
-  const holds = `holds a lock${table === null ? '' : ` on table ${table}`}`;
-  if (pid === 0) return `a prepared transaction ${holds}`;
-  const since =
-    sinceMs === null
-      ? ' (grant pg_read_all_stats to the role of pgquorum to see since when)'
-      : `, in a transaction that began at ${new Date(sinceMs).toISOString()}`;
-  return `session ${pid} (role ${role ?? 'unknown'}, application "${application ?? ''}") ${holds}${since}`;
-}
+const describe = (holder: LockHolder): string =>
+  describeSession(holder, `holds a lock${holder.table === null ? '' : ` on table ${holder.table}`}`);

@@ -23,6 +23,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { probe, type ProbeAnswer } from './probe.pg.ts';
 import { StalledCommits } from './stalled-commits.process.ts';
 import { answerTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import { TableLocks, type TableUse } from './table-locks.pg.ts';
 
 const probeUpMs = 1000;
 const probeDownMs = 200;
@@ -93,6 +94,11 @@ interface NodeOptions {
   ) => void;
 }
 
+interface RunOptions extends Pick<SessionOptions, 'bytesMax'> {
+  /** Gets a function that cuts off the work. */
+  readonly onStart?: (cut: () => void) => void;
+}
+
 export class Node {
   readonly name: string;
   readonly number: NodeNumber;
@@ -104,6 +110,7 @@ export class Node {
   /** A few connections for probes and status only, so that these never wait for other work. */
   readonly statusPool: pg.Pool;
   readonly commits: StalledCommits;
+  readonly locks: TableLocks;
   readonly #inflight = new Set<() => void>();
   readonly #breaker = new Breaker();
   #asking: Promise<void> | null = null;
@@ -112,6 +119,7 @@ export class Node {
   #joining: boolean | null;
   #leaving = false;
   #changed: readonly ChangedTable[] = [];
+  #parked: readonly string[] = [];
   #closed = false;
   #lateUntilMs = 0;
   /** When the node was last found to be down. */
@@ -150,6 +158,7 @@ export class Node {
     });
     this.commits = new StalledCommits(this.address);
     this.pool.on('connect', missUs);
+    this.locks = new TableLocks(node.address, this.statusPool);
     this.#schedule();
   }
 
@@ -165,6 +174,11 @@ export class Node {
   /** Collections whose table was dropped, renamed or replaced on this node, from the last successful probe. */
   get changedTables(): readonly ChangedTable[] {
     return this.#changed;
+  }
+
+  /** Whether writes of other nodes may be waiting for this node's table, or were a moment ago. */
+  holdsBack(collection: string): boolean {
+    return this.#parked.includes(collection) || this.locks.stoppedWrites(collection);
   }
 
   /** The error of the last probe. Null if it succeeded. */
@@ -242,14 +256,17 @@ export class Node {
   async run<T>(
     deadline: Deadline,
     work: (client: pg.PoolClient) => Promise<T>,
-    { bytesMax }: Pick<SessionOptions, 'bytesMax'> = {},
+    { bytesMax, onStart }: RunOptions = {},
   ): Promise<T> {
     if (this.#closed) throw new PgquorumError('node_unreachable', `node ${this.name} was removed`);
     if (this.#breaker.keepsOut) await this.#tryOut();
     const options = {
       pool: this.pool,
       deadline,
-      onLost: (cut: () => void) => this.whenLost(cut),
+      onLost: (cut: () => void) => {
+        onStart?.(cut);
+        return this.whenLost(cut);
+      },
       isSilent: () => this.#isSilent,
       onCut: () => this.connections.cutOff(),
       bytesMax,
@@ -269,6 +286,29 @@ export class Node {
           untilMs: performance.now() + diskFullForMs,
         };
       throw cause;
+    }
+  }
+
+  /** Like `run`, for work that only reads a collection. If its table is locked, this gives up with `table_busy`. */
+  async read<T>(
+    use: TableUse,
+    deadline: Deadline,
+    work: (client: pg.PoolClient) => Promise<T>,
+    limits?: Pick<SessionOptions, 'bytesMax'>,
+  ): Promise<T> {
+    await this.locks.checkKnown(use, deadline);
+    let busy: PgquorumError | undefined;
+    let leave: (() => void) | undefined;
+    const stop = this.locks.watch(use, (error) => {
+      busy = error;
+      leave?.();
+    });
+    try {
+      return await this.run(deadline, work, { ...limits, onStart: (cut) => (leave = cut) });
+    } catch (cause) {
+      throw busy ?? cause;
+    } finally {
+      stop();
     }
   }
 
@@ -363,6 +403,7 @@ export class Node {
       this.#joining = answer.joining;
       this.#leaving = answer.leaving;
       this.#changed = answer.changed;
+      this.#parked = answer.parked;
       // Report the answer before the node counts as up. By then it must be known what the node has missed.
       if (!this.#closed)
         this.#onAnswer(this, answer, { wasAway: this.#breaker.keepsOut, askedAtMs: beganMs });

@@ -281,7 +281,7 @@ export class Nodes {
 
   /**
    * Returns all nodes, nearest first. Equally near nodes take turns. Late nodes come after the other nodes that are up.
-   * With a collection, nodes that lack its last change are left out.
+   * With a collection, nodes that lack its last change are left out, and one whose table is locked counts as late.
    */
   anyOrder(collection?: string): Node[] {
     this.#turn = (this.#turn + 1) % Math.max(1, this.all.length);
@@ -290,8 +290,10 @@ export class Nodes {
       turned.flatMap((node) => (collection !== undefined && this.lacks(node, collection) ? [] : node.name)),
       'nearest',
     );
-    const rank = (node: Node) => (node.isUp ? Number(node.isLate) + Number(this.isBehind(node)) : 3);
-    return ordered.some((node) => node.isLate) ? ordered.toSorted((a, b) => rank(a) - rank(b)) : ordered;
+    const isLate = (node: Node) =>
+      node.isLate || (collection !== undefined && node.locks.stopsWrites(collection));
+    const rank = (node: Node) => (node.isUp ? Number(isLate(node)) + Number(this.isBehind(node)) : 3);
+    return ordered.some(isLate) ? ordered.toSorted((a, b) => rank(a) - rank(b)) : ordered;
   }
 
   async close(): Promise<void> {

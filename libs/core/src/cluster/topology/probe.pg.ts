@@ -20,6 +20,8 @@ export interface ProbeAnswer {
   readonly members: readonly MemberRow[];
   /** Collections whose table was dropped, renamed or replaced on this node. */
   readonly changed: readonly ChangedTable[];
+  /** Collections that have changes which the node could not apply yet. */
+  readonly parked: readonly string[];
   readonly followed: Followed;
   /** The index of its topology. */
   readonly decided: number;
@@ -41,6 +43,8 @@ const probeSql = `select n.joining_since is not null as joining,
   (select coalesce(json_agg(json_build_object('name', w.name, 'member', w.member) order by w.member), '[]')
     from pgquorum.topology_node w where w.role = 'witness' and w.state <> 'removed') as witnesses,
   (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.carried_out o) as revisions,
+  array(select c.name from pgquorum.collection c,
+    lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin, p.id limit 1) p) as parked,
     json_build_object('number', n.number, 'nowMs', extract(epoch from clock_timestamp()) * 1000, 'position',
     (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end -
     '0/0'::pg_lsn)::float8,

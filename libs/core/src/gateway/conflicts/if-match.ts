@@ -1,5 +1,5 @@
 /** Compare-and-set for the header If-Match, whose value is the text of a version, `<origin>.<counter>`. Pure. */
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { versionText, type VersionColumns } from '../../model/versioning/version-view.ts';
 
 export function parseIfMatch(text: string | null): string | null {
@@ -17,5 +17,12 @@ export function checkIfMatch(ifMatch: string | null, current: VersionColumns | n
     throw new PgquorumError(
       'version_mismatch',
       now === null ? 'the key has no version' : `the current version is ${now}`,
+      current === null ? {} : { cause: current },
     );
 }
+
+/** The version that was found instead of the expected one. Undefined for any other error. */
+export const foundInstead = (error: unknown): VersionColumns | undefined =>
+  isPgquorumError(error) && error.code === 'version_mismatch'
+    ? (error.cause as VersionColumns | undefined)
+    : undefined;

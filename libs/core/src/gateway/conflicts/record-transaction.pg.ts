@@ -131,16 +131,19 @@ export class RecordTransactions {
       collection: context.collection,
       deadline,
       writes: true,
-      order: (_, { collection }) => router.replicasOf(collection, shard),
+      // Two nodes must not decide one conflict in different ways.
+      waitsForLock: true,
+      order: (_, { collection }) => router.nodes.inOrder(router.placement.replicasOf(collection, shard)),
       work: async (node, items, { collection }) => {
         const current = { ...context, collection };
         const isFirst = router.placement.replicasOf(collection, shard)[0] === node.name;
         await replicator.catchUp(current, node, { id: key, shard, isFirst });
         const { expected } = replicator.committingOn(node, current, items);
         const progress: CommitProgress = { commitSent: false };
+        const onLock = () => node.locks.check({ collection: collection.name, access: 'write' }, deadline);
         try {
           const found = await node.run(deadline, (client) =>
-            patiently(client, { id, deadline, progress, expected }, work),
+            patiently(client, { id, deadline, progress, expected, onLock }, work),
           );
           if (found === null) return items; // this node does not have the record yet
           settled = { done: found.done, node, collection };
@@ -231,6 +234,8 @@ interface Attempt {
   readonly deadline: Deadline;
   readonly progress: CommitProgress;
   readonly expected: readonly ExpectedTopology[];
+  /** Called after a try has waited in vain for a lock. Rejects if there should be no further try. */
+  readonly onLock?: () => Promise<void>;
 }
 
 /** Repeats the transaction until it gets its locks. Returns null if the record is not on this node. */
@@ -244,6 +249,7 @@ export async function patiently<T>(
       return await once(client, attempt, work);
     } catch (cause) {
       if (!givesWay.has(sqlStateOf(cause) ?? '') || remainingMs(attempt.deadline) <= pauseMs) throw cause;
+      await attempt.onLock?.();
       await sleep(pauseMs);
     }
   }

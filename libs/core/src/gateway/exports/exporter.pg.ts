@@ -18,6 +18,7 @@ import { inOneAnswer } from '../../postgres/together.pg.ts';
 import { isReached } from '../reads/token-reached.pg.ts';
 import { checkStillHeld } from '../../cluster/shards/held.pg.ts';
 import { isNodeFailure } from '../../cluster/topology/node.pg.ts';
+import { isTableBusy } from '../../cluster/topology/table-locks.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { notYetVisible, type Token } from '../writes/token.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -108,7 +109,7 @@ export class Exporter {
         deadline,
         order: ({ shard }, { collection: current }) => this.#router.replicasOf(current, shard),
         work: async (node, items, { collection: current }) => {
-          const [reached, read] = await node.run(deadline, (client) =>
+          const [reached, read] = await node.read({ collection: name, access: 'read' }, deadline, (client) =>
             inOneAnswer(client, () =>
               settled([
                 token === null ? undefined : isReached(client, current, token, named),
@@ -134,9 +135,11 @@ export class Exporter {
     const found = await Promise.all(
       this.#router.nodes.live.map((node) =>
         node
-          .run(deadline, (client) => hasUnversioned(client, collection))
+          .read({ collection: collection.name, access: 'read' }, deadline, (client) =>
+            hasUnversioned(client, collection),
+          )
           .catch((cause: unknown) => {
-            if (isNodeFailure(cause)) return false; // the export had to do without this node anyway
+            if (isNodeFailure(cause) || isTableBusy(cause)) return false; // the export did without this node
             throw requestError(cause, collection.name);
           }),
       ),

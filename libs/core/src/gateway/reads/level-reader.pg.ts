@@ -24,13 +24,14 @@ import { isStaleDefinition, isStaleMap, requestError } from '../../postgres/requ
 import { forUsers, remainingMs, within } from '../../postgres/session.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { isNodeFailure, isOverloaded, type Node } from '../../cluster/topology/node.pg.ts';
+import { isTableBusy, pauseForLock, type TableUse } from '../../cluster/topology/table-locks.pg.ts';
 import { covers, includes, sameClock } from '../../model/versioning/clock.ts';
 import type { KeyItem } from '../writes/item.ts';
 import { type Consistency } from '../../platform/config/levels.ts';
 import { everyReplica, isMet, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { expectHolders, readExpecting, replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { keyOf, type QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
+import { keyOf, type QuorumReplicator, type Spreading } from '../writes/quorum-replicator.pg.ts';
 import type { ReplicaStates } from '../writes/replica-states.pg.ts';
 import { notYetVisible, writesOf, type Token } from '../writes/token.ts';
 import { statement } from '../../collections/write-statements.ts';
@@ -134,14 +135,15 @@ export class LevelReader {
     return [...groups.values()].map((group) => ({ collection, ...group }));
   }
 
-  /** Returns true if a node knows a newer set of replicas. */
+  /** Returns true if a node knows a newer set of replicas. `lock` has ended the try before this one. */
   async #readGroup(
     group: Group,
     options: LevelReadOptions,
     found: Map<string, ReadResult>,
+    lock?: PgquorumError,
   ): Promise<boolean> {
     const { collection } = group;
-    let { items } = group;
+    let items = group.items.filter(({ id }) => !found.has(id));
     try {
       for (const failed: Failed = new Map(); ;) {
         const answers = await this.#ask(group, items, options, failed);
@@ -152,15 +154,18 @@ export class LevelReader {
         const lost = await this.#repair({ ...group, items: differing }, answers, options, found);
         if (lost === null) return false;
         // The other nodes may be enough without it.
-        failed.set(lost, null);
+        failed.set(lost, lost.locks.errorFor({ collection: collection.name, access: 'write' }));
         items = differing;
       }
     } catch (cause) {
       if (isStaleMap(cause)) return true;
+      if (isTableBusy(cause) && (await pauseForLock(options.deadline)))
+        return this.#readGroup(group, options, found, cause);
       if (isStaleDefinition(cause)) this.#router.directory.forget(collection.name);
       const known = requestError(cause, collection.name);
       if (!(known instanceof PgquorumError)) throw known;
-      for (const { id } of items) if (!found.has(id)) found.set(id, { id, error: known });
+      const error = known.code === 'timeout' ? (lock ?? known) : known;
+      for (const { id } of items) if (!found.has(id)) found.set(id, { id, error });
       return false;
     }
   }
@@ -191,18 +196,21 @@ export class LevelReader {
   ): Promise<Answers> {
     const names = everyReplica(group.sets);
     for (;;) {
-      // Nodes that a shard is moving to come last, since they have little of it yet.
+      // Nodes that a shard is moving to come last, since they have little of it yet. So do nodes that cannot merge what
+      // the others have, because their table is locked.
       const [complete] = group.sets;
+      const rank = (node: Node): number =>
+        Number(!complete!.includes(node.name)) + 2 * Number(node.locks.stopsWrites(group.collection.name));
       const up = this.#router.nodes
         .inOrder(names, 'nearest')
         .filter(
           (node) => node.isUp && !failed.has(node) && !this.#router.nodes.lacks(node, group.collection.name),
         )
-        .toSorted((a, b) => Number(complete!.includes(b.name)) - Number(complete!.includes(a.name)));
+        .toSorted((a, b) => rank(a) - rank(b));
       const [home, ...others] = up;
       if (home === undefined || !isMet(options.level, group.sets, new Set(up.map(({ name }) => name))))
         throw (
-          [...failed.values()].find(isOverloaded) ??
+          [...failed.values()].find((cause) => isOverloaded(cause) || isTableBusy(cause)) ??
           new PgquorumError(
             'replicas_unavailable',
             `fewer replicas of the shard are available than the ${requiredOf(options.level, group.sets)} that ` +
@@ -232,12 +240,12 @@ export class LevelReader {
     const held = new Set([home.name]);
     const enough = (): boolean => isMet(level, group.sets, held);
     const onFailure = (node: Node) => (cause: unknown) => {
-      // An overloaded node should not delay the answer, if the others are enough.
-      if (!isNodeFailure(cause) && !isOverloaded(cause)) throw cause;
+      // An overloaded or locked node should not delay the answer, if the others are enough.
+      if (!isNodeFailure(cause) && !isOverloaded(cause) && !isTableBusy(cause)) throw cause;
       failed.set(node, cause);
       others.delete(node);
     };
-    const rows = this.#readAgreed(home, group, deadline, async (client) => {
+    const rows = this.#readAgreed(home, group, { deadline, access: 'read' }, async (client) => {
       const writes = token === null ? [] : writesOf(token, ids);
       const [reached, purged, read] = await settled([
         token === null || token.positions.length === 0
@@ -252,7 +260,7 @@ export class LevelReader {
       this.#readAgreed(
         node,
         group,
-        deadline,
+        { deadline, access: 'read versions' },
         async (client) => ({ versions: await readDigests(client, group.collection, ids) }),
         ({ versions }) => void others.set(node, versions),
       ).then(() => void held.add(node.name), onFailure(node)),
@@ -274,7 +282,7 @@ export class LevelReader {
   #readAgreed<T extends { readonly versions: ReadonlyMap<string, Pick<StoredRow, 'hlc'>> }>(
     node: Node,
     { collection, items }: Group,
-    deadline: Deadline,
+    { deadline, access }: Pick<TableUse, 'access'> & { readonly deadline: Deadline },
     read: (client: Parameters<Parameters<Node['run']>[1]>[0]) => Promise<T>,
     onRead?: (found: T) => void,
   ): Promise<T> {
@@ -296,7 +304,7 @@ export class LevelReader {
         await waitFlushed(client);
       return found;
     };
-    return node.run(deadline, work, forUsers);
+    return node.read({ collection: collection.name, access }, deadline, work, forUsers);
   }
 
   /** Returns the node that failed, so that the caller tries again without it. Returns null when it is done. */
@@ -315,7 +323,7 @@ export class LevelReader {
     for (const one of gathered) if (one.status === 'rejected') throw one.reason;
     const lost = gathered.flatMap((one) => (one.status === 'fulfilled' && one.value ? [one.value] : []));
     if (lost.length > 0) return lost[0]!;
-    const merged = await this.#readAgreed(home, group, deadline, async (client) => ({
+    const merged = await this.#readAgreed(home, group, { deadline, access: 'read' }, async (client) => ({
       versions: await readRows(
         client,
         collection,
@@ -323,12 +331,12 @@ export class LevelReader {
         { siblings: options.siblings, seen: true },
       ),
     })).catch((cause: unknown) => {
-      if (isNodeFailure(cause)) return null;
+      if (isNodeFailure(cause) || isTableBusy(cause)) return null;
       throw cause;
     });
     if (merged === null) return home;
     const rows = merged.versions;
-    const spreading = items.map(({ id, shard }) => ({
+    const spreading = items.map(({ id, shard }): Spreading => ({
       id,
       shard,
       dots: [],
@@ -341,10 +349,12 @@ export class LevelReader {
       deadline,
       committedHere: false,
     });
-    for (const { id, holders, sets: newest } of spreading) {
+    for (const { id, holders, sets: newest, locks } of spreading) {
       const isThere = rows.get(id)?.seen != null;
       // If the key was never written, there is nothing to send.
       const held = !isThere || isMet(level, newest, holders);
+      const [lock] = locks?.values() ?? [];
+      if (!held && lock !== undefined) throw lock;
       found.set(
         id,
         held
@@ -385,7 +395,7 @@ export class LevelReader {
         await within(deadline, this.#states.send(home, collection, [...states.values()], deadline));
       return null;
     } catch (cause) {
-      if (isNodeFailure(cause)) return asked;
+      if (isNodeFailure(cause) || isTableBusy(cause)) return asked;
       throw cause;
     }
   }

@@ -166,7 +166,12 @@ export class Reader {
   ): Promise<NodeRows> {
     const readOn = async (from: Node, deadline: Deadline): Promise<NodeRows> => ({
       node: from,
-      rows: await from.run(deadline, (client) => readHeld(client, collection, items, options), forUsers),
+      rows: await from.read(
+        { collection: collection.name, access: 'read' },
+        deadline,
+        (client) => readHeld(client, collection, items, options),
+        forUsers,
+      ),
     });
     let askedTwice = false;
     const { answer } = await firstAnswer({

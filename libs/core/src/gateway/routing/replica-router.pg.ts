@@ -6,12 +6,15 @@
  * - If a node fails, its items go to the next nodes of their shards.
  * - If a node refuses the shard map (`isStaleMap`), the gateway reads the map again and retries.
  * - A write in a leased collection goes only to the writer of its shard. It waits while the shard changes its writer.
+ * - If the table is locked on a node, its items go to the next nodes too. If none of them can help, they wait for the
+ *   lock.
  * - Any other error fails only the items that were sent to that node.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
 import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
+import { isTableBusy, pauseForLock } from '../../cluster/topology/table-locks.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
@@ -40,12 +43,18 @@ export interface Journey {
   readonly refusals: number;
   /** The last failure of a node. */
   readonly cause: unknown;
+  /** Names the lock of the first node whose table was locked. */
+  readonly lock?: PgquorumError | undefined;
+  /** A node has answered that it does not have the items. That counts, even if another node is locked. */
+  readonly isAnswered?: true;
 }
 
 export interface Route<T extends Routed> {
   readonly collection: CollectionRow;
   readonly deadline: Deadline;
   readonly writes?: true;
+  /** The items must not go to another node because of a lock. */
+  readonly waitsForLock?: boolean;
   /** The nodes that may serve an item, the best one first. */
   readonly order: (item: T, journey: Journey) => readonly Node[];
   /** Resolves with the items for which the next node must be asked. */
@@ -76,11 +85,13 @@ export class ReplicaRouter {
     this.directory = parts.directory;
   }
 
-  /** The replicas of a shard: the primary first, nodes that are down last. */
+  /** The replicas of a shard: the primary first, then nodes whose table is locked, and nodes that are down last. */
   replicasOf(collection: CollectionRow, shard: ShardNumber): Node[] {
+    const rank = (node: Node): number => (node.isUp ? Number(node.locks.stopsWrites(collection.name)) : 2);
     return this.nodes
       .inOrder(this.placement.replicasOf(collection, shard))
-      .filter((node) => !this.nodes.lacks(node, collection.name));
+      .filter((node) => !this.nodes.lacks(node, collection.name))
+      .sort((a, b) => rank(a) - rank(b));
   }
 
   /** Resolves when each item is done or has failed. Rejects only when `failed` throws. */
@@ -110,6 +121,8 @@ export class ReplicaRouter {
       [...Map.groupBy(items, nextOf)].flatMap(([node, group]): unknown[] => {
         if (node === undefined && writers !== undefined && journey.tried.size === 0)
           return [this.#awaitWriter(group, route, journey)];
+        if (node === undefined && journey.lock !== undefined && journey.isAnswered === undefined)
+          return [this.#awaitLock(group, route, journey)];
         if (node === undefined) return [route.failed(group, noneLeft(journey.cause), null)];
         const apart = route.partsRefused === true && journey.refused.has(node);
         const parts = apart ? [...Map.groupBy(group, ({ shard }) => shard).values()] : [group];
@@ -129,6 +142,10 @@ export class ReplicaRouter {
     try {
       left = await route.work(node, items, journey);
     } catch (cause) {
+      if (isTableBusy(cause))
+        return route.waitsForLock === true
+          ? this.#awaitLock(items, route, { ...journey, lock: cause })
+          : this.#go(items, route, { ...next, lock: journey.lock ?? cause });
       const isElsewhere = isNodeFailure(cause) || lacksLeases(cause);
       const lacksWriter = isStaleMap(cause) || isElsewhere || (isTimeout(cause) && !node.isUp);
       if (route.writes && journey.collection.writers !== undefined && lacksWriter)
@@ -137,9 +154,16 @@ export class ReplicaRouter {
         return this.#goByNewerMap(node, items, route, journey);
       if (isElsewhere) return this.#go(items, route, { ...next, cause });
       if (isStaleDefinition(cause)) this.directory.forget(journey.collection.name);
-      return route.failed(items, cause, node);
+      const use = { collection: journey.collection.name, access: route.writes ? 'write' : 'read' } as const;
+      return route.failed(items, (isTimeout(cause) ? node.locks.errorFor(use) : undefined) ?? cause, node);
     }
-    if (left.length > 0) await this.#go(left, route, next);
+    if (left.length > 0) await this.#go(left, route, { ...next, isAnswered: true });
+  }
+
+  /** Tries all nodes again, until the deadline. */
+  async #awaitLock<T extends Routed>(items: readonly T[], route: Route<T>, journey: Journey): Promise<void> {
+    if (!(await pauseForLock(route.deadline))) return route.failed(items, journey.lock, null);
+    await this.#go(items, route, { ...journey, tried: new Set(), lock: undefined });
   }
 
   /** Tries again with the newest writers, until the deadline. */

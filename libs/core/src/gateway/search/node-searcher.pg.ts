@@ -157,7 +157,7 @@ export class NodeSearcher {
       const rows = await this.#leftovers.around({ node, collection, shards }, part, run);
       return { rows, nodes: [node.name], explained };
     };
-    return node.run(deadline, work, forUsers);
+    return node.read({ collection: collection.name, access: 'read' }, deadline, work, forUsers);
   }
 }
 
@@ -171,13 +171,22 @@ const kindOf = (node: Node, collection: CollectionRow, part: readonly Search[]):
   ].join(' ');
 
 /**
- * Nodes that are late, or that have not caught up after being down, are only asked for shards that no other node has.
+ * Nodes that are late or locked, or that have not caught up after being down, are only asked for shards that no other
+ * node has.
  */
-export const coverInTime = ({ map = [] }: CollectionRow, order: readonly Node[], nodes: Nodes): Cover =>
+export const coverInTime = (
+  { name: collection, map = [] }: CollectionRow,
+  order: readonly Node[],
+  nodes: Nodes,
+): Cover =>
   coverShards(
     map,
     order.map(({ name }) => name),
-    new Set(order.filter((node) => node.isLate || nodes.isBehind(node)).map(({ name }) => name)),
+    new Set(
+      order
+        .filter((node) => node.isLate || nodes.isBehind(node) || node.locks.stopsWrites(collection))
+        .map(({ name }) => name),
+    ),
   );
 
 /**

@@ -22,6 +22,7 @@ import { JsonText } from '../../platform/requests/json-text.ts';
 import { isNodeFailure } from '../../cluster/topology/node.pg.ts';
 import type { OnSecondRead } from '../../cluster/topology/first-answer.process.ts';
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
+import { isTableBusy, pauseForLock } from '../../cluster/topology/table-locks.pg.ts';
 import { versionView } from '../../model/versioning/version-view.ts';
 import { jsonOfEmbedding, textOfEmbedding } from '../writes/embedding.ts';
 import { checkTokenOf, notYetVisible, isBehind } from '../writes/token.ts';
@@ -184,6 +185,7 @@ export class Searcher {
       } catch (cause) {
         // If the time runs out in a later try, `not_yet_visible` remains the answer.
         if (behind !== null && isPgquorumError(cause) && cause.code === 'timeout') throw behind;
+        if (isTableBusy(cause) && (await pauseForLock(deadline))) continue;
         if (!isBehind(cause) || remainingMs(deadline) <= tokenPollMs) throw cause;
         behind = cause;
         // The writes that the token names have not arrived yet. If the pause is aborted, the next search reports it.
@@ -199,6 +201,7 @@ export class Searcher {
     deadline: Deadline,
   ): Promise<SearchResult[]> {
     let behind: unknown = null;
+    let lock: PgquorumError | undefined;
     for (const node of this.#nodes.anyOrder(collection.name)) {
       try {
         const found = await this.#nodeSearcher.ask(node, collection, part, { shards: null, deadline });
@@ -213,10 +216,11 @@ export class Searcher {
         }));
       } catch (cause) {
         if (isBehind(cause)) behind = cause;
+        else if (isTableBusy(cause)) lock ??= cause;
         else if (!isNodeFailure(cause)) throw this.#failure(collection, cause);
       }
     }
-    throw behind ?? new PgquorumError('replicas_unavailable', 'no node could serve the request');
+    throw lock ?? behind ?? new PgquorumError('replicas_unavailable', 'no node could serve the request');
   }
 
   async #searchShards(
@@ -228,12 +232,14 @@ export class Searcher {
     let collection = given;
     const failed = new Set<string>();
     let behind = false;
+    let lock: PgquorumError | undefined;
     for (let staleTries = 0; ;) {
       const order = this.#nodes
         .anyOrder(collection.name)
         .filter((node) => node.isUp && !failed.has(node.name));
       const { nodes, missing } = coverInTime(collection, order, this.#nodes);
       const total = collection.table.shards;
+      if (missing.length > 0 && lock !== undefined) throw lock;
       if (missing.length > 0 && behind) throw notYetVisible();
       if (missing.length > 0 && !allowPartial)
         throw new PgquorumError(
@@ -254,6 +260,7 @@ export class Searcher {
       if (other !== undefined) throw this.#failure(collection, other);
       causes.forEach((cause, at) => {
         if (isBehind(cause)) behind = true;
+        if (isTableBusy(cause)) lock ??= cause;
         if (cause !== null && isForOthers(cause)) failed.add(asked[at]![0]);
       });
       if (causes.some((cause) => cause !== null)) {
@@ -341,7 +348,8 @@ const explained = (search: Search, found: readonly FoundRows[]): Pick<SearchResu
   search.request.explain ? { explain: found.flatMap((one) => one.explained.get(search) ?? []) } : {};
 
 /** Whether another node may succeed. */
-const isForOthers = (cause: unknown): boolean => isNodeFailure(cause) || isBehind(cause);
+const isForOthers = (cause: unknown): boolean =>
+  isNodeFailure(cause) || isBehind(cause) || isTableBusy(cause);
 
 /**
  * Drops rows beyond `maxDistance`. The query does not do that: if no further row is near enough, an index scan would go

@@ -22,11 +22,23 @@ export interface Acknowledgement {
   readonly required: number;
   /** Set if the write must not be acknowledged, because its lease is over. */
   readonly refusal?: PgquorumError;
+  /** Describes the locked tables that have kept the write from further replicas. */
+  readonly locks: readonly string[];
 }
 
 export function acknowledgedBy(
   holders: ReadonlySet<string>,
-  { level, sets, coordinator }: { level: Consistency; sets: ReplicaSets; coordinator: string },
+  {
+    level,
+    sets,
+    coordinator,
+    locks,
+  }: {
+    level: Consistency;
+    sets: ReplicaSets;
+    coordinator: string;
+    locks?: ReadonlyMap<string, PgquorumError> | undefined;
+  },
 ): Acknowledgement {
   const met = isMet(level, sets, holders);
   return {
@@ -34,6 +46,7 @@ export function acknowledgedBy(
     met,
     reached: met ? level : (reachedBy(sets, holders) ?? 'one'),
     required: requiredOf(level, sets),
+    locks: [...(locks?.values() ?? [])].map(({ detail }) => detail),
   };
 }
 
@@ -60,7 +73,7 @@ interface Reached {
 export function withAcks<T extends Pick<Receipt, 'id' | 'version'>>(
   { level, onTimeout, keyed }: LevelOptions & { readonly keyed: object | null },
   result: T,
-  { acks, met, reached, required, refusal }: Acknowledgement,
+  { acks, met, reached, required, refusal, locks }: Acknowledgement,
   isRepeatable = true,
 ): (T & Reached) | { readonly id: string; readonly error: PgquorumError } {
   if (refusal !== undefined) return { id: result.id, error: refusal };
@@ -78,7 +91,7 @@ export function withAcks<T extends Pick<Receipt, 'id' | 'version'>>(
   const error = new PgquorumError(
     'consistency_not_met',
     `only ${acks.length} of the ${required} replicas that consistency=${level} needs acknowledged the write in ` +
-      'time; the write is kept, and reaches the other replicas later',
+      ['time; the write is kept, and reaches the other replicas later', ...locks].join('; '),
     { extra: { receipt } },
   );
   return { id, error };

@@ -41,6 +41,7 @@ export async function forgetRequests(client: Pick<pg.Client, 'query'>, retention
   for (const [table, condition] of [
     ['request', `${isKeyedSql('r.request')} and r.at < ${retainedFrom}`],
     ['request', `not ${isKeyedSql('r.request')} and r.at < greatest(${retainedFrom}, (select ${settledAt}))`],
+    ['lost_write', `r.at < ${retainedFrom}`],
     ['gateway_request', `r.at < ${retainedFrom}`],
   ] as const) {
     for (;;) {

@@ -120,11 +120,19 @@ async function ask<R>(
     bytes: 0,
     inDoubt: () => undefined, // nothing depends on whether the request was noted
   };
+  // Waits even for a locked table: this node alone may have recorded the request.
+  let busy: PgquorumError | undefined;
+  const stop = node.locks.watch(
+    { collection: table.collection, access: 'read versions' },
+    (error) => (busy = error),
+  );
   try {
     return (await queue.run(question)).get(request.id) as Answer<R>;
   } catch (cause) {
     if (isNodeFailure(cause) || isOverloaded(cause)) return null;
-    throw requestError(cause, table.collection);
+    throw busy ?? requestError(cause, table.collection);
+  } finally {
+    stop();
   }
 }
 

@@ -20,7 +20,7 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
-import type { VersionColumns } from '../../model/versioning/version-view.ts';
+import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
 import { metadataBytesMax } from './item.ts';
 import { modelOutdated, type Models } from './model.ts';
 import { patchesRow, type PatchItem } from './patch-item.ts';
@@ -34,6 +34,7 @@ import {
   requestSetting,
   nameModel,
   run,
+  writeName,
   type RequestIdentity,
   type TransactionOptions,
   type WrittenKey,
@@ -137,7 +138,11 @@ async function recall({ client, table }: PatchOptions, repeated: readonly Patch[
       patchRecords(client, table, { request: request.id, key: item.id }),
     ),
   ]);
-  return records;
+  return repeated.map(({ request: { lost }, item }, at) => {
+    if (lost === undefined) return records[at]!;
+    const counting = records[at]!.filter((record) => !lost.has(writeName(item.id, dotOf(record))));
+    return counting.some(({ operation }) => !operation) ? counting : [];
+  });
 }
 
 interface Found {

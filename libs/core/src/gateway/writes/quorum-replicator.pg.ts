@@ -12,6 +12,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { Fence } from '../../cluster/leases/names.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
+import { isTableBusy } from '../../cluster/topology/table-locks.pg.ts';
 import { keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
 import { covers } from '../../model/versioning/clock.ts';
 import { dotOf } from '../../model/versioning/version-view.ts';
@@ -62,6 +63,8 @@ export interface Spreading {
   sets: ReplicaSets;
   /** A node that has it, or should get it, could not be reached. */
   isLost?: boolean;
+  /** By the name of a node: the lock that has kept it from giving or taking the state. */
+  locks?: Map<string, PgquorumError>;
 }
 
 /**
@@ -69,6 +72,12 @@ export interface Spreading {
  * commit, if the change log is too slow to bring the writes.
  */
 export type ReadBack = Map<string, ReadonlyMap<string, WriteChange>>;
+
+/** Notes a failure after which it is worth trying again. */
+function noteFailure(key: Spreading, node: Node, cause: unknown): void {
+  key.isLost ||= isNodeFailure(cause) || isTableBusy(cause);
+  if (isTableBusy(cause)) (key.locks ??= new Map()).set(node.name, cause);
+}
 
 export const keyOf = ({ table }: CollectionRow, id: string): KeyTexts =>
   table.key.length === 1 ? [id] : (JSON.parse(id) as string[]);
@@ -164,8 +173,8 @@ export class QuorumReplicator {
    * Called beyond ONE before a row is changed on a node. Brings the node what a majority of the replicas has of the
    * row. Otherwise the change could merge into an old row, and undo writes that were acknowledged since.
    *
-   * The first replica of a shard has all of its writes, unless another node has stood in for it. So has the writer
-   * of a leased collection. Any other node may lack the last ones.
+   * The first replica of a shard has all of its writes, unless another node has stood in for it, because it was down or
+   * its table was locked. So has the writer of a leased collection. Any other node may lack the last ones.
    */
   async catchUp(
     { collection, level, deadline }: LevelContext,
@@ -173,7 +182,9 @@ export class QuorumReplicator {
     item: { readonly id: string; readonly shard: ShardNumber; readonly isFirst: boolean },
   ): Promise<void> {
     const { nodes } = this.#router;
-    if (level === 'one' || collection.writers !== undefined || (item.isFirst && nodes.isSteady(node))) return;
+    if (level === 'one' || collection.writers !== undefined) return;
+    if (item.isFirst && nodes.isSteady(node) && !node.holdsBack(collection.name)) return;
+    await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
     const sets = replicaSets(collection, item.shard, nodes);
     const told = new Set([node.name]);
     let refusal: unknown;
@@ -191,7 +202,7 @@ export class QuorumReplicator {
       .filter((other) => other !== node && other.isUp)
       .map(async (other) => {
         const states = await this.#states.read(other, wanted).catch((cause: unknown) => {
-          if (isStaleMap(cause)) refusal = cause;
+          if (isStaleMap(cause) || isTableBusy(cause)) refusal = cause;
           throw cause;
         });
         if (states.size > 0)
@@ -295,8 +306,8 @@ export class QuorumReplicator {
     }
     const acknowledged = new Map(
       writes.map(({ id, coordinator }) => {
-        const { holders, sets } = spreading.get(id)!;
-        return [id, acknowledgedBy(holders, { level, sets, coordinator })];
+        const key = spreading.get(id)!;
+        return [id, acknowledgedBy(key.holders, { level, sets: key.sets, coordinator, locks: key.locks })];
       }),
     );
     if (level === 'one' || (context.fence === undefined && collection.writers === undefined))
@@ -388,6 +399,7 @@ export class QuorumReplicator {
       const seen = state?.seen ?? state?.version.clock;
       if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) return;
       key.holders.add(source.name);
+      key.locks?.delete(source.name);
       await this.#send(key, state!, options);
     });
     await within(deadline, Promise.all(sent)).catch(() => undefined); // the sets of holders show what was reached
@@ -416,7 +428,7 @@ export class QuorumReplicator {
             ? await this.#newerThan(current, deadline)
             : null;
         if (newer === null) {
-          for (const key of keys) key.isLost ||= isNodeFailure(cause);
+          for (const key of keys) noteFailure(key, source, cause);
           this.#logger.debug(
             { err: cause, node: source.name },
             'a write could not be read for its replication',
@@ -451,9 +463,10 @@ export class QuorumReplicator {
         try {
           await this.#states.send(node, current, [state], deadline);
           key.holders.add(node.name);
+          key.locks?.delete(node.name);
         } catch (cause) {
           isRefused ||= isStaleMap(cause);
-          key.isLost ||= isNodeFailure(cause);
+          noteFailure(key, node, cause);
           const about = { err: cause, node: node.name, collection: current.name };
           this.#logger.debug(about, 'a replica did not accept a write');
         }

@@ -113,17 +113,24 @@ export class ReplicaStates {
     return pace;
   }
 
-  /** Resolves when the node has merged the states and has them on disk. */
+  /** Resolves when the node has merged the states and has them on disk. Does not wait for a locked table. */
   async send(
     node: Node,
     collection: CollectionRow,
     states: readonly WriteChange[],
     deadline: Deadline,
   ): Promise<void> {
+    const use = { collection: collection.name, access: 'write' } as const;
+    await node.locks.checkKnown(use, deadline);
     const expected = expectHolders(collection, states, this.#options.nodes);
     const { delivery, paces } = this.#linkTo(node);
     const beganMs = performance.now();
-    await delivery.send({ changes: states, expected, deadline });
+    await delivery.send({
+      changes: states,
+      expected,
+      deadline,
+      onLock: () => node.locks.check(use, deadline),
+    });
     for (const pace of paces.values()) pace.sent(performance.now() - beganMs);
   }
 
@@ -172,9 +179,10 @@ export class ReplicaStates {
    * row was changed without the triggers.
    */
   async read(node: Node, wanted: StatesWanted): Promise<Map<string, WriteChange>> {
-    const { deadline } = wanted;
+    const { deadline, table } = wanted;
+    const use = { collection: table.collection, access: 'read' } as const;
     for (let pauseMs = confirmedPollMs; ; pauseMs = Math.min(2 * pauseMs, confirmedPollMaxMs)) {
-      const read = await node.run(deadline, (client) => this.#readOn(client, node, wanted));
+      const read = await node.read(use, deadline, (client) => this.#readOn(client, node, wanted));
       if (read !== null) return read;
       // Releases the connection during the pause, for other requests.
       if (remainingMs(deadline) < pauseMs) throw timeOver(deadline);

@@ -3,7 +3,8 @@
  * if they do the same in the same collection.
  *
  * Each collection has its own queue. It takes at most half of the node's sessions for groups, half for requests that
- * run alone, and a quarter for those that wait for locks.
+ * run alone, and a quarter for those that wait for locked rows. If the whole table is locked, they fail with
+ * `table_busy`, and the router finds another node.
  */
 import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -115,7 +116,7 @@ function queueFor(node: Node, { definition }: CollectionRow): Queue {
 }
 
 /** Errors of the session, not of a write. */
-const sessionCodes: readonly ErrorCode[] = ['node_unreachable', 'overloaded', 'timeout'];
+const sessionCodes: readonly ErrorCode[] = ['node_unreachable', 'overloaded', 'timeout', 'table_busy'];
 
 const statementTimeout = '57014';
 /** Disk, memory or a configured limit did not suffice. One of the requests may have needed too much. */
@@ -154,23 +155,30 @@ interface RunOptions extends Pick<Queued, 'deadline' | 'progress'> {
   readonly isGroup: boolean;
 }
 
-function runOn(
+async function runOn(
   node: Node,
   group: readonly Queued[],
   { deadline, progress, lockTimeoutMs, isGroup }: RunOptions,
 ): Promise<unknown> {
   const { verb, collection } = group[0]!;
-  return node.run(deadline, (client) =>
-    verb.writeOn(node, collection, {
-      client,
-      parts: group.map(({ part }) => part),
-      expected: expectAll(group.flatMap(({ expected }) => expected)),
-      timeoutMs: Math.min(remainingMs(deadline), isGroup ? groupStatementMs : Infinity),
-      progress,
-      lockTimeoutMs,
-      ...(isGroup ? beginsSoon(node) : {}),
-    }),
-  );
+  const use = { collection: collection.name, access: 'write' } as const;
+  await node.locks.checkKnown(use, deadline);
+  try {
+    return await node.run(deadline, (client) =>
+      verb.writeOn(node, collection, {
+        client,
+        parts: group.map(({ part }) => part),
+        expected: expectAll(group.flatMap(({ expected }) => expected)),
+        timeoutMs: Math.min(remainingMs(deadline), isGroup ? groupStatementMs : Infinity),
+        progress,
+        lockTimeoutMs,
+        ...(isGroup ? beginsSoon(node) : {}),
+      }),
+    );
+  } catch (cause) {
+    if (sqlStateOf(cause) === lockNotAvailable) await node.locks.check(use, deadline);
+    throw cause;
+  }
 }
 
 const beginsSoon = ({ clock }: Node): { readonly beginsBeforeMs?: number } =>

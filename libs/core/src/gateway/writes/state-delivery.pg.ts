@@ -16,6 +16,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver } from '../../postgres/session.pg.ts';
+import { lockNotAvailable } from '../../postgres/sqlstate.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { notUsed, type ApplySessions } from './apply-sessions.pg.ts';
 
@@ -23,6 +24,8 @@ export interface Parcel {
   readonly changes: readonly DataChange[];
   readonly expected: ExpectedTopology;
   readonly deadline: Deadline;
+  /** Called after it has waited in vain for a lock. Rejects if it should not wait any longer. */
+  readonly onLock: () => Promise<void>;
 }
 
 export interface DeliveryOptions {
@@ -148,6 +151,7 @@ export class StateDelivery {
     const passes = (obstacle.kind === 'retry' || waits) && !this.#options.sessions.closed;
     if (passes) await sleep(2 ** Math.min(batch[0]!.failures, 5) * 4 * (0.5 + Math.random()));
     for (const one of batch) {
+      if (passes && obstacle.sqlstate === lockNotAvailable && (await givesUp(one))) continue;
       one.failures += 1;
       // At the end of the queue, so that a blocked parcel delays only itself.
       if (passes) this.#enqueue(one);
@@ -173,6 +177,15 @@ async function apply(session: ApplySession, batch: readonly Waiting[]): Promise<
     also: ({ client }) => Promise.all([...topologies.values()].map((one) => assertTopology(client, one))),
   });
 }
+
+const givesUp = ({ onLock, failed }: Waiting): Promise<boolean> =>
+  onLock().then(
+    () => false,
+    (cause: unknown) => {
+      failed(cause);
+      return true;
+    },
+  );
 
 /** Fails a parcel whose deadline is over. */
 function isStillWaiting({ deadline, failed }: Waiting): boolean {

@@ -17,7 +17,8 @@ import { settled } from '../../postgres/settled.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { begin } from '../../postgres/together.pg.ts';
 import { committing, committingAtOnce, type CommitProgress } from '../../postgres/transaction.pg.ts';
-import type { VersionColumns } from '../../model/versioning/version-view.ts';
+import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
+import { dotText, type Dot } from '../../model/versioning/version.ts';
 import type { KeyItem, WriteItem } from './item.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { modelOutdated, type Models, type NamedModel } from './model.ts';
@@ -43,7 +44,11 @@ export interface RequestIdentity {
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
   readonly mayStand?: boolean;
+  /** Writes of earlier tries that have lost (lost-writes.pg.ts), by `writeName`. They do not count as done. */
+  readonly lost?: ReadonlySet<string>;
 }
+
+export const writeName = (id: string, dot: Dot): string => `${dotText(dot)} ${id}`;
 
 /** The dot of an operation on CRDT fields that was done together with the row, if there was one. */
 export interface AlongWithRow {
@@ -277,7 +282,10 @@ async function recall<T extends KeyItem>({
       ),
     ),
   ]);
-  return new Map(found.flatMap(({ rows }) => rows.map((row) => [row.id, row])));
+  const counting = found.flatMap(({ rows }, at) =>
+    rows.filter((row) => keyed[at]!.request.lost?.has(writeName(row.id, dotOf(row))) !== true),
+  );
+  return new Map(counting.map((row) => [row.id, row]));
 }
 
 /** The number by which a request is locked. */

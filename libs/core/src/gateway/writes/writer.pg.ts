@@ -8,6 +8,9 @@
  *
  * If a node fails, its keys go to the next node. That is safe even if the failed node has committed them: both writes
  * have the same request id and merge as one.
+ *
+ * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
+ * against the next writer (lost-writes.pg.ts). Then it was never done, and is done now.
  */
 import { randomUUID } from 'node:crypto';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
@@ -29,12 +32,19 @@ import { withAcks } from './acknowledgement.ts';
 import { explainStale } from './explain-stale.pg.ts';
 import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
+import { fatesOf, type EarlierWrite } from './lost-writes.pg.ts';
 import { nameWrites } from './name-writes.pg.ts';
 import type { CommittedWrite, LevelContext, QuorumReplicator, ReadBack } from './quorum-replicator.pg.ts';
 import { bodyHash, requestIdOf } from './request-id.ts';
 import { deleting, upserting, type SharedWrites, type Verb } from './shared-writes.pg.ts';
 import type { Token } from './token.ts';
-import type { NodeOutcome, RecordedKey, RequestIdentity, WrittenKey } from './transaction.pg.ts';
+import {
+  writeName,
+  type NodeOutcome,
+  type RecordedKey,
+  type RequestIdentity,
+  type WrittenKey,
+} from './transaction.pg.ts';
 import { homesOf, writeOrder, type WriteOrderOptions } from './write-order.pg.ts';
 
 export interface WriteContext extends LevelContext, WriteOrderOptions {
@@ -109,7 +119,8 @@ export class Writer {
     parsed: readonly ParsedItem<T>[],
     verb: Verb<T>,
   ): Promise<WriteResults> {
-    const request = identify(context);
+    const lost = new Set<string>();
+    const request = { ...identify(context), lost };
     await this.#replicator.checkFence(context);
     const outcomes: Outcomes = { results: new Map(), committed: new Map(), readBack: new Map() };
     const items = parsed.flatMap((one) => (one.ok ? [one.item] : []));
@@ -118,8 +129,32 @@ export class Writer {
       if (error !== null) outcomes.results.set(id, { id, error });
     }
     if (request.bodyHash !== null) await this.#recall(context, request, { items, outcomes });
-    const collection = await this.#commit(context, request, { items, outcomes, verb });
-    return this.#replicate({ ...context, collection }, outcomes, parsed);
+    for (let current = context, open = items; ;) {
+      current = {
+        ...current,
+        collection: await this.#commit(current, request, { items: open, outcomes, verb }),
+      };
+      const writes = open.flatMap(({ id }) => outcomes.committed.get(id) ?? []);
+      const [beaten, token] = await Promise.all([
+        this.#replicate(current, outcomes, writes),
+        nameWrites(current, [...outcomes.committed.values()], this.#router.nodes),
+      ]);
+      if (beaten.length === 0) {
+        const { results } = outcomes;
+        return {
+          results: parsed.map((one) =>
+            one.ok ? results.get(one.item.id)! : { id: one.id, error: one.error },
+          ),
+          token,
+        };
+      }
+      for (const { id, dot } of beaten) {
+        lost.add(writeName(id, dot));
+        outcomes.results.delete(id);
+        outcomes.committed.delete(id);
+      }
+      open = open.filter(({ id }) => !outcomes.results.has(id));
+    }
   }
 
   /** Finds what an earlier request with the same idempotency key wrote. */
@@ -199,21 +234,24 @@ export class Writer {
     return collection;
   }
 
+  /** Puts the acknowledgements into the results. Returns the writes of earlier tries that have to be done again. */
   async #replicate(
     context: WriteContext,
-    { results, committed, readBack }: Outcomes,
-    parsed: readonly ParsedItem<KeyItem>[],
-  ): Promise<WriteResults> {
-    const writes = [...committed.values()];
-    const [acknowledged, token] = await Promise.all([
-      this.#replicator.replicate(context, writes, readBack),
-      nameWrites(context, writes, this.#router.nodes),
-    ]);
+    { results, readBack }: Outcomes,
+    writes: readonly CommittedWrite[],
+  ): Promise<EarlierWrite[]> {
+    const acknowledged = await this.#replicator.replicate(context, writes, readBack);
     for (const [id, one] of acknowledged) results.set(id, withAcks(context, results.get(id) as Written, one));
-    return {
-      results: parsed.map((one) => (one.ok ? results.get(one.item.id)! : { id: one.id, error: one.error })),
-      token,
-    };
+    if (context.collection.writers === undefined) return [];
+    const earlier = writes.flatMap(({ id, shard, dots, fresh }) =>
+      fresh ? [] : { id, shard, dot: dots[0]! },
+    );
+    const fates = await fatesOf(this.#router.nodes, context, earlier);
+    for (const [at, { id }] of earlier.entries()) {
+      const fate = fates[at];
+      if (isPgquorumError(fate) && !('error' in results.get(id)!)) results.set(id, { id, error: fate });
+    }
+    return earlier.filter((_, at) => fates[at] === 'lost');
   }
 
   #note(
@@ -267,6 +305,7 @@ export class Writer {
   }
 }
 
+/** The dot of the row comes first. */
 const dotsOf = (row: WrittenKey | RecordedKey): Dot[] => [
   dotOf(row),
   ...(row.operation == null ? [] : [dotOf(row.operation)]),

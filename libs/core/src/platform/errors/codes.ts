@@ -152,7 +152,7 @@ export const errorCodes = {
     'UNAVAILABLE',
     true,
     'A long transaction uses the table',
-    'End that transaction, or repeat the request later.',
+    'End that transaction, or repeat the request after it has ended.',
   ),
   resolver_missing: entry(
     400,
@@ -261,7 +261,7 @@ export const errorCodes = {
     504,
     'DEADLINE_EXCEEDED',
     true,
-    'The connection was lost during the commit',
+    'The outcome of the write is not known',
     'The write may or may not have been committed. Repeat it with the same Idempotency-Key: that is safe.',
   ),
   overloaded: entry(
