@@ -195,6 +195,10 @@ export interface AttachedTable {
 export interface DetachRequest {
   /** schema.table: a table that each node creates for the losing rows of open conflicts. */
   readonly losers?: string;
+  /** How long to wait for changes that are on their way. Default: 20000. */
+  readonly waitMs?: number;
+  /** Detaches after that wait even if the nodes differ. Each node keeps the rows that it has. */
+  readonly force?: boolean;
 }
 
 export interface StartedJob {

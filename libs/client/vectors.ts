@@ -81,6 +81,8 @@ const pathOf = (name: string): string => `/v1/collections/${segment(name)}`;
 const withEmbedding = <T extends { readonly embedding?: EmbeddingInput | null }>(item: T): object =>
   item.embedding === undefined ? item : { ...item, embedding: sentEmbedding(item.embedding) };
 
+const detachDeadlineMs = 120_000;
+
 export class Collections {
   readonly #transport: Transport;
 
@@ -133,12 +135,18 @@ export class Collections {
     );
   }
 
-  /** `losers` names a table, as `schema.table`. It is created on each node, for the losing rows of open conflicts. */
-  detach(name: string, { losers, ...options }: CallOptions & DetachRequest = {}): Promise<void> {
-    const body = { losers };
+  /**
+   * Waits for changes that are on their way, and compares all rows. A large table may need a longer `deadlineMs`.
+   * `losers` names a table, as `schema.table`. It is created on each node, for the losing rows of open conflicts.
+   */
+  detach(
+    name: string,
+    { losers, waitMs, force, ...options }: CallOptions & DetachRequest = {},
+  ): Promise<void> {
+    const body = { losers, waitMs, force };
     return this.#transport.json(
       { method: 'POST', path: `${pathOf(name)}/detach`, body, repeatable: false },
-      options,
+      { deadlineMs: (waitMs ?? 0) + detachDeadlineMs, ...options },
     );
   }
 

@@ -106,7 +106,8 @@ test('a table that was detached has its indexes again after attach, and keeps th
   await cluster.query(1, `insert into papers (id) values (0)`);
   await cluster.caughtUp();
   const nodes = cluster.nodes.map((node) => node.address);
-  await detachCollection({ nodes, name: 'papers' });
+  // No job has sent the rows to the other nodes.
+  await detachCollection({ nodes, name: 'papers', force: true });
   expect(await indexesOf(cluster, 0, 'papers')).toHaveLength(2);
   await attachAll(cluster, 'papers', { ...request, merge: 'all' });
   expect(await indexesOf(cluster, 0, 'papers')).toEqual(await indexesOf(cluster, 1, 'papers'));

@@ -299,7 +299,8 @@ test('detach leaves the schema and the rows as they were, and the table can be a
     expect.stringMatching(/foreign key "kept_parent_fkey" refers to "public"\."kept"/),
   ]);
   const nodes = cluster.nodes.map(({ address }) => address);
-  await detachCollection({ nodes, name: 'kept' });
+  // No job has sent the rows to the other node.
+  await detachCollection({ nodes, name: 'kept', force: true });
   const after = await dumpSchemas(cluster);
   expect(after[0]).toBe(before[0]);
   expect(await rowsOf(cluster, 0, 'kept')).toEqual(rows);

@@ -167,7 +167,7 @@ export const collectionRoutes: readonly RouteContract[] = [
     path: `${path}/detach`,
     id: 'detachTable',
     summary:
-      'Detaches a table, which keeps its rows. First resolve open conflicts, or name a table for the losing rows.',
+      'Detaches a table once all nodes have the same rows. First resolve open conflicts, or name a table for losers.',
     params: named,
     body: detachRequest.meta({ id: 'DetachRequest' }),
     bodyOptional: true,

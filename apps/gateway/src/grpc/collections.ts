@@ -18,6 +18,13 @@ import {
 } from './messages.ts';
 import type { CallContext } from './services.ts';
 
+interface DetachMessage {
+  readonly name?: string;
+  readonly losers?: string;
+  readonly waitMs?: number;
+  readonly force?: boolean;
+}
+
 interface ChangeMessage extends Pick<
   DefinitionMessage,
   'index' | 'metadataIndex' | 'textSearch' | 'consistency' | 'writes'
@@ -73,8 +80,8 @@ export const collectionMethods = (collections: CollectionOperations) => ({
     const answer = await collections.attach(name, readAttach(request), caller.principal);
     return 'job' in answer ? { ...answer, job: showJob(answer.job) } : answer;
   },
-  Detach: async ({ name = '', losers }: { name?: string; losers?: string }, { caller }: CallContext) => {
-    await collections.detach(name, given({ losers }), caller.principal);
+  Detach: async ({ name = '', losers, waitMs, force }: DetachMessage, { caller }: CallContext) => {
+    await collections.detach(name, given({ losers, waitMs, force }), caller.principal);
     return {};
   },
 });

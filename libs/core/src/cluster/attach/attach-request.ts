@@ -95,17 +95,35 @@ function mergeOf(given: string | undefined): Merge | null {
   return given === 'all' ? { kind: 'all' } : { kind: 'only', node: given.slice('only:'.length) };
 }
 
+export const detachWaitMsDefault = 20_000;
+
 export const detachRequest = z.strictObject({
   losers: z
     .string()
     .optional()
     .describe('schema.table: a table that each node creates for the losing rows of open conflicts.'),
+  waitMs: z
+    .int()
+    .min(0)
+    .max(600_000)
+    .optional()
+    .describe(`How long to wait for changes that are on their way. Default: ${detachWaitMsDefault}.`),
+  force: z
+    .boolean()
+    .optional()
+    .describe('Detaches after that wait even if the nodes differ. Each node keeps the rows that it has.'),
 });
 
-/** Returns the table for losing rows, if the request names one. */
-export function parseDetach(body: unknown): TableName | null {
-  const { losers } = parseWith(detachRequest, body ?? {});
-  return losers === undefined ? null : parseTableName(losers, 'losers');
+export interface DetachRequest {
+  /** A table that is created on each node for the losing rows of open conflicts. */
+  readonly losers: TableName | null;
+  readonly waitMs: number;
+  readonly force: boolean;
+}
+
+export function parseDetach(body: unknown): DetachRequest {
+  const { losers, waitMs = detachWaitMsDefault, force = false } = parseWith(detachRequest, body ?? {});
+  return { losers: losers === undefined ? null : parseTableName(losers, 'losers'), waitMs, force };
 }
 
 /**

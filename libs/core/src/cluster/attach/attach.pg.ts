@@ -171,7 +171,7 @@ async function lockTable(
   if (known.rows[0]!.found) await lockAlone(client, target, node.name, mode);
 }
 
-type LockMode = 'share row exclusive' | 'access exclusive';
+export type LockMode = 'share row exclusive' | 'access exclusive';
 
 /** Waits for running writes, and keeps new ones out. */
 export async function lockAlone(
@@ -215,12 +215,12 @@ function check(
   const inspected = found.map((one) => one.inspected);
   const { refusals, warnings } = judge(name, request, inspected);
   const misnamed = found.flatMap(({ node, changed }) =>
-    changed !== null && (changed.change === 'renamed' || changed.change === 'key')
+    changed !== null && ['renamed', 'key', 'key_type'].includes(changed.change)
       ? [
           {
             node: node.name,
             reason: describeChange(node.name, changed),
-            wayOut: `or detach ${name}, then attach the table by its new name`,
+            wayOut: `or detach ${name}, then attach the table as it is now`,
           },
         ]
       : [],

@@ -11,7 +11,7 @@ import {
   type AttachOutcome,
   type AttachPreview,
 } from '../../cluster/attach/attach.pg.ts';
-import type { AttachRequest } from '../../cluster/attach/attach-request.ts';
+import type { AttachRequest, DetachRequest } from '../../cluster/attach/attach-request.ts';
 import type { CollectionDefinition } from '../../collections/definition.ts';
 import {
   listCollections,
@@ -20,7 +20,6 @@ import {
   type CollectionRow,
 } from '../../collections/catalog.pg.ts';
 import { detachCollection } from '../../cluster/attach/detach.pg.ts';
-import type { TableName } from '../../cluster/attach/existing-table.ts';
 import { checkDdl } from '../../cluster/ddl/check.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
@@ -255,8 +254,8 @@ export class CollectionDirectory {
     return this.#changing(name, (place) => attachCollection({ ...place, request, by }));
   }
 
-  detach(name: string, losers: TableName | null, by?: string): Promise<void> {
-    return this.#changing(name, (request) => detachCollection({ ...request, losers, by }));
+  detach(name: string, request: DetachRequest, by?: string): Promise<void> {
+    return this.#changing(name, (place) => detachCollection({ ...place, ...request, by }));
   }
 
   async #changing<T>(name: string, change: (request: CollectionRequest) => Promise<T>): Promise<T> {

@@ -115,7 +115,7 @@ export const errorCodes = {
     409,
     'FAILED_PRECONDITION',
     false,
-    'The table of the collection, or a column of it, was dropped, renamed or replaced on a node',
+    'The table of the collection, or a column of it, was dropped, renamed, replaced or retyped on a node',
     'Nothing was written. The detail names the node, what happened, and what to do.',
   ),
   rows_differ: entry(
@@ -146,6 +146,14 @@ export const errorCodes = {
     false,
     'Not all rows of the attached table have reached all nodes',
     'Look for dead letters, paused collections and stopped replicators. Then repeat the attach request to continue.',
+  ),
+  detach_refused: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The table cannot be detached, because some nodes may lack rows of it',
+    'Nothing was changed. The detail says what is in the way, and what to do. With "force" the table is detached ' +
+      'anyway, and each node keeps the rows that it has.',
   ),
   table_busy: entry(
     503,
