@@ -57,7 +57,8 @@ select * from (
       when named.oid is null and own.oid is null then 'dropped'
       when named.oid is null then 'renamed'
       when named.oid <> own.oid or own.oid is null then 'replaced'
-      when key.lacking is not null then 'key'
+      when key.is_lacking then 'key'
+      when key.name is not null then 'key_type'
       when (
         select count(*) from pg_trigger g
         where g.tgrelid = own.oid and g.tgname like 'pgquorum\_%' and g.tgenabled in ('A', 'O')
@@ -66,7 +67,7 @@ select * from (
     case when own.oid is distinct from named.oid then (
       select format('%I.%I', n.nspname, own.relname) from pg_namespace n where n.oid = own.relnamespace
     ) end as now_named,
-    key.lacking as key_column
+    key.name as key_column
   from pgquorum.collection c
   -- Every gateway and replicator asks each second. "limit 1" makes the server look up the few tables by their index. It
   -- would otherwise read the whole of pg_class.
@@ -77,14 +78,28 @@ select * from (
     select r.oid from pg_class r where r.relname = c.table_name
       and r.relnamespace = (select n.oid from pg_namespace n where n.nspname = c.table_schema) limit 1
   ) named on true
-  left join lateral (select min(k.name) as lacking from unnest(c.key_columns) k(name)
-    where not exists (
-      select from pg_attribute a where a.attrelid = own.oid and a.attname = k.name and not a.attisdropped
-    )) key on true
+  -- The version table has the widest type of each kind, so a key that is only widened has not changed.
+  left join lateral (
+    select k.name, a.atttypid is null as is_lacking from unnest(c.key_columns) k(name)
+    left join lateral (
+      select a.atttypid from pg_attribute a where a.attrelid = own.oid and a.attname = k.name::name limit 1
+    ) a on true
+    where a.atttypid is null or case
+      when a.atttypid in ('smallint'::regtype, 'integer'::regtype) then 'bigint'::regtype::oid
+      when a.atttypid in ('varchar'::regtype, 'bpchar'::regtype) then 'text'::regtype::oid
+      else a.atttypid
+    end <> (
+      select v.atttypid from pg_attribute v where v.attname = k.name::name and v.attrelid = (
+        select r.oid from pg_class r
+        where r.relname = ('version_' || c.name)::name and r.relnamespace = 'pgquorum'::regnamespace
+      )
+    )
+    order by is_lacking desc, k.name limit 1
+  ) key on true
 ) found where found.change is not null;
 comment on view pgquorum.changed_table is
-  'Collections whose table was dropped, renamed or replaced, or lacks a key column or triggers. Writes to such a table'
-  ' are not replicated.';
+  'Collections whose table was dropped, renamed or replaced, lacks a key column or triggers, or has a key of another'
+  ' kind of type. Writes to such a table are refused or not replicated.';
 
 -- Vector indexes
 -- ---------------------------------------------------------------------------------------------------------------------

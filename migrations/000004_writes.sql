@@ -27,6 +27,39 @@ $$;
 comment on function pgquorum.refuse_renamed(text, text, text) is
   'The table was renamed since it became a collection. Its versions are found by its name.';
 
+-- Declared immutable, so that it runs once for each plan. The table is an argument so that Postgres makes a new plan
+-- when the table is altered.
+create function pgquorum.has_its_key(collection text, of_table regclass) returns boolean
+  language plpgsql immutable set search_path = pg_catalog, pg_temp as $$
+begin
+  return not exists (
+    select from pgquorum.changed_table t
+    where t.collection = has_its_key.collection and t.change in ('key', 'key_type')
+  );
+end
+$$;
+comment on function pgquorum.has_its_key(text, regclass) is
+  'Whether the key columns still have their names and their kinds of type. Costs nothing once a statement is planned.';
+
+create function pgquorum.refuse_changed_key(collection text) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  changed pgquorum.changed_table;
+begin
+  select * into changed from pgquorum.changed_table t
+    where t.collection = refuse_changed_key.collection and t.change in ('key', 'key_type');
+  if not found then return; end if;
+  raise exception 'the key column % of % %', changed.key_column, changed."table",
+    case changed.change when 'key' then 'was renamed or dropped' else 'has another kind of type now' end
+    using errcode = 'PQ014', hint = format(
+      '%s it back, or detach the collection (POST /v1/collections/%s/detach).',
+      case changed.change when 'key' then 'Rename' else 'Change' end, collection
+    );
+end
+$$;
+comment on function pgquorum.refuse_changed_key(text) is
+  'Raises an error if a key column was renamed, dropped or given another kind of type. Versions are found by the key.';
+
 create function pgquorum.refuse_hidden(collection text) returns boolean
   language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin

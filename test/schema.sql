@@ -1256,6 +1256,28 @@ $$;
 COMMENT ON FUNCTION pgquorum.forget_secret() IS 'Deletes the secret of a job that ends.';
 
 --
+-- Name: has_its_key(text, regclass); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.has_its_key(collection text, of_table regclass) RETURNS boolean
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return not exists (
+    select from pgquorum.changed_table t
+    where t.collection = has_its_key.collection and t.change in ('key', 'key_type')
+  );
+end
+$$;
+
+--
+-- Name: FUNCTION has_its_key(collection text, of_table regclass); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.has_its_key(collection text, of_table regclass) IS 'Whether the key columns still have their names and their kinds of type. Costs nothing once a statement is planned.';
+
+--
 -- Name: has_own_triggers(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1718,6 +1740,35 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.pause_event() IS 'Makes an event when a collection is paused, for another reason, or no longer.';
+
+--
+-- Name: refuse_changed_key(text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.refuse_changed_key(collection text) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  changed pgquorum.changed_table;
+begin
+  select * into changed from pgquorum.changed_table t
+    where t.collection = refuse_changed_key.collection and t.change in ('key', 'key_type');
+  if not found then return; end if;
+  raise exception 'the key column % of % %', changed.key_column, changed."table",
+    case changed.change when 'key' then 'was renamed or dropped' else 'has another kind of type now' end
+    using errcode = 'PQ014', hint = format(
+      '%s it back, or detach the collection (POST /v1/collections/%s/detach).',
+      case changed.change when 'key' then 'Rename' else 'Change' end, collection
+    );
+end
+$$;
+
+--
+-- Name: FUNCTION refuse_changed_key(collection text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.refuse_changed_key(collection text) IS 'Raises an error if a key column was renamed, dropped or given another kind of type. Versions are found by the key.';
 
 --
 -- Name: refuse_elsewhere(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -2511,7 +2562,8 @@ CREATE VIEW pgquorum.changed_table AS
                     WHEN ((named.oid IS NULL) AND (own.oid IS NULL)) THEN 'dropped'::text
                     WHEN (named.oid IS NULL) THEN 'renamed'::text
                     WHEN ((named.oid <> own.oid) OR (own.oid IS NULL)) THEN 'replaced'::text
-                    WHEN (key.lacking IS NOT NULL) THEN 'key'::text
+                    WHEN key.is_lacking THEN 'key'::text
+                    WHEN (key.name IS NOT NULL) THEN 'key_type'::text
                     WHEN (( SELECT count(*) AS count
                        FROM pg_trigger g
                       WHERE ((g.tgrelid = own.oid) AND (g.tgname ~~ 'pgquorum\_%'::text) AND (g.tgenabled = ANY (ARRAY['A'::"char", 'O'::"char"])))) < 4) THEN 'triggers'::text
@@ -2523,7 +2575,7 @@ CREATE VIEW pgquorum.changed_table AS
                       WHERE (n.oid = own.relnamespace))
                     ELSE NULL::text
                 END AS now_named,
-            key.lacking AS key_column
+            key.name AS key_column
            FROM (((pgquorum.collection c
              LEFT JOIN LATERAL ( SELECT r.oid,
                     r.relname,
@@ -2537,18 +2589,32 @@ CREATE VIEW pgquorum.changed_table AS
                            FROM pg_namespace n
                           WHERE (n.nspname = c.table_schema))))
                  LIMIT 1) named ON (true))
-             LEFT JOIN LATERAL ( SELECT min(k.name) AS lacking
-                   FROM unnest(c.key_columns) k(name)
-                  WHERE (NOT (EXISTS ( SELECT
-                           FROM pg_attribute a
-                          WHERE ((a.attrelid = own.oid) AND (a.attname = k.name) AND (NOT a.attisdropped)))))) key ON (true))) found
+             LEFT JOIN LATERAL ( SELECT k.name,
+                    (a.atttypid IS NULL) AS is_lacking
+                   FROM (unnest(c.key_columns) k(name)
+                     LEFT JOIN LATERAL ( SELECT a_1.atttypid
+                           FROM pg_attribute a_1
+                          WHERE ((a_1.attrelid = own.oid) AND (a_1.attname = (k.name)::name))
+                         LIMIT 1) a ON (true))
+                  WHERE ((a.atttypid IS NULL) OR (
+                        CASE
+                            WHEN (a.atttypid = ANY (ARRAY[('smallint'::regtype)::oid, ('integer'::regtype)::oid])) THEN ('bigint'::regtype)::oid
+                            WHEN (a.atttypid = ANY (ARRAY[('character varying'::regtype)::oid, ('character'::regtype)::oid])) THEN ('text'::regtype)::oid
+                            ELSE a.atttypid
+                        END <> ( SELECT v.atttypid
+                           FROM pg_attribute v
+                          WHERE ((v.attname = (k.name)::name) AND (v.attrelid = ( SELECT r.oid
+                                   FROM pg_class r
+                                  WHERE ((r.relname = (('version_'::text || c.name))::name) AND (r.relnamespace = ('pgquorum'::regnamespace)::oid))))))))
+                  ORDER BY (a.atttypid IS NULL) DESC, k.name
+                 LIMIT 1) key ON (true))) found
   WHERE (change IS NOT NULL);
 
 --
 -- Name: VIEW changed_table; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON VIEW pgquorum.changed_table IS 'Collections whose table was dropped, renamed or replaced, or lacks a key column or triggers. Writes to such a table are not replicated.';
+COMMENT ON VIEW pgquorum.changed_table IS 'Collections whose table was dropped, renamed or replaced, lacks a key column or triggers, or has a key of another kind of type. Writes to such a table are refused or not replicated.';
 
 --
 -- Name: clock_view; Type: TABLE; Schema: pgquorum; Owner: -

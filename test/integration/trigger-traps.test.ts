@@ -339,7 +339,10 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
     );
     await cluster.query(0, `delete from ${name} where found = 'a'`);
     expect(
-      await cluster.query(0, `select found, tg_op, deleted from pgquorum.version_${name} order by found`),
+      await cluster.query(
+        0,
+        `select found, tg_op::int, deleted from pgquorum.version_${name} order by found`,
+      ),
     ).toEqual([
       { found: 'a', tg_op: 1, deleted: true },
       { found: 'b', tg_op: 2, deleted: false },

@@ -12,6 +12,7 @@ import {
   type KeyColumn,
   definedInTable,
 } from './definition.ts';
+import { widestType } from './key-types.ts';
 import { writersSql, type Writers } from './writers.ts';
 
 export interface CollectionRow {
@@ -43,6 +44,8 @@ const listSql = `select c.name, c.table_schema, c.table_name, c.key_columns, c.d
   (select array_agg(format_type(a.atttypid, a.atttypmod) order by array_position(c.key_columns, a.attname::text))
    from pg_attribute a where a.attrelid = to_regclass(format('pgquorum.%I', 'version_' || c.name))
    and a.attname = any(c.key_columns)) as key_types,
+  (select jsonb_object_agg(a.attname, format_type(a.atttypid, a.atttypmod)) from pg_attribute a
+   where a.attrelid = c.relation and a.attname = any(c.key_columns)) as table_types,
   (select array_agg((select format('%I.%I', n.nspname, l.collname) from pg_collation l
   join pg_namespace n on n.oid = l.collnamespace where l.oid = a.attcollation)
   order by array_position(c.key_columns, a.attname::text))
@@ -59,6 +62,7 @@ interface RawCollection {
   table_name: string;
   key_columns: string[];
   key_types: string[] | null;
+  table_types: Record<string, string> | null;
   key_collations: (string | null)[] | null;
   definition: CollectionDefinition;
   created_at: Date;
@@ -80,7 +84,14 @@ const fromRaw = (row: RawCollection): CollectionRow => ({
     table: row.table_name,
     key: row.key_columns.map((name, at): KeyColumn => {
       const collation = row.key_collations?.[at] ?? null;
-      return { name, type: row.key_types?.[at] ?? 'text', ...(collation === null ? {} : { collation }) };
+      const type = row.key_types?.[at] ?? 'text';
+      const narrowType = row.table_types?.[name] ?? type;
+      return {
+        name,
+        type,
+        ...(narrowType !== type && widestType(narrowType) === type ? { narrowType } : {}),
+        ...(collation === null ? {} : { collation }),
+      };
     }),
     ...definedInTable(row.definition),
   },

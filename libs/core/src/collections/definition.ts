@@ -61,8 +61,10 @@ export interface CollectionDefinition {
 
 export interface KeyColumn {
   readonly name: string;
-  /** The column's type as SQL writes it, for example `text`, `bigint`, `uuid`. */
+  /** As SQL writes it, for example `uuid`. Once the collection is installed, the widest of its kind (key-types.ts). */
   readonly type: string;
+  /** The type in the collection's table on the queried node, if that is narrower. */
+  readonly narrowType?: string;
   /**
    * The collation of the column in an attached table, as SQL writes it. The version table must use the same one,
    * because an index only serves comparisons with its own collation.

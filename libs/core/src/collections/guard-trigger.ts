@@ -14,6 +14,14 @@ export const refuseRenamed = (
       format('%I.%I', tg_table_schema, tg_table_name));
   end if;\n`;
 
+/** Refuses writes after a key column was renamed or given another kind of type. Must follow `refuseRenamed`. */
+export function refuseChangedKey({ collection, schema, table }: CollectionTable): string {
+  const target = quoteText(quoteTable({ schema, name: table }));
+  return `  if not pgquorum.has_its_key(${quoteText(collection)}, ${target}::regclass) then
+    perform pgquorum.refuse_changed_key(${quoteText(collection)});
+  end if;\n`;
+}
+
 /**
  * Anyone with the TRIGGER privilege on a table could add a trigger that makes our sessions run a function of his own,
  * with all privileges of pgquorum's role. The guard trigger makes our writes fail in that case. It must run before all

@@ -12,6 +12,7 @@ import {
 import { versionEpoch } from './epoch.ts';
 import { guardFunctionName } from './guard-trigger.ts';
 import { createIndex, definedIndexes } from './indexes.ts';
+import { widestType } from './key-types.ts';
 import {
   keyTextSql,
   triggerEvents,
@@ -97,16 +98,17 @@ export const reinstallStatements = (
 ];
 
 function watchStatements(
-  table: CollectionTable,
+  given: CollectionTable,
   definition: CollectionDefinition,
   ownRole: string,
   epoch: number,
 ): string[] {
+  const table = { ...given, key: given.key.map((column) => ({ ...column, type: widestType(column.type) })) };
   const version = versionTable(table);
   const keys = table.key.map((column) => quoteName(column.name)).join(', ');
   const collationOf = ({ type, collation }: KeyColumn): string => {
     if (collation !== undefined) return ` collate ${collation}`;
-    return type === 'text' || type.startsWith('character varying') ? ' collate "C"' : '';
+    return type === 'text' ? ' collate "C"' : '';
   };
   return [
     `create table ${version} (

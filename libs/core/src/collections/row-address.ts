@@ -6,16 +6,13 @@ import { PgquorumError } from '../platform/errors/error.ts';
 import { textArray } from '../postgres/binary-array.ts';
 import { quoteName, quoteText } from '../postgres/identifier.ts';
 import type { CollectionTable, KeyColumn } from './definition.ts';
+import { lengthOf } from './key-types.ts';
 import { keyTextSql } from './trigger.ts';
-
-/** The type for casts. A cast to varchar(n) would truncate a longer text, and find another row. */
-const typeOf = ({ type }: KeyColumn): string =>
-  type === 'text' || type.startsWith('character varying') ? 'text' : type;
 
 const partSql = (table: CollectionTable, text: string, at: number): string =>
   table.key.length === 1
-    ? `(${text})::${typeOf(table.key[0]!)}`
-    : `((${text})::jsonb ->> ${at})::${typeOf(table.key[at]!)}`;
+    ? `(${text})::${table.key[0]!.type}`
+    : `((${text})::jsonb ->> ${at})::${table.key[at]!.type}`;
 
 /** The columns of the key, in their order, from the text of the key. */
 export const keyPartsSql = (table: CollectionTable, text: string): string =>
@@ -33,7 +30,7 @@ export function hasAnyIdSql(table: CollectionTable, alias: string): string {
   const [only, ...others] = table.key;
   if (others.length > 0)
     return `(${keyColumnsSql(table, `${alias}.`)}) in (select ${keyPartsSql(table, 'k')} from unnest($1::text[]) k)`;
-  const type = typeOf(only!);
+  const { type } = only!;
   return `${alias}.${quoteName(only!.name)} = any($1::text[]${type === 'text' ? '' : `::${type}[]`})`;
 }
 
@@ -95,7 +92,9 @@ const patterns: Readonly<Record<string, RegExp>> = {
   bytea: /^\\x([0-9a-f]{2})*$/,
 };
 
-function checkPart({ name, type }: KeyColumn, text: string): void {
+function checkPart({ name, type: widest, narrowType: type = widest }: KeyColumn, text: string): void {
+  if (Array.from(text).length > lengthOf(type))
+    throw new PgquorumError('invalid_key', `id: ${quoteName(name)} must fit the type ${type}`);
   const limit = integers[type];
   const fits =
     limit === undefined

@@ -23,7 +23,7 @@
 import type { ConflictRules } from './conflict-rules.ts';
 import type { CollectionTable } from './definition.ts';
 import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
-import { guardStatements, refuseRenamed } from './guard-trigger.ts';
+import { guardStatements, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
 import { modelRank, modelVariables } from './model-rank.ts';
 import { shardOfKeySql } from './partition-sql.ts';
 import { unreadableMetadata } from './readable-metadata.ts';
@@ -469,7 +469,8 @@ ${unreadable === null ? '' : '  __unreadable boolean;\n'}${models === '' ? '' : 
   and session_user = ${quoteText(ownRole)} then${noteTouched(table, event)}
     return null;
   end if;
-${refuseRenamed(table)}${models}${checks}${oneKey}${requireWriter(table, event)}${identityStatements(table)}
+${refuseRenamed(table)}${refuseChangedKey(table)}
+${models}${checks}${oneKey}${requireWriter(table, event)}${identityStatements(table)}
   if session_user = ${quoteText(ownRole)} then${readRequest(table, event)}
   end if;
 ${versions}

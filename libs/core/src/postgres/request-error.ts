@@ -22,7 +22,7 @@ const raised: Readonly<Record<string, readonly [code: ErrorCode, detail: string]
   PQ007: ['version_missing', 'the row has no version'],
   PQ020: ['stale_shard_map', 'the node does not hold the shard in the epoch of the request'],
   PQ021: ['shard_elsewhere', 'the node that was written to does not hold the shard'],
-  PQ014: ['table_changed', 'the table of the collection was renamed on this node'],
+  PQ014: ['table_changed', 'the table of the collection, or its key, was renamed or changed on this node'],
   PQ010: ['model_unknown', 'model: the collection does not list this model'],
   PQ030: [
     'constraint_violated',
@@ -104,6 +104,12 @@ export function requestError(cause: unknown, collection?: string): unknown {
     case '22P02':
       return message.startsWith('invalid input syntax for type json')
         ? make('invalid_request', unstorable)
+        : cause;
+    // For example a key that is widened on other nodes, but not yet on this one.
+    case '22001':
+    case '22003':
+      return /^(value too long for type character varying|(smallint|integer) out of range)/.test(message)
+        ? make('constraint_violated', `a value does not fit its column on this node: ${message}`)
         : cause;
     case 'PQ022':
       return make('writer_elsewhere', otherWriterIn(cause) ?? 'another node writes the shard');

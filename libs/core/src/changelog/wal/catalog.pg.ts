@@ -5,6 +5,7 @@
 import type pg from 'pg';
 import type { TableImage } from '../../model/changes/change.ts';
 import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { widestType } from '../../collections/key-types.ts';
 import { baseTypeNameSql, namesObjectsSql } from '../../collections/type-name.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
@@ -143,7 +144,9 @@ export class OriginCatalog {
         collection,
         columns: columns.map(({ name, type }) => ({ name, type, isKey: keyColumns.includes(name) })),
       };
-      const keyTypes = keyColumns.map((key) => columns.find((column) => column.name === key)?.full ?? 'text');
+      const keyTypes = keyColumns.map((key) =>
+        widestType(columns.find((column) => column.name === key)?.full ?? 'text'),
+      );
       this.collections.set(collection, {
         collection,
         schema,

@@ -10,10 +10,10 @@ export interface ChangedTable {
   readonly collection: string;
   /** `schema.table`, quoted as in SQL. */
   readonly table: string;
-  readonly change: 'dropped' | 'renamed' | 'replaced' | 'key' | 'triggers';
+  readonly change: 'dropped' | 'renamed' | 'replaced' | 'key' | 'key_type' | 'triggers';
   /** The current name of the table, if it was renamed. */
   readonly now_named: string | null;
-  /** A key column that does not exist any more. */
+  /** A key column that does not exist any more, or has another kind of type. */
   readonly key_column: string | null;
 }
 
@@ -45,6 +45,11 @@ export function changeAdvice(
       return {
         what: `${about} the key column ${changed.key_column} of ${table} was renamed or dropped`,
         next: back,
+      };
+    case 'key_type':
+      return {
+        what: `${about} the key column ${changed.key_column} of ${table} has another kind of type now`,
+        next: 'change it back, or detach the collection and attach it again',
       };
     case 'triggers':
       return {

@@ -10,7 +10,14 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { isAboutValues } from './nodes.pg.ts';
 import { checkShapes, type TableShape } from './rules.ts';
-import { alterSql, createIndexSql, parseDdl, type DdlStatement, type RelationName } from './statement.ts';
+import {
+  alterSql,
+  convertedBy,
+  createIndexSql,
+  parseDdl,
+  type DdlStatement,
+  type RelationName,
+} from './statement.ts';
 import { refused } from './tokens.ts';
 
 export const fullName = ({ table }: CollectionRow): string =>
@@ -66,7 +73,12 @@ async function tryOnCopy(
       client,
       statement.kind === 'alter' ? alterSql(statement, copy) : createIndexSql(statement, copy),
     );
-    checkShapes(before, await readShape(client), collection);
+    checkShapes(
+      before,
+      await readShape(client),
+      collection,
+      statement.kind === 'alter' ? convertedBy(statement) : [],
+    );
   } finally {
     await client.query('rollback');
   }

@@ -4,6 +4,7 @@
  */
 import { whenMissing } from '../../replication/apply/transaction/missing-column.ts';
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
+import { isWidening } from '../../collections/key-types.ts';
 import { refused } from './tokens.ts';
 
 export interface ColumnShape {
@@ -25,16 +26,19 @@ export interface TableShape {
   readonly unique: readonly string[];
 }
 
+/** `converted` names the columns whose type is changed with `using`. */
 export function checkShapes(
   before: TableShape,
   after: TableShape,
   collection: { readonly table: CollectionTable; readonly definition: CollectionDefinition },
+  converted: readonly string[],
 ): void {
   const fixed = fixedColumns(collection);
   for (const column of before.columns) {
     const now = after.columns.find(({ number }) => number === column.number);
     const role = fixed.get(column.name);
-    if (role !== undefined && !isSame(column, now))
+    if (role === inKey) checkKey(column, now, converted);
+    else if (role !== undefined && !isSame(column, now))
       throw refused(`column ${column.name} is ${role} and cannot be changed`);
     if (now !== undefined) checkChanged(column, now);
   }
@@ -42,6 +46,19 @@ export function checkShapes(
     if (!before.columns.some(({ number }) => number === column.number)) checkAdded(column);
   if (JSON.stringify(before.unique) !== JSON.stringify(after.unique))
     throw refused('the primary key and unique constraints cannot be changed');
+}
+
+const inKey = 'in the key';
+
+/** An expression could give rows other keys than their versions have. */
+function checkKey(before: ColumnShape, now: ColumnShape | undefined, converted: readonly string[]): void {
+  const isWidened =
+    now !== undefined && isWidening(before.type, now.type) && isSame({ ...before, type: now.type }, now);
+  if (!isWidened || converted.includes(before.name))
+    throw refused(
+      `column ${before.name} is ${inKey}: it can only get a wider integer or string type, with the same ` +
+        'collation and without "using"',
+    );
 }
 
 /** Returns the columns that must not change, by name, and what each is used for. */
@@ -57,7 +74,7 @@ function fixedColumns({
     ...(definition.attached?.updatedAt ? [[definition.attached.updatedAt, 'the time of rows'] as const] : []),
     ...(metadata === null ? [] : [[metadata, "the collection's metadata"] as const]),
     ...(embedding === null ? [] : [[embedding, "the collection's embedding"] as const]),
-    ...table.key.map(({ name }) => [name, 'in the key'] as const),
+    ...table.key.map(({ name }) => [name, inKey] as const),
   ]);
 }
 

@@ -52,6 +52,12 @@ export function parseDdl(text: string): DdlStatement {
 export const alterSql = (statement: DdlStatement & { kind: 'alter' }, table: string): string =>
   `alter table ${table} ${statement.actions}`;
 
+/** The columns whose type the statement changes with an expression: `alter [column] name type … using …`. */
+export const convertedBy = ({ actions }: DdlStatement & { kind: 'alter' }): string[] =>
+  split(tokensOf(actions))
+    .filter((tokens) => isWord(tokens[0], 'alter') && tokens.some((token) => isWord(token, 'using')))
+    .map((tokens) => tokens[isWord(tokens[1], 'column') ? 2 : 1]!.value);
+
 export const createIndexSql = (
   { unique, index, definition }: DdlStatement & { kind: 'create-index' },
   table: string,

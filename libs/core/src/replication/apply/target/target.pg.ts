@@ -29,6 +29,7 @@ interface TableRow {
   updated_at: string | null;
   epoch: number;
   columns_mark: string;
+  changed_key: string | null;
   columns:
     | {
         name: string;
@@ -52,6 +53,7 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
     r.relkind in ('r', 'p') and not row_security_active(r.oid) as copyable,
      (select count(*) > 1 from pg_index i where i.indrelid = r.oid and i.indisunique and i.indpred is null
      and i.indexprs is null) as other_unique, ${columnsMarkSql('r.oid')} as columns_mark,
+     (select t.key_column from pgquorum.changed_table t where t.collection = $1) as changed_key,
      c.definition -> 'attached' ->> 'updatedAt' as updated_at, ${keepsSiblingsSql('c.name')} as keeps_siblings,
      (select jsonb_agg(jsonb_build_object('name', a.attname, 'type', ${baseTypeNameSql('t')}, 'oid', t.oid::text,
      'sql_type', format('%I.%I', n.nspname, t.typname), 'send',
@@ -65,6 +67,10 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
    from pgquorum.collection c
    left join pg_class r on r.oid = to_regclass(format('%I.%I', c.table_schema, c.table_name)) and r.oid = c.relation
    where c.name = $1`;
+
+/** A key may come from a node whose table is wider already (collections/key-types.ts). `sqlType` has no length. */
+const keyType = ({ sqlType }: TargetColumn): string =>
+  sqlType.replace(/^pg_catalog\.int[24]$/, 'pg_catalog.int8');
 
 export class TargetCatalog {
   private readonly client: Pick<pg.Client, 'query'>;
@@ -110,6 +116,12 @@ export class TargetCatalog {
         `the table of collection ${collection} was dropped, renamed or replaced on this node: see GET ` +
           '/v1/cluster/health',
       );
+    if (row.changed_key !== null)
+      throw new PgquorumError(
+        'schema_drift',
+        `the key column ${row.changed_key} of collection ${collection} was renamed, dropped or given another kind ` +
+          'of type on this node: see GET /v1/cluster/health',
+      );
     const columns: TargetColumn[] = [];
     for (const column of row.columns) {
       const { name, type, oid, sql_type: sqlType, send, goes_alone: goesAlone, generated } = column;
@@ -135,7 +147,7 @@ export class TargetCatalog {
       updatedAt: row.updated_at,
       key: row.key_columns.map((name) => ({
         name,
-        type: columns.find((column) => column.name === name)!.sqlType,
+        type: keyType(columns.find((one) => one.name === name)!),
       })),
       columns,
       epoch: row.epoch,
