@@ -3,11 +3,15 @@
  * their tables are attached. They write on one node and migrate their schema there. The other nodes must follow and
  * return the same data.
  */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { projectRoot } from '#core/platform/config/project-root.files.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from '../integration/attach/attaching.ts';
+import { runVerify } from '../integration/verify/run-verify.ts';
 import { pythonClientsProblem, runClients, type Step } from './foreign-clients/python-clients.ts';
 
 const problem = await pythonClientsProblem();
@@ -55,7 +59,7 @@ const url = (place: number): string => cluster.servers[place]!.url;
     ]);
     expect(ended.map(({ state, error }) => [state, error])).toEqual(tables.map(() => ['done', null]));
 
-    // A migration while the tables are attached. The other nodes are migrated first.
+    // A migration without data steps, while the tables are attached. The other nodes are migrated first.
     const [seen, found] = (
       await runClients(
         ...[2, 1, 0].map((place): Step => ['orm', 'migrate', url(place), 'head']),
@@ -120,6 +124,44 @@ const url = (place: number): string => cluster.servers[place]!.url;
     }
   });
 
+  test.each([
+    { tool: 'alembic', heading: 'Alembic', table: 'stock_product', first: ['upgrade', '0001_initial'] },
+    {
+      tool: 'django',
+      heading: 'Django',
+      table: 'ledger_product',
+      first: ['migrate', 'ledger', '0001_initial'],
+    },
+  ])('the lines of the guide for $heading change each row once', async ({ tool, heading, table, first }) => {
+    const onAll = (words: string[]) =>
+      [0, 1, 2].map((place): Step => ['migrating', tool, url(place), ...words]);
+    await runClients(...onAll(first));
+    await attach(cluster, table, { table: `public.${table}` });
+    for (const place of [0, 1, 2]) await cluster.query(place, `insert into ${table} values (${place}, 5)`);
+    await same(table);
+
+    const [before, after] = guideSteps(heading, tool);
+    await runClients(...before!);
+    await eventually('the verification finds the nodes alike', async () => {
+      const { differences, behind } = await runVerify(cluster, { collection: table });
+      return differences === 0 && behind.length === 0;
+    });
+    // Every node has recorded every migration, so a later run of all of them repeats nothing.
+    await runClients(...after!, ...onAll(tool === 'django' ? ['migrate'] : ['upgrade', 'head']));
+    await cluster.query(2, `insert into ${table} values (3000000000, 7, 'new')`);
+    await same(table);
+    for (const place of [0, 1, 2]) {
+      expect(await rowsOf(cluster, place, table)).toEqual([
+        '(0,500,P0)',
+        '(1,500,P1)',
+        '(2,500,P2)',
+        '(3000000000,7,new)',
+      ]);
+      await expect(cluster.query(place, `insert into ${table} values (9, 1)`)).rejects.toThrow(/"sku"/);
+      expect(await cluster.query(place, 'select from pgquorum.conflict')).toEqual([]);
+    }
+  });
+
   test('mem0 drops and creates its table again on one node: health reports it, and one call repairs it', async () => {
     const body = { table: 'public.memories' };
     await runClients(['memories', 'remember', url(0), 'one']);
@@ -140,6 +182,19 @@ const url = (place: number): string => cluster.servers[place]!.url;
     ]);
   });
 });
+
+/** The commands of the guide under this heading: those before the wait, and those after it. */
+function guideSteps(heading: string, tool: string): Step[][] {
+  const guide = readFileSync(join(projectRoot, 'docs/guides/migrations.md'), 'utf8');
+  const lines = /```sh\n([^]*?)```/.exec(guide.split(`### ${heading}`)[1]!)![1]!;
+  const loop = /^for node in (.*); do DATABASE_URL=\$node (?:alembic|python manage\.py) (.*); done$/;
+  const stepsOf = (line: string): Step[] => {
+    const [, nodes, words] = loop.exec(line)!;
+    const places = nodes!.split(' ').map((node) => Number(node.slice('$N'.length)) - 1);
+    return places.map((place) => ['migrating', tool, url(place), ...words!.split(' ')]);
+  };
+  return lines.split('# wait for POST /v1/verify').map((part) => part.trim().split('\n').flatMap(stepsOf));
+}
 
 /** Follows the instructions in the refusal of a table's key. */
 async function setApart(table: string, body: object = { table: `public.${table}` }): Promise<void> {

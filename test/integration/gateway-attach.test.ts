@@ -129,6 +129,17 @@ test('a refused attach lists every reason, and an invalid request names its fiel
   });
 });
 
+test('a table that records migrations is attached with a warning, and no table is attached in parts', async () => {
+  await gateway.sql(0, 'create table alembic_version (version_num varchar(32) primary key)');
+  const body = { table: 'public.alembic_version', dryRun: true };
+  const path = '/v1/collections/versions/attach';
+  expect((await gateway.send('POST', path, { body })).body).toMatchObject({
+    warnings: [expect.stringMatching(/records migrations, and should not be attached/)],
+  });
+  // So every node has all rows after a detach.
+  expect((await gateway.send('POST', path, { body: { ...body, replicationFactor: 2 } })).status).toBe(400);
+});
+
 test('gRPC has the same verbs', async () => {
   using client = new GrpcClient(gateway.gateway.grpcPort);
   await gateway.sql(2, 'create table public.by_grpc (id integer primary key, v vector(2), at timestamptz)');
@@ -147,7 +158,10 @@ test('gRPC has the same verbs', async () => {
     id: string;
   };
   await jobDone(settling.id);
-  await client.call('Collections', 'Detach', { name: 'by_grpc', losers: 'public.by_grpc_losers' });
+  await gateway.sql(1, 'alter table by_grpc add only_here text');
+  const detach = { name: 'by_grpc', losers: 'public.by_grpc_losers', waitMs: 120_000 };
+  await expect(client.call('Collections', 'Detach', detach)).rejects.toThrow(/columns of by_grpc differ/);
+  await client.call('Collections', 'Detach', { ...detach, force: true });
   expect((await gateway.send('GET', '/v1/collections/by_grpc')).status).toBe(404);
 });
 

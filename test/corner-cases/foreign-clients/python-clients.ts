@@ -20,7 +20,7 @@ export async function pythonClientsProblem(): Promise<string | undefined> {
 }
 
 export type Step = readonly [
-  module: 'orm' | 'store' | 'django_shop' | 'memories',
+  module: 'orm' | 'store' | 'django_shop' | 'memories' | 'migrating',
   verb: string,
   url: string,
   ...rest: (string | number | boolean)[],

@@ -40,6 +40,25 @@ const versionColumns = new Set([
   'crdt',
 ]);
 
+/** The tables in which common tools record the migrations that a database has run. */
+const migrationTables = new Set([
+  'alembic_version',
+  'django_migrations',
+  'schema_migrations',
+  'flyway_schema_history',
+  'databasechangelog',
+  'knex_migrations',
+  '_prisma_migrations',
+]);
+
+const migrationRecords = (table: string): string[] =>
+  migrationTables.has(table)
+    ? [
+        `${table} records migrations, and should not be attached: schema changes are not replicated, so other ` +
+          'nodes would skip migrations that they have not run (docs/guides/migrations.md)',
+      ]
+    : [];
+
 type Note = Omit<Refusal, 'node'>;
 
 export function judge(name: string, request: AttachRequest, nodes: readonly NodeTable[]): Judgement {
@@ -71,7 +90,11 @@ export function judge(name: string, request: AttachRequest, nodes: readonly Node
   );
   return {
     refusals: [...notes, ...differences, ...sequenceRefusals(nodes, request)],
-    warnings: [...new Set(holders.flatMap((node) => warningsOf(node))), ...slowIndexes(holders)],
+    warnings: [
+      ...new Set(holders.flatMap((node) => warningsOf(node))),
+      ...slowIndexes(holders),
+      ...migrationRecords(table),
+    ],
   };
 
   function refused(reason: string, wayOut: string): Judgement {

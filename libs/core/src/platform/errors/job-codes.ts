@@ -9,7 +9,8 @@ export const jobCodes = {
     false,
     'The statement cannot be run on all nodes',
     'The detail says why. docs/operating/tables.md lists the statements that can be run on all nodes. Run other ' +
-      'statements on each node yourself.',
+      'schema changes on each node yourself. Run a statement that writes rows on one node only, because its rows are ' +
+      'replicated (docs/guides/migrations.md).',
   ),
   ddl_failed: entry(
     409,
