@@ -5,8 +5,10 @@ import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
+import { Cluster } from '../../libs/library/cluster.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { freshGateway } from '../integration/gateway-fixture.ts';
+import { followAdvice } from '../integration/health-fixture.ts';
 import { granted, leaseScene } from '../integration/leases/scene.ts';
 import { pgbouncerPath, startPgBouncer } from '../integration/preflight/pgbouncer.ts';
 import { PoolingProxy } from '../integration/preflight/pooling-proxy.ts';
@@ -88,12 +90,17 @@ test('without replicators, a store and health say what is missing', async () => 
     status: 503,
     body: refusal('writer_elsewhere', /no node holds its lease/),
   });
-  expect((await gateway.send('GET', '/v1/cluster/health')).body).toMatchObject({
-    problems: expect.arrayContaining([
-      expect.objectContaining({
-        code: 'shards_without_writer',
-        what: '4 of the 4 shards of docs take no writes: 0, 1, 2, 3',
-      }),
-    ]),
+  await using replicators = new Cluster({
+    cluster,
+    nodes: gateway.nodes.map(({ name, url, zone }) => ({ name, url, zone })),
   });
+  await followAdvice(gateway, { code: 'shards_without_writer', collection: 'docs' }, ({ what, says }) => {
+    expect(what).toBe('4 of the 4 shards of docs take no writes: 0, 1, 2, 3');
+    says(/bring back a majority of the nodes with their replicators/);
+    return replicators.start();
+  });
+  await eventually(
+    'the write succeeds',
+    async () => (await gateway.send('POST', '/v1/collections/docs/vectors', { body })).status === 200,
+  );
 });

@@ -3,6 +3,7 @@ import { execFile } from 'node:child_process';
 import { existsSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { setTimeout as delay } from 'node:timers/promises';
 import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import pg from 'pg';
@@ -362,6 +363,18 @@ test.each([
   const problem = await untilProblem(gateway, { code: 'node_unfit', node: 'n2', cause: 'version' });
   expect(problem.next).toContain(next);
   expect(await codes()).not.toContain('node_unreachable');
+});
+
+test('a renamed table is one problem, although changes wait for it', async () => {
+  await asSuper('alter table docs rename to moved');
+  await gateway.sql(0, `insert into docs (id) values ('while renamed')`);
+  await eventually('n2 has paused it', async () => (await asSuper('select from pgquorum.pause')).length > 0);
+  await followAdvice(gateway, { code: 'table_changed', node: 'n2' }, async ({ says }) => {
+    await delay(260); // the gateway keeps a status for 250 ms
+    expect(await codes()).not.toContain('collection_paused');
+    says(/rename it back/);
+    await asSuper('alter table moved rename to docs');
+  });
 });
 
 test('a missing privilege on a table is named', async () => {

@@ -10,20 +10,27 @@ import { writerFindings } from './writer-problems.ts';
 /** Problems that may cause others come first. */
 export function findProblems(evidence: Evidence): Finding[] {
   const ofNodes = nodeFindings(evidence);
-  const ofEdges = edgeFindings(evidence);
-  return oncePerCause([
+  const all = [
     ...ofNodes,
-    ...controlFindings(evidence, ofNodes).filter((one) => !isHeldUp(one, ofEdges)),
-    ...ofEdges,
+    ...controlFindings(evidence, ofNodes),
+    ...edgeFindings(evidence),
     ...dataFindings(evidence),
     ...writerFindings(evidence),
-  ]);
+  ];
+  return oncePerCause(all.filter((one) => !isExplained(one, all)));
 }
 
-/** A node cannot catch up while an edge into it does not run. The problem of that edge says what to do. */
-const isHeldUp = ({ code, node }: Finding, ofEdges: readonly Finding[]): boolean =>
-  code === 'node_returning' &&
-  ofEdges.some((edge) => edge.node === node && (edge.code === 'edge_resync' || edge.code === 'edge_down'));
+/**
+ * A node that the leader does not hear from falls behind. A node cannot catch up while an edge into it does not run, or
+ * while it does not carry out a decision. In both cases the other problem says what to do.
+ */
+function isExplained({ code, node, cause }: Finding, all: readonly Finding[]): boolean {
+  const has = (...codes: Finding['code'][]): boolean =>
+    all.some((other) => other.node === node && codes.includes(other.code));
+  if (code === 'edge_lagging' || code === 'topology_behind')
+    return cause === 'other' && has('node_suspected', 'node_declared_down');
+  return code === 'node_returning' && has('edge_resync', 'edge_down', 'topology_behind');
+}
 
 /** These may be mere effects of another problem. */
 const effects: ReadonlySet<Finding['code']> = new Set([

@@ -408,6 +408,7 @@ describe('one cause is one problem', () => {
     ['node_silent', { ...following(3, { heartbeatMs: 0 }, 0), liveness: 'suspect' }],
     ['node_read_only', { ...following(3, { heartbeatMs: 0, writable: false }, 0), liveness: 'down' }],
     ['node_returning', { ...following(3, {}, 0), liveness: 'returning' }],
+    ['node_declared_down', { ...following(3, {}, 0), liveness: 'down' }],
     ['edge_lagging', following(3, {}, 0)],
     ['edge_down', following(3, { identity: 'it was cloned' })],
     [
