@@ -90,7 +90,7 @@ async function putBack(log: LogName): Promise<void> {
       return true;
     }); // prettier-ignore
     for (const name of ['other', 'gone']) await dropCollection({ nodes, name });
-    await detachCollection({ nodes, name: 'mine' });
+    await detachCollection({ nodes, name: 'mine', waitMs: 200_000 });
     await create('reborn');
     await create('other', 2);
     await create('fresh');
