@@ -34,9 +34,9 @@ export const untilProblem = (gateway: Asked, fields: Fields): Promise<HealthProb
 
 export interface Advice extends HealthProblem {
   /** The part of `next` that matches, or its first group. Fails if `next` does not say this. */
-  says(pattern: RegExp): string;
+  readonly says: (pattern: RegExp) => string;
   /** Sends the first call in `next` that changes something, after replacing placeholders. Fails if it is refused. */
-  call(placeholders?: Readonly<Record<string, string>>): Promise<Answer>;
+  readonly call: (placeholders?: Readonly<Record<string, string>>) => Promise<Answer>;
 }
 
 /**
