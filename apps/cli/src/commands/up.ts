@@ -115,9 +115,11 @@ async function serve(
   const { settings, folder, nodes, witnesses, stop } = options;
   await applications.start();
   const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
-  await applications
-    .waitUntilReady(new StatusBoard(starting, settings, 100), stop.signal)
-    .finally(() => starting.close());
+  try {
+    await applications.waitUntilReady(new StatusBoard(starting, settings, 100), stop.signal);
+  } finally {
+    await starting.close();
+  }
   const { http, grpc } = applications.addresses;
   const watched = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up', probeEveryMs: 5000, witnesses });
   const tell = (): void =>
