@@ -5,6 +5,10 @@ create table pgquorum.raft (
   epoch bigint not null,
   member integer not null,
   server_started timestamptz not null,
+  lineage text collate "C",
+  mark uuid,
+  waits_for text collate "C",
+  resume_asked timestamptz,
   term bigint not null default 0,
   vote integer,
   committed bigint not null default 0,
@@ -28,6 +32,13 @@ comment on column pgquorum.raft.member is
   'The number of the member. It is not used again after these tables were lost.';
 comment on column pgquorum.raft.server_started is
   'The start of the server on which the member last took part. After another start, its last votes may be missing.';
+comment on column pgquorum.raft.lineage is
+  'System identifier and timeline on which the member last took part. Null if it is known to have lost writes since.';
+comment on column pgquorum.raft.mark is
+  'Each write draws a new one. A replicator that finds its last mark after a start knows that nothing was lost.';
+comment on column pgquorum.raft.waits_for is 'Why the member took no part when it last waited after a start.';
+comment on column pgquorum.raft.resume_asked is
+  'A start of the server after which an operator has allowed the member to resume unconfirmed.';
 comment on column pgquorum.raft.base_index is 'Older entries are only in the snapshot.';
 comment on column pgquorum.raft.starts is
   'Which starts of other members this one knows. What they had promised before does not count any more.';

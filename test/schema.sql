@@ -3557,6 +3557,10 @@ CREATE TABLE pgquorum.raft (
     epoch bigint NOT NULL,
     member integer NOT NULL,
     server_started timestamp with time zone NOT NULL,
+    lineage text COLLATE pg_catalog."C",
+    mark uuid,
+    waits_for text COLLATE pg_catalog."C",
+    resume_asked timestamp with time zone,
     term bigint DEFAULT 0 NOT NULL,
     vote integer,
     committed bigint DEFAULT 0 NOT NULL,
@@ -3595,6 +3599,30 @@ COMMENT ON COLUMN pgquorum.raft.member IS 'The number of the member. It is not u
 --
 
 COMMENT ON COLUMN pgquorum.raft.server_started IS 'The start of the server on which the member last took part. After another start, its last votes may be missing.';
+
+--
+-- Name: COLUMN raft.lineage; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.raft.lineage IS 'System identifier and timeline on which the member last took part. Null if it is known to have lost writes since.';
+
+--
+-- Name: COLUMN raft.mark; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.raft.mark IS 'Each write draws a new one. A replicator that finds its last mark after a start knows that nothing was lost.';
+
+--
+-- Name: COLUMN raft.waits_for; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.raft.waits_for IS 'Why the member took no part when it last waited after a start.';
+
+--
+-- Name: COLUMN raft.resume_asked; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.raft.resume_asked IS 'A start of the server after which an operator has allowed the member to resume unconfirmed.';
 
 --
 -- Name: COLUMN raft.base_index; Type: COMMENT; Schema: pgquorum; Owner: -

@@ -45,6 +45,7 @@ import type {
   ShardOfKey,
   ShardPage,
   ShardWriter,
+  Resumed,
   Stable,
   StartedJob,
   Throttle,
@@ -268,6 +269,11 @@ export class Cluster {
   /** Without `to`, any other voter becomes the leader. */
   transferLeader(request: TransferRequest = {}, options?: CallOptions): Promise<Leader> {
     return this.#transport.json(start('/v1/cluster/leader/transfer', request), options);
+  }
+
+  /** Lets voters that wait after a restart take part without the missing ones. All leases end then. */
+  resumeVoters(options?: CallOptions): Promise<Resumed> {
+    return this.#transport.json({ method: 'POST', path: '/v1/cluster/resume', repeatable: true }, options);
   }
 
   /** With `since`, waits for a greater index. If none comes in time, resolves with the present topology. */

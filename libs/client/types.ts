@@ -740,6 +740,11 @@ export interface TransferRequest {
   readonly to?: string;
 }
 
+export interface Resumed {
+  /** The voters that were waiting. */
+  readonly resumed: readonly string[];
+}
+
 export interface TopologyQuery {
   /** Waits for a greater index. If none comes in time, the answer is the present topology. */
   readonly since?: number;
@@ -1030,6 +1035,7 @@ export interface HealthProblem {
     | 'too_few_voters'
     | 'no_leader'
     | 'member_waiting'
+    | 'new_generation'
     | 'topology_behind'
     | 'node_suspected'
     | 'node_declared_down'

@@ -263,6 +263,7 @@ test('there is a method for every route', async () => {
     () => client.cluster.transferLeader({ to: 'nobody' }),
     () => client.cluster.topology({ since: 0, timeoutMs: 0 }),
     () => client.cluster.history({ limit: 1 }),
+    () => client.cluster.resumeVoters(),
     () => client.cluster.waitForStable({ timeoutMs: 0 }),
     () => client.cluster.addLearner({ name: 'nobody' }),
     () => client.cluster.removeLearner('nobody'),

@@ -173,6 +173,7 @@ test('gRPC has the same', async () => {
   const { leader, index } = await call('WaitForStable', { timeoutMs: 190_000 });
   expect(await call('GetLeader')).toMatchObject({ leader });
   expect(await call('TransferLeader', { to: leader })).toMatchObject({ leader });
+  expect(await call('ResumeVoters')).toEqual({ resumed: [] });
   const topology = await call('GetTopology', { since: Number(index) - 1 });
   expect(topology['nodes']).toMatchObject(['n1', 'n2', 'n3'].map((name) => ({ name, votes: true })));
   expect((topology['collections'] as object[])[0]).toMatchObject({ name: 'docs', map: [{ next: [] }, {}] });

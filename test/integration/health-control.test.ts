@@ -1,6 +1,7 @@
 /** What health says about the decisions of the cluster, while replicators and servers come and go. */
 import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { join } from 'node:path';
 import pg from 'pg';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import type { HealthProblem } from '#core/cluster/health/problem.ts';
@@ -11,6 +12,7 @@ import { eventually } from '#testing/wait.process.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from './gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem, type Advice } from './health-fixture.ts';
+import { copyFolder } from './identity/scene.ts';
 
 const cluster = 'control';
 const env = {
@@ -26,13 +28,15 @@ let gateway: TestGateway;
 const replicators = new Map<string, INestApplicationContext>();
 const ports = new Map<string, number>();
 
+async function startWith(name: string, more: Record<string, string>): Promise<void> {
+  const settings = settingsFor(servers.nodes, cluster, { ...env, ...more, PGQUORUM_REPLICATOR_NODES: name });
+  const { logger, lines } = listeningLogger();
+  replicators.set(name, await startReplicator(settings, logger));
+  ports.set(name, lines.find(({ msg }) => msg === 'metrics are served')!['port'] as number);
+}
+
 async function start(...names: string[]): Promise<void> {
-  for (const name of names) {
-    const settings = settingsFor(servers.nodes, cluster, { ...env, PGQUORUM_REPLICATOR_NODES: name });
-    const { logger, lines } = listeningLogger();
-    replicators.set(name, await startReplicator(settings, logger));
-    ports.set(name, lines.find(({ msg }) => msg === 'metrics are served')!['port'] as number);
-  }
+  for (const name of names) await startWith(name, {});
 }
 
 async function stop(...names: string[]): Promise<void> {
@@ -146,21 +150,92 @@ test('an absent replicator is one problem, and the gateway and the other replica
   await untilHealthy(gateway);
 });
 
-test('after a restart a member waits for the voter that has no replicator, and nobody leads', async () => {
-  await stop('n3');
+/** Acquires a lease, and returns its epoch. */
+const lease = (resource: string): Promise<number> =>
+  eventually(`the lease of ${resource} is granted`, async () => {
+    const request = { body: { holder: 'a', ttlMs: 60_000 } };
+    const { status, body } = await gateway.send('POST', `/v1/leases/${resource}`, request);
+    expect({ status: status < 300, body }).toMatchObject({ status: true });
+    return Number((body as { epoch: string }).epoch);
+  });
+const generationOf = (epoch: number): number => Math.floor(epoch / 1_000_000);
+const neverByItself = { PGQUORUM_RESUME_AFTER_MS: '0' };
+const soon = { PGQUORUM_RESUME_AFTER_MS: '500' };
+
+/** Restarts the server of n2 together with its replicator, which so forgets what it has written. */
+async function restartN2(more: Record<string, string>, whileDown?: () => Promise<void>): Promise<void> {
+  await stop('n2');
+  await servers.nodes[1]!.stop();
+  await whileDown?.();
+  await servers.nodes[1]!.start();
+  await startWith('n2', more);
+}
+
+test('without the replicators of most voters nobody leads', async () => {
+  await stop('n2', 'n3');
+  await followAdvice(gateway, { code: 'no_leader', cause: 'no_replicator' }, async ({ what, says }) => {
+    expect(what).toContain('writes and reads go on');
+    await startWith(says(/start the database and a replicator for (n2), n3/), neverByItself);
+  });
+});
+
+test('G11: a member whose replicator finds its last write takes part at once, while a voter is down', async () => {
+  await servers.nodes[2]!.stop();
+  await lease('before-the-restart');
   await servers.nodes[1]!.restart();
-  const waiting = await untilProblem(gateway, { code: 'member_waiting', node: 'n2', cause: 'no_replicator' });
+  expect(generationOf(await lease('remembered'))).toBe(0);
+});
+
+test('G11: without that memory it resumes by itself, in a generation that health names until all have it', async () => {
+  await restartN2(soon);
+  expect(generationOf(await lease('resumed'))).toBe(1);
+  expect((await gateway.send('GET', '/v1/leases/remembered')).body).toMatchObject({ holder: null });
+  await followAdvice(gateway, { code: 'new_generation' }, async ({ says }) => {
+    says(/start the database and a replicator for n3/);
+    await servers.nodes[2]!.start();
+    await start('n3');
+  });
+  await untilHealthy(gateway);
+});
+
+test('a setting keeps the member waiting, and the missing voter ends that without a new generation', async () => {
+  await stop('n3');
+  await restartN2(neverByItself);
+  const why = expect.stringContaining('PGQUORUM_RESUME_AFTER_MS is 0') as unknown as string;
+  await eventually('health names the setting', async () => {
+    const { problems } = await healthOf(gateway);
+    expect(problems).toContainEqual(expect.objectContaining({ code: 'member_waiting', why }));
+    expect(problems).not.toContainEqual(expect.objectContaining({ code: 'no_leader' }));
+    return true;
+  });
   const [server] = await gateway.sql<{ started: Date }>(1, 'select pg_postmaster_start_time() as started');
-  expect(waiting).toMatchObject({
-    since: server!.started.toISOString(),
-    next: 'start the database and a replicator for n3',
+  await followAdvice(gateway, { code: 'member_waiting', node: 'n2' }, async ({ since, says }) => {
+    expect(since).toBe(server!.started.toISOString());
+    await start(says(/^start the database and a replicator for (n3)/));
   });
-  expect(await untilProblem(gateway, { code: 'no_leader' })).toMatchObject({
-    what: expect.stringContaining('writes and reads go on'),
-    next: 'start the database and a replicator for n3',
+  expect(generationOf(await lease('confirmed'))).toBe(1);
+  await untilHealthy(gateway);
+});
+
+test('G11: a member that is known to have lost writes waits for one call, and then epochs jump', async () => {
+  const [backup, { dataDir }] = [join(servers.folder, 'backup'), servers.nodes[1]!];
+  await restartN2(soon, () => copyFolder(dataDir, backup));
+  await untilHealthy(gateway);
+  await stop('n3');
+  await servers.nodes[2]!.stop();
+  const epoch = await lease('forgotten');
+  await restartN2(soon, () => copyFolder(backup, dataDir));
+  await eventually('health names the loss', async () =>
+    /was restored/.test((await untilProblem(gateway, { code: 'member_waiting', node: 'n2' })).why),
+  );
+  await followAdvice(gateway, { code: 'member_waiting', node: 'n2' }, async ({ call }) => {
+    expect((await call()).body).toEqual({ resumed: ['n2'] });
   });
+  expect(generationOf(await lease('forgotten'))).toBeGreaterThan(generationOf(epoch));
+  await servers.nodes[2]!.start();
   await start('n3');
   await untilHealthy(gateway);
+  expect(await gateway.sql(2, `select from pgquorum.lease where epoch <= ${epoch}`)).toEqual([]);
 });
 
 test('without a majority of the voters health says that writes go on and decisions do not', async () => {

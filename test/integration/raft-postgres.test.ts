@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
 import type { StateMachine } from '#core/cluster/consensus/state-machine.ts';
-import { PostgresRaftStorage } from '#core/cluster/consensus/storage.pg.ts';
+import { lineageSql, PostgresRaftStorage } from '#core/cluster/consensus/storage.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
@@ -157,7 +157,8 @@ test('a process that was frozen cannot vote or confirm entries when another one 
 test('after a failover to a standby the member has to ask: the last votes may be missing', async () => {
   await using servers = await startServers({ count: 1 });
   const [server] = servers.nodes as [TestServer];
-  const before = new PostgresRaftStorage(server, 1);
+  const memory = { marks: [] };
+  const before = new PostgresRaftStorage(server, 1, memory);
   await before.open();
   await before.write({ hardState: { term: 3, vote: 1, commit: 0 } });
   await before.close();
@@ -169,6 +170,13 @@ test('after a failover to a standby the member has to ask: the last votes may be
   const after = new PostgresRaftStorage(server, 1);
   expect(await after.open()).toMatchObject({ hardState: { term: 3, vote: 1 }, mayHaveLost: true });
   await after.close();
+  expect(await query(server, `select lineage = ${lineageSql} as same from pgquorum.raft`)).toEqual([
+    { same: false },
+  ]);
+  // A process that remembers the last write finds it, also after a member has waited in between.
+  const remembering = new PostgresRaftStorage(server, 1, memory);
+  expect(await remembering.open()).toMatchObject({ mayHaveLost: false });
+  await remembering.close();
   // Under a number that was never used it has promised nothing.
   const anew = new PostgresRaftStorage(server, 2);
   expect(await anew.open()).toBeUndefined();

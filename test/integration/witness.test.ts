@@ -10,6 +10,7 @@ import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { Cluster } from '../../libs/library/cluster.ts';
 import { FaultProxy } from './fault-proxy.ts';
+import { followAdvice, untilHealthy } from './health-fixture.ts';
 import { startGateway, type NodeUrl, type TestGateway } from './gateway-fixture.ts';
 
 let fresh: FreshNodes;
@@ -100,6 +101,32 @@ test('the database of a node cannot be a witness', async () => {
   expect((await topology()).nodes).toHaveLength(2);
 });
 
+test('a witness that could not be added leaves nothing behind', async () => {
+  const add = () => gateway.send('POST', '/v1/cluster/witness', { body: witness });
+  await withoutN2(async () => {
+    expect((await add()).body).toMatchObject({ code: 'replicas_unavailable' });
+    expect(await hasSchema()).toBe(false);
+  });
+  // Its database fails after the cluster has decided to add it.
+  const admin = { url: servers.nodes[0]!.superUrl.replace(/[^/]*$/, 'small') };
+  await query(
+    admin,
+    `create function public.refuse() returns event_trigger language plpgsql as $$ begin
+       if to_regclass('pgquorum.topology') is not null
+         and not exists (select from pg_constraint where conname = 'refused') then
+         alter table pgquorum.raft add constraint refused check (false);
+       end if;
+     end $$;
+     create event trigger refuse on ddl_command_end when tag in ('CREATE VIEW') execute function public.refuse()`,
+  );
+  expect((await add()).body).toMatchObject({ detail: expect.stringContaining('constraint refused') });
+  await query(admin, 'drop function public.refuse cascade');
+  expect(await gateway.sql(0, `select state from pgquorum.topology_node where name = 'w'`)).toEqual([
+    { state: 'removed' },
+  ]);
+  expect(await hasSchema()).toBe(false);
+});
+
 test('with a witness that nobody serves, a collection is created while a node is down', async () => {
   for (let times = 0; times < 2; times += 1)
     expect((await repeated('POST', '/v1/cluster/witness', witness)).body).toMatchObject({ role: 'witness' });
@@ -172,4 +199,36 @@ test('a replicator of all nodes follows when a witness is removed, added, or get
   await withoutN2(async () => {
     expect((await repeated('PUT', '/v1/collections/third', { dimension: 2 })).status).toBeLessThan(300);
   });
+});
+
+test('G11: a dead witness is removed as health says, although a node waits for its answer', async () => {
+  await servers.nodes[0]!.stop();
+  await eventually('the witness is down', async () => (await topology()).nodes[2]!.liveness === 'down');
+  await replicators[0]!.stop();
+  // The servers of the nodes are shared. This is what the member of n2 finds after a failover of its own.
+  await gateway.sql(1, `update pgquorum.raft set server_started = 'epoch', lineage = 'another'`);
+  replicators = [replicator()];
+  await replicators[0]!.start();
+  await followAdvice(gateway, { code: 'node_declared_down', node: 'w' }, ({ call }) => call());
+  await untilHealthy(gateway);
+  expect((await create('fourth')).status).toBe(201);
+});
+
+test('G11: a dead witness is removed and replaced, although the majority has depended on it', async () => {
+  await using spare = await freshNodes({ count: 1, bare: true });
+  await servers.nodes[0]!.start();
+  await repeated('POST', '/v1/cluster/witness', witness);
+  await repeated('POST', '/v1/cluster/learners', { name: 'n2' });
+  await stable();
+  await servers.nodes[0]!.stop();
+  await followAdvice(gateway, { code: 'too_few_voters' }, ({ call }) => call());
+  await repeated('DELETE', '/v1/cluster/learners/n2');
+  await repeated('POST', '/v1/cluster/witness', { name: 'w2', url: spare.nodes[0]!.url });
+  await stable();
+  expect((await topology()).nodes.map(({ name, votes }) => [name, votes])).toEqual([
+    ['n1', true],
+    ['n2', true],
+    ['w2', true],
+  ]);
+  await repeated('DELETE', '/v1/cluster/witness/w2');
 });

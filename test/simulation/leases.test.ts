@@ -9,6 +9,7 @@ import { randomInt } from 'node:crypto';
 import { Links } from '#core/cluster/leases/links.ts';
 import { LeaseReader } from '#core/cluster/leases/reader.ts';
 import { LeaseStore, type Granted } from '#core/cluster/leases/store.ts';
+import { leaseVoters } from '#core/cluster/control/topology.ts';
 import type { Database } from './leases/database.ts';
 import { faults } from './leases/faults.ts';
 import { mistakes } from './leases/mistakes.ts';
@@ -57,14 +58,19 @@ test(`G6: no write of an earlier holder is acknowledged, and all other laws hold
     'join',
     'removal',
     'lost node',
+    'new generation',
   ];
   expect(events.filter((event) => (counts.get(event) ?? 0) < count / 20)).toEqual([]);
 });
 
 /** Plays a few histories whose only faults are those of the script. */
-async function playEach(voters: number, script: (world: World) => Promise<void>): Promise<void> {
+async function playEach(
+  voters: number,
+  script: (world: World) => Promise<void>,
+  setting: Setting = {},
+): Promise<void> {
   for (let seed = first; seed < first + 5; seed += 1) {
-    const world = new World(seed, { founders: [voters, 0] });
+    const world = new World(seed, { founders: [voters, 0], ...setting });
     await world.time.run(3000);
     await script(world).catch((cause: unknown) => Promise.reject(failureOf(world, seed, cause)));
   }
@@ -81,26 +87,70 @@ test('two nodes that lag behind confirm no earlier holder when removals make the
     expect(counts.get('lost node')).toBe(2);
   }));
 
-test('two nodes that have missed a join confirm no earlier holder, because the next join waits for them', async () => {
-  const joinTwice = (mayAdd?: () => boolean) =>
-    playEach(3, async ({ time, routes, nodes, operator, gateways, counts }) => {
-      const [informed, ...others] = nodes as [Database, ...Database[]];
-      for (const { process } of gateways)
-        routes.of(process.name, informed.name).slow = { untilMs: 60_000, byMs: 4000 };
-      for (const database of others) {
-        database.stalledUntilMs = Infinity;
-        routes.of(operator.process.name, database.name).cutUntilMs = 60_000;
-      }
-      operator.process.start(async () => {
-        await operator.add(mayAdd);
-        await operator.add(mayAdd);
-      });
-      await time.run(20_000);
-      expect(counts.get('join')).toBe(mayAdd === undefined ? 1 : 2);
-    });
-  await joinTwice();
-  await expect(joinTwice(() => true)).rejects.toThrow(/^(fenced|handed on|fresh reads): /);
+test('two nodes that have missed a new voter confirm no earlier holder, because the next waits for them', async () => {
+  const joinTwice = (setting: Setting) =>
+    playEach(
+      3,
+      async (world) => {
+        const { time, routes, nodes, operator, gateways, laws } = world;
+        const [informed, ...others] = nodes as [Database, ...Database[]];
+        for (const { process } of gateways)
+          routes.of(process.name, informed.name).slow = { untilMs: 60_000, byMs: 4000 };
+        for (const database of others) {
+          database.stalledUntilMs = Infinity;
+          for (const { name } of world.processes)
+            if (/^(operator|replicator)/.test(name)) routes.of(name, database.name).cutUntilMs = 60_000;
+        }
+        operator.process.start(async () => {
+          await operator.add('voter');
+          await operator.add('voter');
+        });
+        await time.run(20_000);
+        expect(leaseVoters(laws.decided.topology)).toHaveLength(
+          setting.mayChangeVoters === undefined ? 3 : 5,
+        );
+      },
+      setting,
+    );
+  await joinTwice({});
+  await expect(joinTwice({ mayChangeVoters: () => true })).rejects.toThrow(
+    /^(fenced|handed on|fresh reads): /,
+  );
 });
+
+async function expectGrants({ time, counts }: World, withinMs: number): Promise<void> {
+  const before = counts.get('grant') ?? 0;
+  expect(await time.run(withinMs, () => (counts.get('grant') ?? 0) > before + 5)).toBe(true);
+}
+
+test('G11: leases go on when one of three nodes is gone and the server of another one restarts', () =>
+  playEach(3, async (world) => {
+    const [, restarted, gone] = world.nodes as [Database, Database, Database];
+    for (const { name } of [restarted, gone]) world.troubleWith(name, Infinity);
+    world.destroy(gone);
+    await expectGrants(world, 20_000);
+    restarted.stop({ isTold: true });
+    world.startServer(restarted);
+    world.startMember(restarted);
+    await world.time.run(29_000);
+    expect(world.counts.get('new generation')).toBeUndefined();
+    await expectGrants(world, 30_000);
+    expect(world.counts.get('new generation')).toBe(1);
+  }));
+
+test('leases go on without one of three voters and all learners', () =>
+  playEach(
+    3,
+    async (world) => {
+      for (const database of world.nodes.slice(2)) {
+        world.troubleWith(database.name, Infinity);
+        world.destroy(database);
+      }
+      await world.time.run(5000);
+      await expectGrants(world, 20_000);
+    },
+    { founders: [3, 2] },
+  ));
 
 test('a holder whose answers all come late learns that somebody else has released its lease', () =>
   playEach(5, async (world) => {

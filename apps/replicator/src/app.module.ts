@@ -120,6 +120,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     served,
     witnesses,
     members: new Set(),
+    memories: new Map(),
     removed,
     waiting,
     opening,

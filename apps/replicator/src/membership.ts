@@ -42,12 +42,15 @@ const othersOf = (nodes: readonly ClusterNode[], { name }: ClusterNode): Cluster
 
 export const takePart =
   (r: Replication) =>
-  (turns: Turns, { name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<void> =>
-    runControlMember(
+  (turns: Turns, { name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<void> => {
+    const memory = r.memories.get(name) ?? { marks: [] };
+    r.memories.set(name, memory);
+    return runControlMember(
       {
         node: address,
         listed: r.opening.nodes,
         running: r.members,
+        memory,
         settings: controlSettings(r.settings),
         watch: {
           failureTimeoutMs: r.settings.failureTimeoutMs,
@@ -58,6 +61,7 @@ export const takePart =
       },
       turns,
     );
+  };
 
 export const serveWitness =
   (r: Replication) =>

@@ -6,6 +6,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { FoundOptions } from '#core/cluster/topology/found.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
 import type { WaitingNode } from '#core/cluster/topology/open-cluster.pg.ts';
+import type { RaftMemory } from '#core/cluster/consensus/storage.pg.ts';
 import type { ControlMember } from '#core/cluster/control/member.pg.ts';
 import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';
 import type { ClusterView } from './cluster-view.ts';
@@ -22,6 +23,8 @@ export interface Replication {
   readonly paces: Paces;
   /** The Raft members that this process runs now. */
   readonly members: Set<ControlMember>;
+  /** What these members have written last, by the name of their node. */
+  readonly memories: Map<string, RaftMemory>;
   /** The options with which this process found its cluster. */
   readonly opening: FoundOptions;
   /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. */

@@ -19,7 +19,7 @@ export interface Backend {
   end(options: { readonly isTold: boolean }): void;
 }
 
-/** The nodes of which leases need a majority. */
+/** The nodes to which leases keep a link. */
 export const leaseNodes = (topology: Topology) =>
   presentNodes(topology).filter(({ change }) => change !== 'lost');
 
@@ -36,6 +36,10 @@ export class Database {
   isUp = true;
   /** Its server has started since its Raft member took part. */
   mayHaveLost = false;
+  /** It was restored, and its Raft member has not taken part since. */
+  isRestored = false;
+  /** It is down for longer than the others wait for it. */
+  isAway = false;
   member: Member | undefined;
   /** Until then its member writes nothing to the tables. */
   stalledUntilMs = 0;
@@ -161,6 +165,7 @@ export class Database {
     const [backup] = this.#backups.splice(-count);
     if (backup === undefined) return;
     if (backup.leases.index < this.leases.index) this.#world.note('restore that loses leases', this.name);
+    this.isRestored = true;
     this.disk = new Disk(backup.written);
     this.topology = backup.topology;
     this.leases = backup.leases;

@@ -1,5 +1,6 @@
 /** What goes wrong. Each fault ends by itself, and tells the laws whom it troubles. */
 import type { Database } from './database.ts';
+import { resumeAfterMs } from './member.ts';
 import type { Process } from './time.ts';
 import type { World } from './world.ts';
 
@@ -25,17 +26,41 @@ function cut(world: World, from: string, to: string, forMs: number): void {
 }
 
 function stopServer(world: World, database: Database, meanwhile?: () => void): void {
-  if (!database.isUp || world.operator.isRemovingLost) return;
+  if (!database.isUp) return;
   const downMs = world.random.between(10, world.pick([100, 2000]));
   world.troubleWith(database.name, downMs);
+  const takesPart = database.member !== undefined && !database.mayHaveLost;
   database.stop({ isTold: world.random.chance(50) });
   meanwhile?.();
+  // Its replicator goes on, and finds its last write.
+  if (takesPart && meanwhile === undefined && world.random.chance(30)) database.mayHaveLost = false;
   world.time.after(downMs, () => world.startServer(database));
   world.time.after(downMs + world.random.below(world.pick([100, 4000])), () => world.startMember(database));
 }
 
-/** Raft allows one node at a time to lose writes (consensus/core/recovery.ts). */
+/** One node stays down for longer than a member waits for it, and the server of another one restarts meanwhile. */
+function restartDuringOutage(world: World): void {
+  const away = world.pick(world.nodes);
+  if (away.isUp && !world.hasLoss && !world.hasAbsence) {
+    const downMs = resumeAfterMs + 2 * faultMsMax;
+    world.troubleWith(away.name, downMs);
+    away.stop({ isTold: world.random.chance(50) });
+    away.isAway = true;
+    world.time.after(downMs, () => {
+      away.isAway = false;
+      world.startServer(away);
+      world.startMember(away);
+    });
+  }
+  stopServer(world, world.pick(world.nodes.filter((node) => node !== away)));
+}
+
+/**
+ * Raft allows one node at a time to lose writes (consensus/core/recovery.ts). A loss while a voter stays away is the
+ * exception to G6. The simulation of the Raft core has it.
+ */
 function loseWrites(world: World, backups: number): void {
+  if (world.hasAbsence) return;
   if (world.nodes.some(({ mayHaveLost, disk }) => mayHaveLost || !disk.isComplete)) return;
   // The node that has most has most to lose.
   const newest = Math.max(...world.nodes.map(({ leases }) => leases.index));
@@ -108,6 +133,7 @@ export const faults = {
     world.time.after(lengthOf(world), () => world.startMember(database));
   },
   restart: (world) => stopServer(world, world.pick(world.nodes)),
+  'restart during an outage': restartDuringOutage,
   failover: (world) => loseWrites(world, 1),
   restore: (world) => loseWrites(world, world.random.between(2, 12)),
   'changed nodes': (world) => world.operator.changeNodes(),

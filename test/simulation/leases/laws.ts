@@ -1,10 +1,10 @@
 /** What must be true of leases in every history. The message of a failure begins with the name of the law. */
 import { isDeepStrictEqual } from 'node:util';
-import { noTopology, type Topology } from '#core/cluster/control/topology.ts';
+import { leaseVoters, noTopology, type Topology } from '#core/cluster/control/topology.ts';
 import type { Fence } from '#core/cluster/leases/names.ts';
 import { noLeases, type Lease, type LeaseState } from '#core/cluster/leases/state.ts';
 import type { WriterLease } from '#core/cluster/leases/store.ts';
-import { leaseNodes, type Database } from './database.ts';
+import type { Database } from './database.ts';
 import { answerWithinMs } from './network.ts';
 import type { Process } from './time.ts';
 import type { World } from './world.ts';
@@ -92,7 +92,10 @@ export class Laws {
     const troubles = this.#troubles.get(process) ?? new Map<string, number>();
     this.#troubles.set(process, troubles);
     troubles.set(node, Math.max(troubles.get(node) ?? 0, nowMs + forMs + recoveredWithinMs));
-    const half = Math.ceil(this.#world.nodes.length / 2);
+    // The voters may change while the faults last.
+    const { topology } = this.decided;
+    const lasting = leaseVoters(topology).filter(({ change }) => change === null);
+    const half = Math.ceil(lasting.length / 2);
     const untilMs = [...troubles.values()].toSorted((a, b) => b - a)[half - 1] ?? 0;
     if (untilMs > nowMs) this.#excusedUntilMs.set(process, untilMs);
   }
@@ -103,7 +106,11 @@ export class Laws {
     this.#excusedUntilMs.set(process, this.#excusedUntilMs.get(null) ?? -1);
   }
 
-  applied(index: number, { topology, leases }: { topology: Topology; leases: LeaseState }): void {
+  applied(
+    index: number,
+    { topology, leases }: { topology: Topology; leases: LeaseState },
+    { endsAll = false } = {},
+  ): void {
     const known = this.#states.get(index);
     if (known !== undefined)
       return this.require(
@@ -115,7 +122,8 @@ export class Laws {
     const before = this.decided;
     this.decided = { index, topology, leases };
     this.#haveNodesChanged ||=
-      before.index > 0 && leaseNodes(before.topology).length !== leaseNodes(topology).length;
+      before.index > 0 && leaseVoters(before.topology).length !== leaseVoters(topology).length;
+    if (endsAll) return this.#world.note('new generation', String(index));
     for (const lease of leases.leases.values()) {
       const { resource, epoch, holder, session } = lease;
       const old = before.leases.leases.get(resource);

@@ -3,13 +3,19 @@
  * of leases/upkeep.pg.ts. The tables may lag further behind the log than they do in Postgres.
  */
 import { membersOf } from '#core/cluster/consensus/core/membership.ts';
-import type { Entry, Snapshot } from '#core/cluster/consensus/core/message.ts';
+import { generationOf, placeOf, type Entry, type Snapshot } from '#core/cluster/consensus/core/message.ts';
 import { Raft } from '#core/cluster/consensus/core/raft.ts';
 import { Letters, type Letter } from '#core/cluster/consensus/core/recovery.ts';
 import { raftDefaults } from '#core/cluster/consensus/core/settings.ts';
-import { nextMachineState, type Proposal } from '#core/cluster/control/machine-state.ts';
-import { fromSnapshot, noTopology, snapshotOf } from '#core/cluster/control/topology.ts';
-import { nextVoterStep } from '#core/cluster/control/voters.ts';
+import { inNewGeneration, nextMachineState, type Proposal } from '#core/cluster/control/machine-state.ts';
+import {
+  fromSnapshot,
+  isKnownWidely,
+  leaseVoters,
+  noTopology,
+  snapshotOf,
+} from '#core/cluster/control/topology.ts';
+import { nextVoteNote, nextVoterStep } from '#core/cluster/control/voters.ts';
 import { noLeases } from '#core/cluster/leases/state.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
 import type { Database } from './database.ts';
@@ -18,6 +24,7 @@ import type { Process } from './time.ts';
 import type { World } from './world.ts';
 
 const tickMs = 100;
+export const resumeAfterMs = 30_000;
 const settings = { ...raftDefaults, electionTicks: 5 };
 
 export class Member {
@@ -34,6 +41,8 @@ export class Member {
   /** The read index at which the node is current. */
   #currentAt = Infinity;
   #ticks = 0;
+  /** Since when it could resume unconfirmed. */
+  #majoritySinceMs: number | undefined;
 
   constructor(world: World, database: Database) {
     this.#world = world;
@@ -107,11 +116,33 @@ export class Member {
       id === raft.id ||
       (this.#world.time.nowMs - (this.#heardAtMs.get(id) ?? -Infinity) < settings.electionTicks * tickMs &&
         (raft.followers.get(id)?.matched ?? -1) >= raft.applied);
+    this.#noteVotes();
     const step = nextVoterStep(this.#state.topology, raft.membership, isCaughtUp);
     if (step === null) return;
     const { kind, member: node } = step;
     if (node === raft.id) raft.transferLeader(this.voters.find((id) => id !== node && isCaughtUp(id))!);
     else raft.proposeMembership({ way: 'single', steps: [{ kind, node }], context: new Uint8Array() });
+  }
+
+  #noteVotes(): void {
+    const world = this.#world;
+    const { topology } = this.#state;
+    const command = nextVoteNote(topology, this.voters);
+    if (command === null) return;
+    const { mayChangeVoters = isKnownWidely } = world.mistake;
+    const id = `${this.#process.name} ${this.#ticks}`;
+    const having: number[] = [];
+    let isProposed = false;
+    for (const { name, member } of leaseVoters(topology))
+      this.#process.start(async () => {
+        await world.ask<void>(this.#process, name, (answer) =>
+          answer(world.named(name).storeTopology(topology)),
+        );
+        having.push(member);
+        if (isProposed || !mayChangeVoters(topology, having)) return;
+        isProposed = true;
+        this.propose({ id, by: 'leader', at: '', command });
+      });
   }
 
   #settle(): void {
@@ -120,10 +151,16 @@ export class Member {
     if (this.#letters.isWaiting) {
       disk.writeStarts(this.#letters.starts);
       this.#world.post(this.#letters.take([]));
-      const recovered = this.#letters.recovered(this.#raft);
+      const { nowMs } = this.#world.time;
+      const resumed = this.#letters.resumed(this.#raft);
+      this.#majoritySinceMs = resumed && (this.#majoritySinceMs ?? nowMs);
+      const isDue =
+        nowMs >= (this.#majoritySinceMs ?? Infinity) + resumeAfterMs && !this.#letters.isContradicted;
+      const recovered = this.#letters.recovered(this.#raft) ?? (isDue ? resumed : undefined);
       if (recovered === undefined) return;
       disk.recover(recovered);
       database.mayHaveLost = false;
+      database.isRestored = false;
       this.#begin();
     }
     const raft = this.#raft;
@@ -156,11 +193,17 @@ export class Member {
     const { index, term } = entry;
     const membership =
       entry.kind === 'membership' ? this.#raft.applyMembership(entry.change) : this.#applied.membership;
+    const leaps = generationOf(term) - generationOf(this.#applied.term);
     this.#applied = { index, term, membership };
+    if (leaps > 0) {
+      this.#state = inNewGeneration(this.#state, placeOf(entry), leaps);
+      this.#world.laws.applied(placeOf(entry), this.#state, { endsAll: true });
+      this.#store();
+    }
     if (entry.kind !== 'data' || entry.data.length === 0) return;
     const proposal = JSON.parse(Buffer.from(entry.data).toString()) as Proposal;
-    this.#state = nextMachineState(this.#state, proposal, index);
-    this.#world.laws.applied(index, this.#state);
+    this.#state = nextMachineState(this.#state, proposal, placeOf(entry));
+    this.#world.laws.applied(placeOf(entry), this.#state);
     this.#store();
   }
 

@@ -10,6 +10,8 @@ import { withLinks } from './network.ts';
 import type { Setting, World } from './world.ts';
 
 export interface Mistake {
+  /** Replaces `isKnownWidely`. */
+  readonly mayChangeVoters?: () => boolean;
   readonly network?: (network: LeaseNetwork, world: World) => LeaseNetwork;
   readonly fencing?: (reader: LeaseReader, network: LeaseNetwork) => (replicas: readonly string[]) => Fencing;
   readonly database?: (database: Database) => void;

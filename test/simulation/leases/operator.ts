@@ -1,6 +1,6 @@
 /** Adds and removes nodes, with the commands and checks of control/store.pg.ts. */
 import type { Command } from '#core/cluster/control/decide.ts';
-import { isKnownWidely, nodeNamed, type Topology } from '#core/cluster/control/topology.ts';
+import { nodeNamed, type Topology } from '#core/cluster/control/topology.ts';
 import type { Database } from './database.ts';
 import type { Process } from './time.ts';
 import type { World } from './world.ts';
@@ -21,7 +21,6 @@ const againMs = 200;
 export class Operator {
   readonly process: Process;
   isWorking = false;
-  /** A member whose server has started may need the answer of a lost voter (consensus/core/recovery.ts). */
   isRemovingLost = false;
   readonly #world: World;
   #proposals = 0;
@@ -36,14 +35,15 @@ export class Operator {
     if (this.isWorking) return;
     const { random } = this.#world;
     const count = (): number => this.#world.nodes.length;
-    const noneWaits = (): boolean => this.#world.nodes.every(({ mayHaveLost }) => !mayHaveLost);
     const adds = count() === nodesMin || (count() < nodesMax && random.chance(30));
     this.isWorking = true;
     this.process.start(async () => {
       for (let left = random.between(1, 2); left > 0; left -= 1)
         if (adds && count() < nodesMax) await this.add();
         else if (!adds && count() > nodesMin)
-          await this.remove(this.#anySpare(), { lost: noneWaits() && random.chance(40) });
+          await this.remove(this.#anySpare(), {
+            lost: !this.#world.hasLoss && !this.#world.hasAbsence && random.chance(40),
+          });
       this.isWorking = false;
     });
   }
@@ -52,14 +52,11 @@ export class Operator {
     return this.#world.laws.decided.topology;
   }
 
-  async add(mayAdd = isKnownWidely): Promise<void> {
+  async add(role: 'voter' | 'learner' = this.#world.random.chance(70) ? 'voter' : 'learner'): Promise<void> {
     const world = this.#world;
-    while (!mayAdd(this.#topology, await this.#spread())) await this.process.pause(againMs);
-    const after = this.#topology.nodes.size;
-    const name = `n${after + 1}`;
+    const name = `n${this.#topology.nodes.size + 1}`;
     world.expectNode(name);
-    const role = world.random.chance(70) ? 'voter' : 'learner';
-    await this.#decide({ kind: 'add-node', ...described(name, role), after });
+    await this.#decide({ kind: 'add-node', ...described(name, role) });
     await this.#decide({ kind: 'activate-node', name });
     world.note('join', name);
   }
@@ -82,6 +79,7 @@ export class Operator {
     );
     const isOut = async (): Promise<boolean> =>
       (lost || (await this.#spread()).includes(number)) &&
+      !nodeNamed(this.#topology, name)!.votes &&
       world.nodes.some(({ member }) => member?.isLeader === true && !member.voters.includes(number));
     while (!(await isOut())) await this.process.pause(againMs);
     await this.#decide({ kind: 'remove-node', name, job: name });

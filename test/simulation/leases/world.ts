@@ -10,6 +10,7 @@ import type { Letter } from '#core/cluster/consensus/core/recovery.ts';
 import { blank, Disk } from '#core/cluster/consensus/core/simulation/disk.testing.ts';
 import { newNode } from '#core/cluster/control/node-commands.ts';
 import { nextNumber, noTopology, snapshotOf } from '#core/cluster/control/topology.ts';
+import { withVoters } from '#core/cluster/control/voters.ts';
 import type { Fence } from '#core/cluster/leases/names.ts';
 import type { LeaseNetwork } from '#core/cluster/leases/port.ts';
 import { noLeases } from '#core/cluster/leases/state.ts';
@@ -89,6 +90,16 @@ export class World {
   /** The nodes that the cluster has now. */
   get nodes(): Database[] {
     return leaseNodes(this.laws.decided.topology).map(({ name }) => this.named(name));
+  }
+
+  /** Whether a node lacks writes that it had made. */
+  get hasLoss(): boolean {
+    return this.nodes.some(({ isRestored, disk }) => isRestored || !disk.isComplete);
+  }
+
+  /** Whether a node stays away for so long that others may resume without it. */
+  get hasAbsence(): boolean {
+    return this.operator.isRemovingLost || this.nodes.some(({ isAway }) => isAway);
   }
 
   /** Throws if a law is broken. */
@@ -228,11 +239,10 @@ export class World {
     const nodes = numbers.map((number) =>
       newNode(described(`n${number}`, number <= voterCount ? 'voter' : 'learner'), { number, spare: null }),
     );
-    const topology = {
-      ...noTopology,
-      index: 1,
-      nodes: new Map(nodes.map((node) => [`${node.member}`, node])),
-    };
+    const topology = withVoters(
+      { ...noTopology, index: 1, nodes: new Map(nodes.map((node) => [`${node.member}`, node])) },
+      numbers.slice(0, voterCount),
+    );
     const membership = {
       ...noMembers,
       voters: numbers.slice(0, voterCount),

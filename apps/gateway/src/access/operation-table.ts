@@ -288,6 +288,7 @@ const controlOperations: readonly Operation[] = [
     ...admin('leader.transfer', 'POST /v1/cluster/leader/transfer', 'Cluster/TransferLeader', ['to']),
     topology: true,
   },
+  admin('voters.resume', 'POST /v1/cluster/resume', 'Cluster/ResumeVoters', []),
   admin('learners.add', 'POST /v1/cluster/learners', 'Cluster/AddLearner', ['name']),
   admin('learners.remove', 'DELETE /v1/cluster/learners/:name', 'Cluster/RemoveLearner', ['name']),
   admin('witness.add', 'POST /v1/cluster/witness', 'Cluster/AddWitness', ['name']),

@@ -109,6 +109,19 @@ export const controlRoutes: readonly RouteContract[] = [
   },
   {
     tag,
+    method: 'post',
+    path: '/v1/cluster/resume',
+    id: 'resumeVoters',
+    summary: 'Lets voters that wait after a restart take part without the missing ones. All leases end then.',
+    answers: answer(
+      'No voter that can be reached waits any more.',
+      z
+        .strictObject({ resumed: z.array(z.string()).describe('The voters that were waiting.') })
+        .meta({ id: 'Resumed' }),
+    ),
+  },
+  {
+    tag,
     method: 'get',
     path: '/v1/cluster/topology',
     id: 'getTopology',

@@ -29,6 +29,7 @@ export const controlMethods = (control: ControlOperations): Record<string, Metho
   GetLeader: () => control.leader(),
   TransferLeader: ({ to }: { to?: string }, context: CallContext) =>
     control.transfer(given({ to }), callerOf(context)),
+  ResumeVoters: (_: unknown, { caller }: CallContext) => control.resume(caller.principal),
   GetTopology: (message: WaitMessage, context: CallContext) =>
     control.topology(waiting(message, context), callerOf(context), context.identity.rights),
   ListDecisions: async ({ limit, cursor }: { limit?: number; cursor?: string }) =>

@@ -26,6 +26,13 @@ export class ControlController {
     return this.#control.transfer(request.body, waitingCaller(request, reply));
   }
 
+  @Post('resume')
+  @HttpCode(200)
+  resume(@Req() request: FastifyRequest): Promise<object> {
+    checkNoQuery(request);
+    return this.#control.resume(principalOf(request));
+  }
+
   @Get('topology')
   topology(@Req() request: FastifyRequest, @Res({ passthrough: true }) reply: FastifyReply): Promise<object> {
     return this.#control.topology(

@@ -143,6 +143,12 @@ export class ControlOperations implements OnModuleDestroy, OnApplicationShutdown
     return leaderView(after);
   }
 
+  /** Resolves when the cluster decides again, or at once if no voter waits. */
+  async resume(by: string): Promise<{ resumed: string[] }> {
+    await using store = new TopologyStore(this.#parts.nodes.all);
+    return { resumed: await store.resume(by) };
+  }
+
   /** Makes a node a learner. With a `url`, starts a job that adds a new node as a learner. */
   async addLearner(body: unknown, by: string): Promise<RoleView | JobView> {
     const { name, ...address } = parseWith(learnerRequest, body);

@@ -150,15 +150,19 @@ class JobRun {
     );
   }
 
+  async #isCancelled(): Promise<boolean> {
+    const { rows } = await this.#client.query<{ asked: boolean }>(
+      'select j.cancel_requested as asked from pgquorum.job j where j.id = $1',
+      [this.#options.id],
+    );
+    return rows[0]?.asked !== false;
+  }
+
   /** Notices when somebody cancels the job, and when the lock is lost. */
   async #watch(over: AbortSignal): Promise<void> {
     await every({ everyMs: watchEveryMs, signal: over }, async () => {
       try {
-        const { rows } = await this.#client.query<{ asked: boolean }>(
-          'select j.cancel_requested as asked from pgquorum.job j where j.id = $1',
-          [this.#options.id],
-        );
-        if (rows[0]?.asked !== false && !this.#claimed.takesBack && !over.aborted) this.#end('cancelled');
+        if ((await this.#isCancelled()) && !this.#claimed.takesBack && !over.aborted) this.#end('cancelled');
       } catch {
         if (!over.aborted) this.#end('lost');
       }
@@ -245,8 +249,8 @@ class JobRun {
         : this.#write(`state = 'done', error = null, result = $2::jsonb`, [
             JSON.stringify(outcome.result ?? null),
           ]);
-    // A job that must undo its work runs once more.
-    if (this.#ending === 'cancelled')
+    // A job that must undo its work runs once more. The work may have noticed the cancellation before the runner.
+    if (this.#ending === 'cancelled' || (!this.#claimed.takesBack && (await this.#isCancelled())))
       return this.#write(
         `state = case when j.on_cancel = 'takes back' then 'waiting' else 'cancelled' end, error = null`,
         [],

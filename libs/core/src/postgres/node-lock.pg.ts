@@ -65,10 +65,14 @@ export class NodeLock {
   static async hold(
     node: NodeAddress,
     name: NodeLockName,
-    { signal, healthy }: Pick<Turns, 'signal' | 'healthy'>,
+    {
+      signal,
+      healthy,
+      onStandby = healthy,
+    }: Pick<Turns, 'signal' | 'healthy'> & Pick<NodeLockOptions, 'onStandby'>,
     work: (lock: NodeLock) => Promise<void>,
   ): Promise<void> {
-    const lock = await NodeLock.take(node, name, signal, { onStandby: healthy, beside: true });
+    const lock = await NodeLock.take(node, name, signal, { onStandby, beside: true });
     if (lock === null) return;
     try {
       healthy?.();

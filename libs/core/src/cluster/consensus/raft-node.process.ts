@@ -8,7 +8,14 @@ import { randomBytes, randomUUID } from 'node:crypto';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { pause } from '../../platform/turns.process.ts';
 import { membersOf, noMembers, type Membership, type MembershipStep } from './core/membership.ts';
-import type { Entry, LogPosition, NodeId, Snapshot } from './core/message.ts';
+import {
+  generationOf,
+  placeOf,
+  type Entry,
+  type LogPosition,
+  type NodeId,
+  type Snapshot,
+} from './core/message.ts';
 import type { Outcome, Ready } from './core/program.ts';
 import { Raft } from './core/raft.ts';
 import { Letters, type Starts } from './core/recovery.ts';
@@ -43,6 +50,19 @@ export interface RaftNodeOptions<S extends StateMachine> {
   readonly onAnswer?: (node: NodeId) => void;
   /** Called once if the node stops because of an error. */
   readonly onFailure?: (cause: Error) => void;
+}
+
+/** A node that may have lost its last writes, while too few of the others have answered it (core/recovery.ts). */
+export interface Waiting {
+  /** Another node knows of a promise that this one has lost. */
+  readonly isContradicted: boolean;
+  /** Null unless this node and those who have answered are a majority. Otherwise it can `resume`. */
+  readonly majority: {
+    /** By `performance.now()`. */
+    readonly sinceMs: number;
+    /** The last entry that one of them has. */
+    readonly index: number;
+  } | null;
 }
 
 const keyBytes = 16;
@@ -97,6 +117,8 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   readonly #snapshotTicks = new Map<NodeId, number>();
   readonly #heardAt = new Map<NodeId, number>();
   #toldLeader: NodeId | undefined;
+  #majority: Waiting['majority'] = null;
+  #resumes = false;
 
   constructor(options: RaftNodeOptions<S>) {
     this.#options = options;
@@ -125,7 +147,21 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
 
   /** The last entry that the state machine has. */
   get appliedIndex(): number {
-    return this.#applied.index;
+    return placeOf(this.#applied);
+  }
+
+  /** Null while the node takes part. */
+  get waiting(): Waiting | null {
+    const { isWaiting, isContradicted } = this.#letters;
+    return isWaiting ? { isContradicted, majority: this.#majority } : null;
+  }
+
+  /**
+   * Lets a waiting node take part without further answers, as soon as it and those who have answered are a majority.
+   * The group begins a new generation. Lost entries that only the missing voters have do not come back.
+   */
+  resume(): void {
+    this.#do(() => (this.#resumes = true));
   }
 
   /** On the leader: whether it has lately heard of this node, and the node has all entries that are applied. */
@@ -389,7 +425,10 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     while (!this.#stopping.signal.aborted) {
       const next = this.#takeInputs(raft);
       const letters = this.#letters;
-      const recovered = letters.recovered(raft);
+      const resumed = letters.resumed(raft);
+      const { sinceMs = performance.now() } = this.#majority ?? {};
+      this.#majority = resumed === undefined ? null : { sinceMs, index: placeOf(resumed.floor) };
+      const recovered = letters.recovered(raft) ?? (this.#resumes ? resumed : undefined);
       if (recovered !== undefined || letters.hasOutgoing())
         await storage.write({ starts: letters.starts, ...recovered });
       transport.send(letters.take([]));
@@ -453,6 +492,8 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   async #apply(raft: Raft, entry: Entry): Promise<void> {
     const { index, term } = entry;
     if (term > this.#applied.term) this.#proposeLostAgain(term);
+    const leaps = generationOf(term) - generationOf(this.#applied.term);
+    if (leaps > 0) await this.stateMachine.beginGeneration?.(placeOf(entry), leaps);
     let { membership } = this.#applied;
     if (entry.kind === 'membership') {
       membership = raft.applyMembership(entry.change);
@@ -460,7 +501,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     } else if (entry.kind === 'refused') this.#answer(entry.context, refused);
     else if (entry.data.length > 0 && termOf(entry.data) === term) {
       const command = entry.data.subarray(keyBytes + termBytes);
-      this.#answer(entry.data, await this.stateMachine.apply(command, index));
+      this.#answer(entry.data, await this.stateMachine.apply(command, placeOf(entry)));
     }
     this.#applied = { index, term, membership };
   }
@@ -471,8 +512,9 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   #answerReads(): void {
-    const { index: applied } = this.#applied;
-    for (const { request, index } of this.#reads) if (index <= applied) this.#waiters.tell(request, index);
+    const { index: applied, term } = this.#applied;
+    for (const { request, index } of this.#reads)
+      if (index <= applied) this.#waiters.tell(request, placeOf({ index, term }));
     this.#reads = this.#reads.filter(({ index }) => index > applied);
   }
 
@@ -481,7 +523,10 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     const { snapshotThreshold } = this.#settings;
     const { index } = this.#applied;
     const old = this.#snapshot?.index ?? 0;
-    if (index === old || (index - old < snapshotThreshold && !this.#needsSnapshot)) return;
+    // A node that returns from an earlier generation may need a snapshot of this one.
+    const isDue =
+      this.#needsSnapshot || generationOf(this.#applied.term) > generationOf(this.#snapshot?.term ?? 0);
+    if (index === old || (index - old < snapshotThreshold && !isDue)) return;
     const snapshot = { ...this.#applied, data: await this.stateMachine.snapshot() };
     await this.#options.storage.write({ snapshot, base: raft.compact(index - snapshotThreshold) });
     this.#snapshot = snapshot;

@@ -198,3 +198,69 @@ test.each(['after', 'before'])(
     expect(await say(await group.start(2), 'after')).toBe(3);
   },
 );
+
+const canResume = (node: Node): Promise<unknown> =>
+  eventually(`node ${node.id} and those who answer it are a majority`, () => node.waiting?.majority);
+
+test('two nodes that resume at once while the third is down lose nothing', async () => {
+  const group = new Group();
+  const nodes = await group.startAll(3);
+  await say(nodes[0]!, 'before');
+  for (const node of nodes) {
+    await node.stop();
+    group.disks.set(node.id, group.disks.get(node.id)!.backup());
+  }
+  const two = await Promise.all([1, 2].map((id) => group.start(id)));
+  for (const node of two) await canResume(node);
+  expect(two.map((node) => node.waiting?.isContradicted)).toEqual([false, false]);
+  for (const node of two) node.resume();
+  expect(await say(two[0]!, 'after')).toBe(2);
+  const third = await group.start(3);
+  await third.readIndex();
+  expect(third.stateMachine.list).toEqual(['before', 'after']);
+});
+
+test('a node learns that it has lost entries from the node to which it had confirmed them', async () => {
+  const group = new Group();
+  const nodes = await group.startAll(3);
+  await say(nodes[0]!, 'old');
+  const backup = group.disks.get(2)!.backup();
+  await nodes[2]!.stop();
+  await eventually('node 3 does not lead', () => [1, 2].includes(nodes[0]!.leaderId ?? 3));
+  await say(nodes[0]!, 'confirmed');
+  await nodes[1]!.stop();
+  group.disks.set(2, backup);
+  const restored = await group.start(2);
+  await canResume(restored);
+  expect(restored.waiting).toMatchObject({ isContradicted: true });
+});
+
+test.each([1, 15])(
+  'a node that returns with %i committed entries which the new generation lacks takes a snapshot',
+  async (count) => {
+    const group = new Group();
+    const nodes = await group.startAll(3);
+    await say(nodes[0]!, 'old');
+    await nodes[0]!.stop();
+    const backup = group.disks.get(2)!.backup();
+    await nodes[2]!.readIndex();
+    for (let word = 0; word < count; word += 1) await say(nodes[2]!, 'lost');
+    const lostIndex = nodes[2]!.appliedIndex;
+    for (const node of nodes.slice(1)) await node.stop();
+
+    group.disks.set(2, backup);
+    const [first, restored] = [await group.start(1), await group.start(2)];
+    await canResume(restored);
+    restored.resume();
+    for (const word of ['a', 'b', 'c']) await say(first, word);
+    expect(first.appliedIndex).toBeGreaterThan(lostIndex + 100_000);
+
+    const returned = await group.start(3);
+    expect(await returned.readIndex()).toBeGreaterThanOrEqual(first.appliedIndex);
+    expect(returned.stateMachine.list).toEqual(['old', 'a', 'b', 'c']);
+    // It counts again.
+    await restored.stop();
+    await eventually('node 2 does not lead', () => [1, 3].includes(returned.leaderId ?? 2));
+    expect(await say(returned, 'd')).toBe(5);
+  },
+);

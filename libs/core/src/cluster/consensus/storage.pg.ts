@@ -5,8 +5,10 @@
  *   since: that one has increased the epoch. So a process that was frozen can neither vote nor confirm anything when it
  *   wakes.
  * - A database that was promoted, restored from a backup or copied to another server may lack the last votes. All of
- *   these begin with a start of its server. So after each start the member first asks the others (core/recovery.ts).
+ *   these begin with a start of its server. So after each start the member first asks the others (core/recovery.ts),
+ *   unless its process remembers its last write and finds it.
  */
+import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { closeClient, connect, type Server } from '../../postgres/connect.pg.ts';
@@ -21,6 +23,7 @@ interface Row {
   epoch: string;
   member: NodeId;
   may_have_lost: boolean;
+  mark: string | null;
   term: string;
   vote: NodeId | null;
   committed: string;
@@ -37,14 +40,29 @@ interface Row {
 
 const answerWithinMs = 10_000;
 
-const takeOverSql = `insert into pgquorum.raft as r (epoch, member, server_started)
-  values (1, $1, pg_postmaster_start_time())
-  on conflict (only_row) do update set epoch = r.epoch + 1
+/**
+ * Outlives a run of a member. It has the mark of the last write, and of the next one while that may or may not be
+ * committed. Each write replaces the mark in the database. So a database that has one of these has all earlier writes.
+ */
+export interface RaftMemory {
+  marks: readonly string[];
+}
+
+/** SQL: changes when the database is promoted, recovered to a point in time, or loaded into another server. */
+export const lineageSql = `(coalesce((select system_identifier::text from pg_control_system()), 'unknown') || '/' ||
+  substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))`;
+
+const takeOverSql = `insert into pgquorum.raft as r (epoch, member, server_started, lineage)
+  values (1, $1, pg_postmaster_start_time(), ${lineageSql})
+  on conflict (only_row) do update set epoch = r.epoch + 1,
+    server_started = case when r.mark = any ($2) then excluded.server_started else r.server_started end,
+    lineage = case when r.mark = any ($2) then excluded.lineage else r.lineage end
   returning r.*, r.server_started <> pg_postmaster_start_time() as may_have_lost`;
 
 /** The epoch stays, so that earlier processes remain locked out. */
 const beginAnewSql = `with anew as (
-  update pgquorum.raft set member = $1, server_started = pg_postmaster_start_time(),
+  update pgquorum.raft set member = $1, server_started = pg_postmaster_start_time(), lineage = ${lineageSql},
+    mark = default,
     term = default, vote = default, committed = default, base_index = default, base_term = default,
     snapshot_index = default, snapshot_term = default, membership = default, state = default,
     starts = default, floor_index = default, floor_term = default
@@ -65,7 +83,8 @@ const writeSql = `
       membership = coalesce($9, r.membership), state = coalesce($10, r.state),
       starts = coalesce($16, r.starts),
       floor_index = coalesce($17, r.floor_index), floor_term = coalesce($18, r.floor_term),
-      server_started = case when $17::bigint is null then r.server_started else pg_postmaster_start_time() end
+      server_started = case when $17::bigint is null then r.server_started else pg_postmaster_start_time() end,
+      lineage = case when $17::bigint is null then r.lineage else ${lineageSql} end, mark = coalesce($19, r.mark)
     where r.epoch = $1
     returning 1
   ), deleted as (
@@ -84,13 +103,20 @@ export class PostgresRaftStorage implements RaftStorage {
   readonly #node: Server | { readonly client: pg.Client };
   readonly #member: NodeId;
   #client: pg.Client | undefined;
+  readonly #memory: RaftMemory;
   #epoch = '0';
+  #mayHaveLost = false;
 
   /**
    * Another member number than the stored one begins with nothing. A connection that is given may be shared with
    * others, and stays open.
    */
-  constructor(node: Server | { readonly client: pg.Client }, member: NodeId) {
+  constructor(
+    node: Server | { readonly client: pg.Client },
+    member: NodeId,
+    memory: RaftMemory = { marks: [] },
+  ) {
+    this.#memory = memory;
     this.#node = node;
     this.#member = member;
   }
@@ -105,13 +131,15 @@ export class PostgresRaftStorage implements RaftStorage {
     const client =
       'client' in node ? node.client : await connect(node, { application: 'pgquorum raft', answerWithinMs });
     this.#client = client;
-    const { rows } = await client.query<Row>(takeOverSql, [this.#member]);
+    const { rows } = await client.query<Row>(takeOverSql, [this.#member, this.#memory.marks]);
     const row = rows[0]!;
     this.#epoch = row.epoch;
+    this.#memory.marks = this.#memory.marks.filter((mark) => mark === row.mark);
     if (row.member !== this.#member) {
       await client.query(beginAnewSql, [this.#member, this.#epoch]);
       return undefined;
     }
+    this.#mayHaveLost = row.may_have_lost;
     if (row.term === '0' && !row.may_have_lost) return undefined;
     const { rows: entries } = await client.query<EntryRow>(entriesSql);
     // Fails if another process has taken over meanwhile. Then the entries may not belong to the row.
@@ -130,6 +158,10 @@ export class PostgresRaftStorage implements RaftStorage {
   }: RaftWrite): Promise<void> {
     const rows = entries.map(rowOf);
     const lastKept = replaceFrom === undefined ? null : replaceFrom + entries.length - 1;
+    // A member that waits promises nothing. It leaves the mark to a process that may remember it.
+    this.#mayHaveLost &&= floor === undefined;
+    const mark = this.#mayHaveLost ? null : randomUUID();
+    if (mark !== null) this.#memory.marks = [...this.#memory.marks, mark];
     const { rowCount } = await this.#client!.query({
       name: 'raft write',
       text: writeSql,
@@ -152,8 +184,10 @@ export class PostgresRaftStorage implements RaftStorage {
         starts === undefined ? null : JSON.stringify(starts),
         floor?.index ?? null,
         floor?.term ?? null,
+        mark,
       ],
     });
+    if (mark !== null) this.#memory.marks = rowCount === 0 ? [] : [mark];
     if (rowCount === 0)
       throw new PgquorumError('lock_lost', `another process has taken over Raft member ${this.#member}`);
   }

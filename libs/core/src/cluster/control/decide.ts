@@ -47,6 +47,8 @@ export type Command =
     }
   /** Changes only the history. The member that takes the proposal then asks the leader to hand over. */
   | { readonly kind: 'transfer-leadership'; readonly name: string }
+  /** Changes only the history. Waiting members were told in their own tables (TopologyStore.resume). */
+  | { readonly kind: 'resume'; readonly names: readonly string[] }
   | { readonly kind: 'set'; readonly name: string; readonly revision: number; readonly value: unknown };
 
 export interface TopologyProposal {
@@ -110,6 +112,8 @@ function applied(topology: Topology, { command, by, at }: TopologyProposal, inde
         throw new PgquorumError('invalid_request', `node ${node.name} is a learner, so it cannot lead`);
       return topology;
     }
+    case 'resume':
+      return topology;
     case 'set': {
       const { name, value } = command;
       const revision = topology.settings.get(name)?.revision ?? 0;
@@ -160,6 +164,8 @@ function describe(command: Command): string {
       return `node ${command.name} is ${command.state}`;
     case 'transfer-leadership':
       return `hand the leadership to node ${command.name}`;
+    case 'resume':
+      return `let ${command.names.join(', ')} resume without the missing voters`;
     case 'set':
       return `set ${command.name} to ${JSON.stringify(command.value)}`;
     default:

@@ -7,7 +7,7 @@ import type pg from 'pg';
 import type { StateMachine } from '../consensus/state-machine.ts';
 import { noLeases } from '../leases/state.ts';
 import { storeLeases } from '../leases/tables.pg.ts';
-import { nextMachineState, type Proposal } from './machine-state.ts';
+import { inNewGeneration, nextMachineState, type Proposal } from './machine-state.ts';
 import { storeTopology } from './tables.pg.ts';
 import { fromSnapshot, noTopology, snapshotOf } from './topology.ts';
 
@@ -39,12 +39,22 @@ export class ControlMachine implements StateMachine {
       await storeTopology(this.#client, this.topology, topology);
   }
 
+  /** The tables may have lost commands under the same indexes as this state, so they are replaced as a whole. */
+  async beginGeneration(index: number, leaps: number): Promise<void> {
+    ({ topology: this.topology, leases: this.leases } = inNewGeneration(this, index, leaps));
+    await this.#storeAll();
+  }
+
   snapshot(): Uint8Array {
     return snapshotOf(this.topology, this.leases);
   }
 
   async restore(snapshot: Uint8Array): Promise<void> {
     ({ topology: this.topology, leases: this.leases } = fromSnapshot(snapshot));
+    await this.#storeAll();
+  }
+
+  async #storeAll(): Promise<void> {
     if (this.topology.index > this.#atStart.topology) await storeTopology(this.#client, this.topology);
     if (this.leases.index > this.#atStart.leases) await storeLeases(this.#client, this.leases);
   }

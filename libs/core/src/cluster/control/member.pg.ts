@@ -16,30 +16,48 @@ import type { Logger } from '../../platform/observability/logger.process.ts';
 import { settled } from '../../postgres/settled.ts';
 import type { RaftNodeSettings } from '../consensus/raft-node-settings.ts';
 
-import { RaftNode } from '../consensus/raft-node.process.ts';
-import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
+import { RaftNode, type Waiting } from '../consensus/raft-node.process.ts';
+import { lineageSql, PostgresRaftStorage, type RaftMemory } from '../consensus/storage.pg.ts';
 import { PostgresMailbox } from '../consensus/mailbox.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { isLeaseCommand, decideLeases } from '../leases/state.ts';
 import { isCurrent, noteCurrent, leaseCounts } from '../leases/tables.pg.ts';
 import { ControlMachine } from './machine.pg.ts';
 import type { Proposal } from './machine-state.ts';
-import { type Topology, presentNodes, nodeNamed } from './topology.ts';
+import type { WaitsFor } from './member-status.ts';
+import {
+  type Generation,
+  generationSetting,
+  isKnownWidely,
+  leaseVoters,
+  type Topology,
+  type TopologyNode,
+  presentNodes,
+  nodeNamed,
+} from './topology.ts';
 import { type Command, decide } from './decide.ts';
-import { proposalChannel, readMemberStatus, readTopology } from './tables.pg.ts';
-import { nextVoterStep } from './voters.ts';
+import { proposalChannel, readMemberStatus, readTopology, storeTopology } from './tables.pg.ts';
+import { nextVoteNote, nextVoterStep } from './voters.ts';
 import { Watcher, type WatchOptions } from './watcher.process.ts';
 
 /** A proposal also comes with a hint. So this only bounds how late a silent database is noticed. */
 const lookEveryMs = 2000;
 
+/** A member that an operator lets resume still gives the other voters this long to answer. */
+const askedResumeAfterMs = 1000;
+
 /** What the settings say about Raft. */
-export type ControlSettings = Omit<RaftNodeSettings, 'requestTimeoutMs'>;
+export interface ControlSettings extends Omit<RaftNodeSettings, 'requestTimeoutMs'> {
+  /** When a member resumes unconfirmed (consensus/core/recovery.ts). Without it, or with 0, an operator decides. */
+  readonly resumeAfterMs?: number;
+}
 
 export interface MemberOptions {
   readonly node: NodeAddress;
   readonly connections: ControlConnections;
   readonly settings: ControlSettings;
+  /** Without it, the member asks the others after each start of its server. */
+  readonly memory?: RaftMemory;
   /** Without it, the member judges no other node. A stand-in does not run long enough for that. */
   readonly watch?: WatchOptions;
   readonly logger?: Logger;
@@ -64,8 +82,17 @@ const reportSql = `with reported as (
   from pgquorum.topology t where $6::text is not null and (t.term, t.leader) is distinct from ($1, $3)
     and exists (select from pgquorum.node)`;
 
+/**
+ * $1: another member knows of a loss. This is stored, because that member may forget it. A node that has taken another
+ * number has found a loss by itself (topology/identity.ts).
+ */
+const waitingSql = `update pgquorum.raft r set lineage = case when not $1 then r.lineage end
+  returning r.resume_asked is not distinct from pg_postmaster_start_time() as "isAsked",
+    r.lineage is distinct from ${lineageSql} or exists (select from pgquorum.node n where n.number <> $2) as "hasLost"`;
+
 /** The member reads this from the tables of its node when it starts. */
 interface Found {
+  readonly cluster: string;
   readonly member: number;
   readonly stored: Topology;
   readonly leaseIndex: number;
@@ -76,6 +103,7 @@ export class ControlMember {
   /** Resolves when the member has stopped. Rejects if it stopped because of an error. */
   ended: Promise<void> = Promise.resolve();
   readonly #options: MemberOptions;
+  readonly #cluster: string;
   readonly #client: pg.Client;
   readonly #watcher: Watcher | undefined;
   readonly #storage: PostgresRaftStorage;
@@ -87,12 +115,17 @@ export class ControlMember {
   #reported = '';
   #isStepping = false;
 
-  private constructor(options: MemberOptions, client: pg.Client, { stored, leaseIndex, member }: Found) {
+  private constructor(
+    options: MemberOptions,
+    client: pg.Client,
+    { cluster, stored, leaseIndex, member }: Found,
+  ) {
+    this.#cluster = cluster;
     this.#options = options;
     this.#client = client;
     this.#stored = stored;
-    this.#storage = new PostgresRaftStorage({ client }, member);
-    const { node: own, connections, settings, watch, logger } = options;
+    this.#storage = new PostgresRaftStorage({ client }, member, options.memory);
+    const { connections, settings, watch, logger } = options;
     const addressOf = (id: number): NodeAddress | undefined => {
       const node = this.#topology.nodes.get(String(id));
       return node === undefined || node.removed ? undefined : connections.addressOf(node);
@@ -121,8 +154,6 @@ export class ControlMember {
       onAnswer: (id) => this.#watcher?.answered(id),
       onFailure: (cause) => this.#end(cause),
     });
-    const propose = (command: Command): Promise<void> =>
-      this.#propose({ id: randomUUID(), by: `leader ${own.name}`, at: new Date().toISOString(), command });
     this.#watcher =
       watch &&
       new Watcher({
@@ -130,7 +161,7 @@ export class ControlMember {
         ...watch,
         raft: this.raft,
         topology: () => this.#topology,
-        propose,
+        propose: (command) => this.#proposeAsLeader(command),
         logger,
       });
   }
@@ -146,7 +177,7 @@ export class ControlMember {
     ]);
     if (status?.name !== node.name)
       throw new PgquorumError('not_ready', `the database at the address of node ${node.name} is not set up`);
-    const member = new ControlMember(options, client, { stored, leaseIndex, member: status.member });
+    const member = new ControlMember(options, client, { ...status, stored, leaseIndex });
     client.on('notification', ({ channel }) => channel === proposalChannel && member.#hint.abort());
     client.once('end', () =>
       member.#end(new PgquorumError('node_unreachable', `node ${node.name}: the connection was lost`)),
@@ -182,7 +213,8 @@ export class ControlMember {
         this.#hint = new AbortController();
         await this.#look();
         // A leader also waits for learners to catch up.
-        await pauseTogether(this.raft.isLeader ? lookEveryMs / 2 : lookEveryMs, this.#hint.signal);
+        const isBusy = this.raft.isLeader || this.raft.waiting !== null;
+        await pauseTogether(isBusy ? lookEveryMs / 2 : lookEveryMs, this.#hint.signal);
       }
     } finally {
       this.#end();
@@ -223,9 +255,36 @@ export class ControlMember {
     for (const proposal of proposals) void this.#propose(proposal);
     if (Number(index) > this.#topology.index) this.#stored = await readTopology(this.#client);
     await this.#report();
+    const { waiting } = this.raft;
+    if (waiting !== null) await this.#resumeIfDue(waiting);
     if (!this.raft.isLeader || this.#isStepping) return;
     this.#isStepping = true;
-    void this.#stepVoters().finally(() => (this.#isStepping = false));
+    void this.#lead().finally(() => (this.#isStepping = false));
+  }
+
+  /** Tells health what the member waits for. The time counts from the moment at which resuming would help. */
+  async #resumeIfDue({ isContradicted, majority }: Waiting): Promise<void> {
+    const { settings, logger } = this.#options;
+    const { resumeAfterMs = 0 } = settings;
+    // Decisions also reach the tables from other nodes. If no log has one of them, it was lost.
+    const lacksDecision = majority !== null && this.#topology.index > majority.index;
+    const { rows } = await this.#client.query<{ isAsked: boolean; hasLost: boolean }>(waitingSql, [
+      isContradicted,
+      this.#topology.nodes.get(String(this.raft.id))?.number,
+    ]);
+    const { isAsked, hasLost } = rows[0]!;
+    const usual = resumeAfterMs === 0 ? 'setting' : 'time';
+    const waitsFor: WaitsFor = majority === null ? 'majority' : hasLost || lacksDecision ? 'loss' : usual;
+    await this.#client.query('update pgquorum.raft set waits_for = $1 where waits_for is distinct from $1', [
+      waitsFor,
+    ]);
+    const afterMs = isAsked ? askedResumeAfterMs : waitsFor === 'time' ? resumeAfterMs : Infinity;
+    if (majority === null || performance.now() < majority.sinceMs + afterMs) return;
+    logger?.warn(
+      { isAsked },
+      'too few voters have answered since the start: this node resumes in a new generation, and all leases end',
+    );
+    this.raft.resume();
   }
 
   /** The proposer waits for the decision in the history, and asks again if there is none. */
@@ -252,6 +311,60 @@ export class ControlMember {
         'a proposal was not decided',
       );
     }
+  }
+
+  #proposeAsLeader(command: Command): Promise<void> {
+    const by = `leader ${this.#options.node.name}`;
+    return this.#propose({ id: randomUUID(), by, at: new Date().toISOString(), command });
+  }
+
+  async #lead(): Promise<void> {
+    await this.#noteVotes();
+    await this.#stepVoters();
+    await this.#noteVotes();
+    await this.#noteGeneration();
+  }
+
+  /** Makes the voters of leases follow those of the Raft group. */
+  async #noteVotes(): Promise<void> {
+    const { topology } = this.raft.stateMachine;
+    const note = nextVoteNote(topology, this.raft.membership.voters);
+    if (note === null || !this.raft.isLeader || this.#stopping.signal.aborted) return;
+    const having: number[] = [];
+    const enough = Promise.withResolvers<void>();
+    const storing = leaseVoters(topology).map(async (node) => {
+      if (await this.#storeOn(node, topology)) having.push(node.member);
+      if (isKnownWidely(topology, having)) enough.resolve();
+    });
+    await Promise.race([enough.promise, Promise.all(storing)]);
+    if (isKnownWidely(topology, having)) await this.#proposeAsLeader(note);
+  }
+
+  /** Returns whether the node has the topology now. */
+  async #storeOn(node: TopologyNode, topology: Topology): Promise<boolean> {
+    const { connections, logger } = this.#options;
+    try {
+      const client =
+        node.member === this.raft.id ? this.#client : await connections.on(connections.addressOf(node));
+      const status = await readMemberStatus(client);
+      if (status?.cluster !== this.#cluster || status.member !== node.member) return false;
+      await storeTopology(client, topology);
+      return true;
+    } catch (cause) {
+      logger?.debug({ err: cause, peer: node.name }, 'the topology could not be stored on a voter');
+      return false;
+    }
+  }
+
+  /** Health names a new generation until all voters have it. */
+  async #noteGeneration(): Promise<void> {
+    const { raft } = this;
+    const setting = raft.stateMachine.topology.settings.get(generationSetting);
+    const generation = setting?.value as Generation | undefined;
+    if (generation?.isEverywhere !== false || !raft.membership.voters.every((id) => raft.isCaughtUp(id)))
+      return;
+    const value: Generation = { ...generation, isEverywhere: true };
+    await this.#proposeAsLeader({ kind: 'set', name: generationSetting, revision: setting!.revision, value });
   }
 
   async #report(): Promise<void> {
@@ -296,6 +409,7 @@ export const controlSettings = (settings: Pick<Settings, keyof ControlSettings>)
   electionTimeoutMaxMs: Math.max(settings.electionTimeoutMinMs, settings.electionTimeoutMaxMs),
   maxEntriesPerAppend: settings.maxEntriesPerAppend,
   snapshotThreshold: settings.snapshotThreshold,
+  resumeAfterMs: settings.resumeAfterMs,
 });
 
 /** Members that start together should not all want to lead at the same moment. */
@@ -311,7 +425,12 @@ export async function runControlMember(
   turns: Turns,
 ): Promise<void> {
   const { signal } = turns;
-  await NodeLock.hold(options.node, 'control', turns, async (lock) => {
+  const onStandby = (): void => {
+    // Another process makes promises now. A backup from before them may still have the last mark of this one.
+    if (options.memory !== undefined) options.memory.marks = [];
+    turns.healthy?.();
+  };
+  await NodeLock.hold(options.node, 'control', { ...turns, onStandby }, async (lock) => {
     await using connections = new ControlConnections(options.listed);
     const member = await ControlMember.start({ ...options, connections });
     const stop = (): void => void member.stop();

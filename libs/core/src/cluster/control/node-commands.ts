@@ -10,6 +10,7 @@ import { refuseLostName } from '../membership/members.ts';
 import {
   type TopologyNode,
   type Topology,
+  lastNodeChange,
   nodeNamed,
   nextNumber,
   memberRows,
@@ -18,11 +19,15 @@ import {
 } from './topology.ts';
 
 export type NodeCommand =
-  /** With `after`, it is refused unless the cluster has had so many nodes (TopologyStore.add). */
-  | ({ readonly kind: 'add-node'; readonly after?: number } & Pick<
+  /** It is refused if `cancel-join` was decided for its `attempt`. */
+  | ({ readonly kind: 'add-node'; readonly attempt?: string | undefined } & Pick<
       TopologyNode,
       'name' | 'zone' | 'weight' | 'url' | 'role'
     >)
+  /** Changes only the history. A node that this attempt has added already stays. */
+  | { readonly kind: 'cancel-join'; readonly name: string; readonly attempt: string }
+  /** It is refused unless `after` is the index of the last change of a node. */
+  | { readonly kind: 'note-vote'; readonly name: string; readonly votes: boolean; readonly after: number }
   /** The node has finished joining. */
   | { readonly kind: 'activate-node'; readonly name: string }
   | {
@@ -46,11 +51,15 @@ export type NodeCommand =
   /** A removed node does not have to be reached any more. */
   | { readonly kind: 'forget-address'; readonly name: string };
 
+/** The id of the proposal `cancel-join`. The history has it under this id. */
+export const cancelledJoinId = (attempt: string): string => `cancelled ${attempt}`;
+
 /** Returns the nodes that change. */
 export function changedNodes(topology: Topology, command: NodeCommand): TopologyNode[] {
   const { name } = command;
   const named = [...topology.nodes.values()].filter((node) => node.name === name);
   if (command.kind === 'add-node') return [added(topology, command)];
+  if (command.kind === 'cancel-join') return [];
   if (command.kind === 'forget-address')
     return named.filter(({ removed }) => removed).map((node) => ({ ...node, url: null }));
   if (command.kind === 'remove-node' && named.some(({ removed, job }) => removed && job === command.job))
@@ -61,6 +70,10 @@ export function changedNodes(topology: Topology, command: NodeCommand): Topology
   switch (command.kind) {
     case 'activate-node':
       return [{ ...node, joining: null }];
+    case 'note-vote':
+      if (command.after !== lastNodeChange(topology))
+        throw new PgquorumError('version_mismatch', 'the nodes have changed meanwhile');
+      return [{ ...node, votes: command.votes }];
     case 'describe-node':
       return [described(topology, node, command)];
     case 'draw-number':
@@ -101,6 +114,7 @@ export const newNode = (
   weight,
   url,
   role,
+  votes: false,
   number,
   spare,
   former: [],
@@ -116,8 +130,8 @@ function added(topology: Topology, command: Of<'add-node'>): TopologyNode {
   const { name, role } = command;
   if (nodeNamed(topology, name) !== undefined) throw new PgquorumError('node_exists', `node ${name}`);
   refuseLostName(name, memberRows(topology));
-  if ((command.after ?? topology.nodes.size) !== topology.nodes.size)
-    throw new PgquorumError('membership_busy', 'another node was added just now');
+  if (command.attempt !== undefined && topology.history.has(cancelledJoinId(command.attempt)))
+    throw new PgquorumError('job_cancelled', `adding ${name} was cancelled`);
   const number = nextNumber(topology);
   if (role === 'witness') return newNode(command, { number, spare: null });
   const copies = [...topology.collections.values()].some(({ live }) => live !== null);
@@ -194,6 +208,10 @@ export function describeNodeCommand(command: NodeCommand): string {
   switch (command.kind) {
     case 'add-node':
       return `add ${command.role === 'voter' ? 'node' : command.role} ${name} in zone ${command.zone}`;
+    case 'cancel-join':
+      return `stop adding ${name}`;
+    case 'note-vote':
+      return `node ${name} ${command.votes ? 'votes' : 'does not vote'}`;
     case 'activate-node':
       return `node ${name} has joined`;
     case 'describe-node':

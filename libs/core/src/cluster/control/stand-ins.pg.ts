@@ -67,5 +67,6 @@ export class StandIns {
 
   async stop(): Promise<void> {
     await Promise.all([...this.#members.values()].map((member) => member.stop()));
+    this.#members.clear();
   }
 }

@@ -20,15 +20,18 @@ import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
 import { isUnreachable, sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
+import { indexLeap, termsPerGeneration } from '../consensus/core/message.ts';
+import { linesLeap } from '../leases/state.ts';
 import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
-import { beginLog, readMemberStatus, readTopology, sendProposal, storeTopology } from './tables.pg.ts';
+import { beginLog, readMemberStatus, readTopology, sendProposal } from './tables.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { StandIns } from './stand-ins.pg.ts';
-import { noTopology, type Topology, presentNodes, nodeNamed, isKnownWidely } from './topology.ts';
+import { noTopology, type Topology, presentNodes, nodeNamed } from './topology.ts';
 import { type Command, type TopologyProposal, decide } from './decide.ts';
 import { leaseCounts } from '../leases/tables.pg.ts';
 import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
-import { wantedVoters } from './voters.ts';
+import { cancelledJoinId } from './node-commands.ts';
+import { wantedVoters, withVoters } from './voters.ts';
 import { latestStatus, type MemberStatus } from './member-status.ts';
 
 export interface ReachedMember extends MemberStatus {
@@ -46,6 +49,9 @@ const itself = 'pgquorum';
 const witnessAdvice =
   '. Two voters need each other: when both are up again, add a witness (POST /v1/cluster/witness), so that one may ' +
   'be down';
+
+const askResumeSql = `update pgquorum.raft set resume_asked = pg_postmaster_start_time()
+  where server_started <> pg_postmaster_start_time()`;
 
 const decidedSql = `select from pgquorum.topology_part p where p.kind = 'history' and p.name = $1`;
 
@@ -74,7 +80,9 @@ export class TopologyStore implements AsyncDisposable {
 
   /** Returns a topology that contains the command. */
   async propose(command: Command, by = itself): Promise<Topology> {
-    const proposal: TopologyProposal = { id: randomUUID(), by, at: new Date().toISOString(), command };
+    const rowId = randomUUID();
+    const id = command.kind === 'cancel-join' ? cancelledJoinId(command.attempt) : rowId;
+    const proposal: TopologyProposal = { id, by, at: new Date().toISOString(), command };
     const asked: ReachedMember[] = [];
     const ask = async (running: readonly ReachedMember[]): Promise<void> => {
       const timesAsked = ({ name }: ReachedMember): number => asked.filter((one) => one.name === name).length;
@@ -84,7 +92,7 @@ export class TopologyStore implements AsyncDisposable {
       );
       if (next === undefined) return;
       asked.push(next);
-      await this.#on(next, (client) => sendProposal(client, proposal.id, proposal));
+      await this.#on(next, (client) => sendProposal(client, rowId, proposal));
     };
     const isDecided = async (): Promise<boolean> => {
       for (const one of asked)
@@ -95,34 +103,6 @@ export class TopologyStore implements AsyncDisposable {
     await this.#withLeader(isDecided, ask);
     throwIfRefused(this.#known, proposal);
     return this.#known;
-  }
-
-  /** Proposes a new node or witness, after enough of the others have learned of the one before it. */
-  async add(
-    node: Omit<Extract<Command, { kind: 'add-node' }>, 'kind' | 'after'>,
-    by = itself,
-  ): Promise<Topology> {
-    const reached = await this.#reachAll();
-    const topology = this.#known;
-    const having = await settled(
-      reached.map((one) =>
-        this.#on(one, async (client) => {
-          await storeTopology(client, topology);
-          return one.member;
-        }),
-      ),
-    );
-    if (
-      !isKnownWidely(
-        topology,
-        having.filter((member) => member !== undefined),
-      )
-    )
-      throw new PgquorumError(
-        'replicas_unavailable',
-        `too few nodes can be reached to add ${node.name}${this.#whyNot()}`,
-      );
-    return this.propose({ ...node, kind: 'add-node', after: topology.nodes.size }, by);
   }
 
   /** Like `propose`. Afterwards the nodes that can be reached have the new members and shard maps. */
@@ -168,14 +148,33 @@ export class TopologyStore implements AsyncDisposable {
 
   /** Resolves when this member does not vote any more. The leader sees to that (voters.ts). */
   async untilNoVoter(member: number): Promise<void> {
-    await this.#withLeader(async () => !latestStatus(await this.#reach())!.voters.includes(member));
+    await this.#withLeader(() => this.#hasVote(member, false));
   }
 
   /** Resolves when this member votes. It must run for that, so a stand-in runs it if no replicator does. */
   async untilVoter(member: number): Promise<void> {
     const idle = (await this.#reachAll()).filter((one) => one.member === member && !one.isRunning);
     await this.#standIns.standIn(idle.map(({ address }) => address));
-    await this.#withLeader(async () => latestStatus(await this.#reach())!.voters.includes(member));
+    await this.#withLeader(() => this.#hasVote(member, true));
+  }
+
+  /** Whether both the Raft group and the leases count the member as wanted. */
+  async #hasVote(member: number, votes: boolean): Promise<boolean> {
+    const { voters } = latestStatus(await this.#reach())!;
+    const node = this.#known.nodes.get(String(member));
+    return voters.includes(member) === votes && (node?.removed !== false || node.votes === votes);
+  }
+
+  /**
+   * Lets all voters that wait after a start of their server take part unconfirmed (consensus/core/recovery.ts).
+   * Resolves with their names when the cluster decides again.
+   */
+  async resume(by = itself): Promise<string[]> {
+    const { voting } = await this.#voting();
+    const asked = await settled(voting.map((one) => this.#on(one, (client) => client.query(askResumeSql))));
+    const names = voting.filter((_, at) => asked[at]?.rowCount === 1).map(({ name }) => name);
+    if (names.length > 0) await this.propose({ kind: 'resume', names }, by);
+    return names;
   }
 
   /**
@@ -196,9 +195,6 @@ export class TopologyStore implements AsyncDisposable {
         `a new Raft group needs ${missing.join(', ')} too${this.#whyNot()}`,
       );
     const leases = await settled(reached.map(({ client }) => leaseCounts(client)));
-    // Beyond everything that the old group may have in its logs.
-    const leap = 1_000_000;
-    const linesLeap = 10_000;
     const proposal = {
       id: randomUUID(),
       by: `${by}, without a majority`,
@@ -212,19 +208,19 @@ export class TopologyStore implements AsyncDisposable {
         ...reached.map(({ applied }) => applied),
         this.#known.index,
         ...leases.map(({ index }) => index),
-      ) + leap,
+      ) + indexLeap,
     );
     throwIfRefused(topology, proposal);
     const members = reached.map(({ member }) => member).toSorted((a, b) => a - b);
     const wanted = members.filter((member) => wantedVoters(topology).includes(member));
     const group = {
-      term: Math.max(...reached.map(({ term }) => term)) + leap,
+      term: Math.max(...reached.map(({ term }) => term)) + termsPerGeneration,
       voters: wanted.length > 0 ? wanted : members,
-      // Rows have the number of their writer's line, and no writer with a lower one may write them.
       lines: Math.max(...leases.map(({ lines }) => lines)) + linesLeap,
     };
-    for (const { client, member } of reached) await beginLog(client, topology, { ...group, member });
-    this.#known = topology;
+    const first = withVoters(topology, group.voters);
+    for (const { client, member } of reached) await beginLog(client, first, { ...group, member });
+    this.#known = first;
     await this.spread();
   }
 
@@ -252,7 +248,8 @@ export class TopologyStore implements AsyncDisposable {
       if (performance.now() > deadline)
         throw new PgquorumError(
           'replicas_unavailable',
-          'the cluster has no leader, or its leader has not confirmed the change in time: repeat the request',
+          'the cluster has no leader, or its leader has not confirmed the change in time: repeat the request. If ' +
+            'that does not help, GET /v1/cluster/health says why',
         );
       if (performance.now() >= askAt) {
         const running = await this.#runningMajority();
@@ -355,11 +352,19 @@ export class TopologyStore implements AsyncDisposable {
     return reasons.length === 0 ? '' : ` (${reasons.join('; ')})`;
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
+  /** Stops its stand-ins and closes its connections, so that another store can stand in. It may be used again. */
+  async release(): Promise<void> {
     await this.#standIns.stop();
     await this.#connections[Symbol.asyncDispose]();
   }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.release();
+  }
 }
+
+export const isUndecided = (cause: unknown): boolean =>
+  isPgquorumError(cause) && cause.code === 'replicas_unavailable';
 
 function throwIfRefused({ history }: Topology, { id }: TopologyProposal): void {
   const { refusal } = history.get(id)!;

@@ -14,6 +14,7 @@ function topologyOfSize(count: number, changes: Record<number, Partial<TopologyN
         { name: `n${number}`, zone: 'z', weight: 1, url: '', role: 'voter' },
         { number, spare: null },
       ),
+      votes: true,
       ...changes[number],
     },
   ]);
@@ -21,9 +22,11 @@ function topologyOfSize(count: number, changes: Record<number, Partial<TopologyN
 }
 
 test.each(upTo(6))(
-  'a node may be added to %i others exactly when each majority from before the last one knows of that one',
+  '%i voters may change again only when each majority from before their last change knows of it',
   (count) => {
-    const majorities = subsets(upTo(count - 1)).filter((some) => some.length * 2 > count - 1);
+    const majorities = [count - 1, count + 1].flatMap((before) =>
+      subsets(upTo(before)).filter((some) => some.length * 2 > before),
+    );
     for (const having of subsets(upTo(count)))
       expect([having, isKnownWidely(topologyOfSize(count), having)]).toEqual([
         having,
@@ -35,9 +38,9 @@ test.each(upTo(6))(
 test.each<[string, Partial<TopologyNode>, boolean]>([
   ['a lost node does not count', { change: 'lost' }, true],
   ['a removed node does not count', { removed: true }, true],
-  ['a node that is leaving counts', { change: 'leaving' }, false],
+  ['a node without a vote does not count', { votes: false }, true],
+  ['a node that is leaving counts while it votes', { change: 'leaving' }, false],
   ['a witness counts', { role: 'witness' }, false],
-  ['a learner counts', { role: 'learner' }, false],
-])('among the nodes that must know of the last one, %s', (_, first, isKnown) => {
-  expect(isKnownWidely(topologyOfSize(4, { 1: first }), [2])).toBe(isKnown);
+])('among the nodes that must know of the last change, %s', (_, first, isKnown) => {
+  expect(isKnownWidely(topologyOfSize(4, { 1: first }), [2, 3])).toBe(isKnown);
 });

@@ -25,6 +25,11 @@ export interface TopologyNode {
   readonly url: string | null;
   /** A `learner` holds data and never votes. A `witness` votes and holds no data. */
   readonly role: 'voter' | 'learner' | 'witness';
+  /**
+   * Whether it counts for the majorities of leases. The leader makes this follow the voters of the Raft group, by one
+   * node at a time (voters.ts).
+   */
+  readonly votes: boolean;
   /** The origin of its writes. */
   readonly number: number;
   readonly spare: number | null;
@@ -92,6 +97,16 @@ export interface DecidedSetting {
   readonly by: string;
 }
 
+/** The setting that tells of the last generation which began because a member resumed unconfirmed. */
+export const generationSetting = 'generation';
+
+export interface Generation {
+  /** The index with which it began. */
+  readonly index: number;
+  /** Whether all voters have taken it up. The leader decides this. */
+  readonly isEverywhere: boolean;
+}
+
 /** A line of the history. */
 export interface Decision {
   readonly index: number;
@@ -155,16 +170,20 @@ export const downNodes = (topology: Topology, sinceMs = Infinity): string[] =>
     return liveness?.state === 'down' && Date.parse(liveness.since) <= sinceMs ? [name] : [];
   });
 
+/** The nodes and witnesses of which leases need a majority. */
+export const leaseVoters = (topology: Topology): TopologyNode[] =>
+  presentNodes(topology).filter(({ votes, change }) => votes && change !== 'lost');
+
 /**
- * Whether another node may be added, if these members have stored the topology. The others must be no majority of the
- * nodes before the last one came. Otherwise they could confirm a lease that the larger cluster has given to somebody
- * else (leases/links.ts).
+ * Whether the voters of leases may change again, if these members have stored the topology. A majority of the voters
+ * meets every majority from before their last change. Otherwise such an earlier majority could confirm a lease that the
+ * later voters have given to somebody else (leases/links.ts).
  */
 export function isKnownWidely(topology: Topology, having: readonly number[]): boolean {
-  const earlier = presentNodes(topology)
-    .filter(({ change }) => change !== 'lost')
-    .slice(0, -1);
-  return earlier.filter(({ member }) => !having.includes(member)).length * 2 <= earlier.length;
+  const voters = leaseVoters(topology);
+  return (
+    voters.length === 0 || voters.filter(({ member }) => having.includes(member)).length * 2 > voters.length
+  );
 }
 
 /** The index of the last command that has changed a node. */

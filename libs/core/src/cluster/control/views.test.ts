@@ -16,6 +16,7 @@ function state(
       { name: `n${number}`, zone: 'z', weight: 1, url: null, role: 'voter' },
       { number, spare: null },
     ),
+    votes: true,
     ...nodes[number],
   });
   const usual = { index: 9, carriedOut: 9, applied: 9, isRunning: true, term: 2, leader: 1, since, jobs: [] };
@@ -49,6 +50,7 @@ test.each([
   ['a node leaves', state({}, { 3: { change: 'leaving' } }), ['node n3 is being removed']],
   ['a learner votes', state({}, { 3: { role: 'learner' } }), ['node n3 still votes']],
   ['a voter is missing', state({ 1: { applied: 10, voters: [1, 2] } }), ['node n3 does not vote yet']],
+  ['leases do not count a voter yet', state({}, { 3: { votes: false } }), ['node n3 does not vote yet']],
   ['a node is behind', state({ 2: { carriedOut: 8 } }), ['node n2 has not carried out decision 9 yet']],
   ['a witness carries out nothing', state({ 3: { carriedOut: 0 } }, { 3: { role: 'witness' } }), []],
   ['a job waits', state({ 2: { jobs: [{ id: 'j', kind: 'move' }] } }), ['job j (move) is not finished']],

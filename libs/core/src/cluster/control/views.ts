@@ -166,7 +166,7 @@ function unstableReason(state: ControlState, node: TopologyNode): string | null 
   const why = report?.isRunning === false ? ': no replicator serves it' : '';
   const voters = votersOf(state);
   const shouldVote = wantedVoters(topology, voters).includes(member);
-  if (shouldVote !== voters.includes(member))
+  if (shouldVote !== voters.includes(member) || shouldVote !== node.votes)
     return shouldVote ? `${who} does not vote yet${why}` : `${who} still votes`;
   if (report === undefined || role === 'witness') return null;
   if (livenessOf(topology, node) === 'returning') return `${who} is catching up`;

@@ -1,6 +1,7 @@
 /** Who should vote in the Raft group, and the next step towards that. The leader takes one step at a time. Pure. */
 import type { Membership } from '../consensus/core/membership.ts';
-import { livenessOf, type Topology, presentNodes, type TopologyNode } from './topology.ts';
+import type { NodeCommand } from './node-commands.ts';
+import { lastNodeChange, livenessOf, type Topology, presentNodes, type TopologyNode } from './topology.ts';
 
 /** More voters make decisions slower, and hardly safer. */
 export const votersMax = 7;
@@ -72,3 +73,23 @@ export function nextVoterStep(
   ];
   return step ?? null;
 }
+
+/**
+ * The command that brings the voters of leases one node closer to the voters of the Raft group, or null if they are the
+ * same. The leader proposes it when the topology is known widely (`isKnownWidely`).
+ */
+export function nextVoteNote(topology: Topology, voters: readonly number[]): NodeCommand | null {
+  const node = presentNodes(topology)
+    .filter(({ member, votes }) => votes !== voters.includes(member))
+    .toSorted((a, b) => Number(a.votes) - Number(b.votes))[0];
+  if (node === undefined) return null;
+  return { kind: 'note-vote', name: node.name, votes: !node.votes, after: lastNodeChange(topology) };
+}
+
+/** For a Raft group that begins with these voters, and without leases. */
+export const withVoters = (topology: Topology, voters: readonly number[]): Topology => ({
+  ...topology,
+  nodes: new Map(
+    [...topology.nodes].map(([key, node]) => [key, { ...node, votes: voters.includes(node.member) }]),
+  ),
+});

@@ -12,14 +12,15 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { migrate } from '../../postgres/migrate.pg.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { decideOrRegroup } from '../topology/found.pg.ts';
 import { leaveTables } from '../membership/left.pg.ts';
 import { sealAddress } from '../membership/seal-address.process.ts';
 import { openAddress } from '../membership/sealed-address.ts';
-import { newestTopology, TopologyStore } from './store.pg.ts';
+import { decideOn, isUndecided, newestTopology, TopologyStore } from './store.pg.ts';
 import { beginTopology, hasTopologyTables, readMemberStatus } from './tables.pg.ts';
-import { nodeNamed, type Topology, type TopologyNode } from './topology.ts';
+import { nodeNamed, presentNodes, type Topology, type TopologyNode } from './topology.ts';
 import { wantedVoters } from './voters.ts';
-import { latestStatus } from './member-status.ts';
+import { latestStatus, type MemberStatus } from './member-status.ts';
 
 export interface WitnessOptions {
   readonly cluster: string;
@@ -33,7 +34,10 @@ const connection = { application: 'pgquorum witness', patience: 'brief', answerW
 /** Replicators notice within this time that a witness was removed. */
 const servedAfterwardsMs = 5000;
 
-/** Resolves when the witness votes, unless the cluster has enough voters without it. */
+/**
+ * Resolves when the witness votes, unless the cluster has enough voters without it. If a new witness cannot be added,
+ * it is taken out of the topology again, and its schema is dropped.
+ */
 export async function addWitness(witness: NodeAddress, options: WitnessOptions): Promise<Topology> {
   const { cluster, nodes, by } = options;
   const { name, url } = witness;
@@ -44,17 +48,49 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
     throw new PgquorumError('node_exists', `${there.role === 'witness' ? 'witness' : 'node'} ${name}`);
   if (there !== undefined && there.change !== null)
     throw new PgquorumError('membership_busy', `witness ${name} is being removed`);
-  const member = await withConnection(witness, connection, async (client) => {
-    await prepare(client, name, { cluster, topology });
-    if (there === undefined)
-      topology = await store.add({ ...witness, url: sealAddress(url, nodes), role: 'witness' }, by);
-    const { member } = nodeNamed(topology, name)!;
-    await beginTopology(client, topology, { cluster, name, member });
-    return member;
-  });
-  const { voters } = latestStatus(await store.members())!;
-  if (wantedVoters(topology, voters).includes(member)) await store.untilVoter(member);
-  return topology;
+  if (there === undefined) await store.requireMajority();
+  const attempt = randomUUID();
+  let isPrepared = false;
+  try {
+    const member = await withConnection(witness, connection, async (client) => {
+      await prepare(client, name, { cluster, topology });
+      isPrepared = true;
+      if (there === undefined)
+        topology = await store.propose(
+          { ...witness, kind: 'add-node', url: sealAddress(url, nodes), role: 'witness', attempt },
+          by,
+        );
+      const { member } = nodeNamed(topology, name)!;
+      await beginTopology(client, topology, { cluster, name, member });
+      return member;
+    });
+    const { voters } = latestStatus(await store.members())!;
+    if (wantedVoters(topology, voters).includes(member)) await store.untilVoter(member);
+    return topology;
+  } catch (cause) {
+    // With `node_exists`, another request has added it meanwhile.
+    if (there !== undefined || !isPrepared || (isPgquorumError(cause) && cause.code === 'node_exists'))
+      throw cause;
+    await store.release();
+    await takeBack(witness, attempt, options).catch((undoing: unknown) => {
+      if (!isUndecided(undoing)) throw undoing;
+      throw new PgquorumError(
+        'replicas_unavailable',
+        `witness ${name} could not be added, and the cluster cannot decide now to take it back: repeat the ` +
+          `request, or remove the witness with DELETE /v1/cluster/witness/${name}`,
+        { cause },
+      );
+    });
+    throw cause;
+  }
+}
+
+async function takeBack(witness: NodeAddress, attempt: string, options: WitnessOptions): Promise<void> {
+  const { name } = witness;
+  const topology = await decideOn(options.nodes, { kind: 'cancel-join', name, attempt }, options.by);
+  if (nodeNamed(topology, name)?.role === 'witness') await removeWitness(name, options);
+  // Without a topology, the schema belongs to nobody.
+  await dropSchema(witness, options, (status) => status === null);
 }
 
 /**
@@ -116,13 +152,22 @@ async function prepare(
 /** The witness does not have to be reachable. If it is, the schema pgquorum is dropped from its database. */
 export async function removeWitness(name: string, options: WitnessOptions): Promise<void> {
   const witness = await retire(name, options);
+  const isOwn = (status: MemberStatus | null): boolean =>
+    status?.member === witness.member && status.name === name;
+  await dropSchema(addressOf(witness, options.nodes), options, isOwn);
+}
+
+async function dropSchema(
+  witness: NodeAddress,
+  { cluster }: WitnessOptions,
+  isMeant: (status: MemberStatus | null) => boolean,
+): Promise<void> {
   try {
-    await withConnection(addressOf(witness, options.nodes), connection, async (client) => {
-      const status = await readMemberStatus(client);
-      if (status?.member !== witness.member || status.name !== name) return;
+    await withConnection(witness, connection, async (client) => {
+      if (!isMeant(await readMemberStatus(client))) return;
       const isIdle = async (): Promise<boolean> => (await readMemberStatus(client))?.isRunning !== true;
       await until(isIdle, { everyMs: 100, withinMs: servedAfterwardsMs });
-      await leaveTables(client, options.cluster, name);
+      await leaveTables(client, cluster, witness.name);
     });
   } catch (cause) {
     // The schema does no harm, and is replaced if the database becomes a witness again.
@@ -134,18 +179,39 @@ export async function removeWitness(name: string, options: WitnessOptions): Prom
 async function retire(name: string, { nodes, by }: WitnessOptions): Promise<TopologyNode> {
   await using store = new TopologyStore(nodes);
   const reached = await store.members();
-  const witness = nodeNamed(await store.read(), name);
+  const topology = await store.read();
+  const witness = nodeNamed(topology, name);
   if (witness?.role !== 'witness') throw new PgquorumError('node_not_found', `witness ${name}`);
+  const answers = (member: number): boolean => reached.some((one) => one.member === member);
+  // No row depends on a witness. So if only witnesses are missing, the nodes may go on without a majority.
+  const holders = presentNodes(topology).filter(
+    ({ role, change }) => role !== 'witness' && change !== 'lost',
+  );
+  const mayRegroup = !answers(witness.member) && holders.every(({ member }) => answers(member));
   const others = latestStatus(reached)!.voters.filter((member) => member !== witness.member);
-  const answering = reached.filter(({ member }) => others.includes(member));
-  if (answering.length * 2 <= others.length)
+  const answering = others.filter(answers);
+  if (answering.length * 2 <= others.length && !mayRegroup)
     throw new PgquorumError(
       'replicas_unavailable',
       `only ${answering.length} of the other ${others.length} voters can be reached, so the cluster needs the vote ` +
         `of witness ${name}`,
     );
   const job = randomUUID();
-  await store.propose({ kind: 'begin-removal', name, lost: false, job }, by);
+  const begin = { kind: 'begin-removal', name, lost: false, job } as const;
+  try {
+    // A node that has restarted may wait for the answer of this very witness.
+    if (mayRegroup) await store.resume(by);
+    await store.propose(begin, by);
+  } catch (cause) {
+    if (!mayRegroup || !isUndecided(cause)) throw cause;
+    await store.release();
+    const remaining = reached.filter(({ member }) => holders.some((node) => node.member === member));
+    await decideOrRegroup(
+      remaining.map(({ address }) => address),
+      begin,
+      { by },
+    );
+  }
   await store.untilNoVoter(witness.member);
   await store.propose({ kind: 'remove-node', name, job }, by);
   await store.propose({ kind: 'forget-address', name }, by);

@@ -1,5 +1,6 @@
 /**
- * The problems of the Raft group that decides about nodes, collections and shards. None of them stops writes. Elections
+ * The problems of the Raft group that decides about nodes, collections and shards. They stop no writes but those
+ * under leases. Elections
  * and starts are normal, so most states count only after they have lasted. Pure.
  */
 import { isSilent } from '../topology/status.ts';
@@ -20,6 +21,7 @@ const absences: readonly Finding['code'][] = [
 /** The group as this process sees it. */
 interface Group {
   readonly voters: readonly string[];
+  readonly witnesses: readonly string[];
   /** The nodes and witnesses that have answered, and can store a vote. */
   readonly able: readonly ControlFacts[];
   /** Those of them whose member runs. A frozen process keeps its lock, but writes no heartbeat. */
@@ -35,6 +37,7 @@ function groupOf({ nodes, witnesses = [], limits }: Evidence): Group {
   const able = all.filter(({ writable }) => writable);
   return {
     voters: voters.map((member) => present.find((one) => one.member === member)?.name ?? String(member)),
+    witnesses: present.filter(({ role }) => role === 'witness').map(({ name }) => name),
     able,
     running: able.filter(({ name, isRunning }) => isRunning && !silent.includes(name)),
   };
@@ -78,12 +81,24 @@ export function controlFindings(evidence: Evidence, ofNodes: readonly Finding[])
   return [
     ...(areTooMany(missing, group) ? [tooFewVoters(missing, group, ofNodes)] : noLeader(evidence, group)),
     ...waitingMembers(evidence, group),
+    ...newGeneration(evidence, group),
     ...behind(evidence, group),
-    ...judgedByLeader(evidence, ofNodes),
+    ...judgedByLeader(evidence, group, ofNodes),
   ];
 }
 
-function tooFewVoters(missing: readonly string[], { voters }: Group, ofNodes: readonly Finding[]): Finding {
+/** The advice for voters that will not come back. */
+const ifGone = (missing: readonly string[], { witnesses }: Pick<Group, 'witnesses'>): string =>
+  missing
+    .map((name) =>
+      witnesses.includes(name)
+        ? `if witness ${name} is gone for good, remove it with DELETE /v1/cluster/witness/${name}, and add another one`
+        : `if node ${name} is gone for good, declare it lost with DELETE /v1/replication/replicas/${name}?lost=true`,
+    )
+    .join('; ');
+
+function tooFewVoters(missing: readonly string[], group: Group, ofNodes: readonly Finding[]): Finding {
+  const { voters } = group;
   const reasons = missing.map((name) =>
     ofNodes.find(({ node, code }) => node === name && absences.includes(code)),
   );
@@ -92,14 +107,14 @@ function tooFewVoters(missing: readonly string[], { voters }: Group, ofNodes: re
     code: 'too_few_voters',
     what:
       `only ${voters.length - missing.length} of ${voters.length} voters can take part: ${writesGoOn} ` +
-      'collections, nodes and shards cannot be changed',
+      'there are no leases, and collections, nodes and shards cannot be changed',
     // The majority was lost with this one.
     sinceMs: times.length === missing.length ? times[Math.ceil(voters.length / 2) - 1] : undefined,
     cause: reasons[0]?.cause ?? 'connection',
     why:
       'a decision needs a majority of the voters; ' +
       missing.map((name, at) => reasons[at]?.why ?? `${name} does not answer`).join('; '),
-    next: `bring back ${missing.join(' or ')}; if they are gone for good, declare them lost`,
+    next: `bring back ${missing.join(' or ')}; ${ifGone(missing, group)}`,
   };
 }
 
@@ -122,6 +137,13 @@ function noLeader({ nodes, limits }: Evidence, group: Group): Finding[] {
   if (times.some(({ atMs, nowMs }) => nowMs - atMs <= graceMs(limits))) return [];
   const idle = missingFrom(running, voters);
   const waiting = running.filter(({ restartedMs }) => restartedMs !== null).map(({ name }) => name);
+  // `member_waiting` says it.
+  if (
+    waitingMembers({ limits }, group).length > 0 &&
+    !areTooMany(idle, group) &&
+    areTooMany([...idle, ...waiting], group)
+  )
+    return [];
   const usual = otherwise(
     'the voters run, but do not receive the messages of each other in time',
     "check the network between replicators and nodes, and the replicators' logs; on a slow network, raise " +
@@ -139,23 +161,80 @@ function noLeader({ nodes, limits }: Evidence, group: Group): Finding[] {
   ];
 }
 
+const resume = 'POST /v1/cluster/resume';
+
 /** See consensus/core/recovery.ts. */
-const waitingMembers = ({ limits }: Evidence, { voters, running }: Group): Finding[] =>
-  running
+function waitingMembers({ limits }: Pick<Evidence, 'limits'>, group: Group): Finding[] {
+  const idle = missingFrom(group.running, group.voters);
+  const stops = hasLeader(group) ? '' : ': until it does, the cluster decides nothing, and has no leases';
+  return group.running
     .filter((member) => member.restartedMs !== null && isSettled(member, limits))
-    .map(({ name, restartedMs }) => {
-      const idle = missingFrom(running, voters);
-      const needs = 'its last votes may be lost, so a majority of the other voters must answer it first';
+    .map((member) => ({
+      code: 'member_waiting',
+      node: member.name,
+      what: `node ${member.name} takes no part in decisions since its server has started${stops}`,
+      sinceMs: member.restartedMs!,
+      ...whyWaiting(member, idle),
+    }));
+}
+
+function whyWaiting({ name, waitsFor }: ControlFacts, idle: readonly string[]): Explanation {
+  const needs = 'its last votes may be lost, so a majority of the other voters must answer it first';
+  const { cause, why, next } =
+    idle.length > 0
+      ? withoutReplicator(idle, needs)
+      : otherwise(needs, `check that the other replicators can reach node ${name}, and read their logs`);
+  switch (waitsFor ?? 'majority') {
+    case 'majority':
+      return { cause, why, next };
+    case 'time':
       return {
-        code: 'member_waiting',
-        node: name,
-        what: `node ${name} takes no part in decisions since its server has started`,
-        sinceMs: restartedMs!,
-        ...(idle.length > 0
-          ? withoutReplicator(idle, needs)
-          : otherwise(needs, `check that the other replicators can reach node ${name}, and read their logs`)),
+        cause,
+        why,
+        next: `wait: it resumes by itself after PGQUORUM_RESUME_AFTER_MS, or at once with ${resume}; or ${next}`,
       };
-    });
+    case 'setting':
+      return {
+        cause,
+        why: `${why}, and PGQUORUM_RESUME_AFTER_MS is 0`,
+        next: `${next}; or, if the database of ${name} was not restored, go on now with ${resume}`,
+      };
+    case 'loss':
+      return {
+        cause,
+        why: `its database was restored, promoted or replaced; ${why}`,
+        next: `${next}; or go on now with ${resume}, which gives up decisions that only the missing voters have`,
+      };
+  }
+}
+
+function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
+  const generation = newestControl(nodes)?.generation;
+  if (generation?.isEverywhere !== false) return [];
+  // Witnesses are seldom asked.
+  const having = group.running.filter(({ index }) => index >= generation.index);
+  const down = newestControl(nodes)!.nodes.filter(({ liveness }) => (liveness?.state ?? 'up') !== 'up');
+  const lacking = missingFrom(having, group.voters);
+  const silent = lacking.filter(
+    (name) => !group.witnesses.includes(name) || down.some((one) => one.name === name),
+  );
+  const missing = silent.length > 0 ? silent : lacking;
+  const why =
+    'after a start of its server a node has resumed, although too few voters could confirm that it had lost ' +
+    'nothing. If it was restored, decisions may be lost, and a lease may have had two holders';
+  return [
+    {
+      code: 'new_generation',
+      what: `decisions go on in a new generation since index ${generation.index}, and all earlier leases have ended`,
+      ...otherwise(
+        why,
+        missing.length === 0
+          ? 'wait: all voters are back'
+          : `start the database and a replicator for ${missing.join(', ')}; ${ifGone(missing, group)}`,
+      ),
+    },
+  ];
+}
 
 /** A node without a replicator is behind too, but that is reported already. So is a collection with a problem. */
 function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
@@ -195,7 +274,7 @@ const judgements = {
   returning: ['node_returning', 'is back, but has not caught up yet'],
 } as const;
 
-function judgedByLeader({ nodes }: Evidence, ofNodes: readonly Finding[]): Finding[] {
+function judgedByLeader({ nodes }: Evidence, group: Group, ofNodes: readonly Finding[]): Finding[] {
   // Without the details of a node, there are no times and no witnesses.
   const judged =
     newestControl(nodes)?.nodes.map(({ name, liveness }) => ({ name, ...liveness })) ??
@@ -209,7 +288,9 @@ function judgedByLeader({ nodes }: Evidence, ofNodes: readonly Finding[]): Findi
         : {
             cause: 'connection',
             why: `the leader has had no steady answers from node ${name}`,
-            next: `check that node ${name} and its replicator run, and that the replicator of the leader reaches it`,
+            next:
+              `check that node ${name} and its replicator run, and that the replicator of the leader reaches it` +
+              (group.witnesses.includes(name) ? `; ${ifGone([name], group)}` : ''),
           };
     const { cause, why, next } =
       ofNodes.find((own) => own.node === name && absences.includes(own.code)) ?? usual;

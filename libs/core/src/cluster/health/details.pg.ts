@@ -6,6 +6,7 @@ import { pendingMigrations, type AppliedMigration, type Migration } from '../../
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
 import { msSql } from '../../postgres/time.ts';
 import { memberStatusSql } from '../control/tables.pg.ts';
+import { generationSetting } from '../control/topology.ts';
 import { readServer } from '../topology/check-server.pg.ts';
 import type { ControlFacts, NodeDetails } from './evidence.ts';
 
@@ -16,6 +17,9 @@ const controlSql = `(select ${memberStatusSql}::jsonb || jsonb_build_object(
     'writable', not pg_is_in_recovery() and current_setting('default_transaction_read_only') = 'off',
     'restartedMs', (select ${msSql('pg_postmaster_start_time()')} from pgquorum.raft r
       where r.server_started <> pg_postmaster_start_time()),
+    'waitsFor', (select r.waits_for from pgquorum.raft r),
+    'generation', (select s.value -> 'value' from pgquorum.topology_part s
+      where s.kind = 'settings' and s.name = '${generationSetting}'),
     'nodes', (select coalesce(jsonb_agg(n.value || jsonb_build_object('liveness', l.value) order by n.name), '[]')
       from pgquorum.topology_part n left join pgquorum.topology_part l on l.kind = 'liveness' and l.name = n.name
       where n.kind = 'nodes' and not (n.value ->> 'removed')::boolean))

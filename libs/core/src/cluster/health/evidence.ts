@@ -1,7 +1,7 @@
 /** Everything from which problems are found. Times are in ms since 1970, by the clock of the database. Pure. */
-import type { Liveness, TopologyNode } from '../control/topology.ts';
+import type { Generation, Liveness, TopologyNode } from '../control/topology.ts';
 import type { Edge, NodeReport, StatusLimits } from '../topology/status.ts';
-import type { MemberStatus } from '../control/member-status.ts';
+import type { MemberStatus, WaitsFor } from '../control/member-status.ts';
 
 /** What a node or a witness says about its part in the decisions of the cluster. */
 export interface ControlFacts extends Omit<MemberStatus, 'cluster' | 'term' | 'learners'> {
@@ -11,6 +11,9 @@ export interface ControlFacts extends Omit<MemberStatus, 'cluster' | 'term' | 'l
   readonly carriedOut: number;
   /** The start of its server, if its member has not taken part since then. */
   readonly restartedMs: number | null;
+  /** Only meaningful with `restartedMs`. */
+  readonly waitsFor?: WaitsFor | null;
+  readonly generation?: Generation | null;
   /** The nodes and witnesses that were not removed. */
   readonly nodes: readonly (TopologyNode & { readonly liveness: Liveness | null })[];
 }

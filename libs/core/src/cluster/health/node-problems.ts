@@ -117,7 +117,9 @@ function silent(node: Reached, limits: HealthLimits): OfNode[] {
   const found = { code: 'node_silent', what } as const;
   if (facts.heartbeatMs! < facts.nowMs) {
     const explanation = whyUnwritable(node) ?? noReplicator(name);
-    return [{ ...found, sinceMs: facts.heartbeatMs!, mayWait: 'heartbeat', ...explanation }];
+    const orRemove = `; if its join was cancelled, remove it with DELETE /v1/replication/replicas/${name}`;
+    const next = explanation.next + (facts.copying ? orRemove : '');
+    return [{ ...found, sinceMs: facts.heartbeatMs!, mayWait: 'heartbeat', ...explanation, next }];
   }
   const why = `the last heartbeat lies in the future, so the clock of node ${name} was set back`;
   return [{ ...found, cause: 'clock', why, next: `check that clock, and ${noReplicator(name).next}` }];

@@ -13,6 +13,7 @@ export const problemCodes = [
   'too_few_voters',
   'no_leader',
   'member_waiting',
+  'new_generation',
   'topology_behind',
   'node_suspected',
   'node_declared_down',

@@ -1,9 +1,9 @@
 /**
- * One link to each node and witness, and the majorities among them. It learns from their reports who the nodes are.
- * Pure.
+ * One link to each node and witness, and the majorities among those that vote. It learns from their reports who the
+ * nodes are. Pure.
  *
- * Majorities of two processes overlap even if one of them has missed a change of the nodes: a node is added only when
- * the one before it is known to enough of the others (control/store.pg.ts).
+ * Majorities of two processes overlap even if one of them has missed a change of the nodes: the voters change by one
+ * node at a time, and only when a majority of them knows the change before it (control/member.pg.ts).
  */
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import {
@@ -61,6 +61,10 @@ export class Links {
     return this.#topology.nodes;
   }
 
+  get voters(): readonly LeaseNode[] {
+    return this.nodes.filter(({ votes }) => votes);
+  }
+
   /** Whether one of these nodes has applied the log up to the last change of the nodes. */
   reachLastChange(reports: ReadonlyMap<string, Report>): boolean {
     return [...reports.values()].some(({ index }) => index >= this.#topology.changed);
@@ -71,13 +75,9 @@ export class Links {
     return this.#network.timeoutMs(workMs);
   }
 
-  /** How many of the nodes fulfil this. */
-  count(isMeant: (name: string) => boolean): number {
-    return this.nodes.filter(({ name }) => isMeant(name)).length;
-  }
-
   isMajority(isMeant: (name: string) => boolean): boolean {
-    return this.count(isMeant) * 2 > this.nodes.length;
+    const { voters } = this;
+    return voters.filter(({ name }) => isMeant(name)).length * 2 > voters.length;
   }
 
   /** Returns the reports that have come when there are enough, when no more can come, or when the time is over. */
@@ -144,7 +144,8 @@ export class Links {
       ({ cause }) => isPgquorumError(cause) && cause.code === 'lease_unsupported',
     );
     if (refusal !== undefined) return refusal.cause as PgquorumError;
-    const reasons = this.#names().flatMap((name) => {
+    const names = this.nodes.length === 0 ? this.#names() : this.voters.map(({ name }) => name);
+    const reasons = names.flatMap((name) => {
       if (answers.get(name)?.isCurrent === true)
         return this.reachLastChange(answers)
           ? []
@@ -153,7 +154,7 @@ export class Links {
       const { cause } = this.#failures.get(name) ?? {};
       return isPgquorumError(cause) ? cause.detail : `${name} does not answer`;
     });
-    const all = this.#names().length;
+    const all = names.length;
     return new PgquorumError(
       'replicas_unavailable',
       `leases need a majority of the nodes, but only ${all - reasons.length} of ${all} take part ` +

@@ -142,7 +142,8 @@ const readSql = (condition: string): string => `select t.member, t.lease_index::
     array(select ${leaseJsonSql} from pgquorum.lease l where ${condition}) as leases,
     (select ${sessionJsonSql} from pgquorum.lease_session s where s.id = $1) as session,
     case when t.index > $2 then json_build_object('index', t.index, 'nodes', array(
-      select json_build_object('name', p.value -> 'name', 'member', p.value -> 'member', 'url', p.value -> 'url')
+      select json_build_object('name', p.value -> 'name', 'member', p.value -> 'member', 'url', p.value -> 'url',
+        'votes', p.value -> 'votes')
       from pgquorum.topology_part p where p.kind = 'nodes' and not (p.value ->> 'removed')::boolean
         and p.value ->> 'change' is distinct from 'lost'), 'changed', (
       select max((p.value ->> 'index')::bigint) from pgquorum.topology_part p where p.kind = 'nodes')) end as topology

@@ -13,6 +13,8 @@ import type { Lease, LeaseCommand, SessionState } from './state.ts';
 export interface LeaseNode {
   readonly name: string;
   readonly member: number;
+  /** Only those that vote count for a majority. */
+  readonly votes: boolean;
 }
 
 export interface Question {

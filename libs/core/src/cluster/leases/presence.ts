@@ -107,7 +107,7 @@ export class Presence {
 
   /** Until then, half of the locks are safe. So no majority is free. */
   #safeUntilMs(): number {
-    const asked = this.links.nodes.map(({ name }) => this.heard.get(name)?.askedAtMs ?? -Infinity);
+    const asked = this.links.voters.map(({ name }) => this.heard.get(name)?.askedAtMs ?? -Infinity);
     const half = Math.ceil(asked.length / 2);
     return asked.toSorted((a, b) => (a > b ? -1 : 1))[half - 1]! + trustedShare * this.ttlMs;
   }
@@ -123,8 +123,11 @@ export class Presence {
     let fastestMs = Infinity;
     for (let times = 0; times < measurements; times += 1) {
       await readMajority(this.links, this.#timers, { resources: [] });
-      const trips = [...this.heard.values()].map(({ roundTripMs }) => roundTripMs).toSorted((a, b) => a - b);
-      fastestMs = Math.min(fastestMs, trips[this.links.nodes.length >> 1] ?? Infinity);
+      const { voters } = this.links;
+      const trips = voters
+        .flatMap(({ name }) => this.heard.get(name)?.roundTripMs ?? [])
+        .toSorted((a, b) => a - b);
+      fastestMs = Math.min(fastestMs, trips[voters.length >> 1] ?? Infinity);
       if (fastestMs * roundTripsPerTtl <= this.ttlMs) return;
     }
     if (fastestMs === Infinity) throw this.links.tooFew(new Map());

@@ -1,5 +1,5 @@
 /**
- * Reads leases from a majority of all nodes. Pure.
+ * Reads leases from a majority of the nodes that vote. Pure.
  *
  * A holder learns of its lease only when a majority of the nodes has it (session.ts). So a read that begins later meets
  * one of them, and never returns an earlier holder. This is what fencing rests on. A node counts only if it is current:
@@ -118,9 +118,11 @@ export class LeaseReader {
     }
     const beganMs = timers.now();
     const reports = await readMajority(links, timers, question);
-    const names = [...reports].flatMap(([name, { isCurrent }]) => (isCurrent ? name : []));
+    const names = [...reports].flatMap(([name, { isCurrent }]) =>
+      isCurrent && links.voters.some((voter) => voter.name === name) ? name : [],
+    );
     this.#fastest = {
-      names: names.slice(0, (links.nodes.length >> 1) + 1),
+      names: names.slice(0, (links.voters.length >> 1) + 1),
       tookMs: timers.now() - beganMs,
       untilMs: timers.now() + fastestForMs,
     };

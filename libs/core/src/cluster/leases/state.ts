@@ -63,6 +63,12 @@ export interface LeaseState {
 
 export const noLeases: LeaseState = { index: 0, lines: 0, leases: new Map(), sessions: new Map() };
 
+/**
+ * More lines than a Raft group can have lost. Rows have the number of their writer's line, and no writer with a lower
+ * one may write them.
+ */
+export const linesLeap = 10_000;
+
 export type LeaseStep = { readonly resource: string } & (
   | ({ readonly kind: 'claim'; readonly waits: boolean } & Omit<Claim, 'session'>)
   /** Withdraws a claim of this session, whether it holds the lease or waits. */

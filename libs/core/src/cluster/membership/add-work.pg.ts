@@ -5,17 +5,19 @@
  * node copies the data.
  *
  * Each step may be repeated. Until the checkpoint is stored, the registration runs again and finds what already exists.
+ * A cancelled job registers no node any more. One that it has registered stays, until an operator removes it.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { JobHandle, JobWork } from '../../jobs/job.ts';
+import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
+import { readJob } from '../../jobs/job-store.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { PreflightNeeds } from '../preflight/preflight-facts.ts';
 import { foundCluster } from '../topology/found.pg.ts';
 import { nodeNamed } from '../control/topology.ts';
-import { newestTopology } from '../control/store.pg.ts';
+import { newestTopology, TopologyStore } from '../control/store.pg.ts';
 import { checkJoinable } from './joinable.pg.ts';
 import { readMembers } from './members.pg.ts';
 import type { AddArguments, AddSecret } from './replica-request.ts';
@@ -25,16 +27,23 @@ interface Checkpoint {
   readonly number: number;
 }
 
+const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
 const lookEveryMs = 500;
 /** Processes look for new members about once a second. After that, a replicator begins to serve the node. */
 const servedWithinMs = 30_000;
 
 export const addReplicaWork =
   (needs: PreflightNeeds): JobWork =>
-  async (job, { nodes }) => {
+  async (job, { home, nodes }) => {
     const { name, zone, weight, allow, ...added } = job.arguments as AddArguments;
     const known = nodes.filter((node) => node.name !== name);
     const others = known.map(({ address }) => address);
+    if (job.takesBack) {
+      // A proposal of an earlier run may still be on its way, or its runner may be frozen.
+      await using store = new TopologyStore(known);
+      await store.propose({ kind: 'cancel-join', name, attempt: job.id }, added.by);
+      return null;
+    }
     const url = openAddress((job.secret as AddSecret).url, others);
     const joiner: NodeAddress = { name, zone, weight, url };
     let checkpoint = job.checkpoint as Checkpoint | null;
@@ -44,16 +53,25 @@ export const addReplicaWork =
       if (there !== undefined && (there.role === 'witness' || openAddress(there.url!, others) !== url))
         throw new PgquorumError('node_exists', `node ${name}`);
       await checkJoinable({ joiner, nodes: known, needs, allow });
-      const found = await foundCluster({ ...needs, nodes: [...others, joiner], adding: name, added });
+      const found = await foundCluster({
+        ...needs,
+        nodes: [...others, joiner],
+        adding: name,
+        added: { ...added, attempt: job.id, check: () => refuseCancelled(home, job) },
+      });
       checkpoint = { number: found.find((node) => node.name === name)!.number };
       await job.report({ done: 0, unit: 'keys' }, checkpoint);
     }
     const { number } = checkpoint;
-    await withConnection(joiner, { application: 'pgquorum joining', answerWithinMs: 30_000 }, (client) =>
-      joined(client, { name, number }, job),
-    );
+    await withConnection(joiner, connection, (client) => joined(client, { name, number }, job));
     return { node: name, number };
   };
+
+/** The signal of the job tells of a cancellation only a moment later. */
+async function refuseCancelled({ address }: JobNode, { id }: JobHandle): Promise<void> {
+  const found = await withConnection(address, connection, (client) => readJob(client, id));
+  if (found?.cancelRequested !== false) throw new PgquorumError('job_cancelled', `job ${id}`);
+}
 
 async function joined(
   client: pg.Client,

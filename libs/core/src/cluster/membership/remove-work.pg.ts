@@ -34,27 +34,24 @@
 import type pg from 'pg';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.process.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { inLockOrder, locks } from '../../postgres/locks.ts';
-import { lockBriefly } from '../../collections/catalog.pg.ts';
 import { emptyNode } from '../shards/empty.pg.ts';
 import { giveShards, takeBackMoves, type SpreadOptions } from '../shards/spread.pg.ts';
 import type { PlacementSettings } from '../topology/shard-placement.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { TopologyStore, newestTopology, decideOn } from '../control/store.pg.ts';
+import { TopologyStore, newestTopology, decideOn, isUndecided } from '../control/store.pg.ts';
 import { tellNews } from '../control/upkeep.pg.ts';
-import { withMembershipLocks } from '../topology/found.pg.ts';
+import { decideOrRegroup } from '../topology/found.pg.ts';
 import { nodeNamed, type TopologyNode } from '../control/topology.ts';
 import { carryOutPlacement } from '../control/carry-out.pg.ts';
 import { storeTopology, readTopology } from '../control/tables.pg.ts';
 import { checkRemovedBy } from '../control/node-commands.ts';
-import type { Command } from '../control/decide.ts';
 import { closeNode, openNode } from './close.pg.ts';
 import { compareAll, hasApplied, nothingAside, type HandOverOptions } from './hand-over.pg.ts';
 import { leaveTables } from './left.pg.ts';
@@ -237,28 +234,13 @@ class Removal {
       await store.decide(command, this.#given.by);
     } catch (cause) {
       if (!lost || !isUndecided(cause)) throw cause;
-      await this.#markWithoutMajority(survivors, command);
+      await decideOrRegroup(addressesOf(survivors), command, {
+        by: this.#given.by,
+        onRegroup: (err) =>
+          this.#options.logger.warn({ node, err }, 'the remaining nodes begin a new Raft group'),
+      });
     }
     failpoint('removal-marked');
-  }
-
-  /** All remaining nodes answer, and yet they could not decide. Unless they were only slow, the majority is lost. */
-  async #markWithoutMajority(survivors: readonly ClusterNode[], command: Command): Promise<void> {
-    await withMembershipLocks(addressesOf(survivors), async (open) => {
-      await using store = new TopologyStore(survivors);
-      try {
-        await store.decide(command, this.#given.by);
-      } catch (cause) {
-        if (!isUndecided(cause)) throw cause;
-        this.#options.logger.warn(
-          { node: this.#given.node, err: cause },
-          'the remaining nodes begin a new Raft group',
-        );
-        for (const { client } of inLockOrder(open))
-          await lockBriefly(client, () => client.query(`select pg_advisory_lock(${locks.collections})`));
-        await store.decideWithoutMajority(command, this.#given.by);
-      }
-    });
   }
 
   /** The node may not be marked yet, neither by this job nor by another one. */
@@ -375,9 +357,6 @@ async function lockOwnEntry(client: pg.Client, name: string): Promise<TopologyNo
   if (node === undefined) throw new PgquorumError('node_removed', `node ${name}`);
   return node;
 }
-
-const isUndecided = (cause: unknown): boolean =>
-  isPgquorumError(cause) && cause.code === 'replicas_unavailable';
 
 const addressesOf = (nodes: readonly ClusterNode[]): NodeAddress[] => nodes.map(({ address }) => address);
 

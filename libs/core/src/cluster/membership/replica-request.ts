@@ -63,6 +63,7 @@ export const addJob = ({ name, url, zone, weight, allow }: AddRequest, added: Ad
   arguments: { name, zone, weight, allow, ...added } satisfies AddArguments,
   secret: { url } satisfies AddSecret,
   unit: 'keys',
+  takesBack: true,
 });
 
 export type RemoveOptions = Omit<RemoveArguments, 'node'>;

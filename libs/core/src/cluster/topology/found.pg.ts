@@ -23,9 +23,10 @@ import type { NodeNumber } from '../../model/versioning/version.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { newNode } from '../control/node-commands.ts';
 import { newestOf, type Topology, noTopology, nodeNamed, presentNodes } from '../control/topology.ts';
-import { wantedVoters } from '../control/voters.ts';
+import { wantedVoters, withVoters } from '../control/voters.ts';
 import { beginTopology, beginLog } from '../control/tables.pg.ts';
-import { TopologyStore } from '../control/store.pg.ts';
+import type { Command } from '../control/decide.ts';
+import { isUndecided, TopologyStore } from '../control/store.pg.ts';
 import { tellNews } from '../control/upkeep.pg.ts';
 import { adoptMembers } from '../control/carry-out.pg.ts';
 import { adoptNumber } from './adopt.pg.ts';
@@ -52,7 +53,12 @@ import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 export interface FoundOptions extends SurveyOptions {
   readonly signal?: AbortSignal;
   /** About the node that `adding` names. */
-  readonly added?: AddedBy;
+  readonly added?: AddedBy & {
+    /** Names the attempt, so that it can be cancelled (`cancel-join`). */
+    readonly attempt?: string;
+    /** Called just before the node is registered. It throws if the node is no longer wanted. */
+    readonly check?: () => Promise<void>;
+  };
   /** Called if the creation of a slot takes long, with what it waits for. */
   readonly onWaiting?: SlotWait['onWaiting'];
 }
@@ -94,6 +100,29 @@ export async function withMembershipLocks<T>(
   return await work(open);
 }
 
+/**
+ * Decides a command that gives up a voter. If the remaining nodes all answer and yet cannot decide, even under the
+ * locks, the majority is lost. They then begin a new Raft group.
+ */
+export async function decideOrRegroup(
+  remaining: readonly NodeAddress[],
+  command: Command,
+  { by, onRegroup }: { readonly by?: string | undefined; readonly onRegroup?: (cause: unknown) => void },
+): Promise<void> {
+  await withMembershipLocks(remaining, async (open) => {
+    await using store = new TopologyStore(remaining);
+    try {
+      await store.decide(command, by);
+    } catch (cause) {
+      if (!isUndecided(cause)) throw cause;
+      onRegroup?.(cause);
+      for (const { client } of inLockOrder(open))
+        await lockBriefly(client, () => client.query(`select pg_advisory_lock(${locks.collections})`));
+      await store.decideWithoutMajority(command, by);
+    }
+  });
+}
+
 /** Returns null if the nodes of the cluster have changed since the survey. */
 export async function setUp(options: FoundOptions, surveyed: Survey): Promise<ClusterNode[] | null> {
   for (const { problem } of surveyed.looks) if (problem !== null) throw problem;
@@ -128,11 +157,13 @@ const describe = ({ address }: Place, all: readonly Place[]) => ({
 async function foundFirst(options: FoundOptions, places: readonly Place[]): Promise<ClusterNode[]> {
   const numbers = assignNumbers(places.map(({ identity }) => identity));
   const founders = places.map((place, at) => newNode(describe(place, places), numbers[at]!));
-  const topology: Topology = {
+  const named: Topology = {
     ...noTopology,
     index: 1,
     nodes: new Map(founders.map((node) => [String(node.member), node])),
   };
+  const voters = wantedVoters(named).toSorted((a, b) => a - b);
+  const topology = withVoters(named, voters);
   return answered(places, async () => {
     // An attempt that was interrupted may have had another list.
     for (const { client, identity } of places)
@@ -140,7 +171,6 @@ async function foundFirst(options: FoundOptions, places: readonly Place[]): Prom
         await client.query('delete from pgquorum.member; update pgquorum.node set members_index = 0');
     const nodes = await settled(places.map((place) => writeIdentity(place, options, topology)));
     await makeEdges(options, places, nodes);
-    const voters = wantedVoters(topology).toSorted((a, b) => a - b);
     for (const [at, { client, name }] of places.entries()) {
       const { member } = founders[at]!;
       await transaction(client, async () => {
@@ -211,9 +241,10 @@ async function register(
         'node_misfit',
         `node ${place.name} was set up with other nodes than those of this cluster`,
       );
-    const { role = 'voter', by } = (place.name === adding ? added : undefined) ?? {};
+    const { role = 'voter', by, attempt, check } = (place.name === adding ? added : undefined) ?? {};
     try {
-      topology = await store.add({ ...describe(place, places), role }, by);
+      await check?.();
+      topology = await store.propose({ ...describe(place, places), kind: 'add-node', role, attempt }, by);
     } catch (refusal) {
       return { topology, refusal };
     }

@@ -187,6 +187,15 @@ export const replicationSettings = {
     'After this many Raft entries a node stores the topology as a whole, and deletes older entries.',
     { unit: 'entries' },
   ),
+  resumeAfterMs: setting(
+    'PGQUORUM_RESUME_AFTER_MS',
+    integer(0, 86_400_000),
+    30_000,
+    'If a server and its replicator have both restarted while other voters are down, the node takes part in ' +
+      'decisions again after this time, although nobody can confirm that it has lost nothing. With 0 it waits for ' +
+      'the voters or for an operator.',
+    { unit: 'ms' },
+  ),
   failureTimeoutMs: setting(
     'PGQUORUM_FAILURE_TIMEOUT_MS',
     integer(200, 600_000),

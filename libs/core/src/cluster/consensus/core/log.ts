@@ -59,6 +59,10 @@ export class RaftLog {
     return this.#applied;
   }
 
+  get lastCommitted(): LogPosition {
+    return { index: this.#committed, term: this.termAt(this.#committed)! };
+  }
+
   get firstIndex(): number {
     return this.#base.index + 1;
   }
@@ -193,6 +197,8 @@ export class RaftLog {
     this.#base = { index: snapshot.index, term: snapshot.term };
     this.#entries = [];
     this.#committed = snapshot.index;
+    // The snapshot of a new generation may end before the entries that were applied in the old one.
+    this.#applied = Math.min(this.#applied, snapshot.index);
     this.#handedOut = snapshot.index;
     this.#received = snapshot;
   }

@@ -14,6 +14,19 @@ export interface LogPosition {
 export const laterOf = (a: LogPosition, b: LogPosition): LogPosition =>
   a.term > b.term || (a.term === b.term && a.index >= b.index) ? a : b;
 
+/**
+ * Terms are grouped into generations. A group begins a new generation when it goes on although committed entries may be
+ * lost (recovery.ts). Within one generation, all nodes agree on what is committed.
+ */
+export const termsPerGeneration = 1_000_000;
+export const generationOf = (term: number): number => Math.floor(term / termsPerGeneration);
+
+/** More entries than a group can have lost. */
+export const indexLeap = 1_000_000;
+
+/** The index of an entry as the state machine sees it. It is above all those of earlier generations, also lost ones. */
+export const placeOf = ({ index, term }: LogPosition): number => index + generationOf(term) * indexLeap;
+
 export type Proposal =
   /** For the state machine. A new leader begins its term with an entry that has no data. */
   | { readonly kind: 'data'; readonly data: Uint8Array }

@@ -22,6 +22,7 @@ import {
   type MembershipChange,
 } from './membership.ts';
 import {
+  generationOf,
   isAnswer,
   isOfFuture,
   isOfLeader,
@@ -334,7 +335,7 @@ export class Raft {
         this.#read(message);
         return 'done';
       case 'read-answer':
-        if (this.#role === 'follower')
+        if (this.#role === 'follower' && !this.#isBefore(message.term))
           this.#state.reads.push({ request: message.request, index: message.index });
         return 'done';
       case 'transfer':
@@ -408,6 +409,9 @@ export class Raft {
     } else if (message.kind === 'append') this.#append(message);
     else {
       const isRestored = this.#restore(message.snapshot);
+      // It cannot confirm entries that the leader may not have. A later snapshot replaces them.
+      const agrees = message.snapshot.index === log.committed && log.has(message.snapshot);
+      if (this.#isBefore(message.term) && !agrees) return;
       this.#state.send(message.from, {
         kind: 'appended',
         index: isRestored ? log.last.index : log.committed,
@@ -415,10 +419,24 @@ export class Raft {
     }
   }
 
-  #append({ from, previous, entries, commit }: Extract<Message, { kind: 'append' }>): void {
+  /**
+   * Whether the last committed entry is of an earlier generation than this term. Then the leader of this term may lack
+   * entries that are committed here.
+   */
+  #isBefore(term: number): boolean {
+    return generationOf(this.#state.log.lastCommitted.term) < generationOf(term);
+  }
+
+  #append({ from, term, previous, entries, commit }: Extract<Message, { kind: 'append' }>): void {
     const { log } = this.#state;
     if (previous.index < log.committed) {
-      this.#state.send(from, { kind: 'appended', index: log.committed });
+      // If no entry is known to match, the leader sends a snapshot.
+      this.#state.send(
+        from,
+        this.#isBefore(term)
+          ? { kind: 'append-refused', index: previous.index, hint: { index: 0, term: 0 } }
+          : { kind: 'appended', index: log.committed },
+      );
       return;
     }
     if (log.appendAfter(previous, entries)) {
@@ -438,7 +456,8 @@ export class Raft {
   /** False if this node does not need the snapshot. */
   #restore(snapshot: Snapshot): boolean {
     const { log } = this.#state;
-    if (snapshot.index <= log.committed || !isMember(snapshot.membership, this.id)) return false;
+    const isKnown = snapshot.index <= log.committed && !this.#isBefore(snapshot.term);
+    if (isKnown || !isMember(snapshot.membership, this.id)) return false;
     if (log.has(snapshot)) {
       log.commit(snapshot.index);
       return false;

@@ -15,9 +15,29 @@
  * the lost promise was not counted.
  *
  * Nodes that wait answer too, or a group that starts as a whole would never begin. So two nodes must not lose writes at
- * the same time. Pure.
+ * the same time.
+ *
+ * If one of three voters is down, the answers never suffice. The node may then **resume** unconfirmed if it and those
+ * who have answered are a majority. The program decides when. The node keeps to the answers that it has, and takes a
+ * term of a new generation (message.ts). An ordinary election follows. So if the node has lost nothing, Raft is as safe
+ * as ever, also if several nodes resume at once. If it has lost something, then:
+ * - it cannot vote twice in a term, because all its earlier terms are over;
+ * - entries that only the missing voters have are lost, although they may be committed. The state machine sees indexes
+ *   above theirs from then on. A node that returns with such entries takes a snapshot in their place (raft.ts).
+ *
+ * Pure.
  */
-import { laterOf, type HardState, type LogPosition, type Message, type NodeId } from './message.ts';
+import {
+  generationOf,
+  isOfFuture,
+  laterOf,
+  placeOf,
+  termsPerGeneration,
+  type HardState,
+  type LogPosition,
+  type Message,
+  type NodeId,
+} from './message.ts';
 import { voteResult, type VoterSets } from './quorum.ts';
 import type { Raft } from './raft.ts';
 import type { Past } from './state.ts';
@@ -29,7 +49,8 @@ type Content =
   | { readonly kind: 'message'; readonly message: Message }
   /** The sender has started again, and wants to know the past of the receiver. */
   | { readonly kind: 'ask-past' }
-  | { readonly kind: 'past'; readonly past: Past };
+  /** `told`: how far the receiver had come, by what it has sent to the sender. */
+  | { readonly kind: 'past'; readonly past: Past; readonly told: LogPosition };
 
 /** What nodes send each other. */
 export type Letter = {
@@ -45,6 +66,16 @@ export interface Recovered {
   readonly floor: LogPosition;
 }
 
+const nothingTold: LogPosition = { index: 0, term: 0 };
+
+/** The term that the sender of a message has stored, and an index that its log reaches in this term. */
+function toldBy(message: Message): LogPosition {
+  if (isOfFuture(message)) return nothingTold;
+  const { term } = message;
+  if (message.kind === 'append') return { term, index: message.previous.index + message.entries.length };
+  return { term, index: message.kind === 'appended' ? message.index : 0 };
+}
+
 const startOf = (starts: Starts, node: NodeId): number => starts[node] ?? 0;
 
 export class Letters {
@@ -54,6 +85,8 @@ export class Letters {
   #starts: Starts;
   /** Only while this node waits for them. */
   #answers: Map<NodeId, Past> | undefined;
+  readonly #told = new Map<NodeId, LogPosition>();
+  #isContradicted = false;
   #outgoing: { readonly to: NodeId; readonly content: Content }[] = [];
 
   constructor(options: {
@@ -77,6 +110,11 @@ export class Letters {
 
   get isWaiting(): boolean {
     return this.#answers !== undefined;
+  }
+
+  /** Whether another node knows of a start, a term or an entry that this node has lost. */
+  get isContradicted(): boolean {
+    return this.#isContradicted;
   }
 
   hasOutgoing(): boolean {
@@ -103,13 +141,15 @@ export class Letters {
     const { from, starts } = letter;
     const isOld = startOf(starts, from) < startOf(this.#starts, from);
     this.#learn(starts, raft);
+    const told = this.#told.get(from) ?? nothingTold;
     if (letter.kind === 'ask-past') {
-      this.#outgoing.push({ to: from, content: { kind: 'past', past: raft.past } });
+      this.#outgoing.push({ to: from, content: { kind: 'past', past: raft.past, told } });
       return;
     }
+    if (letter.kind === 'message') this.#told.set(from, laterOf(told, toldBy(letter.message)));
     if (isOld) return;
     const isForThisStart = startOf(starts, this.#id) === startOf(this.#starts, this.#id);
-    if (isForThisStart && letter.kind === 'past') this.#answers?.set(from, letter.past);
+    if (isForThisStart && letter.kind === 'past') this.#hear(letter, raft);
     else if (isForThisStart && letter.kind === 'message' && !this.isWaiting) raft.step(letter.message);
     // So the sender learns of this start. A node that was blank learns who belongs to the group.
     else this.#outgoing.push({ to: from, content: { kind: 'ask-past' } });
@@ -123,11 +163,42 @@ export class Letters {
 
   /** Undefined as long as answers are missing. */
   recovered(raft: Raft): Recovered | undefined {
-    const answers = this.#answers ?? new Map<NodeId, Past>();
     const voters = this.#voters(raft);
     const others = voters.map((set) => set.filter((node) => node !== this.#id));
-    const answered = new Map([...answers.keys()].map((node) => [node, true]));
-    if (voters.flat().length === 0 || voteResult(others, answered) !== 'won') return undefined;
+    return voters.flat().length > 0 && this.#haveAnswered(others) ? this.#keeping(raft) : undefined;
+  }
+
+  /** With this the node resumes unconfirmed. Undefined unless it and those who have answered are a majority. */
+  resumed(raft: Raft): Recovered | undefined {
+    const voters = this.#voters(raft);
+    const all = [...new Set(voters.flat())].toSorted((a, b) => a - b);
+    if (!all.includes(this.#id) || !this.#haveAnswered(voters)) return undefined;
+    const { hardState, floor } = this.#keeping(raft);
+    // This node may have begun a generation with the voters that are missing now, and have forgotten that too. Its
+    // number depends on who has answered, so it is not the same as this one.
+    const rank = all.filter((node) => node !== this.#id).findIndex((node) => this.#answers!.has(node));
+    const term = (generationOf(hardState.term) + 1 + Math.max(0, rank)) * termsPerGeneration;
+    return { hardState: { ...hardState, term, vote: this.#id }, floor };
+  }
+
+  #hear({ from, past, told }: Extract<Letter, { kind: 'past' }>, raft: Raft): void {
+    if (this.#answers === undefined) return;
+    this.#answers.set(from, past);
+    const { term, last } = raft.past;
+    const stored = { term, index: last.index };
+    this.#isContradicted ||= laterOf(stored, told) !== stored;
+  }
+
+  /** Whether a majority of each set has answered. This node counts as one that has. */
+  #haveAnswered(voters: VoterSets): boolean {
+    const answered = [this.#id, ...(this.#answers?.keys() ?? [])];
+    return voteResult(voters, new Map(answered.map((node) => [node, true]))) === 'won';
+  }
+
+  /** The state with which this node keeps all promises that the answers cover. */
+  #keeping(raft: Raft): Recovered {
+    const answers = this.#answers ?? new Map<NodeId, Past>();
+    const voters = this.#voters(raft);
     // A learner may have entries that no voter has. They are not committed.
     const ofVoters = [...answers].filter(([node]) => voters.flat().includes(node));
     const pasts = [raft.past, ...ofVoters.map(([, past]) => past)];
@@ -142,9 +213,9 @@ export class Letters {
   /** Takes the voters from the nodes with the highest commit index. Earlier voters may be gone for good. */
   #voters(raft: Raft): VoterSets {
     const pasts = [raft.past, ...(this.#answers?.values() ?? [])];
-    const newest = Math.max(...pasts.map(({ committed }) => committed.index));
+    const newest = Math.max(...pasts.map(({ committed }) => placeOf(committed)));
     return pasts
-      .filter(({ committed, changedAt }) => committed.index === newest || changedAt > newest)
+      .filter(({ committed, changedAt }) => placeOf(committed) === newest || changedAt > newest)
       .flatMap(({ voters }) => voters);
   }
 
@@ -154,6 +225,7 @@ export class Letters {
       if (start <= startOf(this.#starts, node)) continue;
       if (node === this.#id) {
         // This node has forgotten that start, too.
+        this.#isContradicted = true;
         this.#answers?.clear();
         this.#startAfter(start);
       } else {

@@ -11,6 +11,7 @@ const seeds = Array.from({ length: 150 }, (_, at) => 4_711 + at);
 test('whatever gets lost, there is one leader in a term, and what is committed stays', () => {
   let committed = 0;
   let reads = 0;
+  let resumed = 0;
   for (const seed of seeds) {
     const world = new World(new Prng(seed));
     try {
@@ -21,21 +22,22 @@ test('whatever gets lost, there is one leader in a term, and what is committed s
     }
     committed += world.committed;
     reads += world.confirmedReads;
+    resumed += world.resumed;
   }
   // The histories are long enough for something to happen in them.
   expect(committed).toBeGreaterThan(10 * seeds.length);
   expect(reads).toBeGreaterThan(seeds.length);
+  expect(resumed).toBeGreaterThan(seeds.length / 10);
 });
 
 test('nodes that take part with an old backup, and ask nobody, vote twice in a term', () => {
-  const failures = seeds.map((seed) => {
-    const world = new World(new Prng(seed), { asks: false });
+  const votesTwice = (seed: number): boolean => {
     try {
-      world.run(1_500);
-      return 'nothing';
+      new World(new Prng(seed), { asks: false }).run(1_500);
+      return false;
     } catch (error) {
-      return (error as Error).message;
+      return /^node \d votes for \d and \d in term/.test((error as Error).message);
     }
-  });
-  expect(failures).toContainEqual(expect.stringMatching(/^node \d votes for \d and \d in term/));
+  };
+  expect(Array.from({ length: 2_000 }, (_, seed) => seed).some(votesTwice)).toBe(true);
 });

@@ -1,7 +1,14 @@
 /** What a node knows whatever its role is, and what it wants to say. Used by raft.ts and leader.ts. */
 import type { RaftLog } from './log.ts';
 import { changeMembership, isVoter, voterSets, noMembers, type Membership } from './membership.ts';
-import type { LogPosition, Message, MessageBody, NodeId, Snapshot } from './message.ts';
+import {
+  placeOf,
+  type LogPosition,
+  type Message,
+  type MessageBody,
+  type NodeId,
+  type Snapshot,
+} from './message.ts';
 import type { VoterSets } from './quorum.ts';
 import type { RaftSettings } from './settings.ts';
 
@@ -25,7 +32,7 @@ export interface Past {
   readonly term: number;
   readonly last: LogPosition;
   readonly committed: LogPosition;
-  /** The index of the last change of membership that the node has not applied, or 0. */
+  /** The place of the last change of membership that the node has not applied, or 0. */
   readonly changedAt: number;
   /**
    * All sets of voters that may be in force, as far as the node knows. The voters before the last committed change are
@@ -82,9 +89,9 @@ export class NodeState {
       const changed = entry.kind === 'membership' && changeMembership(memberships.at(-1)!, entry.change);
       if (!changed || changed.kind !== 'changed') continue;
       memberships = [...memberships.slice(entry.index <= log.committed ? -1 : 0), changed.membership];
-      changedAt = entry.index;
+      changedAt = placeOf(entry);
     }
-    const committed = { index: log.committed, term: log.termAt(log.committed)! };
+    const committed = log.lastCommitted;
     return { term, last: log.promised, committed, changedAt, voters: memberships.flatMap(voterSets) };
   }
 

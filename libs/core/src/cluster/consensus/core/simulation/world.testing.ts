@@ -1,7 +1,7 @@
 /**
  * A Raft group in one process, driven by chance. Messages get lost, arrive twice and out of order; links fail in one
  * direction; nodes crash between any two steps and lose what was not written durably; servers come back with an old
- * backup; members come and go meanwhile.
+ * backup; members come and go meanwhile. Nodes that wait after a start resume unconfirmed, also several at once.
  * laws.testing.ts checks every step.
  */
 import { isVoter, membersOf, noMembers, type MembershipChange, type MembershipStep } from '../membership.ts';
@@ -32,6 +32,7 @@ class Node {
   /** Its server has started since the node took part. */
   mayHaveLost = false;
   hasLost = false;
+  resumes = false;
   /** Up to here this node's committed entries are checked. */
   checked = 0;
 
@@ -49,19 +50,24 @@ export class World {
   readonly #random: Chance;
   readonly #asks: boolean;
   readonly #settings: RaftSettings;
-  readonly #laws = new Laws();
+  readonly #resumes: boolean;
+  readonly #first = new Laws();
+  /** If a node resumes while writes are lost, committed entries may be lost. The laws begin anew with its term. */
+  #afterLoss: { readonly term: number; readonly laws: Laws } | undefined;
   readonly #nodes: readonly Node[];
   #letters: Letter[] = [];
   readonly #cut = new Set<string>();
-  readonly #reads = new Map<string, number>();
+  readonly #reads = new Map<string, ReadonlyMap<Laws, number>>();
   #proposed = 0;
   #isCalm = false;
   confirmedReads = 0;
+  resumed = 0;
 
   /** `asks: false`: a node takes part at once after its server has started, whatever that has lost. */
   constructor(random: Chance, { asks = true } = {}) {
     this.#random = random;
     this.#asks = asks;
+    this.#resumes = random.chance(50);
     const isStrict = random.chance(70);
     this.#settings = {
       ...raftDefaults,
@@ -89,6 +95,16 @@ export class World {
     return this.#laws.committed;
   }
 
+  get #laws(): Laws {
+    return this.#afterLoss !== undefined && this.#afterLoss.laws.committed > 0
+      ? this.#afterLoss.laws
+      : this.#first;
+  }
+
+  #lawsOf(term: number): Laws {
+    return this.#afterLoss !== undefined && term >= this.#afterLoss.term ? this.#afterLoss.laws : this.#first;
+  }
+
   run(steps: number): void {
     for (let step = 0; step < steps; step += 1) this.#step();
   }
@@ -99,7 +115,7 @@ export class World {
     this.#cut.clear();
     this.#isCalm = true;
     for (const node of this.#nodes) if (node.running === undefined) this.#start(node);
-    const target = this.#laws.committed + 1;
+    const proposed = this.#proposed;
     for (let round = 0; round < 400; round += 1) {
       for (const node of this.#nodes) {
         this.#tick(node.running!);
@@ -112,10 +128,13 @@ export class World {
       if (leader === undefined) continue;
       // Whoever sends a snapshot must find out whether it has arrived.
       for (const id of round % 20 === 0 ? leader.followers.keys() : []) leader.reportSnapshot(id, false);
-      if (this.#laws.committed <= target) this.#propose(this.#nodes[leader.id - 1]!);
+      const { committed } = this.#lawsOf(leader.hardState.term);
+      const isNews = (entry: Entry): boolean =>
+        entry.kind === 'data' && entry.index <= committed && Number(String(entry.data).slice(1)) > proposed;
+      const hasDecided = this.#nodes[leader.id - 1]!.disk.written.entries.some(isNews);
+      if (!hasDecided) this.#propose(this.#nodes[leader.id - 1]!);
       const members = membersOf(leader.membership).map((id) => this.#nodes[id - 1]!.running!.raft);
-      if (this.#laws.committed > target && members.every(({ applied }) => applied === this.#laws.committed))
-        return;
+      if (hasDecided && members.every(({ applied }) => applied === committed)) return;
     }
     if (this.#waitsForRemoved() || this.#waitsForLost()) return;
     throw new Error(`the group does not recover: ${this.#nodes.map(shown).join('; ')}`);
@@ -153,6 +172,7 @@ export class World {
       return;
     }
     const { raft } = node.running;
+    node.resumes = this.#resumes && random.chance(50);
     if (dice < 180) this.#tick(node.running);
     else if (dice < 820) this.#deliverAny();
     else if (dice < 890) this.#propose(node);
@@ -208,7 +228,7 @@ export class World {
   /** Two nodes must not lose writes at the same time. What a node has decided alone, nobody else can know. */
   #mayLose({ disk }: Node): boolean {
     for (const node of this.#nodes) node.hasLost &&= node.mayHaveLost || !node.disk.isComplete;
-    return disk.backups > 0 && this.#nodes.every(({ hasLost }) => !hasLost);
+    return this.#afterLoss === undefined && disk.backups > 0 && this.#nodes.every(({ hasLost }) => !hasLost);
   }
 
   #mayCrash(): boolean {
@@ -233,7 +253,7 @@ export class World {
       running.state = ready.snapshot ?? running.state;
       for (const entry of ready.committed) {
         running.state = this.#apply(running, entry);
-        this.#laws.statesAgree(id, entry.index, sumIn(running.state));
+        this.#lawsOf(entry.term).statesAgree(id, entry.index, sumIn(running.state));
       }
       raft.advance();
     }
@@ -245,8 +265,15 @@ export class World {
     const { raft, letters } = running!;
     disk.writeStarts(letters.starts);
     this.#letters.push(...letters.take([]));
-    const recovered = letters.recovered(raft);
+    const confirmed = letters.recovered(raft);
+    const recovered =
+      confirmed ?? (node.resumes && this.#afterLoss === undefined ? letters.resumed(raft) : undefined);
     if (recovered === undefined) return;
+    if (confirmed === undefined) {
+      this.resumed += 1;
+      if (this.#nodes.some(({ hasLost }) => hasLost))
+        this.#afterLoss = { term: recovered.hardState.term, laws: new Laws() };
+    }
     disk.recover(recovered);
     node.mayHaveLost = false;
     this.#start(node);
@@ -263,18 +290,19 @@ export class World {
   #check(node: Node, ready: ReturnType<Raft['ready']>): void {
     const { id, disk, running } = node;
     const { standing, hardState, reads } = ready;
-    this.#laws.oneVotePerTerm(id, disk.written);
-    this.#laws.logsMatch(id, ready, disk.written);
+    this.#first.oneVotePerTerm(id, disk.written);
+    this.#first.logsMatch(id, ready, disk.written);
     const commit = hardState?.commit ?? node.checked;
-    this.#laws.committedStays(id, disk.written, Math.min(node.checked, commit), commit);
+    const laws = this.#lawsOf(running!.raft.past.committed.term);
+    laws.committedStays(id, disk.written, Math.min(node.checked, commit), commit);
     node.checked = commit;
     if (standing?.role === 'leader') {
       const { term } = running!.raft.hardState;
-      this.#laws.oneLeaderPerTerm(id, term);
-      this.#laws.leaderIsComplete(id, term, disk.written);
+      this.#first.oneLeaderPerTerm(id, term);
+      this.#lawsOf(term).leaderIsComplete(id, term, disk.written);
     }
     for (const { request, index } of reads) {
-      const before = this.#reads.get(request)!;
+      const before = this.#reads.get(request)!.get(laws) ?? 0;
       if (index < before)
         throw new Error(`a read sees entries up to ${index}, but ${before} was committed before it`);
       this.confirmedReads += 1;
@@ -283,7 +311,8 @@ export class World {
 
   #read(raft: Raft): void {
     const request = String(this.#reads.size);
-    this.#reads.set(request, this.#laws.committed);
+    const all = [this.#first, this.#lawsOf(Infinity)];
+    this.#reads.set(request, new Map(all.map((laws) => [laws, laws.committed])));
     raft.readIndex(request);
   }
 
