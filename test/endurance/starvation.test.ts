@@ -75,21 +75,22 @@ async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Pr
   const before = await Promise.all(apps.map(usageOf));
 
   const prng = new Prng(seed);
-  const end = AbortSignal.timeout(seconds * 1000);
   const callers = new Callers(gateway, prng);
-  const [hardships] = await Promise.all([
-    starve({ servers: servers.nodes, apps }, prng, end),
-    callers.run(requestsPerSecond, end),
-  ]).finally(() => callers[Symbol.dispose]());
+  const end = new AbortController();
+  // A slow machine may get nothing done during the hardships. There must be writes that could be lost.
+  const starving = eventually('some writes are acknowledged', () => callers.acknowledged.length >= 5)
+    .then(() => starve({ servers: servers.nodes, apps }, prng, AbortSignal.timeout(seconds * 1000)))
+    .finally(() => end.abort());
+  const [hardships] = await Promise.all([starving, callers.run(requestsPerSecond, end.signal)]);
+  callers[Symbol.dispose]();
   process.stderr.write(`starvation: ${JSON.stringify({ hardships, outcomes: callers.outcomes })}\n`);
 
   for (const app of apps) app.checkRunning();
   expect(callers.wrong.slice(0, 20)).toEqual([]);
   expect([...named.keys()].flatMap((name) => complaintsIn(logOf(servers, name)))).toEqual([]);
-  // The run was hard enough, and yet work got done.
+  // The run was hard enough.
   expect(Object.keys(hardships).sort()).toEqual(hardshipNames.toSorted());
   expect(Object.keys(callers.outcomes)).toEqual(expect.arrayContaining(['200', 'left', 'timeout']));
-  expect(callers.acknowledged).not.toEqual([]);
 
   await healthy(http);
   for (const name of ['docs', 'leased', 'tallies']) await convergedServers(servers.nodes, name);
