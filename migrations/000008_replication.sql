@@ -70,6 +70,50 @@ comment on table pgquorum.pulse is
   'Where the WAL and the counters of this node were at heartbeats of the last hour: at each of the last minute, and'
   ' once or twice in each minute before. Turns the position of a peer into a time.';
 
+-- With this fillfactor, each row needs a page of its own.
+create unlogged table pgquorum.disk_test (filler bytea not null) with (fillfactor = 10);
+comment on table pgquorum.disk_test is
+  'Each heartbeat makes this table grow by one page, which fails if the disk is full. It is emptied at 2 MB.';
+
+create function pgquorum.unwritable() returns text
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  is_read_only boolean := current_setting('default_transaction_read_only');
+  for_new_sessions boolean;
+  set_by text;
+begin
+  if pg_is_in_recovery() then return 'read_only'; end if;
+  -- A session keeps the settings that its database and role had when it began. What a new session gets counts.
+  select split_part(c.setting, '=', 2) into for_new_sessions from pg_db_role_setting s, unnest(s.setconfig) c(setting)
+    where starts_with(c.setting, 'default_transaction_read_only=')
+      and s.setdatabase in (0, (select d.oid from pg_database d where d.datname = current_database()))
+      and s.setrole in (0, (select r.oid from pg_roles r where r.rolname = session_user))
+    order by s.setrole desc, s.setdatabase desc limit 1;
+  if is_read_only <> coalesce(for_new_sessions, false) then
+    select s.source into set_by from pg_settings s where s.name = 'default_transaction_read_only';
+    if set_by in ('global', 'database', 'user', 'database user')
+      or for_new_sessions is not null and set_by not in ('client', 'session')
+    then
+      is_read_only := not is_read_only;
+    end if;
+  end if;
+  if is_read_only then return 'read_only'; end if;
+  -- These sessions run only short statements. One whose commit hangs stays, also when its client has given up.
+  return (
+    select min(case when a.hangs then 'commits_hang' else 'disk_full' end) from (
+      select a.application_name, a.state = 'active' and a.query_start < clock_timestamp() - interval '1.5 seconds'
+        and (a.wait_event = 'SyncRep' or a.wait_event_type in ('IO', 'LWLock')
+          and a.application_name in ('pgquorum heartbeat', 'pgquorum gateway commits')) as hangs
+      from pg_stat_activity a
+      where a.datname = current_database() and a.usename = session_user and a.application_name in (
+        'pgquorum heartbeat', 'pgquorum heartbeat, disk full', 'pgquorum gateway commits', 'pgquorum control',
+        'pgquorum locks')
+    ) a where a.hangs or a.application_name = 'pgquorum heartbeat, disk full');
+end
+$$;
+comment on function pgquorum.unwritable() is
+  'Why this node cannot write: read_only, disk_full or commits_hang. Null if it can. Call it as the role of pgquorum.';
+
 -- A text of Node.js has at most half as many bytes as a text of Postgres, and base64 makes four characters of three
 -- bytes.
 create function pgquorum.sendable(value bytea) returns bytea

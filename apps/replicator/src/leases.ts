@@ -55,7 +55,7 @@ export const writeShards =
         },
         canServe: (name, collection) => {
           const peer = r.view.nodes.byName(name);
-          return peer?.isUp === true && !r.view.nodes.lacks(peer, collection);
+          return peer?.takesWrites === true && !r.view.nodes.lacks(peer, collection);
         },
         ttlMs: ttlMsOf(settings),
         logger: r.logger.child({ node: node.name }),

@@ -3,7 +3,7 @@
  * loop; 0 means that the loop waits for changes instead. After an error a loop is restarted (loop.ts).
  */
 import type { Settings } from '#core/platform/config/settings.ts';
-import type { Turns } from '#core/platform/turns.process.ts';
+import { until, type Turns } from '#core/platform/turns.process.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/topology/clock-drift.pg.ts';
@@ -273,6 +273,19 @@ export function wantedLoops(r: Replication): Map<string, LoopOptions> {
   ]);
 }
 
+/**
+ * A commit that hangs keeps its session on the server, also after its loop has given up. If loops started again and
+ * again, they would use up the connections of the node.
+ */
+async function untilCommitting(
+  r: Replication,
+  node: Numbered | undefined,
+  signal: AbortSignal,
+): Promise<void> {
+  const commits = (): boolean => r.view.nodes.byName(node?.name ?? '')?.unwritable !== 'commits_hang';
+  if (!commits()) await until(commits, { everyMs: 250, signal });
+}
+
 const loopsOf = <On extends readonly Numbered[]>(
   r: Replication,
   kinds: readonly Kind<On>[],
@@ -288,7 +301,10 @@ const loopsOf = <On extends readonly Numbered[]>(
         name: [name, ...on.map((node) => node.name)].join(' '),
         everyMs: typeof everyMs === 'number' ? everyMs : everyMs(r.settings),
         does,
-        run: (turns) => running(turns, ...on),
+        run: async (turns) => {
+          await untilCommitting(r, on.at(-1), turns.signal);
+          if (!turns.signal.aborted) await running(turns, ...on);
+        },
       },
     ]);
   });

@@ -20,3 +20,6 @@ export interface ClusterNode extends FoundNode {
   /** The node is still copying its data (cluster/membership/), and serves no requests yet. */
   readonly joining?: boolean;
 }
+
+/** Why a node that answers cannot write (unwritable.pg.ts). */
+export type Unwritable = 'read_only' | 'disk_full' | 'commits_hang';

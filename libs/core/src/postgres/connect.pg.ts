@@ -13,7 +13,7 @@ import { sendTogether } from './together.pg.ts';
 import { SerialClient } from './serial-client.pg.ts';
 import { destroySocket } from './session.pg.ts';
 import { isConnectionError, sqlStateOf } from './sqlstate.ts';
-import { answerTimeoutMs, connectTimeoutMs, measureRoundTrip, type ConnectPatience } from './timeouts.ts';
+import { answerTimeoutMs, connectTimeoutMs, noteRoundTrip, type ConnectPatience } from './timeouts.ts';
 
 export interface ConnectOptions {
   readonly application: string;
@@ -68,6 +68,20 @@ const sessionOptions =
  */
 const byKeyOptions = '-c enable_seqscan=off -c jit=off';
 
+/**
+ * The client speaks first, so the first answer on a new socket has made one round trip, also through a proxy. So has
+ * the refusal of a machine whose server is stopped.
+ */
+function measureRoundTrip(node: Pick<NodeAddress, 'url'>, socket: Socket): Socket {
+  let sentMs = performance.now();
+  const note = (): void => noteRoundTrip(node, performance.now() - sentMs);
+  socket.on('error', ({ code }: NodeJS.ErrnoException) => code === 'ECONNREFUSED' && note());
+  return socket.once('connect', () => {
+    sentMs = performance.now();
+    socket.once('data', note);
+  });
+}
+
 const timeoutsOf = (node: Pick<NodeAddress, 'url'>, { patience, answerWithinMs }: ConnectOptions) => ({
   get connectionTimeoutMillis() {
     return connectTimeoutMs(node, patience);
@@ -76,6 +90,18 @@ const timeoutsOf = (node: Pick<NodeAddress, 'url'>, { patience, answerWithinMs }
     return answerWithinMs === undefined ? 0 : answerTimeoutMs(node, answerWithinMs);
   },
 });
+
+/**
+ * A server does not notice that its client has given up while a statement waits for a lock. Without this limit, each
+ * new attempt would leave one more session behind. It is longer than the client's, so no caller gets its error.
+ */
+const abandonedOptions = (
+  node: Pick<NodeAddress, 'url'>,
+  { answerWithinMs, replication }: ConnectOptions,
+): string[] =>
+  answerWithinMs === undefined || replication
+    ? []
+    : [`-c lock_timeout=${Math.ceil(answerTimeoutMs(node, answerWithinMs + 1000))}`];
 
 export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOptions): pg.ClientConfig {
   const delayed = delayedSocketsOf(options.application);
@@ -88,7 +114,13 @@ export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOpt
     stream: () => measureRoundTrip(node, delayed?.() ?? new Socket()),
     ...(options.plain
       ? {}
-      : { options: options.byKey ? `${sessionOptions} ${byKeyOptions}` : sessionOptions }),
+      : {
+          options: [
+            sessionOptions,
+            ...(options.byKey ? [byKeyOptions] : []),
+            ...abandonedOptions(node, options),
+          ].join(' '),
+        }),
     ...(options.replication ? { replication: 'database' } : {}),
     ...(options.pipeline ? { pipeline: true } : {}),
   };

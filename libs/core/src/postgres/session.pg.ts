@@ -9,6 +9,7 @@ import type pg from 'pg';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { timeOver, type Deadline } from './deadline.ts';
 import { isConnectionError, isStalePlan } from './sqlstate.ts';
+import { isReadOnly } from './unwritable.pg.ts';
 
 const retryMs = 200;
 
@@ -125,7 +126,8 @@ export async function withSession<T>(
     return await work(taken);
   } catch (cause) {
     isBroken = isConnectionError(cause);
-    if (isStalePlan(cause)) alteredMs.set(pool, performance.now());
+    // A session stays read-only if its database or role was when it began.
+    if (isStalePlan(cause) || isReadOnly(cause)) alteredMs.set(pool, performance.now());
     throw cutOff ?? cause;
   } finally {
     clearTimeout(timer);

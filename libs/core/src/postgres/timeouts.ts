@@ -2,9 +2,8 @@
  * The one place for the timeouts of connections. Each is the time that the server may take for its work, plus the round
  * trips that the work needs. So a far region does not exceed them, and a near node that hangs is still noticed soon.
  *
- * The round trip to a server is measured whenever a connection to it is opened, also if that connection then times out.
+ * connect.pg.ts measures the round trip whenever it opens a connection, also if that connection then times out.
  */
-import type { Socket } from 'node:net';
 
 interface Located {
   readonly url: string;
@@ -33,19 +32,8 @@ export function roundTripMs(server?: Located): number {
   return samples === undefined ? assumedRoundTripMs : Math.ceil(Math.min(roundTripMsMax, ...samples));
 }
 
-/**
- * The client speaks first, so the first answer on a new socket has made one round trip, also through a proxy. So has
- * the refusal of a machine whose server is stopped.
- */
-export function measureRoundTrip({ url }: Located, socket: Socket): Socket {
-  let sentMs = performance.now();
-  const note = (): void =>
-    void measured.set(url, [...(measured.get(url) ?? []).slice(-1), performance.now() - sentMs]);
-  socket.on('error', ({ code }: NodeJS.ErrnoException) => code === 'ECONNREFUSED' && note());
-  return socket.once('connect', () => {
-    sentMs = performance.now();
-    socket.once('data', note);
-  });
+export function noteRoundTrip({ url }: Located, tookMs: number): void {
+  measured.set(url, [...(measured.get(url) ?? []).slice(-1), tookMs]);
 }
 
 /** Without a server, for one whose round trip is not measured. */

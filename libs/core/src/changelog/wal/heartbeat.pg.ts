@@ -1,7 +1,17 @@
-/** Writes the heartbeat row of this node, so that its peers can show the true lag while nobody writes. */
+/**
+ * Writes the heartbeat row of this node, so that its peers can show the true lag while nobody writes. The heartbeat is
+ * also the test whether the node can write: pgquorum.unwritable knows its session by the name of the application.
+ */
+import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every, type Turns } from '../../platform/turns.process.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
+import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isDiskFull } from '../../postgres/unwritable.pg.ts';
+
+const application = 'pgquorum heartbeat';
+/** Pages of pgquorum.disk_test. A disk that was full needs more than a few free pages before it counts as usable. */
+const testPages = { usual: 1, afterFull: 512, kept: 256 };
 
 /**
  * Updates the heartbeat and records the current WAL position and dot counter. Of the records of the last hour, keeps
@@ -17,8 +27,15 @@ const beatSql = `with beat as (
     delete from pgquorum.pulse where at not between statement_timestamp() - interval '1 hour'
     and statement_timestamp() + interval '1 hour' or at < statement_timestamp() - interval '1 minute'
     and extract(second from at) >= 2 and position > (select min(first.position) from pgquorum.pulse first)
+  ), tested as (
+    insert into pgquorum.disk_test (filler) select repeat('x', 1000)::bytea from generate_series(1, $1::integer)
   )
-  select d.last_value as dot from pgquorum.dot d`;
+  select d.last_value as dot, (pg_relation_size('pgquorum.disk_test') / 8192)::integer as pages from pgquorum.dot d`;
+
+interface Beat {
+  readonly dot: string;
+  readonly pages: number;
+}
 
 /**
  * Runs until the signal aborts or the connection to the node is lost. Each heartbeat is sent to all peers, and each
@@ -27,13 +44,55 @@ const beatSql = `with beat as (
 export async function runHeartbeat(node: NodeAddress, idleMs: number, turns: Turns): Promise<void> {
   const answerWithinMs = Math.max(5000, 3 * turns.everyMs);
   let before: string | null = null;
-  await withConnection(node, { application: 'pgquorum heartbeat', answerWithinMs }, (client) =>
-    every(turns, async () => {
-      const { rows } = await client.query<{ dot: string }>({ name: 'beat', text: beatSql });
-      const { dot } = rows[0]!;
+  await withConnection(node, { application, answerWithinMs }, (client) => {
+    const heart = new Heart(client);
+    return every(turns, async () => {
+      const dot = await heart.beat();
       const isIdle = dot === before;
       before = dot;
       return isIdle ? idleMs : turns.everyMs;
-    }),
-  );
+    });
+  });
+}
+
+class Heart {
+  readonly #client: pg.Client;
+  #isDiskFull = false;
+
+  constructor(client: pg.Client) {
+    this.#client = client;
+  }
+
+  /** Returns the dot counter, or null if the disk has no space even for the heartbeat. */
+  async beat(): Promise<string | null> {
+    const tested = await this.#write(this.#isDiskFull ? testPages.afterFull : testPages.usual);
+    if ((tested === null) !== this.#isDiskFull) {
+      this.#isDiskFull = tested === null;
+      // This needs no space, and every process can read it.
+      const name = this.#isDiskFull ? `${application}, disk full` : application;
+      await this.#client.query(`select set_config('application_name', $1, false)`, [name]);
+    }
+    if (tested === null) return (await this.#write(0))?.dot ?? null;
+    if (tested.pages >= testPages.kept) await this.#emptyTest();
+    return tested.dot;
+  }
+
+  /** Returns null if the disk is full. */
+  async #write(pages: number): Promise<Beat | null> {
+    try {
+      return (await this.#client.query<Beat>({ name: 'beat', text: beatSql, values: [pages] })).rows[0]!;
+    } catch (cause) {
+      if (!isDiskFull(cause)) throw cause;
+      return null;
+    }
+  }
+
+  /** If a dump has locked the table, a later heartbeat empties it. */
+  async #emptyTest(): Promise<void> {
+    try {
+      await this.#client.query('lock table pgquorum.disk_test nowait; truncate pgquorum.disk_test');
+    } catch (cause) {
+      if (sqlStateOf(cause) !== lockNotAvailable && !isDiskFull(cause)) throw cause;
+    }
+  }
 }

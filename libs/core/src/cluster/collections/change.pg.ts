@@ -1,7 +1,8 @@
 /**
  * Creates, changes and drops collections. A change is first made in one open transaction on each node that can be
  * reached. If a node refuses it, nothing has happened. Otherwise it is proposed, and the transactions commit when it is
- * decided. A node that is down, whose table is locked, or whose commit is lost catches up by itself (catch-up.pg.ts).
+ * decided. A node that is down, cannot write, has its table locked, or loses its commit catches up by itself
+ * (catch-up.pg.ts).
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -30,6 +31,8 @@ import {
 } from '../control/collection-commands.ts';
 import { storeTopology } from '../control/tables.pg.ts';
 import { takesCollections, readCarriedOut, carryOutCollection, noteCarriedOut } from './carry-out.pg.ts';
+import { cannotWrite, isWriteRefused, readUnwritable } from '../../postgres/unwritable.pg.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 
 export interface CollectionRequest {
   readonly nodes: readonly NodeAddress[];
@@ -140,6 +143,8 @@ type Open = Session<NodeAddress>;
 /** How long to wait for other changes of collections, and then for the transactions of users. */
 const turnWithinMs = 10_000;
 const tableWithinMs = 3000;
+/** The other nodes keep their tables locked while one commit hangs. */
+const commitWithinMs = 5000;
 
 export class OpenChange {
   /** The nodes that still take part. */
@@ -164,7 +169,10 @@ export class OpenChange {
     // One node after the other, so that two changes wait for each other instead of causing a deadlock.
     for (const one of open)
       await change.onEach(
-        async ({ client }) => {
+        async ({ client, name }) => {
+          // A full disk may have the space for this change, and to drop a collection frees space.
+          const why = await readUnwritable(client);
+          if (why !== null && why !== 'disk_full') throw cannotWrite(name, why);
           await client.query(`begin; set local lock_timeout = ${turnWithinMs}`);
           await lockCollections(client);
           await client.query(`set local lock_timeout = ${tableWithinMs}`);
@@ -212,8 +220,8 @@ export class OpenChange {
   }
 
   /**
-   * Runs `work` on all nodes at once. A node that is lost or busy takes no further part, unless it is the last one.
-   * Any other error fails the change.
+   * Runs `work` on all nodes at once. A node that is lost, busy or unable to write takes no further part, unless it is
+   * the last one. Any other error fails the change.
    */
   async onEach(
     work: (one: Open) => Promise<unknown>,
@@ -276,14 +284,15 @@ export class OpenChange {
   /** A node that is lost now does not keep the others from committing what is decided. */
   async commit(): Promise<void> {
     const failures: unknown[] = [];
-    for (const { client } of this.open)
+    for (const { client, node } of this.open)
       try {
-        await client.query('commit');
+        const commit = { text: 'commit', query_timeout: answerTimeoutMs(node, commitWithinMs) };
+        await client.query(commit);
         failpoint('collections-committed');
         // With this the node knows of the decision, even if its Raft member does not run.
         await storeTopology(client, this.#topology);
       } catch (cause) {
-        if (!isConnectionError(cause)) throw cause;
+        if (!isConnectionError(cause) && !isWriteRefused(cause)) throw cause;
         failures.push(cause);
       }
     const isEnough = this.#options.needsAll === undefined && failures.length < this.open.length;
@@ -292,4 +301,4 @@ export class OpenChange {
 }
 
 const isLostOrBusy = (cause: unknown): boolean =>
-  isConnectionError(cause) || sqlStateOf(cause) === lockNotAvailable;
+  isConnectionError(cause) || isWriteRefused(cause) || sqlStateOf(cause) === lockNotAvailable;

@@ -1,4 +1,5 @@
 /** What a database says about its part in the control plane. tables.pg.ts reads it. Pure. */
+import type { Unwritable } from '../../postgres/cluster-node.ts';
 
 export interface MemberStatus {
   readonly cluster: string;
@@ -8,6 +9,8 @@ export interface MemberStatus {
   readonly index: number;
   /** Whether a process runs its Raft member. If not, `leader` is out of date. */
   readonly isRunning: boolean;
+  /** Why the database cannot write. */
+  readonly unwritable?: Unwritable | null;
   readonly term: number;
   /** The last entry of the log that its member had applied when it reported. */
   readonly applied: number;

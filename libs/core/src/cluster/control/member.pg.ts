@@ -39,6 +39,13 @@ import { type Command, decide } from './decide.ts';
 import { proposalChannel, readMemberStatus, readTopology, storeTopology } from './tables.pg.ts';
 import { nextVoteNote, nextVoterStep } from './voters.ts';
 import { Watcher, type WatchOptions } from './watcher.process.ts';
+import {
+  cannotWrite,
+  requireWritable,
+  unwritableSql,
+  type Unwritable,
+} from '../../postgres/unwritable.pg.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
 
 /** A proposal also comes with a hint. So this only bounds how late a silent database is noticed. */
 const lookEveryMs = 2000;
@@ -60,11 +67,14 @@ export interface MemberOptions {
   readonly memory?: RaftMemory;
   /** Without it, the member judges no other node. A stand-in does not run long enough for that. */
   readonly watch?: WatchOptions;
+  /** The member stops when its node cannot write, except for this reason. */
+  readonly endures?: Unwritable;
   readonly logger?: Logger;
 }
 
 const takeProposalsSql = `with taken as (delete from pgquorum.proposal returning body, expires_at)
-  select t.index, r.epoch, array(select p.body from taken p where p.expires_at > clock_timestamp()) as proposals
+  select ${unwritableSql} as unwritable, t.index, r.epoch,
+    array(select p.body from taken p where p.expires_at > clock_timestamp()) as proposals
   from pgquorum.topology t, pgquorum.raft r`;
 
 /**
@@ -241,6 +251,7 @@ export class ControlMember {
 
   async #look(): Promise<void> {
     const { rows } = await this.#client.query<{
+      unwritable: Unwritable | null;
       index: string;
       epoch: string;
       proposals: Proposal[];
@@ -249,6 +260,10 @@ export class ControlMember {
       text: takeProposalsSql,
     });
     const { index, epoch, proposals } = rows[0]!;
+    const { unwritable } = rows[0]!;
+    // An idle member writes nothing, so it would go on leading, or count as up.
+    if (unwritable !== null && unwritable !== this.#options.endures)
+      throw cannotWrite(this.#options.node.name, unwritable);
     // A member without a leader writes nothing, so its storage would not tell it.
     if (epoch !== this.#storage.epoch)
       throw new PgquorumError('lock_lost', `another process has taken over Raft member ${this.raft.id}`);
@@ -415,7 +430,9 @@ export const controlSettings = (settings: Pick<Settings, keyof ControlSettings>)
 /** Members that start together should not all want to lead at the same moment. */
 const firstCampaignWithinMs = 200;
 
-/** The loop `control` of a replicator. Runs until the signal aborts or the node is lost. */
+const checking = { application: 'pgquorum control', patience: 'brief', answerWithinMs: 5000 } as const;
+
+/** The loop `control` of a replicator. Runs until the signal aborts, or the node is lost or cannot write. */
 export async function runControlMember(
   options: Omit<MemberOptions, 'connections'> & {
     readonly listed: readonly NodeAddress[];
@@ -425,6 +442,7 @@ export async function runControlMember(
   turns: Turns,
 ): Promise<void> {
   const { signal } = turns;
+  await withConnection(options.node, checking, (client) => requireWritable(client, options.node.name));
   const onStandby = (): void => {
     // Another process makes promises now. A backup from before them may still have the last mark of this one.
     if (options.memory !== undefined) options.memory.marks = [];

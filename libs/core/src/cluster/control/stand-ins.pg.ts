@@ -10,6 +10,7 @@ import { settled } from '../../postgres/settled.ts';
 import { raftNodeDefaults } from '../consensus/raft-node-settings.ts';
 import { type ControlSettings, ControlMember } from './member.pg.ts';
 import { type ControlConnections } from './connections.pg.ts';
+import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 
 /** Timers hardly matter here: a stand-in asks for votes at once, and messages come with a hint. */
 const settings: ControlSettings = {
@@ -41,12 +42,13 @@ export class StandIns {
     const connections = this.#connections;
     try {
       if (!(await NodeLock.tryOn(await connections.on(node), 'control'))) return;
-      const member = await ControlMember.start({ node, connections, settings });
+      // If most disks are full, it must still be possible to drop a collection. A decision needs little space.
+      const member = await ControlMember.start({ node, connections, settings, endures: 'disk_full' });
       this.#members.set(node.name, member);
       member.ended.catch(() => this.#forget(node.name));
     } catch (cause) {
       await this.#forget(node.name);
-      if (!isUnreachable(cause)) throw cause;
+      if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
     }
   }
 

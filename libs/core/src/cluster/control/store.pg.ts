@@ -33,6 +33,7 @@ import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
 import { cancelledJoinId } from './node-commands.ts';
 import { wantedVoters, withVoters } from './voters.ts';
 import { latestStatus, type MemberStatus } from './member-status.ts';
+import { cannotWrite, isWriteRefused } from '../../postgres/unwritable.pg.ts';
 
 export interface ReachedMember extends MemberStatus {
   readonly address: NodeAddress;
@@ -62,6 +63,8 @@ export class TopologyStore implements AsyncDisposable {
   /** Without the nodes that have failed, so that nothing waits for them twice. */
   readonly #nodes: Map<string, NodeAddress>;
   readonly #failures = new Map<string, unknown>();
+  /** The nodes that answer, but cannot write. */
+  #refusals: (readonly [name: string, cause: unknown])[] = [];
   #known = noTopology;
 
   /** Any node of the cluster is enough. The topology has the addresses of the others. */
@@ -133,14 +136,15 @@ export class TopologyStore implements AsyncDisposable {
 
   /** Brings the newest topology to all reachable nodes. A node that is busy or lost carries it out later. */
   async spread(): Promise<void> {
-    const reached = await this.#reachAll();
+    const reached = await this.#reachWritable();
     const topology = this.#known;
     await settled(
       reached.map(async ({ address, member }) => {
         try {
           await withConnection(address, carryingOut, (client) => carryOutPlacement(client, topology, member));
         } catch (cause) {
-          if (!isUnreachable(cause) && sqlStateOf(cause) !== lockNotAvailable) throw cause;
+          if (!isUnreachable(cause) && !isWriteRefused(cause) && sqlStateOf(cause) !== lockNotAvailable)
+            throw cause;
         }
       }),
     );
@@ -185,9 +189,9 @@ export class TopologyStore implements AsyncDisposable {
   async decideWithoutMajority(command: Command, by = itself): Promise<void> {
     await this.#standIns.stop();
     // The old members must decide nothing more that the new group would not know.
-    for (const { client, member } of await this.#reachAll())
+    for (const { client, member } of await this.#reachWritable())
       await new PostgresRaftStorage({ client }, member).open();
-    const reached = await this.#reachAll();
+    const reached = await this.#reachWritable();
     const missing = this.#given.filter((name) => !reached.some((one) => one.name === name));
     if (missing.length > 0)
       throw new PgquorumError(
@@ -263,7 +267,7 @@ export class TopologyStore implements AsyncDisposable {
 
   /** Throws at once if too few voters can be reached. */
   async #voting() {
-    const reached = await this.#reachAll();
+    const reached = await this.#reachWritable();
     const { voters } = latestStatus(reached.filter((one) => one.voters.length > 0)) ?? {
       voters: [] as number[],
     };
@@ -287,6 +291,17 @@ export class TopologyStore implements AsyncDisposable {
     if (isMajority(voting.filter(({ isRunning, leader }) => isRunning && leader !== null))) return running;
     await this.#standIns.standIn(voting.filter(({ isRunning }) => !isRunning).map(({ address }) => address));
     return voting.toSorted((a, b) => a.member - b.member);
+  }
+
+  /** Like `#reachAll`, without the nodes that can store nothing. A full disk may have the space for a decision. */
+  async #reachWritable(): Promise<ReachedMember[]> {
+    const reached = await this.#reachAll();
+    this.#refusals = reached.flatMap(({ name, unwritable }) =>
+      unwritable == null || unwritable === 'disk_full'
+        ? []
+        : [[name, cannotWrite(name, unwritable)] as const],
+    );
+    return reached.filter((one) => !this.#refusals.some(([name]) => name === one.name));
   }
 
   /** Like `#reach`, and also asks the nodes that only the topology knows. */
@@ -346,7 +361,7 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   #whyNot(): string {
-    const reasons = [...this.#failures].map(([name, cause]) =>
+    const reasons = [...this.#failures, ...this.#refusals].map(([name, cause]) =>
       isPgquorumError(cause) ? cause.detail : `node ${name}: ${connectionProblem(cause)}`,
     );
     return reasons.length === 0 ? '' : ` (${reasons.join('; ')})`;

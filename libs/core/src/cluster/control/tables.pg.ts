@@ -22,6 +22,7 @@ import {
   snapshotOf,
 } from './topology.ts';
 import type { MemberStatus } from './member-status.ts';
+import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -96,7 +97,7 @@ export async function sendProposal(client: Client, id: string, proposal: object)
 /** SQL: a MemberStatus, or null if the database has no topology yet. */
 export const memberStatusSql = `(select json_build_object('cluster', t.cluster, 'name', t.name, 'member', t.member,
     'index', t.index, 'term', t.term, 'applied', t.applied, 'leader', t.leader, 'since', t.leader_since,
-    'voters', t.voters, 'learners', t.learners,
+    'voters', t.voters, 'learners', t.learners, 'unwritable', ${unwritableSql},
     'isRunning', exists (select from pg_locks l where ${holdsLockSql(nodeLockKeySql(`'control'`))}))
   from pgquorum.topology t)`;
 

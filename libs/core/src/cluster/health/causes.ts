@@ -24,6 +24,17 @@ export const readOnly = (node: string, isStandby = false): Explanation => ({
     : 'check the free disk space, then turn default_transaction_read_only off for the server, database and role',
 });
 
+export const commitsHang = (node: string, awaitsStandby = false): Explanation => ({
+  cause: 'commits_hang',
+  why: awaitsStandby
+    ? `the commits of node ${node} wait for a synchronous standby that does not confirm them`
+    : `the disk of node ${node} does not finish its writes`,
+  next: awaitsStandby
+    ? 'bring the standby back (pg_stat_replication shows it), or let the server go on without it: as a superuser, ' +
+      `run there alter system set synchronous_standby_names = '' and then select pg_reload_conf()`
+    : 'check the disk of the server and its limits for I/O, and pgquorum continues by itself',
+});
+
 export const noReplicator = (node: string): Explanation => ({
   cause: 'no_replicator',
   why: `no replicator serves node ${node}, or its replicator is frozen or cannot reach it`,

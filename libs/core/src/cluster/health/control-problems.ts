@@ -14,6 +14,8 @@ const writesGoOn = 'writes and reads go on, but';
 const absences: readonly Finding['code'][] = [
   'node_unreachable',
   'node_read_only',
+  'node_disk_full',
+  'node_commits_hang',
   'node_silent',
   'node_unfit',
 ];

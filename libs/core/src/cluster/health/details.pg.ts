@@ -9,12 +9,13 @@ import { memberStatusSql } from '../control/tables.pg.ts';
 import { generationSetting } from '../control/topology.ts';
 import { readServer } from '../topology/check-server.pg.ts';
 import type { ControlFacts, NodeDetails } from './evidence.ts';
+import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 type Client = Pick<pg.Pool, 'query'>;
 
 const controlSql = `(select ${memberStatusSql}::jsonb || jsonb_build_object(
     'nowMs', ${msSql('clock_timestamp()')}, 'carriedOut', own.carried_out,
-    'writable', not pg_is_in_recovery() and current_setting('default_transaction_read_only') = 'off',
+    'writable', ${unwritableSql} is null,
     'restartedMs', (select ${msSql('pg_postmaster_start_time()')} from pgquorum.raft r
       where r.server_started <> pg_postmaster_start_time()),
     'waitsFor', (select r.waits_for from pgquorum.raft r),
@@ -39,6 +40,7 @@ const leasedSql = `select c.name as collection, (c.definition ->> 'shards')::int
   where c.definition ->> 'writes' = 'leased'`;
 
 const detailsSql = `select pg_is_in_recovery() as "isStandby", ${controlSql} as control,
+  exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
   ${rowsSql(`select s.origin, ${sinceSql('coalesce(r.started_at, s.problem_since)')} from pgquorum.source s
     left join pgquorum.resync r on r.origin = s.origin and r.log = s.log and s.state = 'resync'
     where coalesce(r.started_at, s.problem_since) is not null`)} as sources,

@@ -117,7 +117,10 @@ function pauses({ edge, from, to }: Ends): OfEdge[] {
       object: code,
       what: describeEdge({ ...edge, problem: describePause(pause) }),
       sinceMs: details?.sinceMs,
-      ...(explainState(details?.sqlstate, to.name) ?? explain(reason, to.name) ?? usual),
+      ...((to.facts!.writable ? undefined : whyUnwritable(to)) ??
+        explainState(details?.sqlstate, to.name) ??
+        explain(reason, to.name) ??
+        usual),
     };
   });
 }

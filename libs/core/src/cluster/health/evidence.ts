@@ -39,6 +39,8 @@ export interface LeasedFacts {
 /** What a node reports only when health is asked for. */
 export interface NodeDetails {
   readonly isStandby: boolean;
+  /** A commit waits for a synchronous standby. */
+  readonly awaitsStandby?: boolean;
   readonly control: ControlFacts | null;
   /** Sources that have a problem or are being resynced. */
   readonly sources: readonly { readonly origin: number; readonly sinceMs: number }[];

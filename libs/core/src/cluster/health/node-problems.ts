@@ -5,7 +5,7 @@ import { indexAdvice } from '../../collections/broken-index.ts';
 import { childAdvice, unversionedAdvice } from '../../collections/unversioned-writes.ts';
 import { lockNotAvailable } from '../../postgres/sqlstate.ts';
 import { isSilent, noWritableNode, type NodeFacts } from '../topology/status.ts';
-import { diskFull, explain, explainState, noReplicator, otherwise, readOnly } from './causes.ts';
+import { commitsHang, diskFull, explain, explainState, noReplicator, otherwise, readOnly } from './causes.ts';
 import { newestControl, type Evidence, type ExaminedNode, type HealthLimits } from './evidence.ts';
 import type { Explanation, Finding } from './problem.ts';
 
@@ -41,7 +41,7 @@ export function nodeFindings({ nodes, limits, waiting = [] }: Evidence): Finding
 function noWrites(nodes: readonly ExaminedNode[], findings: readonly Finding[]): Finding[] {
   if (nodes.some(({ facts }) => facts?.writable === true)) return [];
   const reasons = findings.filter(({ code }) =>
-    ['node_unreachable', 'node_unfit', 'node_read_only'].includes(code),
+    ['node_unreachable', 'node_unfit', ...Object.values(unwritableCodes)].includes(code),
   );
   const times = reasons.flatMap(({ sinceMs }) => sinceMs ?? []);
   return [
@@ -88,9 +88,18 @@ function lostSinceMs({ name, number, lostAtMs }: ExaminedNode, all: readonly Exa
   return times.length === 0 ? undefined : Math.min(...times);
 }
 
-function unwritable({ name, facts, details, diskFullSinceMs: sinceMs }: Reached): OfNode[] {
-  const what = `node ${name} accepts no writes`;
-  if (!facts.writable) return [{ code: 'node_read_only', what, ...readOnly(name, details?.isStandby) }];
+const unwritableCodes = {
+  read_only: 'node_read_only',
+  disk_full: 'node_disk_full',
+  commits_hang: 'node_commits_hang',
+} as const;
+
+function unwritable(node: Reached): OfNode[] {
+  const { name, facts, diskFullSinceMs: sinceMs } = node;
+  if (!facts.writable) {
+    const code = unwritableCodes[facts.unwritable ?? 'read_only'];
+    return [{ code, what: `node ${name} accepts no writes`, ...whyUnwritable(node)! }];
+  }
   return sinceMs === undefined
     ? []
     : [{ code: 'node_disk_full', what: `writes to node ${name} fail`, sinceMs, ...diskFull(name) }];
@@ -105,6 +114,8 @@ function unfit({ name, unfit: problem }: ExaminedNode): OfNode[] {
 
 /** What keeps a node from writing anything, if that is known. */
 export function whyUnwritable({ name, facts, details, diskFullSinceMs }: ExaminedNode) {
+  if (facts?.unwritable === 'commits_hang') return commitsHang(name, details?.awaitsStandby);
+  if (facts?.unwritable === 'disk_full') return diskFull(name);
   if (facts?.writable === false) return readOnly(name, details?.isStandby);
   return diskFullSinceMs === undefined ? undefined : diskFull(name);
 }

@@ -6,7 +6,7 @@
  */
 
 /**
- * - `stalled`: the node answers, but its commits hang (stalled-commits.process.ts). Writes prefer all other nodes.
+ * - `stalled`: the node answers, but its commits hang (stalled-commits.pg.ts). Writes prefer all other nodes.
  * - `suspect`: a connection was lost. Either the node or only the connection failed. All other nodes are asked first.
  * - `half-open`: the node answers again, but has not answered enough probes in a row yet.
  */

@@ -49,6 +49,10 @@ import {
   type Look,
 } from './survey.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
+import { cannotWrite, requireWritable } from '../../postgres/unwritable.pg.ts';
+import { flushSql } from '../../postgres/flush.pg.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { isConnectionError } from '../../postgres/sqlstate.ts';
 
 export interface FoundOptions extends SurveyOptions {
   readonly signal?: AbortSignal;
@@ -123,10 +127,24 @@ export async function decideOrRegroup(
   });
 }
 
+/**
+ * Setting up writes on every node, and waits as long as that takes. So this first tries a commit itself: there may be
+ * no replicator whose heartbeat would show that commits hang.
+ */
+function requireCommits(node: NodeAddress): Promise<void> {
+  return withConnection(node, { application: 'pgquorum control', answerWithinMs }, async (client) => {
+    await requireWritable(client, node.name);
+    await client.query(flushSql).catch((cause: unknown) => {
+      throw isConnectionError(cause) ? cannotWrite(node.name, 'commits_hang') : cause;
+    });
+  });
+}
+
 /** Returns null if the nodes of the cluster have changed since the survey. */
 export async function setUp(options: FoundOptions, surveyed: Survey): Promise<ClusterNode[] | null> {
   for (const { problem } of surveyed.looks) if (problem !== null) throw problem;
   const addresses = surveyed.looks.map(({ address }) => address);
+  await settled(surveyed.looks.flatMap(({ address, isSetUp }) => (isSetUp ? requireCommits(address) : [])));
   return withMembershipLocks(addresses, async (open) => {
     const found = await answered(open, () =>
       settled(open.map(({ client, node }) => readLook(client, node, options.cluster))),

@@ -11,7 +11,7 @@ import { pauseTogether, type Turns } from '../../platform/turns.process.ts';
 import { closeReturned } from '../membership/returned.pg.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { dropPurged } from '../../replication/purging/drop-purged.pg.ts';
 import { TopologyStore, newestTopology } from '../control/store.pg.ts';
 import { nextNumber } from '../control/topology.ts';
@@ -22,6 +22,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { judge, type LocalIdentity, type Memory } from './identity.ts';
 import { finishRenumbering, startRenumbering } from './renumber.pg.ts';
 import { unconfirmed } from './status.ts';
+import { cannotWrite, isWriteRefused, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 export interface IdentityOptions {
   readonly node: ClusterNode;
@@ -74,7 +75,6 @@ const ownAnswerWithinMs = 5000;
 const renumberedWithinMs = 60_000;
 const application = 'pgquorum identity';
 const peerConnection = { application, patience: 'brief', answerWithinMs } as const;
-const readOnly = '25006';
 const forgetEveryMs = 10_000;
 /** The pause after the connection to the node or to a peer was lost. */
 const againMs = 200;
@@ -110,6 +110,7 @@ const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembe
 export const rememberSql = `insert into pgquorum.remembered as r (name, number, token, lsn)
     select $1, $2::smallint, $3::uuid, $4::bigint
     where not exists (select from pgquorum.member m where m.number = $2::smallint and m.retired)
+      and ${unwritableSql} is distinct from 'commits_hang'
   on conflict (name) do update set number = excluded.number, token = excluded.token, lsn = excluded.lsn,
   at = clock_timestamp()
     where r.number <> excluded.number or r.lsn <= excluded.lsn`;
@@ -326,10 +327,9 @@ class IdentityWatch {
         });
         told += remembered.rowCount ?? 0;
       } catch (cause) {
-        // A peer that is still a standby gets a token after its promotion. It must not prevent the others from getting
-        // theirs.
-        if (sqlStateOf(cause) === readOnly) continue;
-        if (!isUnreachable(cause)) throw cause;
+        // A peer that cannot write, such as a standby, gets a token later. It must not prevent the others from getting
+        // theirs. Its session is replaced, because that may stay read-only.
+        if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
         await this.#drop(name);
       }
     }
@@ -384,6 +384,9 @@ class IdentityWatch {
     const lost = new AbortController();
     client.once('end', () => lost.abort());
     [this.#own, this.#lost] = [client, lost];
+    // Each round would leave one more session hanging on the server.
+    if ((await readUnwritable(client)) === 'commits_hang')
+      throw cannotWrite(this.#options.node.name, 'commits_hang');
     return client;
   }
 

@@ -21,9 +21,10 @@ import { Breaker, type BreakerState } from './breaker.ts';
 import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { probe, type ProbeAnswer } from './probe.pg.ts';
-import { StalledCommits } from './stalled-commits.process.ts';
+import { StalledCommits } from './stalled-commits.pg.ts';
 import { answerTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { TableLocks, type TableUse } from './table-locks.pg.ts';
+import { isDiskFull, isReadOnly, type Unwritable } from '../../postgres/unwritable.pg.ts';
 
 const probeUpMs = 1000;
 const probeDownMs = 200;
@@ -40,8 +41,6 @@ const momentMs = 3000;
 /** How long a node counts as late after another node had to answer a read for it. */
 const lateMs = 1000;
 const tooManyConnections = '53300';
-const readOnly = '25006';
-const diskFull = '53100';
 /** How long a disk counts as full after a statement has failed because of it. Smaller writes may still succeed. */
 const diskFullForMs = 30_000;
 /** SQLSTATE: the node leaves the cluster, or was declared lost. */
@@ -58,7 +57,7 @@ export function isNodeFailure(error: unknown): boolean {
   return (
     isConnectionError(error) ||
     isRefused(sqlstate) ||
-    sqlstate === readOnly ||
+    isReadOnly(error) ||
     sqlstate === removedNode ||
     (sqlstate !== null && sqlstate.startsWith('53'))
   );
@@ -86,7 +85,7 @@ interface NodeOptions {
   /** The name of the application that the servers see. */
   readonly application: string;
   readonly probeEveryMs?: number | undefined;
-  /** `wasAway`: the node did not answer before. */
+  /** `wasAway`: before this, the node did not answer or could not write. */
   readonly onAnswer: (
     node: Node,
     answer: ProbeAnswer,
@@ -118,11 +117,12 @@ export class Node {
   /** Null until the node has answered. */
   #joining: boolean | null;
   #leaving = false;
+  #unwritable: Unwritable | null = null;
   #changed: readonly ChangedTable[] = [];
   #parked: readonly string[] = [];
   #closed = false;
   #lateUntilMs = 0;
-  /** When the node was last found to be down. */
+  /** When the node was last found to be down, or unable to write. */
   #lostAtMs = -Infinity;
   #diskFull = { sinceMs: 0, untilMs: 0 };
   #timer: NodeJS.Timeout | undefined;
@@ -200,19 +200,30 @@ export class Node {
     return this.#breaker.state === 'closed';
   }
 
+  /** Why the node cannot write although it is up, from the last probe. */
+  get unwritable(): Unwritable | null {
+    return this.isUp ? this.#unwritable : null;
+  }
+
+  get takesWrites(): boolean {
+    return this.isUp && this.#unwritable === null;
+  }
+
   /**
    * True while the node counts as down only since a moment ago, or may be up again. A connection that was lost or fell
    * silent, also that of a probe, says little about the node.
    */
   get isInDoubt(): boolean {
     const { state } = this.#breaker;
-    if (state === 'open')
+    if (state === 'open' || this.unwritable === 'commits_hang')
       return performance.now() - this.#lostAtMs < sessionTimeoutMs(this.address, momentMs);
     return state !== 'closed';
   }
 
   get breaker(): BreakerState {
-    return this.isUp && this.commits.isStalled ? 'stalled' : this.#breaker.state;
+    return this.isUp && (this.commits.isStalled || this.#unwritable === 'commits_hang')
+      ? 'stalled'
+      : this.#breaker.state;
   }
 
   /** True for a moment after another node had to answer a read because this node was late. */
@@ -280,7 +291,7 @@ export class Node {
       });
     } catch (cause) {
       if (isConnectionError(cause) && sqlStateOf(cause) !== tooManyConnections) this.noticeLoss();
-      if (sqlStateOf(cause) === diskFull)
+      if (isDiskFull(cause))
         this.#diskFull = {
           sinceMs: this.diskFullSinceMs ?? Date.now(),
           untilMs: performance.now() + diskFullForMs,
@@ -404,9 +415,13 @@ export class Node {
       this.#leaving = answer.leaving;
       this.#changed = answer.changed;
       this.#parked = answer.parked;
+      const was = this.#unwritable;
+      this.#unwritable = answer.unwritable;
+      if (was === null && this.unwritable !== null) this.#lostAtMs = performance.now();
+      if (was === 'disk_full' && answer.unwritable === null) this.#diskFull.untilMs = 0;
       // Report the answer before the node counts as up. By then it must be known what the node has missed.
       if (!this.#closed)
-        this.#onAnswer(this, answer, { wasAway: this.#breaker.keepsOut, askedAtMs: beganMs });
+        this.#onAnswer(this, answer, { wasAway: this.#breaker.keepsOut || was !== null, askedAtMs: beganMs });
       const atMs = performance.now();
       this.#clock = { ...takeSample(answer.followed.nowMs, beganMs, atMs), atMs };
       this.#problem = null;

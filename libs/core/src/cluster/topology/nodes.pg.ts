@@ -258,15 +258,15 @@ export class Nodes {
 
   /**
    * Returns the nodes in the order in which to ask them, without joining and leaving nodes. Nodes that are up come
-   * first, and among them those that have caught up. With `nearest`, nodes in the zone of this process come before
-   * equally good ones.
+   * first, among them those that can write, and then those that have caught up. With `nearest`, nodes in the zone of
+   * this process come before equally good ones.
    */
   inOrder(names: readonly string[], choice: 'primary' | 'nearest' = 'primary'): Node[] {
     const nodes = names.flatMap((name) => this.byName(name) ?? []).filter((node) => !node.isAside);
     const ranks = new Map(
       nodes.map((node) => [
         node,
-        (node.isUp ? 0 : 4) +
+        (node.takesWrites ? 0 : node.isUp ? 4 : 8) +
           (this.isBehind(node) ? 2 : 0) +
           (choice === 'nearest' && node.zone !== this.#options.zone ? 1 : 0),
       ]),
@@ -274,9 +274,10 @@ export class Nodes {
     return nodes.toSorted((a, b) => ranks.get(a)! - ranks.get(b)!);
   }
 
-  /** Returns the first of these nodes that is up, even if it is behind. So all processes choose the same node. */
+  /** Returns the first of these nodes that can write, even if it is behind. So all processes choose the same node. */
   firstUp(names: readonly string[]): Node | undefined {
-    return names.flatMap((name) => this.byName(name) ?? []).find((node) => node.isUp && !node.isAside);
+    const up = names.flatMap((name) => this.byName(name) ?? []).filter((node) => node.isUp && !node.isAside);
+    return up.find((node) => node.takesWrites) ?? up[0];
   }
 
   /**

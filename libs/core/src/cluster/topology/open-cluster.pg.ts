@@ -18,6 +18,7 @@ import { type Topology, nodeNamed, memberRows } from '../control/topology.ts';
 import { type FoundOptions, setUp } from './found.pg.ts';
 import { type FoundNode } from '../../model/node-numbers.ts';
 import { survey, type Survey, type Look } from './survey.pg.ts';
+import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 
 /** A listed node that cannot take part now, and why. */
 export interface UnreachableNode {
@@ -89,7 +90,8 @@ function openWithout(found: Survey, failure: unknown, options: FoundOptions): Op
     address,
     problem: connectionProblem(problem ?? failure),
   }));
-  if (problems.length === 0 && waiting.length === 0) throw failure;
+  // A node that cannot write is used like any other. The probes find that out.
+  if (problems.length === 0 && waiting.length === 0 && !isWriteRefused(failure)) throw failure;
   const nodes = looks.filter((look) => !waits(look)).map((look) => nodeOf(look, topology, options.cluster));
   const unreachable = problems.filter(({ name }) => nodes.some((node) => node.name === name));
   return { topology, nodes, unreachable, waiting, removed: removedOf(found, options) };

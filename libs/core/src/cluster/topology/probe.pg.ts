@@ -11,12 +11,14 @@ import type { TopologyNode } from '../control/topology.ts';
 import { createdLate } from '../collections/carry-out.pg.ts';
 import { graceMs, type Followed } from './catching-up.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { unwritableSql, type Unwritable } from '../../postgres/unwritable.pg.ts';
 
 export type WitnessName = Pick<TopologyNode, 'name' | 'member'>;
 
 export interface ProbeAnswer {
   readonly joining: boolean;
   readonly leaving: boolean;
+  readonly unwritable: Unwritable | null;
   readonly members: readonly MemberRow[];
   /** Collections whose table was dropped, renamed or replaced on this node. */
   readonly changed: readonly ChangedTable[];
@@ -33,7 +35,7 @@ export interface ProbeAnswer {
   readonly revisions: Readonly<Record<string, number>>;
 }
 
-const probeSql = `select n.joining_since is not null as joining,
+const probeSql = `select n.joining_since is not null as joining, ${unwritableSql} as unwritable,
   exists (select from pgquorum.member m where m.number = n.number and m.change is not null) as leaving,
     (select coalesce(json_agg(json_build_object('number', m.number, 'name', m.name, 'zone', m.zone, 'spare', m.spare,
     'retired', m.retired, 'url', m.url, 'weight', m.weight, 'change', m.change)), '[]') from pgquorum.member m) as

@@ -30,6 +30,7 @@ import {
 } from './status.ts';
 import type { Node } from './node.pg.ts';
 import type { Nodes } from './nodes.pg.ts';
+import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 const keptDefaultMs = 250;
 /** How long readiness waits for all nodes. Load balancers often wait for only a second. */
@@ -45,7 +46,7 @@ const factsSql = `select json_build_object(
   'nowMs', ${msSql('clock_timestamp()')},
   'copying', (select n.joining_since is not null from pgquorum.node n),
   'goes', exists (select from pgquorum.member m, pgquorum.node n where m.number = n.number and m.change is not null),
-  'writable', not pg_is_in_recovery() and current_setting('default_transaction_read_only') = 'off',
+  'writable', u.why is null, 'unwritable', u.why,
   'flushPosition', case when pg_is_in_recovery() then null else (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text end,
   'heartbeatMs', (select ${msSql('h.at')} from pgquorum.heartbeat h, pgquorum.node n where h.number = n.number),
   'dot', (select last_value::float8 from pgquorum.dot),
@@ -88,7 +89,7 @@ const factsSql = `select json_build_object(
     select coalesce(json_agg(json_build_array(n.name, n.liveness)), '[]')
     from pgquorum.topology_node n where n.liveness <> 'up'))
   from pgquorum.topology t
-) as decided`;
+) as decided from ${unwritableSql} u(why)`;
 
 /** The nodes that are not up, in the topology that one node has. */
 interface Decided {

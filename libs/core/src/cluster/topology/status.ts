@@ -5,6 +5,7 @@ import type { ChildTable } from '../../collections/unversioned-writes.ts';
 import type { BrokenIndex } from '../../collections/broken-index.ts';
 import type { Liveness } from '../control/topology.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
+import type { Unwritable } from '../../postgres/cluster-node.ts';
 
 /**
  * What a node reports about itself. Times are in ms since 1970 by the clock of the database. Positions are in bytes.
@@ -21,6 +22,8 @@ export interface NodeFacts {
   /** The node is being removed from the cluster. */
   readonly goes?: boolean;
   readonly writable: boolean;
+  /** Why not. */
+  readonly unwritable?: Unwritable | null;
   readonly flushPosition: string | null;
   readonly heartbeatMs: number | null;
   /**

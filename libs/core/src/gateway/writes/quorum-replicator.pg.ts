@@ -118,7 +118,11 @@ export class QuorumReplicator {
     const sets = (): ReplicaSets => replicaSets(collection, shard, nodes);
     const replicas = (): Node[] => everyReplica(sets()).flatMap((name) => nodes.byName(name) ?? []);
     const areUp = (): boolean =>
-      isMet(level, sets(), new Set(replicas().flatMap(({ isUp, name }) => (isUp ? [name] : []))));
+      isMet(
+        level,
+        sets(),
+        new Set(replicas().flatMap(({ takesWrites, name }) => (takesWrites ? [name] : []))),
+      );
     const isTold = (): boolean => areUp() || !replicas().some(({ isInDoubt }) => isInDoubt);
     if (!isTold())
       await until(isTold, {
@@ -457,7 +461,7 @@ export class QuorumReplicator {
       if (isDone()) return;
       let isRefused = false;
       const lacking = everyReplica(key.sets).filter((name) => !key.holders.has(name));
-      const up = lacking.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.isUp);
+      const up = lacking.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
       key.isLost ||= up.length < lacking.length;
       const sent = up.map(async (node) => {
         try {

@@ -20,13 +20,13 @@ export function writeOrder(
 ): Node[] {
   const order = nodes.inOrder(placement.replicasOf(collection, shard), coordinator);
   const name = preferred?.get(id);
-  const first = order.filter((node) => node.name === name && node.isUp);
+  const first = order.filter((node) => node.name === name && node.takesWrites);
   const others = order.filter((node) => !first.includes(node));
   return [...first, ...others].toSorted((a, b) => rank(a) - rank(b));
 }
 
-/** Nodes that are up come first, then nodes whose commits hang, then nodes that are down. */
-const rank = (node: Node): number => (node.isUp ? Number(node.commits.isStalled) : 2);
+/** Nodes that are up come first, then nodes that cannot write or commit, then nodes that are down. */
+const rank = (node: Node): number => (node.isUp ? Number(!node.takesWrites || node.commits.isStalled) : 2);
 
 /**
  * The nodes that record a request, its home first. All gateways choose the same home, whichever nodes hold the data.

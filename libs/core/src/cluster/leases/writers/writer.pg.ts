@@ -2,8 +2,8 @@
  * The loop `writer` of a replicator. It holds the leases of the shards that its node writes (wishes.ts says which), and
  * opens and hands over these shards (changing.pg.ts).
  *
- * The leases last as long as the connection to the node. If that fails, the loop ends with an error, and other nodes
- * take over at once.
+ * The leases last as long as the connection to the node. If that fails, or the node cannot write, the loop ends with an
+ * error, and other nodes take over at once.
  */
 import type pg from 'pg';
 import { shardLease, shardLeasePrefix, shardLeasesOf } from '../../../collections/writers.ts';
@@ -22,13 +22,20 @@ import type { LeaseStore, WriterLease } from '../store.ts';
 import { leaseJsonSql } from '../tables.pg.ts';
 import { handOver, openShards, type Changing, type HeldShard } from './changing.pg.ts';
 import { isLeased, successorOf, wantOf, writerOrder, type LeasedCollection } from './wishes.ts';
+import {
+  cannotWrite,
+  requireWritable,
+  unwritableSql,
+  type Unwritable,
+} from '../../../postgres/unwritable.pg.ts';
+import { settled } from '../../../postgres/settled.ts';
 
 export interface WriterOptions {
   readonly cluster: string;
   readonly node: ClusterNode;
   readonly nodes: readonly ClusterNode[];
   readonly placement: ShardPlacement;
-  /** Whether another node answers, and has carried out the last change of the collection. */
+  /** Whether another node can write, and has carried out the last change of the collection. */
   readonly canServe: (node: string, collection: string) => boolean;
   /** If the process or its node is frozen for this long, other nodes take over. */
   readonly ttlMs: number;
@@ -51,8 +58,9 @@ export async function runWriter(options: WriterOptions, turns: Turns): Promise<v
   await every(turns, async () => {
     if (!(await checks.isAny(anyLeasedSql))) return;
     const connection = { application: 'pgquorum writer', answerWithinMs: options.ttlMs, byKey: true };
-    await NodeLock.hold(address, 'writer', turns, (lock) =>
-      withConnection(address, connection, async (client) => {
+    await withConnection(address, connection, async (client) => {
+      await requireWritable(client, options.node.name);
+      await NodeLock.hold(address, 'writer', turns, async (lock) => {
         await using writer = new NodeWriter(options, client);
         while (!turns.signal.aborted) {
           // A statement for this would wait longer than the TTL if the server is frozen.
@@ -61,13 +69,13 @@ export async function runWriter(options: WriterOptions, turns: Turns): Promise<v
           turns.healthy?.();
           await writer.rest(turns.signal);
         }
-      }),
-    );
+      });
+    });
   });
 }
 
 /** $1 is the index of the leases that the caller has. */
-const lookSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex",
+const lookSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", ${unwritableSql} as unwritable,
     case when t.lease_index <> $1 then array(select ${leaseJsonSql} from pgquorum.lease l
       where l.resource > '${shardLeasePrefix}' and l.resource < '${shardLeasePrefix}~') end as leases,
     (select json_object_agg(c.name || ' ' || o.epoch, array(
@@ -80,6 +88,7 @@ const lookSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex",
 interface Look {
   readonly index: number;
   readonly leaseIndex: number;
+  readonly unwritable: Unwritable | null;
   readonly leases: readonly Lease[] | null;
   /** The name and epoch of each leased collection -> the shards that the node could write. */
   readonly held: Readonly<Record<string, readonly number[]>> | null;
@@ -134,7 +143,8 @@ class NodeWriter implements AsyncDisposable {
       text: lookSql,
       values: [this.#leaseIndex],
     });
-    const { index, leaseIndex, leases, held } = rows[0]!;
+    const { index, leaseIndex, leases, held, unwritable } = rows[0]!;
+    if (unwritable !== null) return this.#resign(unwritable);
     if (index > this.#topology.index) this.#topology = await readTopology(this.#client);
     if (leases !== null) this.#leases = new Map(leases.map((lease) => [lease.resource, lease]));
     this.#leaseIndex = leaseIndex;
@@ -166,6 +176,19 @@ class NodeWriter implements AsyncDisposable {
     for (const { stop } of this.#tasks.values()) stop.abort();
     await this.#store.close();
     await Promise.all([...this.#tasks.values()].map(({ done }) => done));
+  }
+
+  /**
+   * The node will not learn of the new writers, and may still accept small writes. So its shards are closed here. The
+   * table is unlogged: this needs no space, and does not wait for the disk or a standby.
+   */
+  async #resign(why: Unwritable): Promise<never> {
+    for (const { stop } of this.#tasks.values()) stop.abort();
+    await settled([
+      this.#store.close(),
+      this.#client.query('begin read write; delete from pgquorum.shard_writer; commit'),
+    ]);
+    throw cannotWrite(this.#options.node.name, why);
   }
 
   #hurry(): void {

@@ -1,0 +1,40 @@
+/**
+ * A node that answers, but cannot write, counts as down for writes and decisions. Every process asks the node itself
+ * (pgquorum.unwritable in migrations/000008_replication.sql), so all of them agree. The heartbeat of the node leaves
+ * the evidence (changelog/wal/heartbeat.pg.ts).
+ */
+import type pg from 'pg';
+import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
+import type { Unwritable } from './cluster-node.ts';
+import { sqlStateOf } from './sqlstate.ts';
+
+export type { Unwritable };
+
+/** SQL: an Unwritable, or null if the node can write. */
+export const unwritableSql = 'pgquorum.unwritable()';
+
+const reasons: Readonly<Record<Unwritable, string>> = {
+  read_only: 'it is read-only',
+  disk_full: 'its disk is full',
+  commits_hang: 'its commits hang',
+};
+
+export const cannotWrite = (node: string, why: Unwritable): PgquorumError =>
+  new PgquorumError('node_cannot_serve', `node ${node} cannot write: ${reasons[why]}`);
+
+export async function readUnwritable(client: pg.ClientBase): Promise<Unwritable | null> {
+  return (await client.query<{ why: Unwritable | null }>(`select ${unwritableSql} as why`)).rows[0]!.why;
+}
+
+/** Throws `node_cannot_serve` if the node cannot write. */
+export async function requireWritable(client: pg.ClientBase, node: string): Promise<void> {
+  const why = await readUnwritable(client);
+  if (why !== null) throw cannotWrite(node, why);
+}
+
+export const isReadOnly = (error: unknown): boolean => sqlStateOf(error) === '25006';
+export const isDiskFull = (error: unknown): boolean => sqlStateOf(error) === '53100';
+
+/** The work has failed because its node cannot write. */
+export const isWriteRefused = (error: unknown): boolean =>
+  isReadOnly(error) || isDiskFull(error) || (isPgquorumError(error) && error.code === 'node_cannot_serve');
