@@ -92,15 +92,7 @@ export async function finishRenumbering(
   // Transactions with an older snapshot still see the former number in the table, and `runningEnded` does not wait for
   // transactions that have not written yet. So fill the cache first: writes read the new number from there.
   await client.query('select pgquorum.fill_number_cache()');
-  const [node] = (await client.query<{ name: string }>('select name from pgquorum.node')).rows;
-  const onWaiting = async (what: string | null): Promise<void> => {
-    await client.query(
-      `update pgquorum.node set identity_problem = ${withWaitSql('identity_problem', '$1')}`,
-      [what],
-    );
-  };
-  await runningEnded(client, signal, { node: node!, onWaiting });
-  await onWaiting(null);
+  await waitForTransactions(client, signal);
   const { rows } = await client.query<{
     log: string;
     problem: string | null;
@@ -151,6 +143,19 @@ export async function finishRenumbering(
       'update pgquorum.node set former = null, identity_problem = null, started = pg_postmaster_start_time()',
     );
   });
+}
+
+/** Waits for the transactions that are running now. Meanwhile health says which ones these are. */
+async function waitForTransactions(client: pg.Client, signal: AbortSignal): Promise<void> {
+  const [node] = (await client.query<{ name: string }>('select name from pgquorum.node')).rows;
+  const onWaiting = async (what: string | null): Promise<void> => {
+    await client.query(
+      `update pgquorum.node set identity_problem = ${withWaitSql('identity_problem', '$1')}`,
+      [what],
+    );
+  };
+  await runningEnded(client, signal, { node: node!, onWaiting });
+  await onWaiting(null);
 }
 
 /**
