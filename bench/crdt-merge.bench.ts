@@ -9,7 +9,7 @@ import { applyOperations } from '#core/model/versioning/crdt/apply-operations.ts
 import type { CrdtFields } from '#core/model/versioning/crdt/field.ts';
 import type { Operations } from '#core/model/versioning/crdt/operation.ts';
 import { mergeCrdt, type CrdtState, type SeenCrdt } from '#core/model/versioning/crdt/state.ts';
-import type { HlcValue, NodeNumber } from '#core/model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
 
 const fields: CrdtFields = { likes: 'g-counter', stock: 'pn-counter', title: 'lww-register', tags: 'or-set' };
 const rounds = 15;

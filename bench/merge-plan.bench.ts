@@ -10,7 +10,7 @@ import { hlcFromMs } from '#core/model/versioning/hlc.ts';
 import { writeLocally } from '#core/model/versioning/local-write.ts';
 import { absentState, deltaState, noRequests, type KeyState } from '#core/model/versioning/merge.ts';
 import { noHorizon } from '#core/model/versioning/purge.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 
 const keys = 20_000;
 const rounds = 15;

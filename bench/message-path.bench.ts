@@ -16,7 +16,7 @@ import { stampBatch, writeBatchHeader, writeRecords } from '#core/changelog/kafk
 import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
 import { TransactionJoin, type RelationRole } from '#core/changelog/wal/join.ts';
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import { median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { rowId, smallRows, wideRows, type RowShape } from './setup/rows.ts';
 

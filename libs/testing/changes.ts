@@ -1,7 +1,8 @@
 /** Random changes and commits for property tests of the code that transports them. */
 import fc from 'fast-check';
 import type { WriteChange } from '#core/model/changes/change.ts';
-import type { Epoch, HlcValue, NodeNumber, ShardNumber } from '#core/model/versioning/version.ts';
+import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
 
 const bytes = (options: { minLength?: number; maxLength: number }) =>
   fc.uint8Array(options).map((found) => Buffer.from(found));

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import protobuf from 'protobufjs';
 import { changeProtoFile } from '#core/changelog/encoding/schema.files.ts';
 import { ChangeCodec } from '#core/changelog/encoding/codec.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import { BatchSource } from './log-batches.ts';
 
 const current = readFileSync(changeProtoFile, 'utf8');

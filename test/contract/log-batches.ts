@@ -2,7 +2,8 @@
 import type { LogBatch, RowImage, WriteChange } from '#core/model/changes/change.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { hlcFromMs } from '#core/model/versioning/hlc.ts';
-import type { Epoch, NodeNumber } from '#core/model/versioning/version.ts';
+import type { Epoch } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import type { WriteOp } from './write-history.ts';
 
 export const collection = 'docs';

@@ -5,7 +5,7 @@ import type { LogBatch } from '#core/model/changes/change.ts';
 import type { ChangeLogReader } from '#core/changelog/port.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading } from '#testing/slot-reading.pg.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import { eventually } from '#testing/wait.process.ts';
 import {
   deadLetters,

@@ -7,7 +7,7 @@ import { foundOn, foundTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { columnOf, SlotReading, startOf } from '#testing/slot-reading.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
-import { dotText } from '#core/model/versioning/version.ts';
+import { dotText } from '#core/model/versioning/dot.ts';
 
 const dimension = 1024; // 4 kB, so it is stored out of line, and the WAL of an update that does not change it lacks it
 

@@ -19,7 +19,8 @@ import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
 import { pythonWith } from '#testing/python-packages.os.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { topicName } from '#core/model/names.ts';
-import type { Epoch, HlcValue, NodeNumber, ShardNumber } from '#core/model/versioning/version.ts';
+import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
 const kafka = await kafkaAvailable();
 const python =
   kafka.kind === 'available' ? await pythonWith('kafka', ['kafka-python', 'grpcio-tools']) : kafka;

@@ -12,7 +12,7 @@ import { withServers, type Servers, type TestServer } from '#testing/servers.pg.
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { confirming } from '../integration/identity/confirming.ts';
 import {

@@ -13,7 +13,7 @@ import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { logSlot, topicName } from '#core/model/names.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import { identityOf } from '../integration/identity/scene.ts';
 import { KafkaScene, patient } from './kafka-gaps/scene.ts';
 

@@ -11,7 +11,7 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import { Prng } from '../simulation/prng.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
 import { Ledger } from '../integration/convergence/ledger.ts';

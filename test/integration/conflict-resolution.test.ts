@@ -9,7 +9,7 @@ import {
 } from '#core/gateway/conflicts/resolution.pg.ts';
 import { conflictId } from '#core/model/versioning/conflict-id.ts';
 import type { Clock } from '#core/model/versioning/clock.ts';
-import type { Dot } from '#core/model/versioning/version.ts';
+import type { Dot } from '#core/model/versioning/dot.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 
 let gateway: TestGateway;

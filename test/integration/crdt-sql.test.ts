@@ -24,7 +24,7 @@ import { crdtSqlStates, parseOperations, type Operations } from '#core/model/ver
 import { elementsMax } from '#core/model/versioning/crdt/or-set.ts';
 import type { CrdtState } from '#core/model/versioning/crdt/state.ts';
 import { valuesOf } from '#core/model/versioning/crdt/values.ts';
-import type { HlcValue, NodeNumber } from '#core/model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
 import type pg from 'pg';
 
 const cases = JSON.parse(readFileSync(join(projectRoot, goldenFile), 'utf8')) as GoldenCase[];

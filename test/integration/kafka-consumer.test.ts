@@ -8,7 +8,8 @@ import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
-import type { Epoch, HlcValue, NodeNumber, ShardNumber } from '#core/model/versioning/version.ts';
+import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
 
 const availability = await kafkaAvailable();
 if (availability.kind === 'unavailable')

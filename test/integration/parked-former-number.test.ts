@@ -6,7 +6,7 @@ import { expect, test } from '@jest/globals';
 import type { ChangeLogReader } from '#core/changelog/port.ts';
 import { foundTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 
 const former = 9 as NodeNumber;
 

@@ -17,7 +17,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { foundCluster } from '#core/cluster/topology/found.pg.ts';
 import { rememberSql } from '#core/cluster/topology/identity.pg.ts';
 import { finishRenumbering, startRenumbering } from '#core/cluster/topology/renumber.pg.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import { copying } from '#testing/copier.pg.ts';
 import { confirming } from './identity/confirming.ts';
 import { baseBackup, copyFolder, identityOf, promote } from './identity/scene.ts';

@@ -7,7 +7,8 @@ import { copyIn } from '#testing/copy-in.pg.ts';
 import { writeLocally } from '#core/model/versioning/local-write.ts';
 import type { KeyState } from '#core/model/versioning/merge.ts';
 import { noHorizon } from '#core/model/versioning/purge.ts';
-import type { Epoch, HlcValue, NodeNumber, Version } from '#core/model/versioning/version.ts';
+import type { Epoch, Version } from '#core/model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
 
 interface Row {
   id: string;

@@ -2,7 +2,7 @@
  * Checks what must be true: for one key on one node at any time, and for all nodes after everything has arrived. Each
  * check names its guarantee.
  */
-import { dotText } from '#core/model/versioning/version.ts';
+import { dotText } from '#core/model/versioning/dot.ts';
 import { covers, emptyClock, join, type Clock } from '#core/model/versioning/clock.ts';
 import { isOperation } from '#core/model/versioning/merge.ts';
 import { valuesOf } from '#core/model/versioning/crdt/values.ts';

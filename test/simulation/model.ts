@@ -3,7 +3,8 @@
  * had seen, and nothing is summarized in vectors. It is slow, but simple enough to be trusted.
  */
 import type { Operations } from '#core/model/versioning/crdt/operation.ts';
-import { compareVersions, dotText, type Version } from '#core/model/versioning/version.ts';
+import { compareVersions, type Version } from '#core/model/versioning/version.ts';
+import { dotText } from '#core/model/versioning/dot.ts';
 
 export interface ModelWrite {
   /** The dot as text. */

@@ -27,15 +27,8 @@ import {
   type RequestWrite,
   type Stamped,
 } from '#core/model/versioning/merge.ts';
-import {
-  dotText,
-  sameDot,
-  type Dot,
-  type HlcValue,
-  type NodeNumber,
-  type ShardNumber,
-  type Version,
-} from '#core/model/versioning/version.ts';
+import type { ShardNumber, Version } from '#core/model/versioning/version.ts';
+import { dotText, sameDot, type Dot, type HlcValue, type NodeNumber } from '#core/model/versioning/dot.ts';
 import type { ConflictMessage, Fault, Message, Row, WriteMessage } from './message.ts';
 
 export const fieldTypes: CrdtFields = { count: 'pn-counter', tags: 'or-set' };

@@ -1,7 +1,8 @@
 /** Formats parts of the trace that a failure prints. */
 import type { ConflictRecord } from '#core/model/changes/change.ts';
 import { versionsOf } from '#core/model/versioning/merge.ts';
-import { dotText, type Version } from '#core/model/versioning/version.ts';
+import type { Version } from '#core/model/versioning/version.ts';
+import { dotText } from '#core/model/versioning/dot.ts';
 import type { Message, WriteMessage } from './message.ts';
 import type { SimNode } from './node.ts';
 

@@ -20,7 +20,7 @@ import { noteSlot, noteTopic, type NoteWait } from '#core/replication/resync/not
 import type { NotedPosition, SourceState } from '#core/changelog/resync-state.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import type { Replication } from './tokens.ts';
 
 /**

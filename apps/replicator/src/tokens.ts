@@ -2,10 +2,9 @@
 import type { Paces } from '#core/platform/bandwidth/pace.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.process.ts';
-import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import type { ClusterNode, WaitingNode } from '#core/postgres/cluster-node.ts';
 import type { FoundOptions } from '#core/cluster/topology/found.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
-import type { WaitingNode } from '#core/cluster/topology/open-cluster.pg.ts';
 import type { RaftMemory } from '#core/cluster/consensus/storage.pg.ts';
 import type { ControlMember } from '#core/cluster/control/member.pg.ts';
 import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';

@@ -12,13 +12,8 @@ import { writeLocally } from '#core/model/versioning/local-write.ts';
 import { absentState, type KeyState } from '#core/model/versioning/merge.ts';
 import { join, sameClock, type Clock } from '#core/model/versioning/clock.ts';
 import { isPurged, noHorizon, type PurgeHorizon } from '#core/model/versioning/purge.ts';
-import {
-  dotText,
-  type Epoch,
-  type HlcValue,
-  type NodeNumber,
-  type Version,
-} from '#core/model/versioning/version.ts';
+import type { Epoch, Version } from '#core/model/versioning/version.ts';
+import { dotText, type HlcValue, type NodeNumber } from '#core/model/versioning/dot.ts';
 
 export type Statement =
   | { readonly kind: 'insert' | 'upsert' | 'update' | 'delete' | 'merge'; readonly keys: readonly string[] }

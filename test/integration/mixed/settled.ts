@@ -6,7 +6,7 @@ import { expect } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.process.ts';
 import { edgeSlot, logSlot } from '#core/model/names.ts';
-import type { NodeNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/versioning/dot.ts';
 import { convergedServers } from '../convergence/compare.ts';
 import type { Ledger } from '../convergence/ledger.ts';
 import { readFinal } from '../convergence/states.ts';

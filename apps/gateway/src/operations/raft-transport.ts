@@ -6,7 +6,7 @@
  * that check the certificates of clients.
  */
 import type * as Grpc from '@grpc/grpc-js';
-import type { NodeId } from '#core/cluster/consensus/core/message.ts';
+import type { NodeId } from '#core/cluster/consensus/core/quorum.ts';
 import type { Letter } from '#core/cluster/consensus/core/recovery.ts';
 import type { RaftTransport } from '#core/cluster/consensus/transport.ts';
 import { decode, encode } from '#core/cluster/consensus/wire.ts';

@@ -282,3 +282,6 @@ export async function tellResync(
   const { rows } = await client.query<{ number: number }>('select number from pgquorum.node');
   await tellEvent(client, 'resync', { from: origin, to: rows[0]!.number, ...body });
 }
+
+/** The reason of the pause while a node copies a collection that it has created late. */
+export const createdLate = 'the collection was created while this node could not take part';

@@ -23,3 +23,14 @@ export interface ClusterNode extends FoundNode {
 
 /** Why a node that answers cannot write (unwritable.pg.ts). */
 export type Unwritable = 'read_only' | 'disk_full' | 'commits_hang';
+
+/** A listed node that cannot take part now, and why. */
+export interface UnreachableNode {
+  readonly name: string;
+  readonly problem: string;
+}
+
+/** A listed node that is not a member yet, and what prevents it from joining. */
+export interface WaitingNode extends UnreachableNode {
+  readonly address: NodeAddress;
+}

@@ -7,7 +7,8 @@
  * writer. It is left to the reader of the schema, which reads all messages and reports errors.
  */
 import type { Root, Type } from 'protobufjs';
-import type { Epoch, HlcValue, NodeNumber, ShardNumber, Version } from '../../model/versioning/version.ts';
+import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import type { RowImage, TableImage } from '../../model/changes/change.ts';
 import { toBinary, type ValueForm } from './column-value.ts';

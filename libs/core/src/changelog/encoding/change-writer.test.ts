@@ -2,7 +2,7 @@ import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { commits, writeChanges as change } from '#testing/changes.ts';
 import { ChangeWriter } from './change-writer.ts';

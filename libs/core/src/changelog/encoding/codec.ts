@@ -12,7 +12,7 @@ import protobuf, { type Root, type Type } from 'protobufjs';
 import { lsnText } from '../wal/lsn.ts';
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import type { Clock } from '../../model/versioning/clock.ts';
-import { dotText } from '../../model/versioning/version.ts';
+import { dotText } from '../../model/versioning/dot.ts';
 import { keyText, type Change } from '../../model/changes/change.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { ChangeReader } from './change-reader.ts';

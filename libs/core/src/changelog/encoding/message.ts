@@ -8,7 +8,8 @@ import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import type { Clock } from '../../model/versioning/clock.ts';
 import type { CrdtState } from '../../model/versioning/crdt/state.ts';
 import type { RememberedRequest } from '../../model/versioning/merge.ts';
-import type { Epoch, HlcValue, NodeNumber, ShardNumber, Version } from '../../model/versioning/version.ts';
+import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
 import type {
   Change,
   ColumnImage,

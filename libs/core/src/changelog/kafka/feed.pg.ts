@@ -8,7 +8,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { failpoint } from '../../platform/faults/failpoint.process.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import { problemText } from '../../postgres/sqlstate.ts';
 import { readStart, setProblem } from '../progress.pg.ts';
 import type { LogBatch } from '../../model/changes/change.ts';

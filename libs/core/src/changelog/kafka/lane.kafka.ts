@@ -11,14 +11,23 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Acknowledged } from './acknowledged.ts';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
 import { isDataChange, type Change } from '../../model/changes/change.ts';
-import { Backoff, isUnknownTopic, kafkaLibrary, rootCause, type KafkaError } from './client.kafka.ts';
+import {
+  Backoff,
+  isUnknownTopic,
+  kafkaLibrary,
+  rootCause,
+  type KafkaError,
+  type KafkaAddress,
+  type KafkaObserver,
+} from './client.kafka.ts';
 import type { Commit } from '../encoding/message.ts';
 import { KafkaProducer, type PartitionBatch } from './producer.kafka.ts';
 import { writeBatchHeader, writeRecords, type Codec } from './record-batch.ts';
 import { rowBytes } from '../stream-choice.ts';
 import { ensureTopic, translate } from './topic.kafka.ts';
-import { messageBytesMax } from './topic-settings.ts';
-import type { KafkaLogWriterOptions } from './writer.kafka.ts';
+import { messageBytesMax, type TopicSettings } from './topic-settings.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { ChangeEncoder } from '../encoding/codec.ts';
 
 /** The largest request. With half this size, each row costs the broker a third more. Twice the size is not faster. */
 const requestBytesMax = 512 * 1024;
@@ -220,3 +229,17 @@ const isSequence = (state: PartitionBatch['state']): boolean =>
     'INVALID_PRODUCER_EPOCH',
     'INVALID_PRODUCER_ID_MAPPING',
   ].includes(idOf(state) ?? '');
+
+export interface KafkaLogWriterOptions {
+  readonly kafka: KafkaAddress;
+  readonly topic: string;
+  readonly origin: NodeNumber;
+  /** The name of the origin, which consumers see. */
+  readonly originName: string;
+  readonly settings: TopicSettings;
+  readonly codec: ChangeEncoder;
+  readonly compression?: Codec | undefined;
+  readonly observer?: KafkaObserver | undefined;
+  /** How many requests may run at once. Default: 4. */
+  readonly lanes?: number | undefined;
+}

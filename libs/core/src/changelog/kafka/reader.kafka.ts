@@ -15,7 +15,7 @@ import { once } from 'node:events';
 import { keepPace } from '../../platform/bandwidth/keep-pace.process.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import {
   Backoff,

@@ -3,31 +3,12 @@
  * caller is notified when all changes are durable.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
 import { Acknowledged } from './acknowledged.ts';
 import type { LogBatch } from '../../model/changes/change.ts';
-import type { KafkaAddress, KafkaObserver } from './client.kafka.ts';
-import type { ChangeEncoder } from '../encoding/codec.ts';
-import { Lane } from './lane.kafka.ts';
+import { Lane, type KafkaLogWriterOptions } from './lane.kafka.ts';
 import type { ChangeLogWriter, HeldPositions } from '../port.ts';
-import type { Codec } from './record-batch.ts';
 import { streamsOf } from '../stream-choice.ts';
 import { ensureTopic, TopicStatus } from './topic.kafka.ts';
-import type { TopicSettings } from './topic-settings.ts';
-
-export interface KafkaLogWriterOptions {
-  readonly kafka: KafkaAddress;
-  readonly topic: string;
-  readonly origin: NodeNumber;
-  /** The name of the origin, which consumers see. */
-  readonly originName: string;
-  readonly settings: TopicSettings;
-  readonly codec: ChangeEncoder;
-  readonly compression?: Codec | undefined;
-  readonly observer?: KafkaObserver | undefined;
-  /** How many requests may run at once. Default: 4. */
-  readonly lanes?: number | undefined;
-}
 
 const lanesDefault = 4;
 

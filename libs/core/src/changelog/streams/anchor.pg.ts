@@ -12,7 +12,7 @@ import { lsnFromText } from '../wal/lsn.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { anchorSlot, publicationName } from '../../model/names.ts';
 import { locks } from '../../postgres/locks.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 

@@ -1,7 +1,8 @@
 import { afterEach, expect, test } from '@jest/globals';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import { MemoryLog } from '../memory.ts';
-import type { Epoch, HlcValue, NodeNumber, ShardNumber } from '../../model/versioning/version.ts';
+import type { Epoch, ShardNumber } from '../../model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
 import { ChangeChannel } from './channel.process.ts';
 import type { OriginPlace } from './place.ts';
 import type { ChangeSource } from './source.ts';

@@ -20,7 +20,8 @@ import {
 import { conflictChange, recordFromJson, type ConflictJson } from '../../model/changes/conflict-record.ts';
 import type { Clock } from '../../model/versioning/clock.ts';
 import type { CrdtState } from '../../model/versioning/crdt/state.ts';
-import type { Epoch, HlcValue, NodeNumber, ShardNumber, Version } from '../../model/versioning/version.ts';
+import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
 import { unchanged, type Tuple } from './pgoutput.ts';
 import { readClock, readJsonbText, readKeyText, readUuid } from './values.ts';
 

@@ -20,7 +20,7 @@ import { partsBySize } from './state-size.pg.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import {
   keyText,
   type Change,

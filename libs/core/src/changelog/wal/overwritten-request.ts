@@ -8,7 +8,8 @@
  * their own positions in the log.
  */
 import type { RememberedRequest } from '../../model/versioning/merge.ts';
-import { sameDot, type Version } from '../../model/versioning/version.ts';
+import type { Version } from '../../model/versioning/version.ts';
+import { sameDot } from '../../model/versioning/dot.ts';
 
 export function overwrittenRequest(
   written: Version,

@@ -34,13 +34,8 @@ import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { covers, includes, type Clock } from '../../model/versioning/clock.ts';
 import type { CrdtState } from '../../model/versioning/crdt/state.ts';
 import type { RememberedRequest } from '../../model/versioning/merge.ts';
-import {
-  versionFrom,
-  type HlcValue,
-  type NodeNumber,
-  type ShardNumber,
-  type VersionFields,
-} from '../../model/versioning/version.ts';
+import { versionFrom, type ShardNumber, type VersionFields } from '../../model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
 import { binaryColumnsSql, ColumnsChanged, type PublishedCollection } from './catalog.pg.ts';
 import type { ConflictMark, Reread } from './join.ts';
 import { overwrittenRequest } from './overwritten-request.ts';

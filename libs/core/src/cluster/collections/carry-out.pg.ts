@@ -28,9 +28,7 @@ import type { DecidedCollection, LiveCollection } from '../control/topology.ts';
 import { runAll, tableLike, additionsOf } from '../membership/own-tables.pg.ts';
 import { keepLosers } from '../attach/losers-table.pg.ts';
 import { sessionRole } from '../../postgres/session-role.pg.ts';
-
-/** The reason of the pause while a node copies a collection that it has created late. */
-export const createdLate = 'the collection was created while this node could not take part';
+import { createdLate } from '../../changelog/resync-state.pg.ts';
 
 export interface CarriedOut {
   readonly epoch: number;

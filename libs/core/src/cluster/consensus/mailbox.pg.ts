@@ -14,7 +14,7 @@ import { pause } from '../../platform/turns.process.ts';
 import { runPrepared } from '../../postgres/prepared.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { toCommonMoment } from '../../platform/common-moment.ts';
-import type { NodeId } from './core/message.ts';
+import type { NodeId } from './core/quorum.ts';
 import type { Letter } from './core/recovery.ts';
 import type { RaftTransport } from './transport.ts';
 import { decode, encode } from './wire.ts';

@@ -1,5 +1,5 @@
 /** Connects Raft nodes of one process. For tests and examples, which can cut connections. */
-import type { NodeId } from './core/message.ts';
+import type { NodeId } from './core/quorum.ts';
 import type { Letter } from './core/recovery.ts';
 import type { RaftTransport } from './transport.ts';
 

@@ -8,14 +8,8 @@ import { randomBytes, randomUUID } from 'node:crypto';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { pause } from '../../platform/turns.process.ts';
 import { membersOf, noMembers, type Membership, type MembershipStep } from './core/membership.ts';
-import {
-  generationOf,
-  placeOf,
-  type Entry,
-  type LogPosition,
-  type NodeId,
-  type Snapshot,
-} from './core/message.ts';
+import { generationOf, placeOf, type Entry, type LogPosition, type Snapshot } from './core/message.ts';
+import type { NodeId } from './core/quorum.ts';
 import type { Outcome, Ready } from './core/program.ts';
 import { Raft } from './core/raft.ts';
 import { Letters, type Starts } from './core/recovery.ts';

@@ -6,7 +6,7 @@
 import { toCommonMoment } from '../../platform/common-moment.ts';
 import { type RaftNodeSettings, tickMs, coreSettings } from './raft-node-settings.ts';
 import type { Raft } from './core/raft.ts';
-import type { NodeId } from './core/message.ts';
+import type { NodeId } from './core/quorum.ts';
 
 export class Ticker {
   readonly #settings: RaftNodeSettings;

@@ -11,7 +11,7 @@ import { settled } from '../../postgres/settled.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { sendProposal } from '../control/tables.pg.ts';
 import { openAddress } from '../membership/sealed-address.ts';
-import { hasOwnProcess, poolerAt } from '../preflight/preflight.pg.ts';
+import { hasOwnProcess, poolerAt } from '../../postgres/pooler.pg.ts';
 import type { LeaseLink, LeaseNetwork, LeaseNode, LeaseTimers, Question, Report } from './port.ts';
 import type { LeaseCommand, SessionState } from './state.ts';
 import { leaseJsonSql, sessionJsonSql } from './tables.pg.ts';

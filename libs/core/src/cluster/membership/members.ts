@@ -7,7 +7,7 @@
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import { openAddress } from './sealed-address.ts';
 
 export type MemberChange = 'leaving' | 'lost';

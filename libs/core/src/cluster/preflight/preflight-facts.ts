@@ -1,7 +1,7 @@
 /** What preflight reads from each database, and what it reports. Pure. */
 import type { ClockSample } from '../../model/clock-drift.ts';
 import type { LogKind } from '../../model/names.ts';
-import type { OthersFacts } from './preflight-rights.ts';
+import type { Pooler } from '../../postgres/pooler.pg.ts';
 
 export type Severity =
   /** Replication does not run, or can lose data. */
@@ -104,8 +104,6 @@ export interface ServerFacts {
   readonly disk: { readonly freeBytes: number; readonly totalBytes: number } | null;
 }
 
-export type Pooler = 'none' | 'session' | 'transaction';
-
 export type NodeLook =
   | {
       readonly name: string;
@@ -154,3 +152,19 @@ export const lookedAtSettings = [
   'transaction_timeout',
   'wal_level',
 ] as const;
+
+export interface OthersFacts {
+  /**
+   * Rights on the tables of collections. Roles that may act as the owner are left out. `role` is null if every role has
+   * the right.
+   */
+  readonly grants: readonly {
+    readonly role: string | null;
+    readonly table: string;
+    readonly right: string;
+  }[];
+  /** Every role may create objects in the schema public. */
+  readonly publicMayCreate: boolean;
+  /** Sessions of other roles that hold an advisory lock for which a session of pgquorum waits. */
+  readonly lockers: readonly { readonly pid: number; readonly role: string }[];
+}

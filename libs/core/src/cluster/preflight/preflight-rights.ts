@@ -6,22 +6,6 @@ import { quoteName } from '../../postgres/identifier.ts';
 import type { Finding } from './preflight-facts.ts';
 import { bySuperuser, finding, type Reached } from './preflight-server.ts';
 
-export interface OthersFacts {
-  /**
-   * Rights on the tables of collections. Roles that may act as the owner are left out. `role` is null if every role has
-   * the right.
-   */
-  readonly grants: readonly {
-    readonly role: string | null;
-    readonly table: string;
-    readonly right: string;
-  }[];
-  /** Every role may create objects in the schema public. */
-  readonly publicMayCreate: boolean;
-  /** Sessions of other roles that hold an advisory lock for which a session of pgquorum waits. */
-  readonly lockers: readonly { readonly pid: number; readonly role: string }[];
-}
-
 /** $1: the names of the tables of the collections. */
 export const othersSql = `select
   (select coalesce(jsonb_agg(

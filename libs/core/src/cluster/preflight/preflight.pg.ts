@@ -10,13 +10,12 @@ import { othersSql } from './preflight-rights.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
-import { loginOf, withConnection, type ConnectOptions, type Server } from '../../postgres/connect.pg.ts';
+import { loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import { freeDisk } from '../../postgres/free-disk.os.ts';
 import {
   lookedAtSettings,
   type CollectionFact,
   type NodeLook,
-  type Pooler,
   type PreflightNeeds,
   type ServerFacts,
 } from './preflight-facts.ts';
@@ -25,10 +24,10 @@ import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
 import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { poolerBetween } from '../../postgres/pooler.pg.ts';
 
 const answerWithinMs = 5000;
 const clockSamples = 5;
-const poolerTries = 5;
 
 export interface PreflightOptions extends PreflightNeeds {
   readonly nodes: readonly NodeAddress[];
@@ -240,40 +239,6 @@ async function refused<T>(
   const permitted = await mayRunEach(client, items.map(trialOf));
   return items.filter((_, at) => !permitted[at]);
 }
-
-/**
- * Detects a connection pooler. A server tells each new session the id of its process. A pooler makes up an id, because
- * it needs one to find the session that a cancel request means. In transaction mode, the process behind a session
- * changes as soon as another session has taken it.
- */
-async function poolerBetween(client: pg.Client, node: Server): Promise<Pooler> {
-  if (await hasOwnProcess(client)) return 'none';
-  try {
-    return await withConnection(node, connection, async (other) => {
-      for (let tries = 0; tries < poolerTries; tries++) {
-        const before = await pidOf(client);
-        await other.query('begin');
-        const taken = await pidOf(other);
-        const after = taken === before ? taken : await pidOf(client);
-        await other.query('rollback');
-        if (taken === before || after !== before) return 'transaction';
-      }
-      return 'session';
-    });
-  } catch {
-    return 'session'; // a second session was not possible, so this one is not shared
-  }
-}
-
-export const poolerAt = (node: Server): Promise<Pooler> =>
-  withConnection(node, connection, (client) => poolerBetween(client, node));
-
-const pidOf = async (client: pg.Client): Promise<number> =>
-  (await client.query<{ pid: number }>('select pg_backend_pid() as pid')).rows[0]!.pid;
-
-/** False behind a connection pooler. */
-export const hasOwnProcess = async (client: pg.Client): Promise<boolean> =>
-  (client as unknown as { processID: number | null }).processID === (await pidOf(client));
 
 async function measureClock(client: pg.Client): Promise<ClockSample | null> {
   const samples: ClockSample[] = [];

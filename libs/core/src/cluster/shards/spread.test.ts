@@ -1,7 +1,8 @@
 import { describe, expect, test } from '@jest/globals';
 import { placementKinds } from '../../platform/config/placement-kinds.ts';
 import { ShardPlacement } from '../topology/shard-placement.ts';
-import type { NodeNumber, ShardNumber } from '../../model/versioning/version.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import { replaced, type ShardMap } from '../../model/shards/entry.ts';
 import type { ShardChange } from './move-request.ts';
 import { inTheWay, movesFrom, movesTo } from './spread.ts';

@@ -19,7 +19,7 @@ import { keepAliveSql } from '../../postgres/lock-session.pg.ts';
 import { inLockOrder, locks } from '../../postgres/locks.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { newNode } from '../control/node-commands.ts';
 import { newestOf, type Topology, noTopology, nodeNamed, presentNodes } from '../control/topology.ts';

@@ -19,9 +19,8 @@ import { carryOutAll } from '../control/upkeep.pg.ts';
 import { adoptNumber, type PeerIdentity } from './adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { judge, type LocalIdentity, type Memory } from './identity.ts';
+import { judge, type LocalIdentity, type Memory, unconfirmed } from './identity.ts';
 import { finishRenumbering, startRenumbering } from './renumber.pg.ts';
-import { unconfirmed } from './status.ts';
 import { cannotWrite, isWriteRefused, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 export interface IdentityOptions {

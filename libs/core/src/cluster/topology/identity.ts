@@ -106,3 +106,10 @@ function lacking(local: LocalIdentity, { peer, remembered, readLsn, retired }: M
     ? `${peer} has read more WAL than this database has: the database was restored, or has lost the end of its WAL`
     : null;
 }
+
+/** The values of `identity` that say nothing against the database. */
+export const unconfirmed = {
+  restarted:
+    'its server was restarted, and the other nodes have not yet confirmed that it still has the same database',
+  alone: 'no other node can be reached to confirm that this is still the same database',
+};

@@ -16,7 +16,7 @@ import type { Deadline } from '../../postgres/deadline.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { withSession, type SessionOptions } from '../../postgres/session.pg.ts';
 import { isConnectionError, isStalePlan, sqlStateOf } from '../../postgres/sqlstate.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
 import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';

@@ -15,10 +15,9 @@ import {
   resolveNodes,
   type MemberRow,
 } from '../membership/members.ts';
-import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { CatchingUp } from './catching-up.ts';
 import { Node, type KnownNode } from './node.pg.ts';
-import type { WaitingNode } from './open-cluster.pg.ts';
 import type { WitnessName } from './probe.pg.ts';
 import { Revisions } from './revisions.ts';
 

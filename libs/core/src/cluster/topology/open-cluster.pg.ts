@@ -13,23 +13,12 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { isRemovedNumber } from '../membership/members.ts';
-import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import type { ClusterNode, UnreachableNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { type Topology, nodeNamed, memberRows } from '../control/topology.ts';
 import { type FoundOptions, setUp } from './found.pg.ts';
 import { type FoundNode } from '../../model/node-numbers.ts';
 import { survey, type Survey, type Look } from './survey.pg.ts';
 import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
-
-/** A listed node that cannot take part now, and why. */
-export interface UnreachableNode {
-  readonly name: string;
-  readonly problem: string;
-}
-
-/** A listed node that is not a member yet, and what prevents it from joining. */
-export interface WaitingNode extends UnreachableNode {
-  readonly address: NodeAddress;
-}
 
 export interface OpenedCluster {
   readonly topology: Topology;

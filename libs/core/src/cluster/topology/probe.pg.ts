@@ -8,7 +8,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { MemberRow } from '../membership/members.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import type { TopologyNode } from '../control/topology.ts';
-import { createdLate } from '../collections/carry-out.pg.ts';
+import { createdLate } from '../../changelog/resync-state.pg.ts';
 import { graceMs, type Followed } from './catching-up.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { unwritableSql, type Unwritable } from '../../postgres/unwritable.pg.ts';

@@ -8,7 +8,8 @@ import type { PlacementKind } from '../../platform/config/placement-kinds.ts';
 import { makePlacement } from '../../model/placement/kind.ts';
 import type { Placement } from '../../model/placement/placement-node.ts';
 import { replicasOf } from '../../model/placement/replicas.ts';
-import type { NodeNumber, ShardNumber } from '../../model/versioning/version.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 
 const keptMax = 100_000;
 

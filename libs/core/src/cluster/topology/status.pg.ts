@@ -21,13 +21,13 @@ import {
   edges,
   nodeStatus,
   notReadyReasons,
-  unconfirmed,
   withClockOffsets,
   type Edge,
   type NodeFacts,
   type NodeReport,
   type NodeStatus,
 } from './status.ts';
+import { unconfirmed } from './identity.ts';
 import type { Node } from './node.pg.ts';
 import type { Nodes } from './nodes.pg.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';

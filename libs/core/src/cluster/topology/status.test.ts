@@ -7,12 +7,12 @@ import {
   nodeStatus,
   notReadyReasons,
   stuckEdges,
-  unconfirmed,
   withClockOffsets,
   type Edge,
   type NodeFacts,
   type NodeReport,
 } from './status.ts';
+import { unconfirmed } from './identity.ts';
 
 const limits = {
   failureTimeoutMs: 5000,

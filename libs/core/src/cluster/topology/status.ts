@@ -6,6 +6,7 @@ import type { BrokenIndex } from '../../collections/broken-index.ts';
 import type { Liveness } from '../control/topology.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
 import type { Unwritable } from '../../postgres/cluster-node.ts';
+import { unconfirmed } from './identity.ts';
 
 /**
  * What a node reports about itself. Times are in ms since 1970 by the clock of the database. Positions are in bytes.
@@ -381,13 +382,6 @@ function gapOf(node: NodeReport, all: readonly NodeReport[]): string | undefined
   const origin = all.find((from) => from !== node && hasMissed(from, sourceOf(from, node)));
   return origin && `node ${node.name} has missed changes of node ${origin.name}`;
 }
-
-/** The values of `identity` that say nothing against the database. */
-export const unconfirmed = {
-  restarted:
-    'its server was restarted, and the other nodes have not yet confirmed that it still has the same database',
-  alone: 'no other node can be reached to confirm that this is still the same database',
-};
 
 export const noWritableNode = 'no node accepts writes';
 

@@ -5,7 +5,8 @@
 import { pause } from '../../platform/turns.process.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { FoundOptions } from './found.pg.ts';
-import { openCluster, type WaitingNode } from './open-cluster.pg.ts';
+import { openCluster } from './open-cluster.pg.ts';
+import type { WaitingNode } from '../../postgres/cluster-node.ts';
 
 const againMs = 5000;
 

@@ -9,7 +9,7 @@ import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { Dot } from '../../model/versioning/version.ts';
+import type { Dot } from '../../model/versioning/dot.ts';
 import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 
 /** What the key shall be. */

@@ -8,7 +8,7 @@ import { readCollection } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { conflictId } from '../../model/versioning/conflict-id.ts';
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import { checkIfMatch, parseIfMatch } from './if-match.ts';
 import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import { nameLoserModel } from './loser-model.pg.ts';

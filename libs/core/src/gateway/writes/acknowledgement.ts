@@ -6,6 +6,11 @@ import { type Consistency } from '../../platform/config/levels.ts';
 import { isMet, reachedBy, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { VersionView } from '../../model/versioning/version-view.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { Fence } from '../../cluster/leases/names.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Dot } from '../../model/versioning/dot.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
 
 export interface LevelOptions {
   readonly level: Consistency;
@@ -95,4 +100,24 @@ export function withAcks<T extends Pick<Receipt, 'id' | 'version'>>(
     { extra: { receipt } },
   );
   return { id, error };
+}
+
+/** A write that one node has committed. */
+export interface CommittedWrite {
+  readonly id: string;
+  readonly shard: ShardNumber;
+  readonly dots: readonly Dot[];
+  /** Name of the node that committed it. */
+  readonly coordinator: string;
+  /** True if this request committed it. False if an earlier request with the same idempotency key did. */
+  readonly fresh: boolean;
+  /** For a fresh write in a leased collection: the line of the writer that committed it. */
+  readonly line?: number | undefined;
+}
+
+export interface LevelContext extends LevelOptions {
+  readonly collection: CollectionRow;
+  readonly deadline: Deadline;
+  /** The lease that the request names. */
+  readonly fence?: Fence | undefined;
 }

@@ -10,7 +10,8 @@ import { CollectionStatements } from '../../replication/apply/target/collection-
 import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import { arrivedSql } from '../../replication/apply/transaction/statements.ts';
 import type { KeyTexts } from '../../model/changes/change.ts';
-import type { Dot, ShardNumber } from '../../model/versioning/version.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Dot } from '../../model/versioning/dot.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import { int2Array, int8Array } from '../../postgres/binary-array.ts';
 import { settled } from '../../postgres/settled.ts';

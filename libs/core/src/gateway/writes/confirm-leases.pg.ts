@@ -1,9 +1,8 @@
 /** The last step of a write beyond ONE that needs a lease: its caller's, or that of its shard's writer (fencing.ts). */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease } from '../../collections/writers.ts';
-import type { Acknowledgement } from './acknowledgement.ts';
+import type { Acknowledgement, CommittedWrite, LevelContext } from './acknowledgement.ts';
 import type { Fencing } from './fencing.ts';
-import type { CommittedWrite, LevelContext } from './quorum-replicator.pg.ts';
 
 export interface Confirming extends LevelContext {
   readonly fencing: Fencing;

@@ -19,18 +19,17 @@ import { everyReplica } from '../../model/consistency.ts';
 import { covers, type Clock } from '../../model/versioning/clock.ts';
 import {
   compareVersions,
-  sameDot,
   versionFrom,
-  type Dot,
   type ShardNumber,
   type Version,
   type VersionFields,
 } from '../../model/versioning/version.ts';
+import { sameDot, type Dot } from '../../model/versioning/dot.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { int2Array, int8Array, textArray } from '../../postgres/binary-array.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { replicaSets } from '../routing/expected-topology.pg.ts';
-import type { LevelContext } from './quorum-replicator.pg.ts';
+import type { LevelContext } from './acknowledgement.ts';
 import { run } from './transaction.pg.ts';
 
 /** A write of a row. Operations on CRDT fields cannot lose. */

@@ -6,8 +6,8 @@ import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
 import type { Node } from '../../cluster/topology/node.pg.ts';
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
-import type { CommittedWrite, LevelContext } from './quorum-replicator.pg.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { CommittedWrite, LevelContext } from './acknowledgement.ts';
 import { isNameable, type Token, type TokenPosition } from './token.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 

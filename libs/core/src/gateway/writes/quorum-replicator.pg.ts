@@ -9,14 +9,14 @@
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 
-import type { Fence } from '../../cluster/leases/names.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { isNodeFailure, type Node } from '../../cluster/topology/node.pg.ts';
 import { isTableBusy } from '../../cluster/topology/table-locks.pg.ts';
 import { keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
 import { covers } from '../../model/versioning/clock.ts';
 import { dotOf } from '../../model/versioning/version-view.ts';
-import { dotText, type Dot, type ShardNumber } from '../../model/versioning/version.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { dotText, type Dot } from '../../model/versioning/dot.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
@@ -26,31 +26,16 @@ import { pause, until } from '../../platform/turns.process.ts';
 import { staleMapTries } from '../collections/directory.pg.ts';
 import { expectHolders, expectWriting, replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { acknowledgedBy, type Acknowledgement, type LevelOptions } from './acknowledgement.ts';
+import {
+  acknowledgedBy,
+  type Acknowledgement,
+  type CommittedWrite,
+  type LevelContext,
+} from './acknowledgement.ts';
 import { confirmLeases } from './confirm-leases.pg.ts';
 import type { Fencing } from './fencing.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
-
-export interface LevelContext extends LevelOptions {
-  readonly collection: CollectionRow;
-  readonly deadline: Deadline;
-  /** The lease that the request names. */
-  readonly fence?: Fence | undefined;
-}
-
-/** A write that one node has committed. */
-export interface CommittedWrite {
-  readonly id: string;
-  readonly shard: ShardNumber;
-  readonly dots: readonly Dot[];
-  /** Name of the node that committed it. */
-  readonly coordinator: string;
-  /** True if this request committed it. False if an earlier request with the same idempotency key did. */
-  readonly fresh: boolean;
-  /** For a fresh write in a leased collection: the line of the writer that committed it. */
-  readonly line?: number | undefined;
-}
 
 /** A key whose state is sent to its replicas. */
 export interface Spreading {

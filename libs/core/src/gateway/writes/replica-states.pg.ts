@@ -20,7 +20,7 @@ import type { Node } from '../../cluster/topology/node.pg.ts';
 import type { Nodes } from '../../cluster/topology/nodes.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { Logger } from '../../platform/observability/logger.process.ts';
-import { dotText, type NodeNumber } from '../../model/versioning/version.ts';
+import { dotText, type NodeNumber } from '../../model/versioning/dot.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { expectHolders, readExpecting, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { ApplySessions } from './apply-sessions.pg.ts';

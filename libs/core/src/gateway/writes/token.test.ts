@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import { decodeToken, encodeToken, isNameable, joinTokens, tokenText, type Token } from './token.ts';
 
 test('a token says again what it was made of, whatever the keys are', () => {

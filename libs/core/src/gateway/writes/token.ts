@@ -8,7 +8,7 @@
  */
 import { z } from 'zod';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import type { Dot, NodeNumber } from '../../model/versioning/version.ts';
+import type { Dot, NodeNumber } from '../../model/versioning/dot.ts';
 
 export interface TokenWrite {
   /** Text of the key. */

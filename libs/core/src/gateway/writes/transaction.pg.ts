@@ -18,7 +18,7 @@ import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { begin } from '../../postgres/together.pg.ts';
 import { committing, committingAtOnce, type CommitProgress } from '../../postgres/transaction.pg.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
-import { dotText, type Dot } from '../../model/versioning/version.ts';
+import { dotText, type Dot } from '../../model/versioning/dot.ts';
 import type { KeyItem, WriteItem } from './item.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { modelOutdated, type Models, type NamedModel } from './model.ts';

@@ -25,16 +25,17 @@ import {
   versionView,
   type VersionView,
 } from '../../model/versioning/version-view.ts';
-import type { Dot, ShardNumber } from '../../model/versioning/version.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Dot } from '../../model/versioning/dot.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { withAcks } from './acknowledgement.ts';
+import { withAcks, type CommittedWrite, type LevelContext } from './acknowledgement.ts';
 import { explainStale } from './explain-stale.pg.ts';
 import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
 import { fatesOf, type EarlierWrite } from './lost-writes.pg.ts';
 import { nameWrites } from './name-writes.pg.ts';
-import type { CommittedWrite, LevelContext, QuorumReplicator, ReadBack } from './quorum-replicator.pg.ts';
+import type { QuorumReplicator, ReadBack } from './quorum-replicator.pg.ts';
 import { bodyHash, requestIdOf } from './request-id.ts';
 import { deleting, upserting, type SharedWrites, type Verb } from './shared-writes.pg.ts';
 import type { Token } from './token.ts';

@@ -7,7 +7,8 @@
  */
 import type { Clock } from '../versioning/clock.ts';
 import type { ConflictKind, RememberedRequest } from '../versioning/merge.ts';
-import type { Dot, HlcValue, NodeNumber, ShardNumber, Version } from '../versioning/version.ts';
+import type { ShardNumber, Version } from '../versioning/version.ts';
+import type { Dot, HlcValue, NodeNumber } from '../versioning/dot.ts';
 
 export interface ColumnImage {
   readonly name: string;

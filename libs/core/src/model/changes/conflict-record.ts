@@ -5,7 +5,8 @@
 import { keyText, type ConflictChange, type ConflictRecord, type ConflictState } from './change.ts';
 import type { Clock } from '../versioning/clock.ts';
 import type { CrdtState } from '../versioning/crdt/state.ts';
-import { versionFrom, type HlcValue, type NodeNumber, type ShardNumber } from '../versioning/version.ts';
+import { versionFrom, type ShardNumber } from '../versioning/version.ts';
+import type { HlcValue, NodeNumber } from '../versioning/dot.ts';
 
 /** A record as JSON: column name of pgquorum.conflict -> value. Bigints are texts. */
 export interface ConflictJson {

@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { compareClocks, covers, emptyClock, includes, join, sameClock, type Clock } from './clock.ts';
-import type { NodeNumber } from './version.ts';
+import type { NodeNumber } from './dot.ts';
 
 const clock: fc.Arbitrary<Clock> = fc.dictionary(
   fc.constantFrom('1', '2', '3', '4'),

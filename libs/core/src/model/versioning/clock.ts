@@ -3,7 +3,7 @@
  * counter of the dot. Joining takes the greater counter for each node, so it is commutative, associative and
  * idempotent. Pure; no function changes its arguments.
  */
-import type { Dot } from './version.ts';
+import type { Dot } from './dot.ts';
 
 export type Clock = { readonly [node: string]: number };
 

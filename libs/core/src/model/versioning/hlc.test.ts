@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { hlcFromMs, hlcMs, nextHlc } from './hlc.ts';
-import type { HlcValue } from './version.ts';
+import type { HlcValue } from './dot.ts';
 
 const hlc = fc.bigInt({ min: 0n, max: (1n << 63n) - 2n }).map((value) => value as HlcValue);
 

@@ -1,5 +1,5 @@
 /** Hybrid logical clock values: 48-bit milliseconds << 16 | 16-bit logical part, as in the version tables. Pure. */
-import type { HlcValue } from './version.ts';
+import type { HlcValue } from './dot.ts';
 
 export const hlcFromMs = (ms: number): HlcValue => (BigInt(Math.floor(ms)) << 16n) as HlcValue;
 

@@ -9,7 +9,7 @@
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { hlcFromMs, hlcMs, nextHlc } from './hlc.ts';
-import type { HlcValue } from './version.ts';
+import type { HlcValue } from './dot.ts';
 
 /**
  * 48 bits of milliseconds and 16 bits of the logical part. A Postgres bigint has a sign, so one bit less can be used.

@@ -18,7 +18,8 @@ import {
   type Stamped,
 } from './merge.ts';
 import { noHorizon } from './purge.ts';
-import type { Dot, NodeNumber, Version } from './version.ts';
+import type { Version } from './version.ts';
+import type { Dot, NodeNumber } from './dot.ts';
 
 /** A row is named after the write that made it. */
 export type Row = string;

@@ -3,7 +3,8 @@ import { hlcFromMs } from './hlc.ts';
 import { writeLocally, type LocalWrite } from './local-write.ts';
 import { absentState, mergeStates, type KeyState } from './merge.ts';
 import { noHorizon } from './purge.ts';
-import type { Epoch, HlcValue, NodeNumber } from './version.ts';
+import type { Epoch } from './version.ts';
+import type { HlcValue, NodeNumber } from './dot.ts';
 
 const write = (over: Partial<LocalWrite<string>> = {}): LocalWrite<string> => ({
   node: 1 as NodeNumber,

@@ -16,7 +16,8 @@ import { newLife, type CrdtState } from './crdt/state.ts';
 import { nextHlc } from './hlc.ts';
 import type { KeyState } from './merge.ts';
 import type { PurgeHorizon } from './purge.ts';
-import type { Dot, Epoch, HlcValue, NodeNumber, Version } from './version.ts';
+import type { Epoch, Version } from './version.ts';
+import type { Dot, HlcValue, NodeNumber } from './dot.ts';
 
 export interface LocalWrite<R> {
   readonly node: NodeNumber;

@@ -20,15 +20,8 @@ import {
   type KnownRequests,
   type Stamped,
 } from './merge.ts';
-import {
-  compareVersions,
-  dotText,
-  sameDot,
-  type Epoch,
-  type HlcValue,
-  type NodeNumber,
-  type Version,
-} from './version.ts';
+import { compareVersions, type Epoch, type Version } from './version.ts';
+import { dotText, sameDot, type HlcValue, type NodeNumber } from './dot.ts';
 import { histories } from '#testing/histories.process.ts';
 
 const nodes = 4;

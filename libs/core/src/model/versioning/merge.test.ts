@@ -11,7 +11,8 @@ import {
   type RequestWrite,
   type Stamped,
 } from './merge.ts';
-import { dotText, type Epoch, type HlcValue, type NodeNumber, type Version } from './version.ts';
+import type { Epoch, Version } from './version.ts';
+import { dotText, type HlcValue, type NodeNumber } from './dot.ts';
 
 function write(
   dot: readonly [number, number],

@@ -22,7 +22,8 @@
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { covers, emptyClock, join, type Clock } from './clock.ts';
 import { dotOf, livesOf, mergeCrdt, type CrdtState } from './crdt/state.ts';
-import { compareVersions, dotText, sameDot, type Dot, type HlcValue, type Version } from './version.ts';
+import { compareVersions, type Version } from './version.ts';
+import { dotText, sameDot, type Dot, type HlcValue } from './dot.ts';
 
 export interface Stamped<R> {
   readonly version: Version;

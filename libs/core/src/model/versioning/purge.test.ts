@@ -15,7 +15,7 @@ import {
   type PurgeHorizon,
   type PurgeRounds,
 } from './purge.ts';
-import type { NodeNumber } from './version.ts';
+import type { NodeNumber } from './dot.ts';
 
 type Row = string;
 type Step =

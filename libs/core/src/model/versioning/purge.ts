@@ -27,7 +27,7 @@
  */
 import { covers, includes, join, type Clock } from './clock.ts';
 import { versionsOf, type KeyState, type Stamped } from './merge.ts';
-import type { HlcValue, NodeNumber } from './version.ts';
+import type { HlcValue, NodeNumber } from './dot.ts';
 
 /** The horizon of one shard on one node. It only grows. */
 export interface PurgeHorizon {

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import protobuf from 'protobufjs';
 import { projectRoot } from '../../platform/config/project-root.files.ts';
 import { VectorClock } from './vector-clock.ts';
-import type { NodeNumber } from './version.ts';
+import type { NodeNumber } from './dot.ts';
 
 const dot = (origin: number, counter: number) => ({ origin: origin as NodeNumber, counter });
 const clock = fc

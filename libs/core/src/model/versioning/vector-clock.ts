@@ -9,7 +9,7 @@
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { compareClocks, covers, join, type Clock, type ClockOrder } from './clock.ts';
-import type { Dot, NodeNumber } from './version.ts';
+import type { Dot, NodeNumber } from './dot.ts';
 
 /** The protobuf message `pgquorum.v1.Clock`: a `map<uint32, uint64>`. */
 export interface ClockMessage {

@@ -3,7 +3,7 @@
  * uses numbers, because a node may have had several. Pure.
  */
 import type { Clock } from './clock.ts';
-import { dotText, type Dot, type NodeNumber } from './version.ts';
+import { dotText, type Dot, type NodeNumber } from './dot.ts';
 
 export interface VersionView {
   /** `<number>.<counter>`, as in `ETag` and `If-Match`. */

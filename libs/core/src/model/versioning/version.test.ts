@@ -1,14 +1,7 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import {
-  compareVersions,
-  dotText,
-  sameDot,
-  type Epoch,
-  type HlcValue,
-  type NodeNumber,
-  type Version,
-} from './version.ts';
+import { compareVersions, type Epoch, type Version } from './version.ts';
+import { dotText, sameDot, type HlcValue, type NodeNumber } from './dot.ts';
 
 const version: fc.Arbitrary<Version> = fc
   .record({

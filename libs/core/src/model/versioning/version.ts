@@ -1,21 +1,10 @@
 /** What identifies a write and decides its order. Pure. docs/concepts/overview.md explains the terms. */
 import type { Clock } from './clock.ts';
 import type { CrdtState } from './crdt/state.ts';
+import type { Brand, NodeNumber, HlcValue, Dot } from './dot.ts';
 
-declare const brand: unique symbol;
-type Brand<T, B extends string> = T & { readonly [brand]?: B };
-/** A node's number: a smallint that is never reused. */
-export type NodeNumber = Brand<number, 'NodeNumber'>;
-/** 48-bit milliseconds << 16 | 16-bit logical part. */
-export type HlcValue = Brand<bigint, 'Hlc'>;
 export type ShardNumber = Brand<number, 'Shard'>;
 export type Epoch = Brand<bigint, 'Epoch'>;
-
-/** The unique identifier of one write. */
-export interface Dot {
-  readonly origin: NodeNumber;
-  readonly counter: number;
-}
 
 export interface Version {
   readonly rank: number;
@@ -68,8 +57,3 @@ export function compareVersions(a: Version, b: Version): number {
   if (a.dot.origin !== b.dot.origin) return a.dot.origin - b.dot.origin;
   return a.dot.counter - b.dot.counter;
 }
-
-export const sameDot = (a: Dot, b: Dot): boolean => a.origin === b.origin && a.counter === b.counter;
-
-/** A version's text in `ETag`, `If-Match` and logs. */
-export const dotText = (dot: Dot): string => `${dot.origin}.${dot.counter}`;

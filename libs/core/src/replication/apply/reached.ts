@@ -16,3 +16,16 @@ export const hasReachedSql = (source: string, position: string): string =>
   `(${source}.state = 'ready' and coalesce((select bool_and(r.lanes >= ${source}.lanes and r.reached >= ${position})
       from (select count(*) as lanes, min(${reachedSql('g')}) as reached from pgquorum.progress g
       where g.origin = ${source}.origin and g.log = ${source}.log group by g.stream) r), false))`;
+
+export interface Reached {
+  readonly position: bigint;
+  /** LSN and commit time (by the origin's clock) of the origin's last commit before the position. 0: no new commit. */
+  readonly commitLsn: bigint;
+  readonly commitTimeMs: number;
+}
+
+/** The position of a stream that the lane holds once its batch is committed. */
+export interface ProgressMark extends Reached {
+  readonly stream: number;
+  readonly changes: number;
+}

@@ -16,7 +16,7 @@ import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { foldable, lowestOrigin } from '../../model/versioning/crdt/fold.ts';
 import { livesOf } from '../../model/versioning/crdt/state.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import {
   foldKeys,
   foldPatiently,

@@ -15,7 +15,7 @@ import type { Clock } from '../../model/versioning/clock.ts';
 import type { CrdtFields } from '../../model/versioning/crdt/field.ts';
 import { fold } from '../../model/versioning/crdt/fold.ts';
 import type { CrdtState } from '../../model/versioning/crdt/state.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 import { remember, type Remembered } from './members.pg.ts';
 import { hasUnfolded, isHeard, isSeenByAll, type Looks } from './stability.ts';
 import { keyArrays, lockRowsSql, lockStatesSql, unlistSql, writeStatesSql } from './statements.ts';

@@ -11,7 +11,7 @@ import { applyOperations } from '../../model/versioning/crdt/apply-operations.ts
 import { fold, foldable, lowestOrigin } from '../../model/versioning/crdt/fold.ts';
 import { livesOf, mergeCrdt, type SeenCrdt } from '../../model/versioning/crdt/state.ts';
 import { valueOf } from '../../model/versioning/crdt/values.ts';
-import type { HlcValue, NodeNumber } from '../../model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
 import { hasUnfolded, isHeard, isSeenByAll, type Looks } from './stability.ts';
 import { histories } from '#testing/histories.process.ts';
 

@@ -24,7 +24,7 @@ import { covers, type Clock } from '../../model/versioning/clock.ts';
 import type { Dots } from '../../model/versioning/crdt/dots.ts';
 import { lowestOrigin } from '../../model/versioning/crdt/fold.ts';
 import { livesOf, type CrdtState } from '../../model/versioning/crdt/state.ts';
-import type { NodeNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/versioning/dot.ts';
 
 /** Member -> what it had seen of the key when the look was taken. */
 export type Looks = ReadonlyMap<NodeNumber, Clock>;

@@ -29,7 +29,8 @@ import { until } from '../../platform/turns.process.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { emptyClock, join, type Clock } from '../../model/versioning/clock.ts';
 import type { PurgeHorizon } from '../../model/versioning/purge.ts';
-import type { HlcValue, ShardNumber } from '../../model/versioning/version.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { HlcValue } from '../../model/versioning/dot.ts';
 
 export interface ShardOf {
   readonly table: CollectionTable;

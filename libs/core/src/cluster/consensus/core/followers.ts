@@ -1,6 +1,6 @@
 /** The leader's knowledge of all members, kept in step with the membership. Pure. */
 import { membersOf, type Membership } from './membership.ts';
-import type { NodeId } from './message.ts';
+import type { NodeId } from './quorum.ts';
 import { Progress, type FlightLimits } from './progress.ts';
 
 export type Followers = Map<NodeId, Progress>;

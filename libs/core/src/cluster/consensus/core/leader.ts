@@ -14,9 +14,9 @@ import {
   voterSets,
   type Membership,
 } from './membership.ts';
-import type { Entry, Message, NodeId, Proposal } from './message.ts';
+import type { Entry, Message, Proposal } from './message.ts';
 import { Progress, type FlightLimits } from './progress.ts';
-import { committedIndex, voteResult } from './quorum.ts';
+import { committedIndex, voteResult, type NodeId } from './quorum.ts';
 import { WaitingReads } from './reads.ts';
 import type { NodeState } from './state.ts';
 

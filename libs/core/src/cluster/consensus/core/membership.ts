@@ -5,8 +5,7 @@
  * Larger changes go through a **joint** membership. In it the old voters (`outgoing`) and the new ones (`voters`) must
  * both agree, until the group leaves it. Pure.
  */
-import type { NodeId } from './message.ts';
-import type { VoterSets } from './quorum.ts';
+import type { VoterSets, NodeId } from './quorum.ts';
 
 /** The lists are sorted, and no node is both a voter and a learner. */
 export interface Membership {

@@ -1,8 +1,6 @@
 /** What the nodes of a Raft group store and send. Plain values. */
 import type { Membership, MembershipChange } from './membership.ts';
-
-/** The number of a node in its group, above 0. */
-export type NodeId = number;
+import type { NodeId } from './quorum.ts';
 
 /** Two logs that agree on one position agree on everything before it. */
 export interface LogPosition {

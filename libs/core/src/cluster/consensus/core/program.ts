@@ -1,7 +1,8 @@
 /** What a program gives to a Raft node (raft.ts), and what it gets. */
 import type { StoredLog } from './log.ts';
 import type { Membership } from './membership.ts';
-import type { Entry, HardState, Message, NodeId, Snapshot } from './message.ts';
+import type { Entry, HardState, Message, Snapshot } from './message.ts';
+import type { NodeId } from './quorum.ts';
 import type { RaftSettings } from './settings.ts';
 import type { ConfirmedRead } from './state.ts';
 

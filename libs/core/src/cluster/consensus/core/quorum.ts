@@ -2,7 +2,6 @@
  * Majorities. While the membership changes there are two sets of voters, and a decision needs a majority of each. An
  * empty set agrees with everything, so a group that is not changing has an empty second set. Pure.
  */
-import type { NodeId } from './message.ts';
 
 export type VoterSets = readonly (readonly NodeId[])[];
 
@@ -30,3 +29,6 @@ export function voteResult(sets: VoterSets, votes: ReadonlyMap<NodeId, boolean>)
   if (results.includes('lost')) return 'lost';
   return results.includes('pending') ? 'pending' : 'won';
 }
+
+/** The number of a node in its group, above 0. */
+export type NodeId = number;

@@ -31,13 +31,12 @@ import {
   type HardState,
   type LogPosition,
   type Message,
-  type NodeId,
   type Proposal,
   type Snapshot,
 } from './message.ts';
 import type { Outcome, RaftOptions, Ready, Role, Standing } from './program.ts';
 import type { Progress } from './progress.ts';
-import { voteResult } from './quorum.ts';
+import { voteResult, type NodeId } from './quorum.ts';
 import { checkSettings } from './settings.ts';
 import { NodeState, nothingStored, type Past } from './state.ts';
 

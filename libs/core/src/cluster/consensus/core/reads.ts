@@ -2,8 +2,7 @@
  * Reads that wait until a majority confirms that this node is still the leader. Heartbeats carry how many reads were
  * asked for so far. Who answers a heartbeat confirms all reads up to that number, so reads share heartbeats. Pure.
  */
-import type { NodeId } from './message.ts';
-import { committedIndex, type VoterSets } from './quorum.ts';
+import { committedIndex, type VoterSets, type NodeId } from './quorum.ts';
 
 export interface WaitingRead {
   readonly from: NodeId;

@@ -36,9 +36,8 @@ import {
   type HardState,
   type LogPosition,
   type Message,
-  type NodeId,
 } from './message.ts';
-import { voteResult, type VoterSets } from './quorum.ts';
+import { voteResult, type VoterSets, type NodeId } from './quorum.ts';
 import type { Raft } from './raft.ts';
 import type { Past } from './state.ts';
 

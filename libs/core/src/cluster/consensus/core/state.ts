@@ -1,15 +1,8 @@
 /** What a node knows whatever its role is, and what it wants to say. Used by raft.ts and leader.ts. */
 import type { RaftLog } from './log.ts';
 import { changeMembership, isVoter, voterSets, noMembers, type Membership } from './membership.ts';
-import {
-  placeOf,
-  type LogPosition,
-  type Message,
-  type MessageBody,
-  type NodeId,
-  type Snapshot,
-} from './message.ts';
-import type { VoterSets } from './quorum.ts';
+import { placeOf, type LogPosition, type Message, type MessageBody, type Snapshot } from './message.ts';
+import type { VoterSets, NodeId } from './quorum.ts';
 import type { RaftSettings } from './settings.ts';
 
 /** A read that may be answered as soon as the state machine has applied `index`. */

@@ -3,7 +3,7 @@
  * and an integration test compares both.
  */
 import { unreachable } from '../../../platform/errors/error.ts';
-import type { Dot, HlcValue } from '../version.ts';
+import type { Dot, HlcValue } from '../dot.ts';
 import { fieldState, type CrdtFields, type FieldState } from './field.ts';
 import { addToCell, noCells } from './g-counter.ts';
 import { emptyIncarnation, type Incarnation } from './incarnation.ts';

@@ -6,7 +6,7 @@
  * no longer has. So the entry is gone, and the cell is greater. Only the node with the lowest number among those that
  * executed the request folds it, so that this happens once.
  */
-import type { NodeNumber } from '../version.ts';
+import type { NodeNumber } from '../dot.ts';
 import { addToOwn } from './apply-operations.ts';
 import type { Dots } from './dots.ts';
 import type { CrdtFields } from './field.ts';

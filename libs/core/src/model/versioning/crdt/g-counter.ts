@@ -4,7 +4,7 @@
  * cells. Pure.
  */
 import { PgquorumError } from '../../../platform/errors/error.ts';
-import type { NodeNumber } from '../version.ts';
+import type { NodeNumber } from '../dot.ts';
 import { sumOf } from './sum.ts';
 
 /** Node -> the total that it has counted. */

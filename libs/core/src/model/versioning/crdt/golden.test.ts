@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '../../../platform/config/project-root.files.ts';
-import type { HlcValue, NodeNumber } from '../version.ts';
+import type { HlcValue, NodeNumber } from '../dot.ts';
 import { applyOperations } from './apply-operations.ts';
 import { goldenDot, goldenFields, goldenFile, goldenHlc, type GoldenCase } from './golden.testing.ts';
 import { parseOperations } from './operation.ts';

@@ -2,7 +2,7 @@
  * What the CRDT fields of a key should show on a node that has seen certain events, worked out from all of them anew:
  * the naive way, which keeps everything for ever and knows nothing of dots in sets, cells or folding.
  */
-import { dotText } from '../version.ts';
+import { dotText } from '../dot.ts';
 import type { CrdtHistory, Event } from './history.testing.ts';
 import type { Operation } from './operation.ts';
 import { sortElements, type Element } from './or-set.ts';

@@ -4,7 +4,7 @@
  * states out; the generators are in the tests.
  */
 import { join } from '../clock.ts';
-import type { Dot, HlcValue, NodeNumber } from '../version.ts';
+import type { Dot, HlcValue, NodeNumber } from '../dot.ts';
 import { applyOperations } from './apply-operations.ts';
 import type { CrdtFields } from './field.ts';
 import { fold } from './fold.ts';

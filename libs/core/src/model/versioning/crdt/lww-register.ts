@@ -3,7 +3,7 @@
  * it replaces, even if the clock is wrong. Pure.
  */
 import { hlcFromMs, nextHlc } from '../hlc.ts';
-import type { Dot, HlcValue, NodeNumber } from '../version.ts';
+import type { Dot, HlcValue, NodeNumber } from '../dot.ts';
 
 export type Json = null | boolean | number | string | readonly Json[] | { readonly [key: string]: Json };
 

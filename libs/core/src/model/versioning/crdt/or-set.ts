@@ -4,7 +4,7 @@
  */
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { emptyClock, join, type Clock } from '../clock.ts';
-import type { Dot, NodeNumber } from '../version.ts';
+import type { Dot, NodeNumber } from '../dot.ts';
 import { mergeDots, type Dots, type SeenBy } from './dots.ts';
 import { mergeEntries } from './entries.ts';
 import { unlessEmpty } from './unless-empty.ts';

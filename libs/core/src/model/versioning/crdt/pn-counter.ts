@@ -3,7 +3,7 @@
  * that only this node writes. Pure.
  */
 import { PgquorumError } from '../../../platform/errors/error.ts';
-import type { NodeNumber } from '../version.ts';
+import type { NodeNumber } from '../dot.ts';
 import { checkAmount } from './g-counter.ts';
 import { sumOf } from './sum.ts';
 

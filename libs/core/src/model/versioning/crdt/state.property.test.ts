@@ -5,7 +5,7 @@
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { covers, includes, type Clock } from '../clock.ts';
-import type { NodeNumber } from '../version.ts';
+import type { NodeNumber } from '../dot.ts';
 import { modelValues } from './history-model.testing.ts';
 import { CrdtHistory, historyFields, mergeNodes, type CrdtStep, type NodeState } from './history.testing.ts';
 import type { Operation } from './operation.ts';

@@ -13,7 +13,7 @@
  */
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { covers, type Clock } from '../clock.ts';
-import { dotText, type Dot, type NodeNumber } from '../version.ts';
+import { dotText, type Dot, type NodeNumber } from '../dot.ts';
 import type { SeenBy } from './dots.ts';
 import { emptyIncarnation, mergeIncarnations, type Incarnation } from './incarnation.ts';
 import { unlessEmpty } from './unless-empty.ts';

@@ -13,7 +13,7 @@
  */
 import type { DataChange } from '../../../model/changes/change.ts';
 import { hlcMs } from '../../../model/versioning/hlc.ts';
-import type { HlcValue } from '../../../model/versioning/version.ts';
+import type { HlcValue } from '../../../model/versioning/dot.ts';
 
 const writtenWithinMs = 10_000;
 const readWithinMs = 60_000;

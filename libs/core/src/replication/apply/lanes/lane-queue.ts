@@ -2,19 +2,7 @@
  * The queue of a lane: changes in order, and between them marks that say which position of a stream was reached. Pure.
  */
 import { changeBytes, type DataChange } from '../../../model/changes/change.ts';
-
-/** The position of a stream that the lane holds once its batch is committed. */
-export interface ProgressMark extends Reached {
-  readonly stream: number;
-  readonly changes: number;
-}
-
-export interface Reached {
-  readonly position: bigint;
-  /** LSN and commit time (by the origin's clock) of the origin's last commit before the position. 0: no new commit. */
-  readonly commitLsn: bigint;
-  readonly commitTimeMs: number;
-}
+import type { Reached, ProgressMark } from '../reached.ts';
 
 interface Item {
   readonly change: DataChange;

@@ -15,10 +15,11 @@ import type { Clock } from '../../../model/versioning/clock.ts';
 import { covers } from '../../../model/versioning/clock.ts';
 import { NodeCopy } from '../../copy/copy.pg.ts';
 import { CollectionStatements } from '../target/collection-statements.pg.ts';
-import type { ParkedDrainOptions } from './parked-drain.pg.ts';
 import { removeParked, type Flow, type ParkedChange } from './parking.pg.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { readVersionsSql } from '../transaction/statements.ts';
+import type { Logger } from '../../../platform/observability/logger.process.ts';
+import type { LogKind } from '../../../model/names.ts';
 
 /** How often the two tables are compared while a collection waits. */
 const compareEveryMs = 2000;
@@ -156,4 +157,21 @@ function withColumns(parked: ParkedChange, names: ReadonlySet<string>): ParkedCh
     values: values.filter((_, at) => has(at)),
   };
   return { ...parked, change: { ...change, row } };
+}
+
+export interface ParkedDrainOptions {
+  readonly cluster: string;
+  readonly log: LogKind;
+  readonly target: ClusterNode;
+  readonly nodes: readonly ClusterNode[];
+  readonly logger: Logger;
+  /**
+   * How long a row may wait for another row that a unique index or foreign key requires. The time counts only while
+   * nothing is known to be late that could bring that row. Default: one minute.
+   */
+  readonly otherWithinMs?: number;
+  /** How often parked changes are retried. Default: half a second. */
+  readonly roundMs?: number;
+  /** Called once this process, or another one, retries parked changes. */
+  readonly onHealthy?: () => void;
 }

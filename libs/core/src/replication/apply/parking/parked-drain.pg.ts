@@ -7,12 +7,9 @@
  */
 import { pauseTogether } from '../../../platform/turns.process.ts';
 import type pg from 'pg';
-import type { Logger } from '../../../platform/observability/logger.process.ts';
 import { NodeLock } from '../../../postgres/node-lock.pg.ts';
-import type { ClusterNode } from '../../../postgres/cluster-node.ts';
-import type { LogKind } from '../../../model/names.ts';
 import { applyTogether, type Obstacle } from './apply-in-parts.pg.ts';
-import { DriftRecovery } from './drift-recovery.pg.ts';
+import { DriftRecovery, type ParkedDrainOptions } from './drift-recovery.pg.ts';
 import { classifyFailure } from './failure.ts';
 import {
   deadLetter,
@@ -31,23 +28,6 @@ import { reachedSql } from '../reached.ts';
 import { ApplySession } from '../target/session.pg.ts';
 import { namingBoth } from '../transaction/standing-row.pg.ts';
 import { applyTransaction, type ApplyRequest } from '../transaction/transaction.pg.ts';
-
-export interface ParkedDrainOptions {
-  readonly cluster: string;
-  readonly log: LogKind;
-  readonly target: ClusterNode;
-  readonly nodes: readonly ClusterNode[];
-  readonly logger: Logger;
-  /**
-   * How long a row may wait for another row that a unique index or foreign key requires. The time counts only while
-   * nothing is known to be late that could bring that row. Default: one minute.
-   */
-  readonly otherWithinMs?: number;
-  /** How often parked changes are retried. Default: half a second. */
-  readonly roundMs?: number;
-  /** Called once this process, or another one, retries parked changes. */
-  readonly onHealthy?: () => void;
-}
 
 const roundMsDefault = 500;
 /**

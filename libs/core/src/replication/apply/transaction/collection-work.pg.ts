@@ -19,7 +19,7 @@ import {
   type Stamped,
 } from '../../../model/versioning/merge.ts';
 import { noHorizon } from '../../../model/versioning/purge.ts';
-import { sameDot, type Dot } from '../../../model/versioning/version.ts';
+import { sameDot, type Dot } from '../../../model/versioning/dot.ts';
 import { int2Array, int8Array, jsonbArray, textArray, uuidArray } from '../../../postgres/binary-array.ts';
 import { sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { settled } from '../../../postgres/settled.ts';

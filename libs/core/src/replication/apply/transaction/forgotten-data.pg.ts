@@ -5,7 +5,7 @@
 import { epochSql } from '../../../collections/epoch.ts';
 import type { Clock } from '../../../model/versioning/clock.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
-import type { HlcValue } from '../../../model/versioning/version.ts';
+import type { HlcValue } from '../../../model/versioning/dot.ts';
 import { type ApplySession } from '../target/session.pg.ts';
 
 export async function readEpoch(session: ApplySession, collection: string): Promise<bigint> {

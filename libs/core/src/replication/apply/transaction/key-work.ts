@@ -5,7 +5,8 @@ import type { Clock } from '../../../model/versioning/clock.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { RememberedRequest } from '../../../model/versioning/merge.ts';
 import { isKeyedRequest } from '../../../model/versioning/request.ts';
-import { sameDot, type Dot, type Version } from '../../../model/versioning/version.ts';
+import type { Version } from '../../../model/versioning/version.ts';
+import { sameDot, type Dot } from '../../../model/versioning/dot.ts';
 import type { KeyPlan } from './plan.ts';
 
 export interface KeyWork {

@@ -5,7 +5,7 @@
  */
 import type { TableImage } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
-import { sameDot } from '../../../model/versioning/version.ts';
+import { sameDot } from '../../../model/versioning/dot.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import type { Planned } from './key-work.ts';
 import { checkMissing, missingColumns } from './missing-column.ts';

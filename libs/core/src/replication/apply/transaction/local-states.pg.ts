@@ -9,12 +9,8 @@ import { covers, type Clock } from '../../../model/versioning/clock.ts';
 import type { CrdtState } from '../../../model/versioning/crdt/state.ts';
 import type { RequestWrite } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
-import {
-  versionFrom,
-  type HlcValue,
-  type NodeNumber,
-  type VersionFields,
-} from '../../../model/versioning/version.ts';
+import { versionFrom, type VersionFields } from '../../../model/versioning/version.ts';
+import type { HlcValue, NodeNumber } from '../../../model/versioning/dot.ts';
 import { textArray, uuidArray } from '../../../postgres/binary-array.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
 import { runPrepared } from '../../../postgres/prepared.pg.ts';

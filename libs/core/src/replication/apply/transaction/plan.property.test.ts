@@ -21,7 +21,7 @@ import {
   type KeyState,
   type Stamped,
 } from '../../../model/versioning/merge.ts';
-import { dotText, sameDot } from '../../../model/versioning/version.ts';
+import { dotText, sameDot } from '../../../model/versioning/dot.ts';
 import { isNothing, planKey, type KeyPlan, type RowSource } from './plan.ts';
 import { histories } from '#testing/histories.process.ts';
 

@@ -18,7 +18,8 @@ import {
   type Stamped,
 } from '../../../model/versioning/merge.ts';
 import { admit, noHorizon, type PurgeHorizon } from '../../../model/versioning/purge.ts';
-import { sameDot, type Dot, type Version } from '../../../model/versioning/version.ts';
+import type { Version } from '../../../model/versioning/version.ts';
+import { sameDot, type Dot } from '../../../model/versioning/dot.ts';
 
 /** Where to find the row of a version after the merge. */
 export type RowSource =

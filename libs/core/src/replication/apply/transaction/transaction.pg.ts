@@ -26,7 +26,7 @@ import {
 } from './outcomes.ts';
 import type { RowWriting } from './row-writes.pg.ts';
 import type { ApplySession } from '../target/session.pg.ts';
-import type { ProgressMark } from '../lanes/lane-queue.ts';
+import type { ProgressMark } from '../reached.ts';
 import { findNamed } from '../target/target.pg.ts';
 import type { TargetTable } from '../target/target-table.ts';
 import { sqlStateOf } from '../../../postgres/sqlstate.ts';

@@ -8,8 +8,7 @@ import {
   type ChangedMembership,
   type MembershipProblem,
 } from '../membership.ts';
-import type { NodeId } from '../message.ts';
-import { committedIndex, voteResult, type VoterSets } from '../quorum.ts';
+import { committedIndex, voteResult, type VoterSets, type NodeId } from '../quorum.ts';
 import { booleanOf, numberOf, type Command } from './scenario-file.testing.ts';
 import { parseSteps, shownFollowers, shownMembership } from './shown.testing.ts';
 

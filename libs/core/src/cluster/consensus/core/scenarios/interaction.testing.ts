@@ -3,7 +3,8 @@
  * Asynchronous storage writes are not built: `usesAsynchronousWrites` finds the files that need them.
  */
 import type { MembershipChange } from '../membership.ts';
-import type { Message, NodeId } from '../message.ts';
+import type { Message } from '../message.ts';
+import type { NodeId } from '../quorum.ts';
 import type { Outcome } from '../program.ts';
 import type { RaftSettings } from '../settings.ts';
 import { emptySnapshot, ScenarioNode, scenarioSettings } from './node.testing.ts';

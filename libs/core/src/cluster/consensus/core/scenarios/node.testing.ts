@@ -1,6 +1,7 @@
 /** A node of a scenario: the core, its disk, and a state machine that appends all data to one text. */
 import { noMembers } from '../membership.ts';
-import type { Entry, LogPosition, NodeId, Snapshot } from '../message.ts';
+import type { Entry, LogPosition, Snapshot } from '../message.ts';
+import type { NodeId } from '../quorum.ts';
 import type { Ready } from '../program.ts';
 import { Raft } from '../raft.ts';
 import { raftDefaults, type RaftSettings } from '../settings.ts';

@@ -1,6 +1,7 @@
 /** Prints messages, entries and states in the words of etcd's scenario files. */
 import { isVoter, type Membership, type MembershipChange, type MembershipStep } from '../membership.ts';
-import type { Entry, HardState, Message, NodeId, Proposal, Snapshot } from '../message.ts';
+import type { Entry, HardState, Message, Proposal, Snapshot } from '../message.ts';
+import type { NodeId } from '../quorum.ts';
 import type { Progress } from '../progress.ts';
 import type { Ready, Role } from '../program.ts';
 import type { Raft } from '../raft.ts';

@@ -5,7 +5,8 @@
  * laws.testing.ts checks every step.
  */
 import { isVoter, membersOf, noMembers, type MembershipChange, type MembershipStep } from '../membership.ts';
-import { laterOf, type Entry, type NodeId, type Snapshot } from '../message.ts';
+import { laterOf, type Entry, type Snapshot } from '../message.ts';
+import type { NodeId } from '../quorum.ts';
 import { Raft } from '../raft.ts';
 import { Letters, type Letter } from '../recovery.ts';
 import { raftDefaults, type RaftSettings } from '../settings.ts';

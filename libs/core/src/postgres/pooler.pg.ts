@@ -1,0 +1,42 @@
+/** Finds out whether a connection pooler stands before a server, and in which mode. */
+import type pg from 'pg';
+import { withConnection, type Server } from './connect.pg.ts';
+
+export type Pooler = 'none' | 'session' | 'transaction';
+
+const connection = { application: 'pgquorum preflight', answerWithinMs: 5000, plain: true };
+const poolerTries = 5;
+
+/**
+ * Detects a connection pooler. A server tells each new session the id of its process. A pooler makes up an id, because
+ * it needs one to find the session that a cancel request means. In transaction mode, the process behind a session
+ * changes as soon as another session has taken it.
+ */
+export async function poolerBetween(client: pg.Client, node: Server): Promise<Pooler> {
+  if (await hasOwnProcess(client)) return 'none';
+  try {
+    return await withConnection(node, connection, async (other) => {
+      for (let tries = 0; tries < poolerTries; tries++) {
+        const before = await pidOf(client);
+        await other.query('begin');
+        const taken = await pidOf(other);
+        const after = taken === before ? taken : await pidOf(client);
+        await other.query('rollback');
+        if (taken === before || after !== before) return 'transaction';
+      }
+      return 'session';
+    });
+  } catch {
+    return 'session'; // a second session was not possible, so this one is not shared
+  }
+}
+
+export const poolerAt = (node: Server): Promise<Pooler> =>
+  withConnection(node, connection, (client) => poolerBetween(client, node));
+
+const pidOf = async (client: pg.Client): Promise<number> =>
+  (await client.query<{ pid: number }>('select pg_backend_pid() as pid')).rows[0]!.pid;
+
+/** False behind a connection pooler. */
+export const hasOwnProcess = async (client: pg.Client): Promise<boolean> =>
+  (client as unknown as { processID: number | null }).processID === (await pidOf(client));
