@@ -6,9 +6,9 @@
  *     npx node dist/bench/attach.bench.js [whole] [killed]
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { attachJob } from '#core/cluster/attach/attach-job.pg.ts';
-import { parseAttach } from '#core/cluster/attach/attach-request.ts';
-import { attachCollection } from '#core/cluster/attach/attach.pg.ts';
+import { attachJob } from '#core/schema/attach/attach-job.pg.ts';
+import { parseAttach } from '#core/schema/attach/attach-request.ts';
+import { attachCollection } from '#core/schema/attach/attach.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import {

@@ -6,7 +6,7 @@
  *     npx node dist/bench/backlog-memory.bench.js [wal] [kafka]
  */
 import { startKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { chosen, finish, say, show, size, title, whole } from './setup/figures.ts';
 import { drain, makeLink } from './setup/link.ts';
 import { noIndex, settle, startPair, type Pair } from './setup/servers.ts';

@@ -9,7 +9,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { finish, median, rounds, say, show, title, whole } from './setup/figures.ts';
 import { addresses, definition, noIndex, settle, startPair, type Pair } from './setup/servers.ts';
 import { ReplicatorProcess } from './setup/replicator.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 const rows = 20_000;
 const goal = 5_000;

@@ -5,11 +5,11 @@
  *
  * After a build, run: node dist/bench/crdt-merge.bench.js
  */
-import { applyOperations } from '#core/model/versioning/crdt/apply-operations.ts';
-import type { CrdtFields } from '#core/model/versioning/crdt/field.ts';
-import type { Operations } from '#core/model/versioning/crdt/operation.ts';
-import { mergeCrdt, type CrdtState, type SeenCrdt } from '#core/model/versioning/crdt/state.ts';
-import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
+import { applyOperations } from '#core/model/crdt/apply-operations.ts';
+import type { CrdtFields } from '#core/model/crdt/field.ts';
+import type { Operations } from '#core/model/crdt/operation.ts';
+import { mergeCrdt, type CrdtState, type SeenCrdt } from '#core/model/crdt/state.ts';
+import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 
 const fields: CrdtFields = { likes: 'g-counter', stock: 'pn-counter', title: 'lww-register', tags: 'or-set' };
 const rounds = 15;

@@ -11,9 +11,9 @@
 import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { chosen, finish, median, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';

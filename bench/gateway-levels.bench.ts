@@ -18,7 +18,7 @@ import { randomBytes, randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { keyedRequestId } from '#core/model/versioning/request.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { partsBetween, processCpuMs, serverTimes, type ServerTimes } from './setup/cpu.ts';

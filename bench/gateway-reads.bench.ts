@@ -9,9 +9,9 @@
  *
  *     npx node dist/bench/gateway-reads.bench.js
  */
-import { efSearchLeast } from '#core/gateway/search/statement.ts';
+import { efSearchLeast } from '#core/data/search/statement.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { finish, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';

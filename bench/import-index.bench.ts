@@ -6,7 +6,7 @@
  *     BENCH_ROWS=20000 npx node dist/bench/import-index.bench.js
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { finish, median, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';

@@ -8,7 +8,7 @@
 import http from 'node:http';
 import { createGzip, constants } from 'node:zlib';
 import { Readable } from 'node:stream';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { chosen, finish, median, rate, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';
 import { addresses, clusterName, startBenchServers } from './setup/servers.ts';

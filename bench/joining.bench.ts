@@ -13,7 +13,7 @@ import { ownTable } from '#core/collections/definition.ts';
 import { createIndex, definedIndexes } from '#core/collections/indexes.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import type { Servers } from '#testing/servers.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { copyTable } from './setup/copy-table.ts';
 import {
   chosen,

@@ -8,7 +8,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { startKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { chosen, finish, full, median, rate, rounds, say, show, title, whole } from './setup/figures.ts';
 import { countAtPeer, makeLink, type Link, type LinkKind } from './setup/link.ts';
 import { noIndex, settle, startPair, type Pair } from './setup/servers.ts';

@@ -12,7 +12,7 @@ import { randomBytes, randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore, type WriterLease } from '#core/cluster/leases/store.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { processCpuMs } from './setup/cpu.ts';
 import { chosen, finish, median, rate, show, size, title, whole } from './setup/figures.ts';

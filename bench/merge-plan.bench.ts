@@ -6,11 +6,11 @@
  * After a build, run: node dist/bench/merge-plan.bench.js
  */
 import { planKey, type RowSource } from '#core/replication/apply/transaction/plan.ts';
-import { hlcFromMs } from '#core/model/versioning/hlc.ts';
+import { hlcFromMs } from '#core/model/clocks/hlc.ts';
 import { writeLocally } from '#core/model/versioning/local-write.ts';
 import { absentState, deltaState, noRequests, type KeyState } from '#core/model/versioning/merge.ts';
 import { noHorizon } from '#core/model/versioning/purge.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 
 const keys = 20_000;
 const rounds = 15;

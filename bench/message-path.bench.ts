@@ -12,11 +12,11 @@ import * as kafka from '@platformatic/kafka';
 import { readBatches } from '#core/changelog/kafka/fetch.kafka.ts';
 import { logBatches, messagesOf } from '#core/changelog/kafka/fetched.ts';
 import type { Commit } from '#core/changelog/encoding/message.ts';
-import { stampBatch, writeBatchHeader, writeRecords } from '#core/changelog/kafka/record-batch.ts'; // prettier-ignore
-import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
+import { stampBatch, writeBatchHeader, writeRecords } from '#core/changelog/encoding/record-batch.ts'; // prettier-ignore
+import { changeCodec } from '#core/changelog/encoding/schema.ts';
 import { TransactionJoin, type RelationRole } from '#core/changelog/wal/join.ts';
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { rowId, smallRows, wideRows, type RowShape } from './setup/rows.ts';
 

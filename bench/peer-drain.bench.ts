@@ -7,7 +7,7 @@
  */
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { startKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import type { LogKind } from '#core/model/names.ts';
 import { chosen, finish, full, median, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { drain, makeLink, type Drained, type LinkKind } from './setup/link.ts';

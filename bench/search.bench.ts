@@ -12,7 +12,7 @@
 import { createIndex, definedIndexes } from '#core/collections/indexes.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { chosen, finish, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { GatewayProcess } from './setup/gateway.ts';

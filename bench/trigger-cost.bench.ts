@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { serverCpuMs } from './setup/cpu.ts';
 import { chosen, finish, full, median, rate, rounds, show, title, whole } from './setup/figures.ts';
 import {

@@ -12,7 +12,7 @@
 import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { startKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { chosen, finish, full, median, quantile, rounds, say, show, size, title } from './setup/figures.ts';
 import { drain, makeLink, type LinkKind } from './setup/link.ts';
 import { noIndex, settle, startPair, type Pair } from './setup/servers.ts';

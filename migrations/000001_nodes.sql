@@ -150,7 +150,7 @@ create trigger member_lock before insert or update or delete on pgquorum.member
 --
 -- A database that was restored, cloned or promoted has lost the end of its history. Under its old number it would draw
 -- counters that other nodes already hold writes under. So after each start of the server a replicator asks the other
--- nodes first, and only then confirms the start (libs/core/src/cluster/topology/identity.ts).
+-- nodes first, and only then confirms the start (libs/core/src/membership/identity/identity.ts).
 -- ---------------------------------------------------------------------------------------------------------------------
 
 create table pgquorum.token (

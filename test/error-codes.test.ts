@@ -3,7 +3,7 @@
  * really causes the error has to be checked by its readers.
  */
 import { expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { errorCodes } from '#core/platform/errors/codes.ts';
 import { projectFiles } from './tidy/tree.ts';
 

@@ -3,8 +3,8 @@
  * `next` says, and sees the problem end. followAdvice() in integration/health-fixture.ts does the last two.
  */
 import { expect, test } from '@jest/globals';
-import { problemCodes } from '#core/cluster/health/problem.ts';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { problemCodes } from '#core/health/problems/problem.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { projectFiles } from './tidy/tree.ts';
 
 function unfollowed(codes: readonly string[], text: string): string[] {

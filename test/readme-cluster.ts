@@ -7,9 +7,9 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { machineCacheDir } from '#embedded/find-postgres.os.ts';
-import { wheelBinDir } from '#embedded/wheel.os.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { machineCacheDir } from '#embedded/find-postgres.ts';
+import { wheelBinDir } from '#embedded/wheel.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { Replicator } from '../libs/library/replicator.ts';
 import { startGateway } from './integration/gateway-fixture.ts';

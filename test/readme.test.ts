@@ -3,7 +3,7 @@
  * cluster: curl, psql and TypeScript. For Python, see corner-cases/readme-python.test.ts.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { print } from './examples.ts';
 import { firstSteps, psqlAvailable, readmeCluster, type ReadmeCluster } from './readme-cluster.ts';
 

@@ -3305,7 +3305,7 @@ COMMENT ON COLUMN pgquorum.lease.epoch IS 'The place in the Raft log of the comm
 -- Name: COLUMN lease.details; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.lease.details IS 'Since when it is held, by which session, and who waits for it (libs/core/src/cluster/leases/state.ts).';
+COMMENT ON COLUMN pgquorum.lease.details IS 'Since when it is held, by which session, and who waits for it (libs/core/src/cluster/topology/lease-state.ts).';
 
 --
 -- Name: lease_session; Type: TABLE; Schema: pgquorum; Owner: -
@@ -4032,7 +4032,7 @@ CREATE TABLE pgquorum.topology_part (
 -- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/control/topology.ts).';
+COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
 
 --
 -- Name: topology_collection; Type: VIEW; Schema: pgquorum; Owner: -

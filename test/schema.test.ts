@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { locks } from '#core/postgres/locks.ts';
 import { dumpMigratedSchema } from '../apps/cli/src/commands/dump-schema.ts';
 

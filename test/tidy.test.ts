@@ -5,7 +5,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { longFunctions } from './tidy/functions.ts';
 import { rules } from './tidy/rules.ts';
 import { projectFiles, withoutComments } from './tidy/tree.ts';
@@ -18,7 +18,7 @@ const textOf = (path: string): string => files.find((file) => file.path === path
  * general limit again. No number may grow.
  */
 const longerFunctions: Readonly<Record<string, number>> = {
-  'libs/embedded/docker.os.ts dockerInstallation': 73,
+  'libs/embedded/docker.ts dockerInstallation': 73,
 };
 const functionLinesMax = 60;
 

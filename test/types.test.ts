@@ -6,8 +6,8 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { run } from '#embedded/process.os.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { run } from '#embedded/process.ts';
 
 const program = `import { PgquorumClient } from 'pgquorum/client';
 import { Replicator, VectorClock } from 'pgquorum';

@@ -8,7 +8,7 @@ import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { runEdge } from '#core/replication/apply/lanes/edge.pg.ts';
 import { readStart, type EdgeStart } from '#core/changelog/progress.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { processCpuMs } from './cpu.ts';

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import pg from 'pg';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { arrayOf, jsonbArray, textArray } from '#core/postgres/binary-array.ts';
 import { upsertMany, vectorValue } from './rows.ts';
 

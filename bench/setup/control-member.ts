@@ -3,10 +3,10 @@
  * are all that a replicator does for the control plane. control-plane.bench.ts starts it.
  */
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
-import { runTopologyUpkeep } from '#core/cluster/control/upkeep.pg.ts';
+import { runTopologyUpkeep } from '#core/schema/upkeep/upkeep.pg.ts';
 
 const settings = loadSettings(process.env);
 const { nodes: listed = [], cluster, replicatorNodes } = settings;

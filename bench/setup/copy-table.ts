@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { text } from 'node:stream/consumers';
-import { serverEnvironment } from '#embedded/installation.os.ts';
+import { serverEnvironment } from '#embedded/installation.ts';
 import { templateFor } from '#testing/template.pg.ts';
 
 export async function copyTable(from: string, to: string, table: string): Promise<void> {

@@ -1,7 +1,7 @@
 /** Reads processor times from /proc. Other load on the machine reduces rates, but hardly affects processor times. */
 import { readFileSync } from 'node:fs';
 import { connect } from '#core/postgres/connect.pg.ts';
-import { processesIn } from '#embedded/process.os.ts';
+import { processesIn } from '#embedded/process.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 
 const tickMs = 10; // USER_HZ is always 100 on Linux

@@ -7,9 +7,9 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { withClient } from '#embedded/database.pg.ts';
-import { freePorts } from '#embedded/ports.os.ts';
-import { startGuarded, type GuardedServer } from '#testing/guarded-server.os.ts';
-import { connectorJars } from '#testing/kafka-jars.os.ts';
+import { freePorts } from '#embedded/ports.ts';
+import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
+import { connectorJars } from '#testing/kafka-jars.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { java21 } from './java.ts';
 

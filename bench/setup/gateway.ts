@@ -2,9 +2,9 @@
 import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { freePorts } from '#embedded/ports.os.ts';
-import { startGuarded, type GuardedServer } from '#testing/guarded-server.os.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { freePorts } from '#embedded/ports.ts';
+import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import type { Servers } from '#testing/servers.pg.ts';
 import { HttpSender } from './http-sender.ts';
 import { addresses, clusterName } from './servers.ts';

@@ -2,9 +2,9 @@
 import { chmodSync, mkdtempSync, readFileSync, readdirSync, readlinkSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { until } from '#core/platform/turns.process.ts';
-import { startGuarded, type GuardedServer } from '#testing/guarded-server.os.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { until } from '#core/platform/turns.ts';
+import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { readClusterFile, type ClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { processCpuMs } from './cpu.ts';
 

@@ -2,11 +2,11 @@
 import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { freePorts } from '#embedded/ports.os.ts';
-import { startGuarded, type GuardedServer } from '#testing/guarded-server.os.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { freePorts } from '#embedded/ports.ts';
+import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import type { Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 const same = (bytes: Buffer): Buffer => bytes;
 const method = (path: string): grpc.MethodDefinition<Buffer, Buffer> => ({

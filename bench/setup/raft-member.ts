@@ -3,9 +3,9 @@
  * gRPC call as etcd and proposes its bytes, so that one client measures both. raft-groups.ts starts it.
  */
 import grpc from '@grpc/grpc-js';
-import { raftNodeDefaults } from '#core/cluster/consensus/raft-node-settings.ts';
-import { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
-import { PostgresRaftStorage } from '#core/cluster/consensus/storage.pg.ts';
+import { raftNodeDefaults } from '#core/raft/raft-node-settings.ts';
+import { RaftNode } from '#core/raft/raft-node.ts';
+import { PostgresRaftStorage } from '#core/raft/storage.pg.ts';
 import { methods } from './raft-groups.ts';
 import { mailboxOn } from '#testing/mailbox.pg.ts';
 

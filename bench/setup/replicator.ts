@@ -1,8 +1,8 @@
 /** A replicator in its own process, as users run it. It is configured only through its environment. */
 import { mkdtempSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { startGuarded, type GuardedServer } from '#testing/guarded-server.os.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { addresses, clusterName, type Pair } from './servers.ts';
 
 export interface ReplicatorOptions {

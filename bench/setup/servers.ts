@@ -8,10 +8,10 @@ import { createTableStatements } from '#core/collections/install.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
 import { dimension } from './rows.ts';
-import { createCollection, dropCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
 
 const settings = {
   shared_buffers: '512MB',

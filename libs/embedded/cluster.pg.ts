@@ -2,12 +2,12 @@
 import { join } from 'node:path';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { serverAccount } from './account.os.ts';
-import type { DataFolder } from './data-folder.os.ts';
-import { findPostgres, machineCacheDir } from './find-postgres.os.ts';
-import type { Installation } from './installation.os.ts';
+import { serverAccount } from './account.ts';
+import type { DataFolder } from './data-folder.ts';
+import { findPostgres, machineCacheDir } from './find-postgres.ts';
+import type { Installation } from './installation.ts';
 import { EmbeddedNode, majorOfData } from './node.pg.ts';
-import { pause } from '#core/platform/turns.process.ts';
+import { pause } from '#core/platform/turns.ts';
 
 const places = [1, 2, 3].map((number) => ({ name: `n${number}`, zone: `z${number}` }));
 const firstRetryMs = 200;

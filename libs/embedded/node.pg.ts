@@ -7,12 +7,12 @@ import { randomBytes } from 'node:crypto';
 import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { makePassage, type ServerAccount } from './account.os.ts';
+import { makePassage, type ServerAccount } from './account.ts';
 import { prepareDatabase, runtimeDatabase, runtimeRole, serverUrl } from './database.pg.ts';
-import type { Installation } from './installation.os.ts';
-import { freePorts, isPortFree } from './ports.os.ts';
+import type { Installation } from './installation.ts';
+import { freePorts, isPortFree } from './ports.ts';
 import { embeddedServerSettings, type ServerSettings } from './server-settings.ts';
-import { PostgresServer, type StopMode } from './server.os.ts';
+import { PostgresServer, type StopMode } from './server.ts';
 
 export interface NodeOptions {
   readonly name: string;

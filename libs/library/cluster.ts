@@ -1,6 +1,6 @@
 /** A replicator with the operations on nodes and shards. Each calls what the route of the same purpose calls. */
-import type { LeaderView, TopologyView } from '#core/cluster/control/views.ts';
-import type { Measure, RebalancePlan } from '#core/cluster/rebalance/plan.ts';
+import type { LeaderView, TopologyView } from '#core/health/decisions/views.ts';
+import type { Measure, RebalancePlan } from '#core/shards/plan/plan.ts';
 import { Rights } from '#core/platform/access/rights.ts';
 import type { ClusterOperations } from '../../apps/gateway/src/operations/cluster.ts';
 import type { StableView } from '../../apps/gateway/src/operations/control.ts';

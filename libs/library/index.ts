@@ -3,25 +3,25 @@
  * algorithms that need no connections, processes or settings, and the whole replication as a class.
  */
 export { PgquorumError } from '#core/platform/errors/error.ts';
-export { GCounter } from '#core/model/versioning/crdt/g-counter.ts';
-export { LwwRegister } from '#core/model/versioning/crdt/lww-register.ts';
-export { OrSet } from '#core/model/versioning/crdt/or-set.ts';
-export { PNCounter } from '#core/model/versioning/crdt/pn-counter.ts';
-export { Hlc } from '#core/model/versioning/hybrid-clock.ts';
+export { GCounter } from '#core/model/crdt/g-counter.ts';
+export { LwwRegister } from '#core/model/crdt/lww-register.ts';
+export { OrSet } from '#core/model/crdt/or-set.ts';
+export { PNCounter } from '#core/model/crdt/pn-counter.ts';
+export { Hlc } from '#core/model/clocks/hybrid-clock.ts';
 export { HashRing } from '#core/model/placement/ring.ts';
 export { JumpHash } from '#core/model/placement/jump-hash.ts';
 export { Rendezvous } from '#core/model/placement/rendezvous.ts';
-export { VectorClock } from '#core/model/versioning/vector-clock.ts';
-export { MemoryNetwork } from '#core/cluster/consensus/memory-network.process.ts';
-export { MemoryRaftDisk } from '#core/cluster/consensus/memory-storage.ts';
-export { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
-export type { RaftNodeOptions } from '#core/cluster/consensus/raft-node.process.ts';
-export type { RaftNodeSettings } from '#core/cluster/consensus/raft-node-settings.ts';
-export type { StateMachine } from '#core/cluster/consensus/state-machine.ts';
-export type { RaftStorage, RaftWrite, StoredRaft } from '#core/cluster/consensus/storage.ts';
-export type { RaftTransport } from '#core/cluster/consensus/transport.ts';
+export { VectorClock } from '#core/model/clocks/vector-clock.ts';
+export { MemoryNetwork } from '#core/raft/memory-network.ts';
+export { MemoryRaftDisk } from '#core/raft/memory-storage.ts';
+export { RaftNode } from '#core/raft/raft-node.ts';
+export type { RaftNodeOptions } from '#core/raft/raft-node.ts';
+export type { RaftNodeSettings } from '#core/raft/raft-node-settings.ts';
+export type { StateMachine } from '#core/raft/state-machine.ts';
+export type { RaftStorage, RaftWrite, StoredRaft } from '#core/raft/storage.ts';
+export type { RaftTransport } from '#core/raft/transport.ts';
 export { GrpcRaftTransport, type GrpcRaftOptions } from '../../apps/gateway/src/operations/raft-transport.ts';
-export type { RebalancePlan } from '#core/cluster/rebalance/plan.ts';
+export type { RebalancePlan } from '#core/shards/plan/plan.ts';
 export { Cluster, type StableOptions } from './cluster.ts';
 export { Replicator } from './replicator.ts';
 export type {
@@ -35,6 +35,6 @@ export type {
 } from './replicator.ts';
 export type { ReplicaAddress, ReplicationConfig } from './replication-config.ts';
 export { LeaseStore, type LeaseStoreConfig } from './lease-store.ts';
-export type { LeaseInfo } from '#core/cluster/leases/names.ts';
+export type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
 export { WriterLease } from '#core/cluster/leases/store.ts';
 export type { AcquireOptions, Fenced, Granted, Held, Lost, Released } from '#core/cluster/leases/store.ts';

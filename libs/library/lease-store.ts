@@ -30,7 +30,7 @@ export class LeaseStore extends AnyLeaseStore {
   static async discover(
     config: Omit<LeaseStoreConfig, 'nodes'> & Required<Pick<ReplicationConfig, 'discovery'>>,
   ): Promise<LeaseStore> {
-    const { listedNodes } = await import('#core/cluster/discovery/discover.pg.ts');
+    const { listedNodes } = await import('#core/membership/discovery/discover.pg.ts');
     const { discovery, cluster } = config;
     // A record that is left out does no harm: the other nodes know all addresses.
     const nodes = await listedNodes(settingsOf({ discovery, cluster }), () => undefined);

@@ -2,20 +2,20 @@
  * Replication inside another program: the loops of apps/replicator and the operations of apps/gateway, without their
  * servers. They are loaded by `start()`, so that programs which only use the algorithms do not load them.
  */
-import { fenceText, type LeaseInfo } from '#core/cluster/leases/names.ts';
+import { fenceText, type LeaseInfo } from '#core/cluster/topology/lease-names.ts';
 import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import type { ClusterEvent, EventType } from '#core/jobs/events/event.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { anonymous, Rights } from '#core/platform/access/rights.ts';
-import type { ReplicaView } from '#core/cluster/topology/replica-status.ts';
-import type { ItemResult } from '#core/gateway/writes/writer.pg.ts';
+import type { ReplicaView } from '#core/health/status/replica-status.ts';
+import type { ItemResult } from '#core/data/writes/writer.pg.ts';
 import type { Operations } from '../../apps/gateway/src/embedded.ts';
 import type { Loops } from '../../apps/replicator/src/embedded.ts';
 import type { LagView } from '../../apps/gateway/src/operations/cluster.ts';
 import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
-import { pause } from '#core/platform/turns.process.ts';
+import { pause } from '#core/platform/turns.ts';
 
 export interface VectorEntry {
   readonly id: string;

@@ -19,11 +19,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { Kafka, logLevel } from 'kafkajs';
-import { freePorts } from '#embedded/ports.os.ts';
-import { run } from '#embedded/process.os.ts';
-import { type GuardedServer, startGuarded } from './guarded-server.os.ts';
-import { kafkaAvailable } from './kafka-jars.os.ts';
-import { sharedInTestRun, testRunPid } from './test-run.os.ts';
+import { freePorts } from '#embedded/ports.ts';
+import { run } from '#embedded/process.ts';
+import { type GuardedServer, startGuarded } from './guarded-server.ts';
+import { kafkaAvailable } from './kafka-jars.ts';
+import { sharedInTestRun, testRunPid } from './test-run.ts';
 
 const startMsMax = 60_000;
 const stopMsMax = 30_000;

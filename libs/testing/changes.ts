@@ -2,7 +2,7 @@
 import fc from 'fast-check';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 
 const bytes = (options: { minLength?: number; maxLength: number }) =>
   fc.uint8Array(options).map((found) => Buffer.from(found));

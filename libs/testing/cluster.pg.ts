@@ -10,20 +10,20 @@
 import pg from 'pg';
 import { setTimeout as delay } from 'node:timers/promises';
 import { runEdge, type EdgeOptions } from '#core/replication/apply/lanes/edge.pg.ts';
-import type { ApplyCounts } from '#core/replication/apply/transaction/outcomes.ts';
-import { drainParked } from '#core/replication/apply/parking/parked-drain.pg.ts';
-import type { ParkedDrainOptions } from '#core/replication/apply/parking/drift-recovery.pg.ts';
+import type { ApplyCounts } from '#core/replication/apply/target/outcomes.ts';
+import { drainParked } from '#core/replication/unparking/parked-drain.pg.ts';
+import type { ParkedDrainOptions } from '#core/replication/unparking/drift-recovery.pg.ts';
 import type { EdgeStart } from '#core/changelog/progress.pg.ts';
 import { WalChangeLog, type WalOptions } from '#core/changelog/wal/log.pg.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
-import { createLogger, type Logger } from '#core/platform/observability/logger.process.ts';
+import { createLogger, type Logger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { runUnlimitedCopier } from './copier.pg.ts';
 import { freshNodes, type FreshNodesOptions } from './fresh-nodes.pg.ts';
 import type { TestNode } from './servers.pg.ts';
-import { eventually, type WaitOptions } from './wait.process.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { eventually, type WaitOptions } from './wait.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 export const testDefinition: CollectionDefinition = {
   dimension: 3,

@@ -1,6 +1,6 @@
 /** Copies states without a speed limit, for tests that run no replicator. */
 import { Paces } from '#core/platform/bandwidth/pace.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { NodeCopy, type CopyStep, type NodeCopyOptions } from '#core/replication/copy/copy.pg.ts';
 import { runCopier, type CopierOptions } from '#core/replication/resync/copier.pg.ts';
 

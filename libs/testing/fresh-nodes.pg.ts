@@ -7,7 +7,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
-import { giveTo, makePassage } from '#embedded/account.os.ts';
+import { giveTo, makePassage } from '#embedded/account.ts';
 import {
   prepareDatabase,
   runtimeDatabase,
@@ -16,13 +16,13 @@ import {
   withClient,
   withDatabase,
 } from '#embedded/database.pg.ts';
-import { freePorts, isPortFree } from '#embedded/ports.os.ts';
+import { freePorts, isPortFree } from '#embedded/ports.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
-import { PostgresServer } from '#embedded/server.os.ts';
-import { guardWhileAlive } from './guard.os.ts';
+import { PostgresServer } from '#embedded/server.ts';
+import { guardWhileAlive } from './guard.ts';
 import { isPortTaken, majorsOf, type TestNode } from './servers.pg.ts';
 import { copyTemplate, templateFor, type TestMajor } from './template.pg.ts';
-import { sharedInTestRun, testRunPid } from './test-run.os.ts';
+import { sharedInTestRun, testRunPid } from './test-run.ts';
 
 export interface FreshNodesOptions {
   readonly count?: number;

@@ -1,7 +1,7 @@
 /** The mailbox of a Raft member that runs outside a replicator. It has connections of its own. */
-import type { RaftTransport } from '#core/cluster/consensus/transport.ts';
+import type { RaftTransport } from '#core/raft/transport.ts';
 import { ControlConnections } from '#core/cluster/control/connections.pg.ts';
-import { PostgresMailbox } from '#core/cluster/consensus/mailbox.pg.ts';
+import { PostgresMailbox } from '#core/raft/mailbox.pg.ts';
 
 export function mailboxOn(
   member: number,

@@ -12,14 +12,14 @@
 import { mkdtempSync, realpathSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { giveTo, makePassage, serverAccount } from '#embedded/account.os.ts';
+import { giveTo, makePassage, serverAccount } from '#embedded/account.ts';
 import { prepareDatabase, runtimeDatabase, runtimeRole, serverUrl } from '#embedded/database.pg.ts';
-import { freePorts } from '#embedded/ports.os.ts';
+import { freePorts } from '#embedded/ports.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
-import { processesIn, signal } from '#embedded/process.os.ts';
-import { PostgresServer, type StopMode } from '#embedded/server.os.ts';
+import { processesIn, signal } from '#embedded/process.ts';
+import { PostgresServer, type StopMode } from '#embedded/server.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { Guard } from './guard.os.ts';
+import { Guard } from './guard.ts';
 import { copyTemplate, templateFor, type Template, type TestMajor } from './template.pg.ts';
 
 export interface ServersOptions {

@@ -4,7 +4,7 @@ import { readStart, type EdgeStart } from '#core/changelog/progress.pg.ts';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import type { WalChangeLog, WalOptions } from '#core/changelog/wal/log.pg.ts';
 import { openWal, type TestCluster } from './cluster.pg.ts';
-import { eventually, type WaitOptions } from './wait.process.ts';
+import { eventually, type WaitOptions } from './wait.ts';
 
 /** Returns where the edge between two nodes would continue. */
 export async function startOf(cluster: TestCluster, origin: number, target: number): Promise<EdgeStart> {

@@ -26,7 +26,7 @@ import {
   makePassage,
   serverAccount,
   type ServerAccount,
-} from '#embedded/account.os.ts';
+} from '#embedded/account.ts';
 import {
   prepareDatabase,
   runtimeDatabase,
@@ -34,13 +34,13 @@ import {
   serverUrl,
   withClient,
 } from '#embedded/database.pg.ts';
-import { findPostgres, machineCacheDir } from '#embedded/find-postgres.os.ts';
-import type { Installation } from '#embedded/installation.os.ts';
-import { waitForLock } from '#embedded/lock.os.ts';
-import { freePorts } from '#embedded/ports.os.ts';
-import { run } from '#embedded/process.os.ts';
+import { findPostgres, machineCacheDir } from '#embedded/find-postgres.ts';
+import type { Installation } from '#embedded/installation.ts';
+import { waitForLock } from '#embedded/lock.ts';
+import { freePorts } from '#embedded/ports.ts';
+import { run } from '#embedded/process.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
-import { PostgresServer } from '#embedded/server.os.ts';
+import { PostgresServer } from '#embedded/server.ts';
 import { loadMigrations, migrate } from '#core/postgres/migrate.pg.ts';
 
 export type TestMajor = 16 | 18;

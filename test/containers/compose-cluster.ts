@@ -14,10 +14,10 @@ import {
   type StartedNetwork,
   type StartedTestContainer,
 } from 'testcontainers';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { run } from '#embedded/process.os.ts';
-import { dockerProblem, projectImage, testImage } from '#testing/docker-images.os.ts';
-import { testRunPid } from '#testing/test-run.os.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { run } from '#embedded/process.ts';
+import { dockerProblem, projectImage, testImage } from '#testing/docker-images.ts';
+import { testRunPid } from '#testing/test-run.ts';
 import {
   durationMs,
   composePasswords,

@@ -6,7 +6,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parse } from 'yaml';
 import { z } from 'zod';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 
 const duration = z.string().regex(/^\d+(ms|s|m)$/);
 

@@ -3,7 +3,7 @@
  * official ones or those built from packages.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { ComposeCluster, containersSkipped } from './compose-cluster.ts';
 
 const skipped = await containersSkipped();

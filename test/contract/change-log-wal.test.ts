@@ -2,7 +2,7 @@ import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { changeLogContract, type ChangeLogHarness } from './change-log.ts';
 import type { WriteOp } from './write-history.ts';
 

@@ -9,7 +9,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import type { LogBatch, Position } from '#core/model/changes/change.ts';
 import type { ChangeLogReader, HeldPositions, Positions } from '#core/changelog/port.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { dotText } from '#core/model/versioning/dot.ts';
+import { dotText } from '#core/model/clocks/dot.ts';
 import { mixedHistory, type WriteOp } from './write-history.ts';
 
 /** The log of one origin. Each test gets a new one. */

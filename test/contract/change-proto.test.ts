@@ -6,9 +6,9 @@ import { expect, test } from '@jest/globals';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import protobuf from 'protobufjs';
-import { changeProtoFile } from '#core/changelog/encoding/schema.files.ts';
+import { changeProtoFile } from '#core/changelog/encoding/schema.ts';
 import { ChangeCodec } from '#core/changelog/encoding/codec.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { BatchSource } from './log-batches.ts';
 
 const current = readFileSync(changeProtoFile, 'utf8');

@@ -1,9 +1,9 @@
 /** Creates batches like those of capture, for harnesses that append to a log themselves. */
 import type { LogBatch, RowImage, WriteChange } from '#core/model/changes/change.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { hlcFromMs } from '#core/model/versioning/hlc.ts';
+import { hlcFromMs } from '#core/model/clocks/hlc.ts';
 import type { Epoch } from '#core/model/versioning/version.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import type { WriteOp } from './write-history.ts';
 
 export const collection = 'docs';

@@ -5,7 +5,7 @@
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { expect, test } from '@jest/globals';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 /** The number of rows that each apply transaction wrote. */
 const transactions = async (cluster: TestCluster): Promise<number[]> =>

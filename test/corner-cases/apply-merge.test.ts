@@ -8,7 +8,7 @@ import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 const conflicts = (cluster: TestCluster, place: number) =>
   cluster.query<{

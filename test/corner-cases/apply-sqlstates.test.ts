@@ -7,7 +7,7 @@ import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading } from '#testing/slot-reading.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 type Outcome = 'waits' | 'paused' | 'dead letter';
 

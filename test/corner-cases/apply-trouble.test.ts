@@ -5,8 +5,8 @@ import type { LogBatch } from '#core/model/changes/change.ts';
 import type { ChangeLogReader } from '#core/changelog/port.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading } from '#testing/slot-reading.pg.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
-import { eventually } from '#testing/wait.process.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import { eventually } from '#testing/wait.ts';
 import {
   deadLetters,
   expectAlike,
@@ -15,7 +15,7 @@ import {
   pauses,
   unpaused,
 } from '../integration/apply-trouble/set-aside.ts';
-import { dropCollection } from '#core/cluster/collections/change.pg.ts';
+import { dropCollection } from '#core/schema/create/change.pg.ts';
 
 test('the backlog of a paused collection is not read again and again', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });

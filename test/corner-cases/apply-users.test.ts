@@ -5,7 +5,7 @@
 import { expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 const waiting = async (cluster: TestCluster, place: number, application: string): Promise<boolean> =>
   (

@@ -4,8 +4,8 @@
  */
 import { expect, test } from '@jest/globals';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
-import { retireNumbers } from '#core/cluster/membership/retire.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { retireNumbers } from '#core/cluster/control/retire.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import {
   deadLetters,
   expectAlike,
@@ -14,7 +14,7 @@ import {
   pauses,
   unpaused,
 } from '../integration/apply-trouble/set-aside.ts';
-import { nodeNamed } from '#core/cluster/control/topology.ts';
+import { nodeNamed } from '#core/cluster/topology/topology.ts';
 import { newestTopology } from '#core/cluster/control/store.pg.ts';
 
 test('a change that waits for a locked row is applied once the row is free, even if its origin is away', async () => {

@@ -3,8 +3,8 @@
  * continue.
  */
 import { expect, test } from '@jest/globals';
-import { detachCollection } from '#core/cluster/attach/detach.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from '../integration/attach/attaching.ts';
 

@@ -6,8 +6,8 @@ import type { WriteChange } from '#core/model/changes/change.ts';
 import { foundOn, foundTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { columnOf, SlotReading, startOf } from '#testing/slot-reading.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { dotText } from '#core/model/versioning/dot.ts';
+import { eventually } from '#testing/wait.ts';
+import { dotText } from '#core/model/clocks/dot.ts';
 
 const dimension = 1024; // 4 kB, so it is stored out of line, and the WAL of an update that does not change it lacks it
 

@@ -4,14 +4,14 @@
  */
 import { afterAll, beforeAll, describe, expect, jest, test } from '@jest/globals';
 import type { INestApplicationContext } from '@nestjs/common';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { FakeClock, findFakeClock } from '#testing/fake-clock.os.ts';
+import { FakeClock, findFakeClock } from '#testing/fake-clock.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
-import type { Health } from '#core/cluster/health/problem.ts';
+import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../integration/health-fixture.ts';
 
 const found = findFakeClock();

@@ -4,8 +4,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { eventually } from '#testing/wait.ts';
 import { startResolvingCluster, type ResolvingCluster } from '../integration/custom-resolvers/cluster.ts';
 
 const mergeModule = `

@@ -5,18 +5,18 @@
 import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { JobView } from '#core/jobs/job.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
 import { whileWriting } from '../integration/ddl/users.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { carryOutCollection } from '#core/cluster/collections/carry-out.pg.ts';
-import { collectionNamed } from '#core/cluster/control/topology.ts';
+import { carryOutCollection } from '#core/schema/create/carry-out.pg.ts';
+import { collectionNamed } from '#core/cluster/topology/topology.ts';
 
 let fresh: FreshNodes;
 let gateways: readonly TestGateway[];

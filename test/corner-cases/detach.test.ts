@@ -1,11 +1,11 @@
 /** Detaches while applications go on working, and with Kafka as the change log. */
 import { expect, test } from '@jest/globals';
-import { detachCollection } from '#core/cluster/attach/detach.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { attach, rowsOf } from '../integration/attach/attaching.ts';
 import { settingsFor, startGateway } from '../integration/gateway-fixture.ts';

@@ -12,18 +12,18 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from '@jest/globals';
-import { firstClosedFolder, makePassage, serverAccount } from '#embedded/account.os.ts';
+import { firstClosedFolder, makePassage, serverAccount } from '#embedded/account.ts';
 import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
-import { openDataFolder } from '#embedded/data-folder.os.ts';
+import { openDataFolder } from '#embedded/data-folder.ts';
 import { withClient } from '#embedded/database.pg.ts';
-import { isHeld, readHolder, tryLock } from '#embedded/lock.os.ts';
+import { isHeld, readHolder, tryLock } from '#embedded/lock.ts';
 import { EmbeddedNode } from '#embedded/node.pg.ts';
-import { freePorts } from '#embedded/ports.os.ts';
-import { identify } from '#embedded/process.os.ts';
+import { freePorts } from '#embedded/ports.ts';
+import { identify } from '#embedded/process.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
-import { fetchWheel } from '#embedded/wheel.os.ts';
+import { fetchWheel } from '#embedded/wheel.ts';
 import { testInstallation } from '#testing/template.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 let folder = '';
 const servers: EmbeddedNode[] = [];
@@ -170,7 +170,7 @@ const waitUntilTaken = (port: number): Promise<Response> =>
 
 describe('a lock file', () => {
   test('is held by one of several starters', async () => {
-    const source = join(import.meta.dirname, '../../libs/embedded/lock.os.ts');
+    const source = join(import.meta.dirname, '../../libs/embedded/lock.ts');
     const script = `
       const { tryLock, isHeld } = await import(${JSON.stringify(source)});
       process.stdout.write(isHeld(tryLock(process.argv[1])) ? 'held' : 'not');

@@ -5,7 +5,7 @@ import { LeaseStore } from '#core/cluster/leases/store.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { listeningLogger } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { settingsFor, startGateway, type NodeUrl, type TestGateway } from '../integration/gateway-fixture.ts';

@@ -8,7 +8,7 @@ import type { ConflictRules } from '#core/collections/conflict-rules.ts';
 import { installStatements } from '#core/collections/install.ts';
 import { CounterCompactor } from '#core/replication/folding/compactor.pg.ts';
 import { foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 const conflicts: ConflictRules = { strategy: 'crdt', crdt: { views: 'g-counter', stock: 'pn-counter' } };
 const places = [0, 1, 2];

@@ -6,10 +6,10 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from '../integration/attach/attaching.ts';
 import { runVerify } from '../integration/verify/run-verify.ts';
 import { pythonClientsProblem, runClients, type Step } from './foreign-clients/python-clients.ts';

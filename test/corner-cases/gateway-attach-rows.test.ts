@@ -4,12 +4,12 @@
  */
 import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
-import type { Health } from '#core/cluster/health/problem.ts';
+import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../integration/health-fixture.ts';
 import { metricIn } from '../integration/metric-lines.ts';
 

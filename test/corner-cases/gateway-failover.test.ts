@@ -3,12 +3,12 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { followAdvice } from '../integration/health-fixture.ts';
 
 const vectors = '/v1/collections/docs/vectors';

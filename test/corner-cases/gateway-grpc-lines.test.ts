@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto';
 import { once } from 'node:events';
 import type grpc from '@grpc/grpc-js';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { freshGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { failure, GrpcClient } from '../integration/grpc-client.ts';
 

@@ -1,7 +1,7 @@
 /** Clients read their own writes (G7) through any gateway and from any node, with the token of a write. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { importLines } from '../integration/line-client.ts';
 

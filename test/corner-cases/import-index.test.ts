@@ -1,7 +1,7 @@
 /** A large import while a node has a long transaction. The job waits several times for that transaction to end. */
 import { test } from '@jest/globals';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { createIndexed, endlessImport, indexNames } from '../integration/large-imports.ts';
 import { shardedCluster } from '../integration/shards/cluster.ts';
 

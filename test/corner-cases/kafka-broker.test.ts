@@ -3,10 +3,10 @@ import { spawn } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { type Admin, Kafka, logLevel } from 'kafkajs';
 import { sharedKafka, startKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
-import { startGuarded } from '#testing/guarded-server.os.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { testRunFolder } from '#testing/test-run.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { startGuarded } from '#testing/guarded-server.ts';
+import { eventually } from '#testing/wait.ts';
+import { testRunFolder } from '#testing/test-run.ts';
 
 const availability = await kafkaAvailable();
 if (availability.kind === 'unavailable') process.stderr.write(`skipped: Kafka (${availability.reason})\n`);

@@ -4,12 +4,12 @@ import { randomUUID } from 'node:crypto';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { kafkaAddress } from '#core/changelog/kafka/address.files.ts';
-import { freePorts } from '#embedded/ports.os.ts';
-import { run } from '#embedded/process.os.ts';
+import { kafkaAddress } from '#core/changelog/kafka/address.ts';
+import { freePorts } from '#embedded/ports.ts';
+import { run } from '#embedded/process.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { BatchSource } from '../contract/log-batches.ts';
 import { beginning, openReader, openWriter } from '../integration/kafka-log-fixture.ts';
 

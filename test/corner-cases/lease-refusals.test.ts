@@ -1,10 +1,10 @@
 /** Clusters in which leases cannot work, and what they answer. */
 import { expect, test } from '@jest/globals';
-import { addWitness } from '#core/cluster/control/witness.pg.ts';
+import { addWitness } from '#core/membership/witness/witness.pg.ts';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Cluster } from '../../libs/library/cluster.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { freshGateway } from '../integration/gateway-fixture.ts';

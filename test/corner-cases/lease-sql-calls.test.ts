@@ -1,7 +1,7 @@
 /** Calls of pgquorum.acquire_lease that get no answer from a replicator. */
 import { expect, test } from '@jest/globals';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { freshGateway } from '../integration/gateway-fixture.ts';
 
 test('a call with a limit ends if the replicator stops after it has taken the request', async () => {

@@ -1,6 +1,6 @@
 /** Rare writes to leased collections, and writes that name odd leases. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { leaseScene, type LeaseScene } from '../integration/leases/scene.ts';
 
 let scene: LeaseScene;

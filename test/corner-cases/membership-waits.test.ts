@@ -8,7 +8,7 @@ import { decideOn } from '#core/cluster/control/store.pg.ts';
 import { locks } from '#core/postgres/locks.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Cluster } from '../../libs/library/cluster.ts';
 import { startGateway } from '../integration/gateway-fixture.ts';
 import { followAdvice, healthOf, untilHealthy, untilProblem } from '../integration/health-fixture.ts';

@@ -3,17 +3,17 @@
  * nodes. A node that was removed as lost must be told so when it returns.
  */
 import { describe, expect, test } from '@jest/globals';
-import { readMembers } from '#core/cluster/membership/members.pg.ts';
-import { refuseAnswering } from '#core/cluster/membership/removable.pg.ts';
-import { watchReturned } from '#core/cluster/membership/returned.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { readMembers } from '#core/cluster/control/members.pg.ts';
+import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
+import { watchReturned } from '#core/membership/identity/returned.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
-import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { confirming } from '../integration/identity/confirming.ts';

@@ -6,7 +6,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { importLines } from '../integration/line-client.ts';
 import { Scene } from '../integration/membership/scene.ts';
 

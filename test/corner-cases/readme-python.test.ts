@@ -2,9 +2,9 @@
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { pythonWith } from '#testing/python-packages.os.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { pythonWith } from '#testing/python-packages.ts';
+import { eventually } from '#testing/wait.ts';
 import { print } from '../examples.ts';
 import { firstSteps, pythonGuide, readmeCluster, type ReadmeCluster } from '../readme-cluster.ts';
 

@@ -6,7 +6,7 @@
 import { expect, test } from '@jest/globals';
 import { GrpcClient } from '../integration/grpc-client.ts';
 import { Scene } from '../integration/membership/scene.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 const closedSql = `select from pg_trigger where tgname = 'pgquorum_refuse'`;
 const insert = (id: string): string => `insert into docs (id, embedding) values ('${id}', '[1,2,3]')`;

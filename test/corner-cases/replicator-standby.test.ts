@@ -8,11 +8,11 @@ import { availableParallelism, loadavg, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
+import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { freePorts } from '#embedded/ports.os.ts';
+import { freePorts } from '#embedded/ports.ts';
 import { nodeLockKeySql } from '#core/postgres/node-lock.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 
 const logs = await changeLogs(['wal']);

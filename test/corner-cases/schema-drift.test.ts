@@ -4,7 +4,7 @@
  * Other collections continue.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { cases } from './schema-drift/cases.ts';
 import { DriftingCluster } from './schema-drift/drifting-cluster.ts';
 

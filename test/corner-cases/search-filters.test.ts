@@ -7,11 +7,11 @@ import pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { listeningLogger } from '#testing/cluster.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { checkIndex, vectorIndexes } from '#core/gateway/search/index-check.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { checkIndex, vectorIndexes } from '#core/data/search/index-check.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { freshGateway, settingsFor, type TestGateway } from '../integration/gateway-fixture.ts';
-import type { Health } from '#core/cluster/health/problem.ts';
+import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../integration/health-fixture.ts';
 
 const dimension = 24;

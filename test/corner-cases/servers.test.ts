@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { withClient } from '#embedded/database.pg.ts';
-import { identify, isRunning } from '#embedded/process.os.ts';
+import { identify, isRunning } from '#embedded/process.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers, withServers } from '#testing/servers.pg.ts';
 

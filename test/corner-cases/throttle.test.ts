@@ -2,10 +2,10 @@
 import { randomUUID } from 'node:crypto';
 import { describe, expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs } from '#testing/change-logs.os.ts';
+import { changeLogs } from '#testing/change-logs.ts';
 import { listeningLogger } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { metricIn, metricsAt } from '../integration/metric-lines.ts';

@@ -6,7 +6,7 @@ import { expect, test } from '@jest/globals';
 import { Paces } from '#core/platform/bandwidth/pace.ts';
 import { foundTestCluster, listeningLogger } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway } from '../integration/gateway-fixture.ts';
 import { pretendCaughtUp, runVerify } from '../integration/verify/run-verify.ts';

@@ -4,11 +4,11 @@
  */
 import { describe, expect, test } from '@jest/globals';
 import type { INestApplicationContext } from '@nestjs/common';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
+import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { REPLICATION, type Replication } from '../../apps/replicator/src/tokens.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';

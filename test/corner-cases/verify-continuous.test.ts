@@ -2,7 +2,7 @@
 import { expect, test } from '@jest/globals';
 import { beginResync } from '#core/changelog/resync-state.pg.ts';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import {
   verifyDue,

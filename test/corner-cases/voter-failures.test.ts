@@ -1,11 +1,11 @@
 /** Eight nodes of which only the Raft members run: who votes when a voter fails and returns. */
 import { test } from '@jest/globals';
 import { runControlMember } from '#core/cluster/control/member.pg.ts';
-import { raftNodeDefaults } from '#core/cluster/consensus/raft-node-settings.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { raftNodeDefaults } from '#core/raft/raft-node-settings.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 test('a voter that is down is replaced by the eighth node, and returns as a learner', async () => {
   await using fresh = await freshNodes({ count: 8 });

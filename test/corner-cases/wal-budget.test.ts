@@ -4,10 +4,10 @@
  */
 import { expect, test } from '@jest/globals';
 import { listeningLogger } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { freshGateway, settingsFor } from '../integration/gateway-fixture.ts';
-import type { Health } from '#core/cluster/health/problem.ts';
+import type { Health } from '#core/health/problems/problem.ts';
 import { followAdvice } from '../integration/health-fixture.ts';
 
 const budget = 2_000_000;

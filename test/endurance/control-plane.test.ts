@@ -5,7 +5,7 @@ import { AppProcess } from '../integration/convergence/processes.ts';
 import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { type Servers, startServers } from '#testing/servers.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { readMemberStatus } from '#core/cluster/control/tables.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';

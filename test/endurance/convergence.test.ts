@@ -13,14 +13,14 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { describe, expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { Prng } from '../simulation/prng.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
 import { Ledger } from '../integration/convergence/ledger.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { readFinal } from '../integration/convergence/states.ts';
 import { RandomWriter, type WriterOptions } from '../integration/convergence/writer.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 interface Combination {
   readonly log: 'wal' | 'kafka';

@@ -5,11 +5,11 @@
  */
 import { describe, expect, test } from '@jest/globals';
 import type { INestApplicationContext } from '@nestjs/common';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs } from '#testing/change-logs.os.ts';
+import { changeLogs } from '#testing/change-logs.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway } from '../integration/gateway-fixture.ts';
 

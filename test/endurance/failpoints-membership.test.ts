@@ -3,19 +3,19 @@
  * Nothing may be lost, done twice or left behind.
  */
 import { expect, test } from '@jest/globals';
-import { attachCollection } from '#core/cluster/attach/attach.pg.ts';
-import { attachJob } from '#core/cluster/attach/attach-job.pg.ts';
-import { parseAttach } from '#core/cluster/attach/attach-request.ts';
+import { attachCollection } from '#core/schema/attach/attach.pg.ts';
+import { attachJob } from '#core/schema/attach/attach-job.pg.ts';
+import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import type { AppProcess } from '../integration/convergence/processes.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
 import { withClient } from '../integration/convergence/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
 import { definition, Scene } from './failpoints/scene.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 const start = (scene: Scene, kind: string, given: object): Promise<Job> =>
   withClient(scene.servers[0]!, (client) => startJob(client, { kind, arguments: given }));

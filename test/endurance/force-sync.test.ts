@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { whileWriting } from '../integration/ddl/users.ts';

@@ -3,9 +3,9 @@
  * meanwhile.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 

@@ -11,7 +11,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import { foundOn } from '#testing/cluster.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';

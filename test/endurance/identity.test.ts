@@ -10,9 +10,9 @@ import { join } from 'node:path';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { confirming } from '../integration/identity/confirming.ts';
 import {
@@ -25,7 +25,7 @@ import {
   Writer,
   type Scene,
 } from '../integration/identity/scene.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 const collection = 'docs';
 const cluster = `identity-${Math.random().toString(36).slice(2, 8)}`;

@@ -7,11 +7,11 @@ import { describe, expect, test } from '@jest/globals';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
+import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { Prng } from '../simulation/prng.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
@@ -20,7 +20,7 @@ import { AppProcess } from '../integration/convergence/processes.ts';
 import { readFinal } from '../integration/convergence/states.ts';
 import { RandomWriter } from '../integration/convergence/writer.ts';
 import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 const collection = 'docs';
 /** Nobody writes to this collection, and it is copied last. */

@@ -5,7 +5,7 @@
  */
 import { describe, expect, test } from '@jest/globals';
 import { startKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { topicName } from '#core/model/names.ts';
 import { KafkaScene } from './kafka-gaps/scene.ts';
 

@@ -9,11 +9,11 @@
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { logSlot, topicName } from '#core/model/names.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { identityOf } from '../integration/identity/scene.ts';
 import { KafkaScene, patient } from './kafka-gaps/scene.ts';
 

@@ -5,7 +5,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import type { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { BatchSource } from '../contract/log-batches.ts';
 import {
   beginning,

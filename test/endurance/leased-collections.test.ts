@@ -9,7 +9,7 @@ import { shardOf } from '#core/model/placement/partitioning.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode, TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
 import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { clusterName, FaultyCluster, partition } from './leases/cluster.ts';

@@ -23,7 +23,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { withServers, type Servers } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { Ledger } from '../integration/convergence/ledger.ts';
 import { isLost } from '../integration/convergence/writer.ts';

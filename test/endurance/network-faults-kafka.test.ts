@@ -1,15 +1,15 @@
 /** Like network-faults.test.ts, but for connections between replicators and the broker. Only in the long form. */
 import { describe, test } from '@jest/globals';
-import { freePorts } from '#embedded/ports.os.ts';
+import { freePorts } from '#embedded/ports.ts';
 import { startKafka } from '#testing/broker.kafka.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { definition } from './failpoints/scene.ts';
 import { FaultProxy } from '../integration/fault-proxy.ts';
 import { collection, Network, silenceNoticedMs } from './network-faults/network.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 const availability = await kafkaAvailable();
 if (availability.kind === 'unavailable')

@@ -6,12 +6,12 @@
  */
 import { expect, test } from '@jest/globals';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { definition } from './failpoints/scene.ts';
 import { startGateway, type TestGateway } from '../integration/gateway-fixture.ts';
 import { collection, lagReadyMaxMs, Network, silenceNoticedMs } from './network-faults/network.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 import { healthOf, isReplicating } from '../integration/health-fixture.ts';
 
 interface Lag {

@@ -3,12 +3,12 @@
  * Porcupine, a checker that others wrote, then says whether the answers fit a single register. It needs Go.
  */
 import { expect, test } from '@jest/globals';
-import { MemoryNetwork } from '#core/cluster/consensus/memory-network.process.ts';
-import { MemoryRaftDisk } from '#core/cluster/consensus/memory-storage.ts';
-import { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
-import type { StateMachine } from '#core/cluster/consensus/state-machine.ts';
+import { MemoryNetwork } from '#core/raft/memory-network.ts';
+import { MemoryRaftDisk } from '#core/raft/memory-storage.ts';
+import { RaftNode } from '#core/raft/raft-node.ts';
+import type { StateMachine } from '#core/raft/state-machine.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { pause } from '#core/platform/turns.process.ts';
+import { pause } from '#core/platform/turns.ts';
 import { Prng } from '../simulation/prng.ts';
 import { check, hasGo, microseconds, type Operation } from './linearizability/check.ts';
 

@@ -1,9 +1,9 @@
 /** The leader rebalances, or suggests it, when a node joins, has been down for long, and is back. */
 import { expect, test } from '@jest/globals';
-import type { RebalancePlan } from '#core/cluster/rebalance/plan.ts';
+import type { RebalancePlan } from '#core/shards/plan/plan.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { withServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Scene } from '../integration/membership/scene.ts';
 import { placedExactly } from '../integration/shards/placed.ts';
 

@@ -4,12 +4,12 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
-import type { RebalancePlan } from '#core/cluster/rebalance/plan.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import type { RebalancePlan } from '#core/shards/plan/plan.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Scene } from '../integration/membership/scene.ts';
 import { placedExactly } from '../integration/shards/placed.ts';
 

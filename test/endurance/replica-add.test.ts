@@ -3,8 +3,8 @@
  * to use it. The process that runs the job and copies the data is killed on the way.
  */
 import { expect, test } from '@jest/globals';
-import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { changeLogs, type LogName } from '#testing/change-logs.ts';
+import { eventually } from '#testing/wait.ts';
 import { Scene } from '../integration/membership/scene.ts';
 
 const logs = await changeLogs(['kafka']);

@@ -6,9 +6,9 @@
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
+import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { withServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Scene } from '../integration/membership/scene.ts';
 import { topicsOf } from '../integration/membership/topics.ts';
 

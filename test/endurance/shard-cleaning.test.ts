@@ -3,8 +3,8 @@
  * other node or reader may lose anything.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { switchShard } from '#core/cluster/shards/move.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { switchShard } from '#core/shards/moves/move.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import { listen } from '../integration/change-listener.ts';
 import { shardedCluster, type ShardedCluster } from '../integration/shards/cluster.ts';
 import { moveOnce, movingOptions } from '../integration/shards/moving.ts';

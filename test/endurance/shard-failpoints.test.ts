@@ -4,15 +4,15 @@
  */
 import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { moveJob } from '#core/cluster/shards/move-request.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { moveJob } from '#core/shards/moves/move-request.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { withClient } from '../integration/convergence/states.ts';
 import { failpointsOf } from './failpoints/places.ts';
 import { definition, Scene } from './failpoints/scene.ts';
 import { placedExactly } from '../integration/shards/placed.ts';
 import { ShardUsers } from '../integration/shards/users.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 test('a move whose replicator dies at each step is finished by the next one', async () => {
   await using scene = await Scene.open(3);

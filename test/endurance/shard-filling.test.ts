@@ -5,10 +5,10 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { askCounter, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
-import { changeEntry, newestEntry } from '#core/cluster/shards/change.pg.ts';
-import { moveShard, type MovePhase } from '#core/cluster/shards/move.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import type { Clock } from '#core/model/versioning/clock.ts';
+import { changeEntry, newestEntry } from '#core/shards/moves/change.pg.ts';
+import { moveShard, type MovePhase } from '#core/shards/moves/move.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { shardedCluster, type ShardedCluster } from '../integration/shards/cluster.ts';
 import { moveOnce, movingOptions } from '../integration/shards/moving.ts';

@@ -6,10 +6,10 @@
  */
 import { expect, test } from '@jest/globals';
 import { withServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { Scene, type JobBody } from '../integration/membership/scene.ts';
 import { placedExactly } from '../integration/shards/placed.ts';
 import { ShardUsers } from '../integration/shards/users.ts';

@@ -1,7 +1,7 @@
 /** A node that is being removed must not get any shards, whoever tries to move one there meanwhile. */
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Scene } from '../integration/membership/scene.ts';
 
 interface Asked {

@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { settingsFor, startGateway, type TestGateway } from '../integration/gateway-fixture.ts';

@@ -13,11 +13,11 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
 import { query } from '#testing/query.pg.ts';
 import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../integration/convergence/compare.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { Prng } from '../simulation/prng.ts';

@@ -3,22 +3,22 @@
  * so that it is delivered again.
  */
 import { expect, test } from '@jest/globals';
-import { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundOn, type TestCluster } from '#testing/cluster.pg.ts';
 import { withServers, type TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { ReplicaRouter } from '#core/gateway/routing/replica-router.pg.ts';
+import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { Fencing } from '#core/gateway/writes/fencing.ts';
-import { QuorumReplicator } from '#core/gateway/writes/quorum-replicator.pg.ts';
-import { ReplicaStates } from '#core/gateway/writes/replica-states.pg.ts';
+import { Fencing } from '#core/data/writes/fencing.ts';
+import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
+import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 
 const triesMax = 20;
 

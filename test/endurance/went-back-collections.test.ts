@@ -5,19 +5,19 @@
  */
 import { expect, test } from '@jest/globals';
 import { join } from 'node:path';
-import { attachCollection } from '#core/cluster/attach/attach.pg.ts';
-import { parseAttach } from '#core/cluster/attach/attach-request.ts';
-import { detachCollection } from '#core/cluster/attach/detach.pg.ts';
+import { attachCollection } from '#core/schema/attach/attach.pg.ts';
+import { parseAttach } from '#core/schema/attach/attach-request.ts';
+import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
+import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { copyFolder, identityOf } from '../integration/identity/scene.ts';
-import { createCollection, dropCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
 
 const logs = await changeLogs(['wal']);
 

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { copyIn } from '#testing/copy-in.pg.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { Journal, Written } from './journal.ts';
 import type { Scenario } from './scenario.ts';
 import { markerSql } from './states.ts';

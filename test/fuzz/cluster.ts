@@ -4,14 +4,14 @@ import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import type { Servers, TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { AppProcess } from '../integration/convergence/processes.ts';
 import { supportSql } from './column-types.ts';
 import type { Scenario } from './scenario.ts';
 import type { Table } from './tables.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
-import type { Health } from '#core/cluster/health/problem.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import type { Health } from '#core/health/problems/problem.ts';
 
 /** A collection whose writes must never wait for those of other collections. */
 export const controlCollection = 'control';

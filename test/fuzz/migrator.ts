@@ -6,7 +6,7 @@ import pg from 'pg';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { MigrationKind, MigrationStep } from './migrations.ts';
 import type { Scenario } from './scenario.ts';
 import type { Table } from './tables.ts';

@@ -3,7 +3,7 @@
  * have no effect.
  */
 import { expect, test } from '@jest/globals';
-import { LocalWriteSlippedIn } from '#core/replication/apply/transaction/outcomes.ts';
+import { LocalWriteSlippedIn } from '#core/replication/apply/target/outcomes.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction, type ApplyRequest } from '#core/replication/apply/transaction/transaction.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';

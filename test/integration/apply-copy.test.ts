@@ -5,7 +5,7 @@
 import { expect, test } from '@jest/globals';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { copyIn } from '#testing/copy-in.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 const expectAlike = async (cluster: TestCluster) => {
   const [first, ...others] = await cluster.states('docs');

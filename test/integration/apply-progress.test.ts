@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import { hurryProgress } from '#core/replication/apply/lanes/edge.pg.ts';
 import { caughtUp, markNow } from '#core/replication/verify/catch-up.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 test('an edge writes its progress at once when it is asked to', async () => {
   await using cluster = await foundTestCluster({ collections: ['docs'] });

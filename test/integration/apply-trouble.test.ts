@@ -1,10 +1,10 @@
 /** Changes that cannot be applied. Either their collection waits or they are parked, and other changes continue. */
 import { expect, test } from '@jest/globals';
-import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
+import { changeCodec } from '#core/changelog/encoding/schema.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './apply-trouble/set-aside.ts';
-import { dropCollection } from '#core/cluster/collections/change.pg.ts';
+import { dropCollection } from '#core/schema/create/change.pg.ts';
 
 test('a column that the target lacks pauses only that collection, which resumes without loss', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['drifting', 'steady'] });

@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { attach, attachAll, rowsOf } from './attach/attaching.ts';
 
 async function expectSame(cluster: TestCluster, table: string): Promise<void> {

@@ -4,11 +4,11 @@
  */
 import { expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
-import { detachCollection } from '#core/cluster/attach/detach.pg.ts';
+import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { detachStatements } from '#core/collections/install.ts';
-import { buildLaterIndexes } from '#core/cluster/attach/later-indexes.pg.ts';
+import { buildLaterIndexes } from '#core/schema/tables/later-indexes.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { attach, attachAll, runAttachJob, startAttachJob } from './attach/attaching.ts';
 
 const rows = 300;

@@ -3,8 +3,8 @@
  * behind. Detach leaves a table as it was before.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { detachCollection } from '#core/cluster/attach/detach.pg.ts';
-import { correctSequences } from '#core/cluster/attach/correct-sequences.pg.ts';
+import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { attach, attachAll, rowsOf, runAttachJob, startAttachJob } from './attach/attaching.ts';

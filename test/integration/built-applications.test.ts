@@ -8,17 +8,17 @@ import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import pg from 'pg';
 import { expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { serviceLinks } from '#testing/service-links.ts';
 import { withServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { AppProcess } from './convergence/processes.ts';
 import { GrpcClient } from './grpc-client.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 const health = loadSync('health/v1/health.proto', {
   includeDirs: [join(projectRoot, 'node_modules/grpc-health-check/proto')],

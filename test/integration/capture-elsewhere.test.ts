@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import { Elsewhere } from '#core/changelog/wal/cleaned.pg.ts';
 import type { Reread } from '#core/changelog/wal/join.ts';
 import type { Version } from '#core/model/versioning/version.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { shardedCluster } from './shards/cluster.ts';
 
 test('a log that nodes read too goes on without them, and has them again when a replica is back', async () => {

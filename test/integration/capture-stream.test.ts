@@ -2,14 +2,14 @@
 import { expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
-import { lsnFromText } from '#core/changelog/wal/lsn.ts';
+import { lsnFromText } from '#core/changelog/lsn.ts';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { columnOf, SlotReading, startOf } from '#testing/slot-reading.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { dropCollection } from '#core/cluster/collections/change.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { dropCollection } from '#core/schema/create/change.pg.ts';
 
 const codeOf = (cause: unknown): string => (isPgquorumError(cause) ? cause.code : String(cause));
 

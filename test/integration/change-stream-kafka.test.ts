@@ -5,11 +5,11 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { INestApplicationContext } from '@nestjs/common';
 import { Kafka, logLevel } from 'kafkajs';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { eventually } from '#testing/wait.ts';
 import { topicName } from '#core/model/names.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { ChangeListener, listen } from './change-listener.ts';

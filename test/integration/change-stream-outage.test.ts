@@ -4,8 +4,8 @@
  */
 import { expect, test } from '@jest/globals';
 import { startServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { ChangeListener, listen } from './change-listener.ts';
 import { startGateway } from './gateway-fixture.ts';
 import { confirming } from './identity/confirming.ts';

@@ -3,7 +3,7 @@
  * server.
  */
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
-import { decodeToken } from '#core/gateway/writes/token.ts';
+import { decodeToken } from '#core/data/writes/token.ts';
 import { routeContracts } from '../../apps/gateway/src/contract/document.ts';
 import { PgquorumClient, type Change, type WrittenItem } from '../../libs/client/index.ts';
 import { FaultyProxy } from './client/faulty-proxy.ts';

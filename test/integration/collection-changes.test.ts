@@ -4,11 +4,11 @@ import pg from 'pg';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
 import { locks } from '#core/postgres/locks.ts';
-import { parseChange } from '#core/gateway/collections/definition-request.ts';
+import { parseChange } from '#core/data/collections/definition-request.ts';
 import { addRecord } from './conflict-records.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
-import { changeCollection } from '#core/cluster/collections/change.pg.ts';
+import { changeCollection } from '#core/schema/create/change.pg.ts';
 
 let gateway: TestGateway;
 const all = [0, 1, 2];

@@ -5,10 +5,10 @@ import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { loadSettings, settingsTable } from '#core/platform/config/settings.ts';
 import { embeddedServerSettings } from '#embedded/server-settings.ts';
-import { officialImages } from '#testing/docker-images.os.ts';
+import { officialImages } from '#testing/docker-images.ts';
 import {
   composePasswords,
   composePath,

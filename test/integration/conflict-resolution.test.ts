@@ -6,10 +6,10 @@ import {
   resolveKey,
   type ResolveKeyOptions,
   type ResolveKeyOutcome,
-} from '#core/gateway/conflicts/resolution.pg.ts';
+} from '#core/data/conflicts/resolution.pg.ts';
 import { conflictId } from '#core/model/versioning/conflict-id.ts';
-import type { Clock } from '#core/model/versioning/clock.ts';
-import type { Dot } from '#core/model/versioning/dot.ts';
+import type { Clock } from '#core/model/clocks/clock.ts';
+import type { Dot } from '#core/model/clocks/dot.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 
 let gateway: TestGateway;

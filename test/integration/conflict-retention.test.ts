@@ -1,9 +1,9 @@
 /** How long conflict records are kept, and what the replicator reports about them. */
 import { expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
-import { forgetConflicts } from '#core/gateway/conflicts/forget.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { forgetConflicts } from '#core/data/conflicts/forget.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { REPLICATION, type Replication } from '../../apps/replicator/src/tokens.ts';
 import { settingsFor } from './gateway-fixture.ts';

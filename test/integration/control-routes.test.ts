@@ -1,10 +1,10 @@
 /** The routes about the leader, the topology, its history and learners, on three nodes with a replicator. */
 import { createHash } from 'node:crypto';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import type { DecisionView, LeaderView, TopologyView } from '#core/cluster/control/views.ts';
+import type { DecisionView, LeaderView, TopologyView } from '#core/health/decisions/views.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { Cluster } from '../../libs/library/cluster.ts';
 import { FaultProxy } from './fault-proxy.ts';

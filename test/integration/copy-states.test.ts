@@ -1,7 +1,7 @@
 /** Copies whole states between nodes. Repair, resync and joining depend on this. */
 import { expect, test } from '@jest/globals';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { KeyTexts } from '#core/model/changes/change.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import type { CopyStep, NodeCopyOptions } from '#core/replication/copy/copy.pg.ts';

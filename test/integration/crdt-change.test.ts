@@ -3,11 +3,11 @@ import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { installStatements } from '#core/collections/install.ts';
 import { foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { valueOf, valuesOf } from '#core/model/versioning/crdt/values.ts';
-import type { Clock } from '#core/model/versioning/clock.ts';
-import type { CrdtFields } from '#core/model/versioning/crdt/field.ts';
-import { mergeCrdt, type CrdtState } from '#core/model/versioning/crdt/state.ts';
+import { eventually } from '#testing/wait.ts';
+import { valueOf, valuesOf } from '#core/model/crdt/values.ts';
+import type { Clock } from '#core/model/clocks/clock.ts';
+import type { CrdtFields } from '#core/model/crdt/field.ts';
+import { mergeCrdt, type CrdtState } from '#core/model/crdt/state.ts';
 
 const fields: CrdtFields = {
   likes: 'g-counter',

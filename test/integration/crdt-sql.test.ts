@@ -6,25 +6,25 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
 import { sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { applyOperations } from '#core/model/versioning/crdt/apply-operations.ts';
-import type { CrdtFields } from '#core/model/versioning/crdt/field.ts';
+import { applyOperations } from '#core/model/crdt/apply-operations.ts';
+import type { CrdtFields } from '#core/model/crdt/field.ts';
 import {
   goldenDot,
   goldenFields,
   goldenFile,
   goldenHlc,
   type GoldenCase,
-} from '#core/model/versioning/crdt/golden.testing.ts';
-import { crdtSqlStates, parseOperations, type Operations } from '#core/model/versioning/crdt/operation.ts';
-import { elementsMax } from '#core/model/versioning/crdt/or-set.ts';
-import type { CrdtState } from '#core/model/versioning/crdt/state.ts';
-import { valuesOf } from '#core/model/versioning/crdt/values.ts';
-import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
+} from '#core/model/crdt/golden.testing.ts';
+import { crdtSqlStates, parseOperations, type Operations } from '#core/model/crdt/operation.ts';
+import { elementsMax } from '#core/model/crdt/or-set.ts';
+import type { CrdtState } from '#core/model/crdt/state.ts';
+import { valuesOf } from '#core/model/crdt/values.ts';
+import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 import type pg from 'pg';
 
 const cases = JSON.parse(readFileSync(join(projectRoot, goldenFile), 'utf8')) as GoldenCase[];

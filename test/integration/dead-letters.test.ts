@@ -3,13 +3,13 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { deadLetter } from '#core/replication/apply/parking/parking.pg.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import type { DataChange } from '#core/model/changes/change.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
+import { changeCodec } from '#core/changelog/encoding/schema.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from './gateway-fixture.ts';
 import { GrpcClient } from './grpc-client.ts';
 import { metricIn } from './metric-lines.ts';
-import type { Health } from '#core/cluster/health/problem.ts';
+import type { Health } from '#core/health/problems/problem.ts';
 
 const apiKey = 'the-key';
 const headers = { 'x-api-key': apiKey };

@@ -1,8 +1,8 @@
 /** A detach leaves the same rows on every node, or it is refused and changes nothing. */
 import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
-import { detachCollection, type DetachOptions } from '#core/cluster/attach/detach.pg.ts';
+import { detachCollection, type DetachOptions } from '#core/schema/attach/detach.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { attach, attachAll, rowsOf } from './attach/attaching.ts';
 
 let cluster: TestCluster;

@@ -5,10 +5,10 @@ import { expect, test } from '@jest/globals';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { foundTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { runUnlimitedCopier } from '#testing/copier.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import { StatusBoard } from '#core/cluster/topology/status.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { StatusBoard } from '#core/health/status.pg.ts';
 
 test('what keeps an edge from beginning stands in its source until it has begun', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });

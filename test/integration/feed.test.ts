@@ -10,10 +10,10 @@ import type { ChangeLogWriter } from '#core/changelog/port.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 interface Fed {
   readonly log: MemoryLog;

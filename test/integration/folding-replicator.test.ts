@@ -4,13 +4,13 @@ import { join } from 'node:path';
 import pg from 'pg';
 import { describe, expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs, type LogName } from '#testing/change-logs.os.ts';
+import { changeLogs, type LogName } from '#testing/change-logs.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { AppProcess } from './convergence/processes.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 const logs = await changeLogs(['kafka']);
 const keys = 30;

@@ -1,7 +1,7 @@
 /** What callers with certain capabilities may do over HTTP and gRPC, what they see, and what the audit log records. */
 import { createHash } from 'node:crypto';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 import { addRecord } from './conflict-records.ts';
 import { GrpcClient } from './grpc-client.ts';

@@ -1,15 +1,15 @@
 /** Writes beyond ONE that the change log brings to the other replicas, while the gateway waits for them. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
-import { ReplicaStates } from '#core/gateway/writes/replica-states.pg.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import type { Node } from '#core/cluster/topology/node.pg.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import type { Node } from '#core/cluster/nodes/node.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startGateway } from './gateway-fixture.ts';
 
 const collections = ['docs', 'other'];

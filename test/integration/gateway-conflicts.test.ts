@@ -1,7 +1,7 @@
 /** Lists, reads and restores conflict records. The test inserts records as apply would create them. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { addRecord as addRecordTo, type Loser } from './conflict-records.ts';
 import { freshGateway, type Answer, type TestGateway } from './gateway-fixture.ts';
 

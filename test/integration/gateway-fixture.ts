@@ -1,7 +1,7 @@
 /** Runs a gateway inside the test's process, with databases for this test, and a client that knows only HTTP. */
 import type pg from 'pg';
 import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { createGateway, type Gateway } from '../../apps/gateway/src/gateway.ts';

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 import { failure } from './grpc-client.ts';
 

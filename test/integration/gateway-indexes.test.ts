@@ -5,10 +5,10 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
-import { parseSearch } from '#core/gateway/search/request.ts';
-import { searchStatement } from '#core/gateway/search/statement.ts';
-import type { Way } from '#core/gateway/search/way.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { parseSearch } from '#core/data/search/request.ts';
+import { searchStatement } from '#core/data/search/statement.ts';
+import type { Way } from '#core/data/search/way.ts';
+import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { GrpcClient } from './grpc-client.ts';
 import { shardedCluster, type ShardedCluster } from './shards/cluster.ts';

@@ -1,11 +1,11 @@
 /** A gateway shows the jobs of all nodes, over HTTP and gRPC. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { JobBoard } from '#core/gateway/jobs/board.pg.ts';
+import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { settingsFor, startGateway, type Answer, type TestGateway } from './gateway-fixture.ts';
 import { GrpcClient } from './grpc-client.ts';
 

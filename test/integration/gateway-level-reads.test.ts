@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { setTimeout as delay } from 'node:timers/promises';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from './gateway-fixture.ts';
 
 const places = [0, 1, 2];

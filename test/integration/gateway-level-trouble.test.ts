@@ -6,11 +6,11 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { finishRenumbering, startRenumbering } from '#core/cluster/topology/renumber.pg.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import { ReplicaStates } from '#core/gateway/writes/replica-states.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { eventually } from '#testing/wait.ts';
+import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { startGateway, type Answer, type TestGateway } from './gateway-fixture.ts';
 
 let cluster: TestCluster;

@@ -2,7 +2,7 @@
 import type pg from 'pg';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { foundOn, type TestCluster } from '#testing/cluster.pg.ts';
 import { confirming } from './identity/confirming.ts';
 import { startGateway, type TestGateway } from './gateway-fixture.ts';

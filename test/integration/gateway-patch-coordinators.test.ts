@@ -1,7 +1,7 @@
 /** A patch is repeated on another node while nothing is replicated. After replication it must count once. */
 import { expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { FaultProxy } from './fault-proxy.ts';
 import { startGateway, type NodeUrl, type TestGateway } from './gateway-fixture.ts';

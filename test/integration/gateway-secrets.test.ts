@@ -4,7 +4,7 @@ import grpc from '@grpc/grpc-js';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { SignJWT } from 'jose';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
 import { freshGateway, settingsFor, type TestGateway } from './gateway-fixture.ts';
 import { GrpcClient } from './grpc-client.ts';

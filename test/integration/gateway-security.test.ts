@@ -3,7 +3,7 @@ import { request } from 'node:http';
 import { connect } from 'node:http2';
 import { status } from '@grpc/grpc-js';
 import { expect, test } from '@jest/globals';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
 import { freshGateway, settingsFor } from './gateway-fixture.ts';
 

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import grpc from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import protobuf from 'protobufjs';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 
 const definition = loadSync(
   ['vectors', 'collections', 'replication', 'cluster', 'leases'].map((name) => `pgquorum/v1/${name}.proto`),

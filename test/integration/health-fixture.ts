@@ -1,7 +1,7 @@
 /** Waits for what the health of a gateway says, and follows its advice. */
 import { expect } from '@jest/globals';
-import type { Health, HealthProblem } from '#core/cluster/health/problem.ts';
-import { eventually } from '#testing/wait.process.ts';
+import type { Health, HealthProblem } from '#core/health/problems/problem.ts';
+import { eventually } from '#testing/wait.ts';
 import type { Answer, TestGateway } from './gateway-fixture.ts';
 
 type Asked = Pick<TestGateway, 'send'>;

@@ -5,7 +5,7 @@
 import { expect, test } from '@jest/globals';
 import { listCollections } from '#core/collections/catalog.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { attachAll } from './attach/attaching.ts';
 
 const hide = (cluster: TestCluster, place: number) =>

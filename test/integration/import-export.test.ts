@@ -2,8 +2,8 @@
 import { gzipSync } from 'node:zlib';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { dotOf } from '#core/model/versioning/version-view.ts';
-import { encodeToken } from '#core/gateway/writes/token.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { encodeToken } from '#core/data/writes/token.ts';
+import { eventually } from '#testing/wait.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 import { exportText, importLines, linesOf, openExport, openImport, type Report } from './line-client.ts';
 

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { JobView } from '#core/jobs/job.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { createIndexed, endlessImport, indexNames, lines } from './large-imports.ts';
 import { importLines } from './line-client.ts';
 import { shardedCluster, type ShardedCluster } from './shards/cluster.ts';

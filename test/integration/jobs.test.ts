@@ -3,13 +3,13 @@ import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Job, JobHandle, JobWork } from '#core/jobs/job.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import { cancelJob, forgetJobs, readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { steps, stepsTable } from './jobs/steps.ts';
 
 let cluster: TestCluster;

@@ -6,8 +6,8 @@ import { expect, test } from '@jest/globals';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 test('a column whose type is missing on a new node is left out there, and the cluster begins', async () => {
   await using fresh = await freshNodes({ count: 3 });

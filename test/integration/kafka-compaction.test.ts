@@ -6,11 +6,11 @@ import { describe, expect, test } from '@jest/globals';
 import { randomUUID } from 'node:crypto';
 import { Kafka, logLevel } from 'kafkajs';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
+import { changeCodec } from '#core/changelog/encoding/schema.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { eventually } from '#testing/wait.ts';
 import { BatchSource } from '../contract/log-batches.ts';
 import { codeOf, heldAfter, keysOf, read } from './kafka-log-fixture.ts';
 

@@ -4,12 +4,12 @@ import { randomUUID } from 'node:crypto';
 import { Kafka, logLevel, type KafkaMessage } from 'kafkajs';
 import protobuf from 'protobufjs';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
+import { changeCodec } from '#core/changelog/encoding/schema.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 
 const availability = await kafkaAvailable();
 if (availability.kind === 'unavailable')

@@ -5,8 +5,8 @@ import net from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
 import { Kafka, logLevel } from 'kafkajs';
 import type { Change } from '#core/model/changes/change.ts';
-import { codecs } from '#core/changelog/kafka/record-batch.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
+import { codecs } from '#core/changelog/encoding/record-batch.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { BatchSource, collection } from '../contract/log-batches.ts';
 import {
   beginning,

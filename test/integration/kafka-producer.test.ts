@@ -3,10 +3,10 @@ import { beforeAll, describe, expect, test } from '@jest/globals';
 import { Acknowledged } from '#core/changelog/kafka/acknowledged.ts';
 import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import { KafkaProducer, type PartitionBatch } from '#core/changelog/kafka/producer.kafka.ts';
-import { writeBatchHeader, writeRecords } from '#core/changelog/kafka/record-batch.ts';
+import { writeBatchHeader, writeRecords } from '#core/changelog/encoding/record-batch.ts';
 import { ensureTopic } from '#core/changelog/kafka/topic.kafka.ts';
-import { kafkaAvailable } from '#testing/kafka-jars.os.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { eventually } from '#testing/wait.ts';
 import { closing, newLog, openWriter, partitions, withAdmin } from './kafka-log-fixture.ts';
 
 const availability = await kafkaAvailable();

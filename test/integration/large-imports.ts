@@ -1,7 +1,7 @@
 /** For tests of imports that are large enough to remove the vector index. */
 import { expect } from '@jest/globals';
-import { pause } from '#core/platform/turns.process.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { pause } from '#core/platform/turns.ts';
+import { eventually } from '#testing/wait.ts';
 import { linesOf, openImport, type Report } from './line-client.ts';
 import type { ShardedCluster } from './shards/cluster.ts';
 

@@ -2,18 +2,18 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { type TestCluster, foundTestCluster, listeningLogger, testDefinition } from '#testing/cluster.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
-import type { CollectionChange } from '#core/cluster/control/collection-commands.ts';
+import type { CollectionChange } from '#core/cluster/topology/collection-commands.ts';
 import { TopologyStore, newestTopology, decideOn } from '#core/cluster/control/store.pg.ts';
-import { collectionNamed } from '#core/cluster/control/topology.ts';
-import { carryOutAll } from '#core/cluster/control/upkeep.pg.ts';
-import { parseAttach } from '#core/cluster/attach/attach-request.ts';
+import { collectionNamed } from '#core/cluster/topology/topology.ts';
+import { carryOutAll } from '#core/schema/upkeep/upkeep.pg.ts';
+import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { ownTable } from '#core/collections/definition.ts';
-import { attachCollection, previewAttach } from '#core/cluster/attach/attach.pg.ts';
-import { newestEntry } from '#core/cluster/shards/change.pg.ts';
+import { attachCollection, previewAttach } from '#core/schema/attach/attach.pg.ts';
+import { newestEntry } from '#core/shards/moves/change.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { dropCollection } from '#core/cluster/collections/change.pg.ts';
+import { dropCollection } from '#core/schema/create/change.pg.ts';
 import { keepMissed } from '#core/replication/apply/parking/parking.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startGateway } from './gateway-fixture.ts';
 
 let cluster: TestCluster;

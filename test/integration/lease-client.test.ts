@@ -1,6 +1,6 @@
 /** Leases in the TypeScript client, through a proxy that loses answers. */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { FaultyProxy } from './client/faulty-proxy.ts';
 import { leaseScene, type LeaseScene } from './leases/scene.ts';

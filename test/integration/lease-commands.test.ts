@@ -6,9 +6,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { LeaseStore } from '#core/cluster/leases/store.ts';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { identify } from '#embedded/process.os.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { identify } from '#embedded/process.ts';
+import { eventually } from '#testing/wait.ts';
 import { granted, leaseScene, type LeaseScene } from './leases/scene.ts';
 
 let scene: LeaseScene;

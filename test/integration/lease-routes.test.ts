@@ -1,10 +1,10 @@
 /** Leases, fenced writes and writers through HTTP and gRPC, on three nodes. */
 import type { ServiceError } from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import type { LeaseInfo } from '#core/cluster/leases/names.ts';
+import type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from './gateway-fixture.ts';
 import { errorInfoOf, failure, GrpcClient } from './grpc-client.ts';
 import { granted, leaseScene, type LeaseScene } from './leases/scene.ts';

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { granted, leaseScene, type LeaseScene } from './leases/scene.ts';
 
 let scene: LeaseScene;

@@ -3,9 +3,9 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { readWriters, wishWriter, type WriterRequest } from '#core/cluster/leases/writers/requests.pg.ts';
+import { readWriters, wishWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { granted, leaseScene, type LeaseScene } from './leases/scene.ts';
 
 let scene: LeaseScene;

@@ -2,12 +2,12 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
-import { nodeNamed } from '#core/cluster/control/topology.ts';
+import { nodeNamed } from '#core/cluster/topology/topology.ts';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import type { WriterLease } from '#core/cluster/leases/store.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from './fault-proxy.ts';
 import { granted, leaseScene, type LeaseScene } from './leases/scene.ts';
 

@@ -5,7 +5,7 @@
 import { Browser, type Element } from 'happy-dom';
 import { expect, test } from '@jest/globals';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startGateway } from './gateway-fixture.ts';
 
 test('the page shows nodes, edges, writes and conflicts, and asks nobody but its gateway', async () => {

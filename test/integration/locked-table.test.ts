@@ -6,9 +6,9 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { Node } from '#core/cluster/topology/node.pg.ts';
+import { Node } from '#core/cluster/nodes/node.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { AppProcess } from './convergence/processes.ts';
 import { startGateway, type Answer, type TestGateway } from './gateway-fixture.ts';
 

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 
-const logger = join(import.meta.dirname, '../../libs/core/src/platform/observability/logger.process.ts');
+const logger = join(import.meta.dirname, '../../libs/core/src/platform/observability/logger.ts');
 const script = `
   import { createLogger } from ${JSON.stringify(logger)};
   const log = createLogger({ app: 'replicator', level: 'info' });

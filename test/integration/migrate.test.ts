@@ -5,7 +5,7 @@ import { connect } from '#core/postgres/connect.pg.ts';
 import { loadMigrations, migrate } from '#core/postgres/migrate.pg.ts';
 import { readMigration, type Migration } from '#core/postgres/migrations.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 
 const addresses = (fresh: FreshNodes) =>
   fresh.nodes.map((node) => ({ name: node.name, url: node.url, zone: node.zone, weight: 1 }));

@@ -6,11 +6,11 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { keepPublished } from '#core/changelog/wal/publication.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor } from './gateway-fixture.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import { StatusBoard } from '#core/cluster/topology/status.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { StatusBoard } from '#core/health/status.pg.ts';
 
 let cluster: TestCluster;
 let written = 0;

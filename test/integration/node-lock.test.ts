@@ -4,11 +4,11 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from '@jest/globals';
-import { freePorts } from '#embedded/ports.os.ts';
+import { freePorts } from '#embedded/ports.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 test('a lock goes when the connection for the work can not be had, or the work fails', async () => {
   await using fresh = await freshNodes({ count: 1 });

@@ -5,8 +5,8 @@
 import { expect, test } from '@jest/globals';
 import type { ChangeLogReader } from '#core/changelog/port.ts';
 import { foundTestCluster, openWal } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import { eventually } from '#testing/wait.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 
 const former = 9 as NodeNumber;
 

@@ -1,9 +1,9 @@
 /** The server decides what the role may do. Its catalog does not, because providers give rights in other ways. */
 import { expect, test } from '@jest/globals';
-import type { Finding } from '#core/cluster/preflight/preflight-facts.ts';
-import { preflight } from '#core/cluster/preflight/preflight.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
-import { readFunction } from '#core/gateway/conflicts/resolver-function.pg.ts';
+import type { Finding } from '#core/membership/preflight/preflight-facts.ts';
+import { preflight } from '#core/membership/preflight/preflight.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { readFunction } from '#core/data/conflicts/resolver-function.pg.ts';
 import { withClient, withDatabase } from '#embedded/database.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';

@@ -7,10 +7,10 @@ import { isDataChange, type DataChange } from '#core/model/changes/change.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { askCounter, deleteTombstones, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
 import { foundTestCluster, openWal, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import type { Clock } from '#core/model/versioning/clock.ts';
+import { eventually } from '#testing/wait.ts';
+import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { decodeToken, encodeToken, type TokenWrite } from '#core/gateway/writes/token.ts';
+import { decodeToken, encodeToken, type TokenWrite } from '#core/data/writes/token.ts';
 import { startGateway } from './gateway-fixture.ts';
 
 const signal = new AbortController().signal;

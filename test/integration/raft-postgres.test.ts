@@ -2,13 +2,13 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
-import type { StateMachine } from '#core/cluster/consensus/state-machine.ts';
-import { lineageSql, PostgresRaftStorage } from '#core/cluster/consensus/storage.pg.ts';
+import { RaftNode } from '#core/raft/raft-node.ts';
+import type { StateMachine } from '#core/raft/state-machine.ts';
+import { lineageSql, PostgresRaftStorage } from '#core/raft/storage.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { FaultProxy } from './fault-proxy.ts';
 import { copyFolder, promote } from './identity/scene.ts';
 import { mailboxOn } from '#testing/mailbox.pg.ts';

@@ -3,17 +3,17 @@
  * endurance/rebalance-automatic.test.ts.
  */
 import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
-import type { RebalancePlan } from '#core/cluster/rebalance/plan.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import type { RebalancePlan } from '#core/shards/plan/plan.ts';
 import { decideOn, newestTopology } from '#core/cluster/control/store.pg.ts';
-import { storing } from '#core/cluster/rebalance/state.ts';
-import { changeEntry } from '#core/cluster/shards/change.pg.ts';
-import { RebalanceSurvey } from '#core/cluster/rebalance/survey.pg.ts';
+import { storing } from '#core/shards/plan/state.ts';
+import { changeEntry } from '#core/shards/moves/change.pg.ts';
+import { RebalanceSurvey } from '#core/shards/rebalance/survey.pg.ts';
 import { startJob } from '#core/jobs/job-store.pg.ts';
 import { isFinished, type JobView } from '#core/jobs/job.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { GrpcClient } from './grpc-client.ts';
 import { shardedCluster, type ShardedCluster } from './shards/cluster.ts';
 

@@ -5,8 +5,8 @@
 import { expect, test } from '@jest/globals';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 
 test('a spare number that was taken between two looks stays taken', async () => {
   await using fresh = await freshNodes({ count: 2 });

@@ -1,7 +1,7 @@
 /** Repairs that an operator may have to do by hand. Runs their statements on clusters that need them. */
 import { expect, test } from '@jest/globals';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startGateway } from './gateway-fixture.ts';
 import { runVerify } from './verify/run-verify.ts';
 

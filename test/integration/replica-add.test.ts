@@ -1,6 +1,6 @@
 /** Adds a node through the API. For a busy cluster and processes that die, see endurance/replica-add.test.ts. */
 import { expect, test } from '@jest/globals';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Scene } from './membership/scene.ts';
 
 test('what is in the way is told before anything is registered', async () => {

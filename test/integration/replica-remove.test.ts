@@ -1,8 +1,8 @@
 /** Which nodes can be removed, and which cannot. */
 import { expect, test } from '@jest/globals';
 import { sharedKafka } from '#testing/broker.kafka.ts';
-import { changeLogs } from '#testing/change-logs.os.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { changeLogs } from '#testing/change-logs.ts';
+import { eventually } from '#testing/wait.ts';
 import { Scene } from './membership/scene.ts';
 import { topicsOf } from './membership/topics.ts';
 

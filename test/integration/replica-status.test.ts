@@ -5,9 +5,9 @@
 import type { INestApplicationContext } from '@nestjs/common';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { problemCodes } from '#core/cluster/health/problem.ts';
+import { problemCodes } from '#core/health/problems/problem.ts';
 import { listeningLogger, type LogLine } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { freshGateway, settingsFor, type TestGateway } from './gateway-fixture.ts';
 import { GrpcClient } from './grpc-client.ts';

@@ -6,7 +6,7 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { histories } from '#testing/histories.process.ts';
+import { histories } from '#testing/histories.ts';
 import { Prng } from '../simulation/prng.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 

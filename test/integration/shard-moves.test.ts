@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { GrpcClient } from './grpc-client.ts';
 import { shardedCluster, type ShardedCluster } from './shards/cluster.ts';
 

@@ -4,17 +4,17 @@
  */
 import { randomBytes, randomUUID } from 'node:crypto';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { Node } from '#core/cluster/topology/node.pg.ts';
+import { Node } from '#core/cluster/nodes/node.pg.ts';
 import { readCollection, type CollectionRow } from '#core/collections/catalog.pg.ts';
-import { embeddingBytes } from '#core/gateway/writes/embedding.ts';
-import type { KeyItem, WriteItem } from '#core/gateway/writes/item.ts';
-import { deleting, SharedWrites, upserting, type Verb } from '#core/gateway/writes/shared-writes.pg.ts';
-import type { CommitChecks, NodeOutcome, RequestIdentity } from '#core/gateway/writes/transaction.pg.ts';
+import { embeddingBytes } from '#core/data/writes/embedding.ts';
+import type { KeyItem, WriteItem } from '#core/data/writes/item.ts';
+import { deleting, SharedWrites, upserting, type Verb } from '#core/data/writes/shared-writes.pg.ts';
+import type { CommitChecks, NodeOutcome, RequestIdentity } from '#core/data/writes/transaction.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { keyedRequestId } from '#core/model/versioning/request.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 let cluster: TestCluster;
 let node: Node;

@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { foundTestCluster, listeningLogger } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { edgeSlot } from '#core/model/names.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { settingsFor } from './gateway-fixture.ts';

@@ -4,7 +4,7 @@ import { connect, type AddressInfo } from 'node:net';
 import { promisify } from 'node:util';
 import { expect, test } from '@jest/globals';
 import fastify from 'fastify';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { beginEvents } from '../../apps/gateway/src/http/event-answer.ts';
 
 test('it is let go with its connection, whatever is still to be sent', async () => {

@@ -8,7 +8,7 @@ import { deadlineIn, withSession } from '#core/postgres/session.pg.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 let fresh: Awaited<ReturnType<typeof freshNodes>>;
 let node: { readonly name: string; readonly url: string; readonly zone: string; readonly weight: number };

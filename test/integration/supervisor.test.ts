@@ -5,11 +5,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { afterEach, beforeEach, expect, test } from '@jest/globals';
-import { identify, isRunning } from '#embedded/process.os.ts';
+import { identify, isRunning } from '#embedded/process.ts';
 import { SupervisedChild } from '../../apps/cli/src/supervisor/child.ts';
 import { LogFile } from '../../apps/cli/src/supervisor/log-file.ts';
 import { ProcessRecord } from '../../apps/cli/src/supervisor/leftovers.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 let folder = '';
 beforeEach(() => {

@@ -1,8 +1,8 @@
 /** Returns the plan with which the first node would search for the words of a search. */
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { parseSearch } from '#core/gateway/search/request.ts';
-import { searchStatement } from '#core/gateway/search/statement.ts';
+import { parseSearch } from '#core/data/search/request.ts';
+import { searchStatement } from '#core/data/search/statement.ts';
 import type { TestGateway } from './gateway-fixture.ts';
 
 export async function textPlan(

@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { changeCollection } from '#core/cluster/collections/change.pg.ts';
+import { changeCollection } from '#core/schema/create/change.pg.ts';
 
 interface Row extends Record<string, unknown> {
   id: string;

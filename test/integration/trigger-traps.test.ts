@@ -6,7 +6,7 @@ import { installStatements } from '#core/collections/install.ts';
 import { keyHash } from '#core/model/placement/key-hash.ts';
 import { foundOn, foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
   let cluster: TestCluster;

@@ -8,7 +8,7 @@ import { writeLocally } from '#core/model/versioning/local-write.ts';
 import type { KeyState } from '#core/model/versioning/merge.ts';
 import { noHorizon } from '#core/model/versioning/purge.ts';
 import type { Epoch, Version } from '#core/model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '#core/model/versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
 
 interface Row {
   id: string;

@@ -3,11 +3,11 @@
  * database without pgvector, and its role may not replicate.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import type { TopologyView } from '#core/cluster/control/views.ts';
+import type { TopologyView } from '#core/health/decisions/views.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { Cluster } from '../../libs/library/cluster.ts';
 import { FaultProxy } from './fault-proxy.ts';
 import { followAdvice, untilHealthy } from './health-fixture.ts';

@@ -2,10 +2,10 @@
  * Checks what must be true: for one key on one node at any time, and for all nodes after everything has arrived. Each
  * check names its guarantee.
  */
-import { dotText } from '#core/model/versioning/dot.ts';
-import { covers, emptyClock, join, type Clock } from '#core/model/versioning/clock.ts';
+import { dotText } from '#core/model/clocks/dot.ts';
+import { covers, emptyClock, join, type Clock } from '#core/model/clocks/clock.ts';
 import { isOperation } from '#core/model/versioning/merge.ts';
-import { valuesOf } from '#core/model/versioning/crdt/values.ts';
+import { valuesOf } from '#core/model/crdt/values.ts';
 import { livesAlive, outcomeOf, valuesOf as fieldsOf, winnerOf, type ModelWrite } from './model.ts';
 import { fieldTypes, type SimNode } from './node.ts';
 import type { World } from './world.ts';

@@ -6,7 +6,7 @@
  */
 import { test } from '@jest/globals';
 import { randomInt } from 'node:crypto';
-import { World } from '#core/cluster/consensus/core/simulation/world.testing.ts';
+import { World } from '#core/raft/core/simulation/world.testing.ts';
 import { Prng } from './prng.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';

@@ -3,7 +3,7 @@
  * they run, and a step that is not possible then does nothing. So every part of a history is a valid history, which is
  * needed to shrink a failure.
  */
-import type { Operations } from '#core/model/versioning/crdt/operation.ts';
+import type { Operations } from '#core/model/crdt/operation.ts';
 import { Prng } from './prng.ts';
 
 export const someOperations: readonly Operations[] = [

@@ -1,4 +1,4 @@
-import { dotText } from '#core/model/versioning/dot.ts';
+import { dotText } from '#core/model/clocks/dot.ts';
 import type { Message } from './message.ts';
 
 /** In a transaction, capture publishes only the last version of each key and the last state of each record. */

@@ -9,7 +9,7 @@ import { randomInt } from 'node:crypto';
 import { Links } from '#core/cluster/leases/links.ts';
 import { LeaseReader } from '#core/cluster/leases/reader.ts';
 import { LeaseStore, type Granted } from '#core/cluster/leases/store.ts';
-import { leaseVoters } from '#core/cluster/control/topology.ts';
+import { leaseVoters } from '#core/cluster/topology/topology.ts';
 import type { Database } from './leases/database.ts';
 import { faults } from './leases/faults.ts';
 import { mistakes } from './leases/mistakes.ts';

@@ -2,9 +2,9 @@
  * A simple model with which the production code is compared. Every write knows the complete set of writes that its node
  * had seen, and nothing is summarized in vectors. It is slow, but simple enough to be trusted.
  */
-import type { Operations } from '#core/model/versioning/crdt/operation.ts';
+import type { Operations } from '#core/model/crdt/operation.ts';
 import { compareVersions, type Version } from '#core/model/versioning/version.ts';
-import { dotText } from '#core/model/versioning/dot.ts';
+import { dotText } from '#core/model/clocks/dot.ts';
 
 export interface ModelWrite {
   /** The dot as text. */

@@ -12,9 +12,9 @@ import {
 } from '#core/replication/apply/transaction/plan.ts';
 import type { ConflictRecord, ConflictState } from '#core/model/changes/change.ts';
 import { advances } from '#core/model/changes/conflict-record.ts';
-import { emptyClock, type Clock } from '#core/model/versioning/clock.ts';
-import type { CrdtFields } from '#core/model/versioning/crdt/field.ts';
-import type { Operations } from '#core/model/versioning/crdt/operation.ts';
+import { emptyClock, type Clock } from '#core/model/clocks/clock.ts';
+import type { CrdtFields } from '#core/model/crdt/field.ts';
+import type { Operations } from '#core/model/crdt/operation.ts';
 import { isPurged, noHorizon, raiseHorizon, type PurgeHorizon } from '#core/model/versioning/purge.ts';
 import { operateLocally, writeLocally } from '#core/model/versioning/local-write.ts';
 import {
@@ -28,7 +28,7 @@ import {
   type Stamped,
 } from '#core/model/versioning/merge.ts';
 import type { ShardNumber, Version } from '#core/model/versioning/version.ts';
-import { dotText, sameDot, type Dot, type HlcValue, type NodeNumber } from '#core/model/versioning/dot.ts';
+import { dotText, sameDot, type Dot, type HlcValue, type NodeNumber } from '#core/model/clocks/dot.ts';
 import type { ConflictMessage, Fault, Message, Row, WriteMessage } from './message.ts';
 
 export const fieldTypes: CrdtFields = { count: 'pn-counter', tags: 'or-set' };

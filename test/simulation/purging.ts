@@ -2,7 +2,7 @@
  * The coordinator of purging, which uses the production rule. First there are rounds over all nodes, then the horizons
  * are raised, then tombstones are deleted.
  */
-import { includes, type Clock } from '#core/model/versioning/clock.ts';
+import { includes, type Clock } from '#core/model/clocks/clock.ts';
 import { nextRound, type HolderReport, type PurgeRounds } from '#core/model/versioning/purge.ts';
 import type { Step } from './history.ts';
 import type { Fault } from './message.ts';

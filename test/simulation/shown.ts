@@ -2,7 +2,7 @@
 import type { ConflictRecord } from '#core/model/changes/change.ts';
 import { versionsOf } from '#core/model/versioning/merge.ts';
 import type { Version } from '#core/model/versioning/version.ts';
-import { dotText } from '#core/model/versioning/dot.ts';
+import { dotText } from '#core/model/clocks/dot.ts';
 import type { Message, WriteMessage } from './message.ts';
 import type { SimNode } from './node.ts';
 

@@ -3,12 +3,12 @@
  * node, the state of the node is compared with the simple model. At the end all edges are drained, and the guarantees
  * are checked on all nodes.
  */
-import { hlcFromMs } from '#core/model/versioning/hlc.ts';
+import { hlcFromMs } from '#core/model/clocks/hlc.ts';
 import { overwrittenRequest } from '#core/changelog/wal/overwritten-request.ts';
-import { currentLife } from '#core/model/versioning/crdt/state.ts';
+import { currentLife } from '#core/model/crdt/state.ts';
 import { isOperation } from '#core/model/versioning/merge.ts';
 import type { Version } from '#core/model/versioning/version.ts';
-import { dotText, type HlcValue } from '#core/model/versioning/dot.ts';
+import { dotText, type HlcValue } from '#core/model/clocks/dot.ts';
 import { noCounts } from './counts.ts';
 import { checkEnd, checkKey } from './checks.ts';
 import { someOperations, type History, type Step, type Write } from './history.ts';

@@ -110,7 +110,7 @@ const banned: readonly Banned[] = [
   {
     what: 'console',
     pattern: /\bconsole\.(log|error|warn|info|debug)\(/,
-    instead: 'the logger of platform/observability/logger.process.ts',
+    instead: 'the logger of platform/observability/logger.ts',
     where: product,
     broken: inProduct(`console.log('a');`),
   },

@@ -3,7 +3,7 @@
  * reached in time.
  */
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { isNodeNewEnough } from '#core/platform/node-version.process.ts';
+import { isNodeNewEnough } from '#core/platform/node-version.ts';
 import type { Command } from './command.ts';
 import { commandHelp, generalHelp } from './commands/help.ts';
 

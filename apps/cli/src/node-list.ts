@@ -1,8 +1,8 @@
 /** The nodes from the settings. If there are none, the nodes of the embedded cluster that is running. */
 import { existsSync, readFileSync } from 'node:fs';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
-import { listedNodes, namesNodes } from '#core/cluster/discovery/discover.pg.ts';
-import { dataFolderPaths } from '#embedded/data-folder.os.ts';
+import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
+import { dataFolderPaths } from '#embedded/data-folder.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 
 export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[]> {

@@ -1,13 +1,13 @@
 /** Opens the streams of changes from the change log that the settings name, WAL or Kafka. */
-import { kafkaAddress } from '#core/changelog/kafka/address.files.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
-import { ChangeChannel } from '#core/changelog/streams/channel.process.ts';
+import { kafkaAddress } from '#core/changelog/kafka/address.ts';
+import { changeCodec } from '#core/changelog/encoding/schema.ts';
+import { ChangeChannel } from '#core/changelog/streams/channel.ts';
 import { KafkaSource } from '#core/changelog/streams/source.kafka.ts';
 import { WalSource } from '#core/changelog/streams/source.pg.ts';
-import { ChangeStreams } from '#core/changelog/streams/streams.process.ts';
+import { ChangeStreams } from '#core/changelog/streams/streams.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { topicName } from '#core/model/names.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 
 export function openChangeStreams(settings: Settings, nodes: Nodes): ChangeStreams {
   const streams = new ChangeStreams(channelsOf(settings, nodes));

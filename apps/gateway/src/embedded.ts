@@ -2,9 +2,9 @@
 import 'reflect-metadata';
 import { NestFactory } from '@nestjs/core';
 import type { Settings } from '#core/platform/config/settings.ts';
-import type { Logger } from '#core/platform/observability/logger.process.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { ReplicaStates } from '#core/gateway/writes/replica-states.pg.ts';
+import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import { AppModule } from './app.module.ts';
 import { GatewayMetrics } from './metrics.ts';
 import { openNodes } from './open-nodes.ts';

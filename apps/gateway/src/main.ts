@@ -3,7 +3,7 @@
  * loaded.
  */
 import module from 'node:module';
-import { isNodeNewEnough } from '#core/platform/node-version.process.ts';
+import { isNodeNewEnough } from '#core/platform/node-version.ts';
 
 if (isNodeNewEnough()) {
   module.enableCompileCache();

@@ -6,11 +6,11 @@ import {
   Histogram,
   latencyBuckets,
   type Registry,
-} from '#core/platform/observability/metrics.process.ts';
-import { HealthMetrics } from '#core/cluster/health/metrics.process.ts';
-import type { SecondRead } from '#core/cluster/topology/first-answer.process.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import type { StatusBoard } from '#core/cluster/topology/status.pg.ts';
+} from '#core/platform/observability/metrics.ts';
+import { HealthMetrics } from '#core/health/problems/metrics.ts';
+import type { SecondRead } from '#core/cluster/nodes/first-answer.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import type { StatusBoard } from '#core/health/status.pg.ts';
 import { StatusMetrics } from './status-metrics.ts';
 
 export class GatewayMetrics {

@@ -1,11 +1,11 @@
 /** Opens the cluster from the settings of a gateway. Also adds nodes that are in the settings but join later. */
 import type { Settings } from '#core/platform/config/settings.ts';
-import type { Logger } from '#core/platform/observability/logger.process.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares } from '#core/postgres/connection-shares.ts';
-import { listedNodes } from '#core/cluster/discovery/discover.pg.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
-import { admitWaiting } from '#core/cluster/topology/waiting.pg.ts';
+import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { admitWaiting } from '#core/membership/founding/waiting.pg.ts';
 
 export interface OpenNodes {
   readonly nodes: Nodes;

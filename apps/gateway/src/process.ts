@@ -2,8 +2,8 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { armFaults } from '#core/platform/faults/arm.process.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { armFaults } from '#core/platform/faults/arm.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { createGateway } from './gateway.ts';
 
 const settingsFile = 'pgquorum.yaml';

@@ -1,8 +1,8 @@
 /** Metrics about the state of the cluster, as the databases report it. */
-import { Gauge, type Registry } from '#core/platform/observability/metrics.process.ts';
-import { replicaStatuses } from '#core/cluster/topology/replica-status.ts';
-import type { ClusterStatus } from '#core/cluster/topology/status.pg.ts';
-import type { Edge, NodeFacts, NodeReport } from '#core/cluster/topology/status.ts';
+import { Gauge, type Registry } from '#core/platform/observability/metrics.ts';
+import { replicaStatuses } from '#core/health/status/replica-status.ts';
+import type { ClusterStatus } from '#core/health/status.pg.ts';
+import type { Edge, NodeFacts, NodeReport } from '#core/health/status/status.ts';
 
 export class StatusMetrics {
   readonly #registry: Registry;

@@ -3,24 +3,24 @@ import type pg from 'pg';
 import type { Pace } from '#core/platform/bandwidth/pace.ts';
 import { setGeneration, type EdgeStart } from '#core/changelog/progress.pg.ts';
 import { changeFormats } from '#core/platform/config/replication-settings.ts';
-import { kafkaAddress } from '#core/changelog/kafka/address.files.ts';
+import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
 import { DebeziumEncoder, type DebeziumOptions } from '#core/changelog/encoding/debezium.ts';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.files.ts';
+import { changeCodec } from '#core/changelog/encoding/schema.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import type { ElsewhereOptions } from '#core/changelog/wal/cleaned.pg.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import type { ChangeLogReader, ChangeLogWriter } from '#core/changelog/port.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deleteTopics, topicEnd, topicEndIfAny } from '#core/changelog/kafka/topic.kafka.ts';
-import { hasAppliedTopic } from '#core/cluster/membership/hand-over.pg.ts';
+import { hasAppliedTopic } from '#core/replication/resync/hand-over.pg.ts';
 import { noteSlot, noteTopic, type NoteWait } from '#core/replication/resync/note.pg.ts';
 import type { NotedPosition, SourceState } from '#core/changelog/resync-state.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import type { Replication } from './tokens.ts';
 
 /**

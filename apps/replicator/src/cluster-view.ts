@@ -1,6 +1,6 @@
 /** How this process sees the cluster: which nodes are up, and the status of all nodes. All loops share it. */
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import { StatusBoard } from '#core/cluster/topology/status.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { StatusBoard } from '#core/health/status.pg.ts';
 import type { Replication } from './tokens.ts';
 
 export class ClusterView {

@@ -1,9 +1,9 @@
 /** The loops that bring changes from node to node, configured by the settings. */
 import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
 import { runWalBudget } from '#core/changelog/wal/wal-budget.pg.ts';
-import type { Turns } from '#core/platform/turns.process.ts';
+import type { Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { drainParked } from '#core/replication/apply/parking/parked-drain.pg.ts';
+import { drainParked } from '#core/replication/unparking/parked-drain.pg.ts';
 import { runCopier } from '#core/replication/resync/copier.pg.ts';
 import { runResyncedEdge } from '#core/replication/resync/resynced-edge.pg.ts';
 import { notePosition, openReader, readOwnTopicToEnd } from './change-log.ts';

@@ -1,7 +1,7 @@
 /** Runs the replicator inside another program, without a process of its own. */
 import 'reflect-metadata';
 import type { Settings } from '#core/platform/config/settings.ts';
-import type { Logger } from '#core/platform/observability/logger.process.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
 import { startReplicator as startApplication } from './app.module.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 

@@ -1,7 +1,7 @@
 /** With Kafka: feeds a node's topic from its WAL, and publishes the topic in another format for other consumers. */
 import { runRepublish } from '#core/changelog/kafka/republish.pg.ts';
 import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
-import type { Turns } from '#core/platform/turns.process.ts';
+import type { Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runRemadeFeed } from '#core/replication/resync/remade-feed.pg.ts';
 import { openFormatWriter, openTopic, openWal, openWriter } from './change-log.ts';

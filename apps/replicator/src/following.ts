@@ -3,9 +3,9 @@
  * number, only the loops that concern it start or stop, and those that work with all nodes. The edges between the
  * other nodes go on.
  */
-import { witnessesOf } from '#core/cluster/control/topology.ts';
-import { openCluster, type OpenedCluster } from '#core/cluster/topology/open-cluster.pg.ts';
-import { pause } from '#core/platform/turns.process.ts';
+import { witnessesOf } from '#core/cluster/topology/topology.ts';
+import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { pause } from '#core/platform/turns.ts';
 import type { Replication } from './tokens.ts';
 import { Loop } from './loop.ts';
 import { wantedLoops, keyOf, servedOf } from './loops.ts';

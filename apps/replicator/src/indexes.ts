@@ -5,7 +5,7 @@
 import type pg from 'pg';
 import { ownLeases } from '#core/cluster/leases/own.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { every, type Turns } from '#core/platform/turns.process.ts';
+import { every, type Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
@@ -18,8 +18,8 @@ import {
   vectorIndexes,
   type IndexState,
   type VectorIndex,
-} from '#core/gateway/search/index-check.pg.ts';
-import { rebuildIndex } from '#core/gateway/search/index-rebuild.pg.ts';
+} from '#core/data/search/index-check.pg.ts';
+import { rebuildIndex } from '#core/data/search/index-rebuild.pg.ts';
 import type { Replication } from './tokens.ts';
 
 const connection = { application: 'pgquorum indexes' };

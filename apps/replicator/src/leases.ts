@@ -3,9 +3,9 @@ import { ownLeases } from '#core/cluster/leases/own.pg.ts';
 import { runSqlHolders } from '#core/cluster/leases/sql-holders.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { runLeaseUpkeep } from '#core/cluster/leases/upkeep.pg.ts';
-import { runWriter } from '#core/cluster/leases/writers/writer.pg.ts';
+import { runWriter } from '#core/shards/writers/writer.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import type { Turns } from '#core/platform/turns.process.ts';
+import type { Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './tokens.ts';
 

@@ -3,7 +3,7 @@
  * stops.
  */
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { pause, type Turns } from '#core/platform/turns.process.ts';
+import { pause, type Turns } from '#core/platform/turns.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import type { Replication } from './tokens.ts';
 

@@ -3,12 +3,12 @@
  * loop; 0 means that the loop waits for changes instead. After an error a loop is restarted (loop.ts).
  */
 import type { Settings } from '#core/platform/config/settings.ts';
-import { until, type Turns } from '#core/platform/turns.process.ts';
+import { until, type Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
-import { watchClocks } from '#core/cluster/topology/clock-drift.pg.ts';
-import { watchReplication } from '#core/cluster/topology/watch.pg.ts';
-import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';
+import { watchClocks } from '#core/cluster/nodes/clock-drift.pg.ts';
+import { watchReplication } from '#core/health/watch/watch.pg.ts';
+import type { WitnessName } from '#core/cluster/nodes/probe.pg.ts';
 import { runFolding } from '#core/replication/folding/compactor.pg.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { feedTopic, publishTopic } from './feeds.ts';

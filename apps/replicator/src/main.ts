@@ -1,7 +1,7 @@
 /** Entry point of the replicator. It enables Node's compile cache, which must happen before anything else is loaded. */
 import module from 'node:module';
 import { setFlagsFromString } from 'node:v8';
-import { isNodeNewEnough } from '#core/platform/node-version.process.ts';
+import { isNodeNewEnough } from '#core/platform/node-version.ts';
 
 if (isNodeNewEnough()) {
   module.enableCompileCache();

@@ -1,21 +1,21 @@
 /** The loops that keep a node in its cluster, configured by the settings. */
-import { runFinishJoin } from '#core/cluster/membership/finish-join.pg.ts';
-import type { MemberRow } from '#core/cluster/membership/members.ts';
-import { removeReplicaJob } from '#core/cluster/membership/replica-request.ts';
-import { watchReturned } from '#core/cluster/membership/returned.pg.ts';
-import { runAutomaticRebalance } from '#core/cluster/rebalance/automatic.pg.ts';
-import { runShardUpkeep } from '#core/cluster/shards/shard-upkeep.pg.ts';
-import { watchIdentity } from '#core/cluster/topology/identity.pg.ts';
-import { admitWaiting } from '#core/cluster/topology/waiting.pg.ts';
+import { runFinishJoin } from '#core/membership/joining/finish-join.pg.ts';
+import type { MemberRow } from '#core/cluster/topology/members.ts';
+import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
+import { watchReturned } from '#core/membership/identity/returned.pg.ts';
+import { runAutomaticRebalance } from '#core/shards/rebalance/automatic.pg.ts';
+import { runShardUpkeep } from '#core/shards/moves/shard-upkeep.pg.ts';
+import { watchIdentity } from '#core/membership/identity/identity.pg.ts';
+import { admitWaiting } from '#core/membership/founding/waiting.pg.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
-import type { Turns } from '#core/platform/turns.process.ts';
+import type { Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks } from './job-works.ts';
 import type { Replication } from './tokens.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
-import { openWitness } from '#core/cluster/control/witness.pg.ts';
-import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';
-import { runTopologyUpkeep } from '#core/cluster/control/upkeep.pg.ts';
+import { openWitness } from '#core/membership/witness/witness.pg.ts';
+import type { WitnessName } from '#core/cluster/nodes/probe.pg.ts';
+import { runTopologyUpkeep } from '#core/schema/upkeep/upkeep.pg.ts';
 
 type ProcessLoop = (r: Replication) => (turns: Turns) => Promise<void>;
 type NodeLoop = (r: Replication) => (turns: Turns, node: ClusterNode) => Promise<void>;

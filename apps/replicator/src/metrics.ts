@@ -1,4 +1,4 @@
-import { Counter, Gauge, Histogram, type Registry } from '#core/platform/observability/metrics.process.ts';
+import { Counter, Gauge, Histogram, type Registry } from '#core/platform/observability/metrics.ts';
 
 export class ReplicationMetrics {
   readonly applied: Counter<'origin' | 'target' | 'outcome'>;

@@ -5,8 +5,8 @@
 import 'reflect-metadata';
 import { existsSync, readFileSync } from 'node:fs';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { armFaults } from '#core/platform/faults/arm.process.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { armFaults } from '#core/platform/faults/arm.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { startReplicator } from './app.module.ts';
 
 /**

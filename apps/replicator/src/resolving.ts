@@ -1,8 +1,8 @@
 /** Runs the custom resolvers of collections for the shards whose primary is a given node. */
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import { ResolverModules } from '#core/gateway/conflicts/resolver-modules.process.ts';
-import { runResolvers } from '#core/gateway/conflicts/resolvers.pg.ts';
-import type { Turns } from '#core/platform/turns.process.ts';
+import { ResolverModules } from '#core/data/conflicts/resolver-modules.ts';
+import { runResolvers } from '#core/data/conflicts/resolvers.pg.ts';
+import type { Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './tokens.ts';
 

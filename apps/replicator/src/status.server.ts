@@ -7,7 +7,7 @@ import {
   type BeforeApplicationShutdown,
   type OnApplicationBootstrap,
 } from '@nestjs/common';
-import { HealthMetrics } from '#core/cluster/health/metrics.process.ts';
+import { HealthMetrics } from '#core/health/problems/metrics.ts';
 import { servedOf } from './loops.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 

@@ -3,9 +3,9 @@ import type pg from 'pg';
 import { limitsOf, newest } from '#core/platform/bandwidth/limits.ts';
 import type { EdgePace } from '#core/platform/bandwidth/pace.ts';
 import { PaceWatch } from '#core/platform/bandwidth/pace-watch.pg.ts';
-import { every, type Turns } from '#core/platform/turns.process.ts';
-import { isNodeFailure, type Node } from '#core/cluster/topology/node.pg.ts';
-import type { ClusterStatus } from '#core/cluster/topology/status.pg.ts';
+import { every, type Turns } from '#core/platform/turns.ts';
+import { isNodeFailure, type Node } from '#core/cluster/nodes/node.pg.ts';
+import type { ClusterStatus } from '#core/health/status.pg.ts';
 import type { Replication } from './tokens.ts';
 
 export function keepThrottle(r: Replication): (turns: Turns) => Promise<void> {

@@ -1,13 +1,13 @@
 /** The shared dependencies of all loops, and the token under which they are injected. */
 import type { Paces } from '#core/platform/bandwidth/pace.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
-import type { Logger } from '#core/platform/observability/logger.process.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode, WaitingNode } from '#core/postgres/cluster-node.ts';
-import type { FoundOptions } from '#core/cluster/topology/found.pg.ts';
+import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
-import type { RaftMemory } from '#core/cluster/consensus/storage.pg.ts';
+import type { RaftMemory } from '#core/raft/storage.pg.ts';
 import type { ControlMember } from '#core/cluster/control/member.pg.ts';
-import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';
+import type { WitnessName } from '#core/cluster/nodes/probe.pg.ts';
 import type { ClusterView } from './cluster-view.ts';
 import type { ReplicationMetrics } from './metrics.ts';
 

@@ -2,7 +2,7 @@
  * Continuously compares a node's share of all shards, merges differences, and purges tombstones that all nodes have
  * merged.
  */
-import { every, type Turns } from '#core/platform/turns.process.ts';
+import { every, type Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';

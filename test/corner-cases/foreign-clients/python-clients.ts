@@ -4,9 +4,9 @@
  */
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
-import { run } from '#embedded/process.os.ts';
-import { pythonWith } from '#testing/python-packages.os.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { run } from '#embedded/process.ts';
+import { pythonWith } from '#testing/python-packages.ts';
 
 const folder = join(projectRoot, 'test/corner-cases/foreign-clients');
 const packages = readFileSync(join(folder, 'requirements.txt'), 'utf8').split('\n').filter(Boolean);

@@ -1,15 +1,15 @@
 /** Two nodes with a real replicator, and users who write to another collection all the time. */
 import type { INestApplicationContext } from '@nestjs/common';
 import pg from 'pg';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { startReplicator } from '../../../apps/replicator/src/app.module.ts';
 import { settingsFor } from '../../integration/gateway-fixture.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 const steady = 'steady';
 

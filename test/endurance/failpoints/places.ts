@@ -2,7 +2,7 @@
  * Assigns each failpoint to a test. A new failpoint must be added here, or the code does not compile. Each test checks
  * that it has reached all its failpoints.
  */
-import { failpoints, type Failpoint } from '#core/platform/faults/failpoint.process.ts';
+import { failpoints, type Failpoint } from '#core/platform/faults/failpoint.ts';
 
 type Place = 'wal' | 'kafka' | 'attach' | 'purge' | 'join' | 'leave' | 'shards';
 

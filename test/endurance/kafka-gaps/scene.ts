@@ -11,13 +11,13 @@ import pg from 'pg';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import { AppProcess } from '../../integration/convergence/processes.ts';
 import { startGateway, type TestGateway } from '../../integration/gateway-fixture.ts';
 import { audit, settled, Writer, type Scene } from '../../integration/identity/scene.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 import { healthOf, isReplicating, untilProblem } from '../../integration/health-fixture.ts';
 
 /** Wait options for a machine that is busy with other tests. */

@@ -2,12 +2,12 @@
 import { join } from 'node:path';
 import { expect } from '@jest/globals';
 import { readMemberStatus } from '#core/cluster/control/tables.pg.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { AppProcess } from '../../integration/convergence/processes.ts';
 import { FaultProxy } from '../../integration/fault-proxy.ts';
 import { startGateway, type TestGateway } from '../../integration/gateway-fixture.ts';

@@ -7,7 +7,7 @@ import { expect } from '@jest/globals';
 import { isConnectionError, sqlStateOf } from '#core/postgres/sqlstate.ts';
 import { query } from '#testing/query.pg.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { Answer } from '../../integration/gateway-fixture.ts';
 import type { FaultyCluster } from './cluster.ts';
 import { nowMs } from './times.ts';

@@ -5,7 +5,7 @@
 import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { TestGateway } from '../../integration/gateway-fixture.ts';
 import { Prng } from '../../simulation/prng.ts';
 import { microseconds, type Operation } from '../linearizability/check.ts';

@@ -2,8 +2,8 @@
 import { expect } from '@jest/globals';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { readWriters, wishWriter, type WriterRequest } from '#core/cluster/leases/writers/requests.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { readWriters, wishWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
+import { eventually } from '#testing/wait.ts';
 import { clusterName, type FaultyCluster } from './cluster.ts';
 
 export class Writers implements AsyncDisposable {

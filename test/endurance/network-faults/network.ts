@@ -10,7 +10,7 @@ import { expect } from '@jest/globals';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { TestNode } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { Prng } from '../../simulation/prng.ts';
 import { convergedServers } from '../../integration/convergence/compare.ts';

@@ -1,7 +1,7 @@
 /** Reads which changes of other nodes a node has parked. */
 import { expect } from '@jest/globals';
 import type { TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 
 export const ids = async (cluster: TestCluster, place: number, collection: string): Promise<string[]> =>
   (await cluster.query<{ id: string }>(place, `select id from ${collection} order by id`)).map(

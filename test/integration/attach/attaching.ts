@@ -1,11 +1,11 @@
 /** Attaches tables in a test cluster. The job runs with the same code as in replicators. */
-import { attachCollection, type AttachOutcome } from '#core/cluster/attach/attach.pg.ts';
-import { attachJob, attachWork, type AttachJobOptions } from '#core/cluster/attach/attach-job.pg.ts';
-import { parseAttach } from '#core/cluster/attach/attach-request.ts';
+import { attachCollection, type AttachOutcome } from '#core/schema/attach/attach.pg.ts';
+import { attachJob, attachWork, type AttachJobOptions } from '#core/schema/attach/attach-job.pg.ts';
+import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { runJob } from '#core/jobs/run-job.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import type { TestCluster } from '#testing/cluster.pg.ts';
 
 export const attach = (cluster: TestCluster, name: string, body: object): Promise<AttachOutcome> =>

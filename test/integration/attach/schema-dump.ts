@@ -1,6 +1,6 @@
 /** Dumps the schema of databases with pg_dump, without pgquorum's own schema. */
-import { serverEnvironment } from '#embedded/installation.os.ts';
-import { run } from '#embedded/process.os.ts';
+import { serverEnvironment } from '#embedded/installation.ts';
+import { run } from '#embedded/process.ts';
 import type { TestCluster } from '#testing/cluster.pg.ts';
 import { templateFor } from '#testing/template.pg.ts';
 

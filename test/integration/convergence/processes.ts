@@ -6,7 +6,7 @@ import { spawn, type ChildProcess } from 'node:child_process';
 import { appendFileSync } from 'node:fs';
 import { on, once } from 'node:events';
 import { join } from 'node:path';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 
 const restartPauseMs = 500;
 const node = join(projectRoot, 'node_modules/.bin/node');

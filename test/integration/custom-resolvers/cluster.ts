@@ -3,13 +3,13 @@
  */
 import type { INestApplicationContext } from '@nestjs/common';
 import pg from 'pg';
-import type { ConflictView } from '#core/gateway/conflicts/view.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import type { ConflictView } from '#core/data/conflicts/view.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { startReplicator } from '../../../apps/replicator/src/app.module.ts';
 import { REPLICATION, type Replication } from '../../../apps/replicator/src/tokens.ts';
 import { settingsFor, startGateway, type Answer, type TestGateway } from '../gateway-fixture.ts';

@@ -1,7 +1,7 @@
 /** Confirms the identity of a node like a replicator does, for tests without one. */
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { watchIdentity } from '#core/cluster/topology/identity.pg.ts';
+import { watchIdentity } from '#core/membership/identity/identity.pg.ts';
 
 /** Confirms each start of the node's server until it is disposed. `aliveMs` is the same as in identity.pg.ts. */
 export function confirming(

@@ -3,12 +3,12 @@ import { expect } from '@jest/globals';
 import { rmSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
-import { giveTo, serverAccount } from '#embedded/account.os.ts';
-import { run } from '#embedded/process.os.ts';
+import { giveTo, serverAccount } from '#embedded/account.ts';
+import { run } from '#embedded/process.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../convergence/compare.ts';
 import { withClient } from '../convergence/states.ts';
 

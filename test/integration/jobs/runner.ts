@@ -1,7 +1,7 @@
 /** A process that runs the jobs of one node, for tests that kill it. */
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { steps } from './steps.ts';
 

@@ -1,10 +1,10 @@
 /** A cluster with a gateway and a replicator in the test's process, and lease stores for it. */
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { LeaseStore, type Granted, type Held, type WriterLease } from '#core/cluster/leases/store.ts';
-import { isCurrent } from '#core/cluster/leases/tables.pg.ts';
+import { isCurrent } from '#core/cluster/control/lease-tables.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { eventually } from '#testing/wait.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { startReplicator } from '../../../apps/replicator/src/app.module.ts';
 import { settingsFor, startGateway, type NodeUrl, type TestGateway } from '../gateway-fixture.ts';

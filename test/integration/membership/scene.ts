@@ -7,12 +7,12 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
-import type { Failpoint } from '#core/platform/faults/failpoint.process.ts';
+import type { Failpoint } from '#core/platform/faults/failpoint.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import type { Servers } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { AppProcess } from '../convergence/processes.ts';
 import { startGateway, type TestGateway } from '../gateway-fixture.ts';
 

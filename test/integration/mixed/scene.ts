@@ -9,12 +9,12 @@ import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { KafkaBroker } from '#testing/broker.kafka.ts';
 import type { Servers, TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
-import { freePorts } from '#embedded/ports.os.ts';
+import { eventually } from '#testing/wait.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { freePorts } from '#embedded/ports.ts';
 import { AppProcess } from '../convergence/processes.ts';
 import { Line } from './cut.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 export const dimension = 64;
 export const mixedCollections = {

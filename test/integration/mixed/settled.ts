@@ -4,15 +4,15 @@
  */
 import { expect } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { edgeSlot, logSlot } from '#core/model/names.ts';
-import type { NodeNumber } from '#core/model/versioning/dot.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { convergedServers } from '../convergence/compare.ts';
 import type { Ledger } from '../convergence/ledger.ts';
 import { readFinal } from '../convergence/states.ts';
 import { mixedCollections, type Scene } from './scene.ts';
 import type { Tallies } from './tallies.ts';
-import type { Health } from '#core/cluster/health/problem.ts';
+import type { Health } from '#core/health/problems/problem.ts';
 import { isReplicating } from '../health-fixture.ts';
 
 export async function settled(

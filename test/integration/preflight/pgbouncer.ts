@@ -4,9 +4,9 @@ import { once } from 'node:events';
 import { existsSync, mkdtempSync, rmSync, writeFileSync, chmodSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { serverAccount } from '#embedded/account.os.ts';
-import { freePorts, isPortFree } from '#embedded/ports.os.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { serverAccount } from '#embedded/account.ts';
+import { freePorts, isPortFree } from '#embedded/ports.ts';
+import { eventually } from '#testing/wait.ts';
 
 export const pgbouncerPath = ['/usr/sbin/pgbouncer', '/usr/bin/pgbouncer'].find((path) => existsSync(path));
 

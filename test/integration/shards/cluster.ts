@@ -4,17 +4,17 @@
 import pg from 'pg';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import { type ShardMap } from '#core/model/shards/entry.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodesOptions } from '#testing/fresh-nodes.pg.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { foundCluster } from '#core/cluster/topology/found.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { startReplicator } from '../../../apps/replicator/src/embedded.ts';
 import { settingsFor, startGateway, type TestGateway } from '../gateway-fixture.ts';
-import { createCollection } from '#core/cluster/collections/change.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
 
 export interface ShardedCluster extends AsyncDisposable {
   readonly gateway: TestGateway;

@@ -1,7 +1,7 @@
 /** Moves shards in a test cluster without a job. */
-import { createLogger } from '#core/platform/observability/logger.process.ts';
-import type { ShardChange } from '#core/cluster/shards/move-request.ts';
-import { moveShard, type MoveOptions } from '#core/cluster/shards/move.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import type { ShardChange } from '#core/shards/moves/move-request.ts';
+import { moveShard, type MoveOptions } from '#core/shards/moves/move.pg.ts';
 import type { ShardedCluster } from './cluster.ts';
 
 const silent = createLogger({ app: 'test', level: 'warn', write: () => undefined });

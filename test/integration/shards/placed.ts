@@ -6,7 +6,7 @@ import type pg from 'pg';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
 import type { ShardMap } from '#core/model/shards/entry.ts';
-import { eventually } from '#testing/wait.process.ts';
+import { eventually } from '#testing/wait.ts';
 import { withClient } from '../convergence/states.ts';
 
 export interface PlacedNode {

@@ -1,6 +1,6 @@
 /** A process that runs the verifications of the first node, for tests that kill it. */
 import { runJobs } from '#core/jobs/runner.pg.ts';
-import { createLogger } from '#core/platform/observability/logger.process.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { verifyWork } from '#core/replication/verify/verify-job.pg.ts';
 

@@ -2,11 +2,11 @@
  * The database of one node, as migrations/000012_leases.sql and leases/network.pg.ts use it: its tables, the advisory
  * locks of sessions, and the turn of fences.
  */
-import { lastNodeChange, noTopology, presentNodes, type Topology } from '#core/cluster/control/topology.ts';
-import { blank, Disk } from '#core/cluster/consensus/core/simulation/disk.testing.ts';
-import type { Fence } from '#core/cluster/leases/names.ts';
+import { lastNodeChange, noTopology, presentNodes, type Topology } from '#core/cluster/topology/topology.ts';
+import { blank, Disk } from '#core/raft/core/simulation/disk.testing.ts';
+import type { Fence } from '#core/cluster/topology/lease-names.ts';
 import type { Question, Report } from '#core/cluster/leases/port.ts';
-import { noLeases, type LeaseState, type SessionState } from '#core/cluster/leases/state.ts';
+import { noLeases, type LeaseState, type SessionState } from '#core/cluster/topology/lease-state.ts';
 import type { Member } from './member.ts';
 import type { World } from './world.ts';
 

@@ -56,7 +56,7 @@ function restartDuringOutage(world: World): void {
 }
 
 /**
- * Raft allows one node at a time to lose writes (consensus/core/recovery.ts). A loss while a voter stays away is the
+ * Raft allows one node at a time to lose writes (raft/core/recovery.ts). A loss while a voter stays away is the
  * exception to G6. The simulation of the Raft core has it.
  */
 function loseWrites(world: World, backups: number): void {

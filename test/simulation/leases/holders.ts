@@ -2,7 +2,7 @@
  * Programs that want leases. Some have a session of their own, and some renew through gateways. They are careless:
  * they go on writing under epochs that they have lost.
  */
-import type { Fence } from '#core/cluster/leases/names.ts';
+import type { Fence } from '#core/cluster/topology/lease-names.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
 import { sessionTtlMsMax } from './laws.ts';
 import { unlessUnavailable } from './network.ts';

@@ -1,8 +1,8 @@
 /** What must be true of leases in every history. The message of a failure begins with the name of the law. */
 import { isDeepStrictEqual } from 'node:util';
-import { leaseVoters, noTopology, type Topology } from '#core/cluster/control/topology.ts';
-import type { Fence } from '#core/cluster/leases/names.ts';
-import { noLeases, type Lease, type LeaseState } from '#core/cluster/leases/state.ts';
+import { leaseVoters, noTopology, type Topology } from '#core/cluster/topology/topology.ts';
+import type { Fence } from '#core/cluster/topology/lease-names.ts';
+import { noLeases, type Lease, type LeaseState } from '#core/cluster/topology/lease-state.ts';
 import type { WriterLease } from '#core/cluster/leases/store.ts';
 import type { Database } from './database.ts';
 import { answerWithinMs } from './network.ts';

@@ -2,21 +2,21 @@
  * The replicator of one node: its Raft member, as control/member.pg.ts and control/machine.pg.ts run it, and the loop
  * of leases/upkeep.pg.ts. The tables may lag further behind the log than they do in Postgres.
  */
-import { membersOf } from '#core/cluster/consensus/core/membership.ts';
-import { generationOf, placeOf, type Entry, type Snapshot } from '#core/cluster/consensus/core/message.ts';
-import { Raft } from '#core/cluster/consensus/core/raft.ts';
-import { Letters, type Letter } from '#core/cluster/consensus/core/recovery.ts';
-import { raftDefaults } from '#core/cluster/consensus/core/settings.ts';
-import { inNewGeneration, nextMachineState, type Proposal } from '#core/cluster/control/machine-state.ts';
+import { membersOf } from '#core/raft/core/membership.ts';
+import { generationOf, placeOf, type Entry, type Snapshot } from '#core/raft/core/message.ts';
+import { Raft } from '#core/raft/core/raft.ts';
+import { Letters, type Letter } from '#core/raft/core/recovery.ts';
+import { raftDefaults } from '#core/raft/core/settings.ts';
+import { inNewGeneration, nextMachineState, type Proposal } from '#core/cluster/topology/machine-state.ts';
 import {
   fromSnapshot,
   isKnownWidely,
   leaseVoters,
   noTopology,
   snapshotOf,
-} from '#core/cluster/control/topology.ts';
-import { nextVoteNote, nextVoterStep } from '#core/cluster/control/voters.ts';
-import { noLeases } from '#core/cluster/leases/state.ts';
+} from '#core/cluster/topology/topology.ts';
+import { nextVoteNote, nextVoterStep } from '#core/cluster/topology/voters.ts';
+import { noLeases } from '#core/cluster/topology/lease-state.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';
 import type { Database } from './database.ts';
 import { unlessUnavailable } from './network.ts';

@@ -2,8 +2,8 @@
 import { Links } from '#core/cluster/leases/links.ts';
 import type { LeaseNetwork, Report } from '#core/cluster/leases/port.ts';
 import { LeaseReader } from '#core/cluster/leases/reader.ts';
-import type { SessionState } from '#core/cluster/leases/state.ts';
-import { Fencing, type FencedWrite } from '#core/gateway/writes/fencing.ts';
+import type { SessionState } from '#core/cluster/topology/lease-state.ts';
+import { Fencing, type FencedWrite } from '#core/data/writes/fencing.ts';
 import type { Database } from './database.ts';
 import type { Law } from './laws.ts';
 import { withLinks } from './network.ts';

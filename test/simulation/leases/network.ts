@@ -1,6 +1,6 @@
 /** The port of leases (leases/port.ts) in memory. A connection behaves like one to Postgres over TCP. */
 import type { LeaseLink, LeaseNetwork, Question, Report } from '#core/cluster/leases/port.ts';
-import type { LeaseCommand, SessionState } from '#core/cluster/leases/state.ts';
+import type { LeaseCommand, SessionState } from '#core/cluster/topology/lease-state.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import type { Backend, Database } from './database.ts';
 import type { Prng } from '../prng.ts';

@@ -5,15 +5,15 @@
  *
  * Each history draws a few kinds of faults and has only those. So it has many of each, and they meet.
  */
-import { noMembers } from '#core/cluster/consensus/core/membership.ts';
-import type { Letter } from '#core/cluster/consensus/core/recovery.ts';
-import { blank, Disk } from '#core/cluster/consensus/core/simulation/disk.testing.ts';
-import { newNode } from '#core/cluster/control/node-commands.ts';
-import { nextNumber, noTopology, snapshotOf } from '#core/cluster/control/topology.ts';
-import { withVoters } from '#core/cluster/control/voters.ts';
-import type { Fence } from '#core/cluster/leases/names.ts';
+import { noMembers } from '#core/raft/core/membership.ts';
+import type { Letter } from '#core/raft/core/recovery.ts';
+import { blank, Disk } from '#core/raft/core/simulation/disk.testing.ts';
+import { newNode } from '#core/cluster/topology/node-commands.ts';
+import { nextNumber, noTopology, snapshotOf } from '#core/cluster/topology/topology.ts';
+import { withVoters } from '#core/cluster/topology/voters.ts';
+import type { Fence } from '#core/cluster/topology/lease-names.ts';
 import type { LeaseNetwork } from '#core/cluster/leases/port.ts';
-import { noLeases } from '#core/cluster/leases/state.ts';
+import { noLeases } from '#core/cluster/topology/lease-state.ts';
 import { Prng } from '../prng.ts';
 import { Database, leaseNodes } from './database.ts';
 import { faultMsMax, faults, type Fault } from './faults.ts';

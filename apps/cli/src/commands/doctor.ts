@@ -1,5 +1,5 @@
-import { preflight } from '#core/cluster/preflight/preflight.pg.ts';
-import type { PreflightReport } from '#core/cluster/preflight/preflight.ts';
+import { preflight } from '#core/membership/preflight/preflight.pg.ts';
+import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
 import type { RunCommand } from '../command.ts';
 import { nodesOf } from '../node-list.ts';
 import { readSettings } from '../settings.ts';

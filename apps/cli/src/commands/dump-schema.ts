@@ -1,11 +1,11 @@
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { serverAccount } from '#embedded/account.os.ts';
-import { findPostgres, machineCacheDir } from '#embedded/find-postgres.os.ts';
-import { serverEnvironment } from '#embedded/installation.os.ts';
+import { serverAccount } from '#embedded/account.ts';
+import { findPostgres, machineCacheDir } from '#embedded/find-postgres.ts';
+import { serverEnvironment } from '#embedded/installation.ts';
 import { EmbeddedNode } from '#embedded/node.pg.ts';
-import { run } from '#embedded/process.os.ts';
+import { run } from '#embedded/process.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { connect } from '#core/postgres/connect.pg.ts';

@@ -3,11 +3,11 @@
  * granted in time, and 1 if it was lost. Standard output belongs to the command, so all messages go to standard error.
  */
 import { parseArgs } from 'node:util';
-import { checkHolder, checkResource, ttlMsRange } from '#core/cluster/leases/names.ts';
+import { checkHolder, checkResource, ttlMsRange } from '#core/cluster/topology/lease-names.ts';
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { integerParameter, invalid } from '#core/platform/requests/fields.ts';
 import { readArguments, type RunCommand } from '../command.ts';
-import { runGuarded } from '../guarded-command.process.ts';
+import { runGuarded } from '../guarded-command.ts';
 import { openLeaseStore } from '../lease-store.ts';
 import { environmentWith } from '../settings.ts';
 

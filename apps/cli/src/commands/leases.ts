@@ -1,5 +1,5 @@
 import { parseArgs } from 'node:util';
-import type { LeaseInfo } from '#core/cluster/leases/names.ts';
+import type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
 import { readArguments, type RunCommand } from '../command.ts';
 import { openLeaseStore } from '../lease-store.ts';
 

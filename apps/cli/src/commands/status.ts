@@ -1,10 +1,10 @@
 /** Reads the health from the databases, as a gateway does. So it needs no gateway and no key, and changes nothing. */
 import { newestTopology } from '#core/cluster/control/store.pg.ts';
-import { memberRows } from '#core/cluster/control/topology.ts';
-import type { Health } from '#core/cluster/health/problem.ts';
-import { numberOf, resolveNodes } from '#core/cluster/membership/members.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import { StatusBoard } from '#core/cluster/topology/status.pg.ts';
+import { memberRows } from '#core/cluster/topology/topology.ts';
+import type { Health } from '#core/health/problems/problem.ts';
+import { numberOf, resolveNodes } from '#core/cluster/topology/members.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { StatusBoard } from '#core/health/status.pg.ts';
 import type { RunCommand } from '../command.ts';
 import { nodesOf } from '../node-list.ts';
 import { readSettings } from '../settings.ts';

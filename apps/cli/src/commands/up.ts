@@ -4,23 +4,23 @@
  * the gateway, then the replicators, then the nodes.
  */
 import type { Settings } from '#core/platform/config/settings.ts';
-import { serverAccount } from '#embedded/account.os.ts';
+import { serverAccount } from '#embedded/account.ts';
 import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
-import { openDataFolder, type DataFolder } from '#embedded/data-folder.os.ts';
-import { isHeld, tryLock } from '#embedded/lock.os.ts';
+import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
+import { isHeld, tryLock } from '#embedded/lock.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { listedNodes, namesNodes } from '#core/cluster/discovery/discover.pg.ts';
-import { witnessesOf } from '#core/cluster/control/topology.ts';
-import type { WitnessName } from '#core/cluster/topology/probe.pg.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import { openCluster } from '#core/cluster/topology/open-cluster.pg.ts';
+import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
+import { witnessesOf } from '#core/cluster/topology/topology.ts';
+import type { WitnessName } from '#core/cluster/nodes/probe.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { refuseArguments, type RunCommand } from '../command.ts';
 import { readSettings } from '../settings.ts';
 import { Applications } from '../supervisor/applications.ts';
 import { readClusterFile, removeClusterFile, writeClusterFile } from '../supervisor/cluster-file.ts';
 import { ProcessRecord } from '../supervisor/leftovers.ts';
-import { StatusBoard } from '#core/cluster/topology/status.pg.ts';
+import { StatusBoard } from '#core/health/status.pg.ts';
 
 export const up: RunCommand = async (args) => {
   const refused = refuseArguments('up', args);

@@ -3,17 +3,17 @@
  * replication of one node.
  */
 import { join } from 'node:path';
-import type { StatusBoard } from '#core/cluster/topology/status.pg.ts';
-import { stuckEdges } from '#core/cluster/topology/status.ts';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import type { StatusBoard } from '#core/health/status.pg.ts';
+import { stuckEdges } from '#core/health/status/status.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
-import type { DataFolder } from '#embedded/data-folder.os.ts';
-import { portOr } from '#embedded/ports.os.ts';
+import type { DataFolder } from '#embedded/data-folder.ts';
+import { portOr } from '#embedded/ports.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { settingsAsEnvironment } from '../settings.ts';
 import { SupervisedChild } from './child.ts';
-import { askReady } from './probe.process.ts';
-import { pause } from '#core/platform/turns.process.ts';
+import { askReady } from './probe.ts';
+import { pause } from '#core/platform/turns.ts';
 
 const drainMs = 15_000;
 const probeEveryMs = 50;

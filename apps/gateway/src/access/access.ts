@@ -3,7 +3,7 @@ import type { AuditLog } from './audit.ts';
 import type { Guard } from './guard.ts';
 import type { Limits } from './limits.ts';
 import type { TopologyGate } from './topology-gate.ts';
-import type { Certificates } from './transport.files.ts';
+import type { Certificates } from './transport.ts';
 
 export interface Access {
   readonly guard: Guard;

@@ -2,7 +2,7 @@
  * The audit log. Has a line for every administrative call, including refused ones. A line shows only the fields that
  * the table of operations names, never a whole body.
  */
-import type { Logger } from '#core/platform/observability/logger.process.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
 import type { Operation } from './operation-table.ts';
 
 export interface AuditedCall {

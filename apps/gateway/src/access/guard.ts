@@ -16,7 +16,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
 import type { Operation } from './operation-table.ts';
-import { looksLikeToken, takesTokens, Tokens, type TokenSettings } from './tokens.files.ts';
+import { looksLikeToken, takesTokens, Tokens, type TokenSettings } from './tokens.ts';
 
 /** The parts of a request that identify its caller. */
 export interface Credentials {

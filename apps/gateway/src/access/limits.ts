@@ -1,9 +1,9 @@
 /** Limits from the settings: how often each caller may call, and how many requests may run at once. */
-import { CallRates } from '#core/gateway/access/call-rates.ts';
+import { CallRates } from '#core/data/access/call-rates.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
-import { WaitingRoom } from '#core/platform/requests/waiting-room.process.ts';
+import { WaitingRoom } from '#core/platform/requests/waiting-room.ts';
 
 export type LimitSettings = Pick<
   Settings,

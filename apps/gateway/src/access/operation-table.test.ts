@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { loadSync } from '@grpc/proto-loader';
 import { expect, test } from '@jest/globals';
 import { RequestMethod, type Type } from '@nestjs/common';
-import { projectRoot } from '#core/platform/config/project-root.files.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { AppModule, type AppParts } from '../app.module.ts';
 import { operationOfMethod, operationOfRoute, operations } from './operation-table.ts';

@@ -1,8 +1,8 @@
 /** Contracts of the routes about nodes, shards, jobs and operation. */
 import { z } from 'zod';
-import type { JobList } from '#core/gateway/jobs/board.pg.ts';
-import { breakerStates } from '#core/cluster/topology/breaker.ts';
-import { causes, problemCodes, type Health } from '#core/cluster/health/problem.ts';
+import type { JobList } from '#core/data/jobs/board.pg.ts';
+import { breakerStates } from '#core/cluster/nodes/breaker.ts';
+import { causes, problemCodes, type Health } from '#core/health/problems/problem.ts';
 import type { ClusterOperations } from '../operations/cluster.ts';
 import { moveRequest, type MeasuredShardView } from '../operations/shards.ts';
 import { conflict } from './conflicts.ts';

@@ -1,11 +1,11 @@
 /** Contracts of the routes about collections and their tables. */
 import { z } from 'zod';
-import type { AttachPreview } from '#core/cluster/attach/attach.pg.ts';
-import { attachRequest, detachRequest } from '#core/cluster/attach/attach-request.ts';
+import type { AttachPreview } from '#core/schema/attach/attach.pg.ts';
+import { attachRequest, detachRequest } from '#core/schema/attach/attach-request.ts';
 import { crdtFieldsSchema, strategies } from '#core/collections/conflict-rules.ts';
-import { changeRequest, definitionRequest } from '#core/gateway/collections/definition-request.ts';
+import { changeRequest, definitionRequest } from '#core/data/collections/definition-request.ts';
 import { metricSchema, vectorTypeSchema, type CollectionDefinition } from '#core/collections/definition.ts';
-import { ddlRequest } from '#core/cluster/ddl/request.ts';
+import { ddlRequest } from '#core/schema/ddl/request.ts';
 import { consistencySchema } from '#core/platform/config/levels.ts';
 import type { CollectionView, MeasuredCollectionView } from '../operations/collections.ts';
 import { answer, named, nothing, page, pageQuery, shows, time, type RouteContract } from './route.ts';

@@ -1,13 +1,13 @@
 /** Contracts of the routes about conflict records and dead letters. */
 import { z } from 'zod';
-import { kinds, states } from '#core/gateway/conflicts/query.ts';
-import type { ResolveResult } from '#core/gateway/conflicts/resolve-call.pg.ts';
-import type { RestoreResult } from '#core/gateway/conflicts/restorer.pg.ts';
-import type { ConflictCount } from '#core/gateway/conflicts/conflict-store.pg.ts';
-import type { ConflictView } from '#core/gateway/conflicts/view.ts';
+import { kinds, states } from '#core/data/conflicts/query.ts';
+import type { ResolveResult } from '#core/data/conflicts/resolve-call.pg.ts';
+import type { RestoreResult } from '#core/data/conflicts/restorer.pg.ts';
+import type { ConflictCount } from '#core/data/conflicts/conflict-store.pg.ts';
+import type { ConflictView } from '#core/data/conflicts/view.ts';
 import type { LetterView } from '#core/replication/dead-letters/letter.ts';
-import type { ReplayResult } from '#core/gateway/dead-letters/replay.pg.ts';
-import type { InspectedLetter, LetterPage } from '#core/gateway/dead-letters/dead-letter-store.pg.ts';
+import type { ReplayResult } from '#core/data/dead-letters/replay.pg.ts';
+import type { InspectedLetter, LetterPage } from '#core/data/dead-letters/dead-letter-store.pg.ts';
 import {
   answer,
   collectionParam,

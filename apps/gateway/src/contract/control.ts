@@ -1,6 +1,6 @@
 /** Contracts of the routes about the control plane. */
 import { z } from 'zod';
-import type { DecisionView, LeaderView, TopologyView } from '#core/cluster/control/views.ts';
+import type { DecisionView, LeaderView, TopologyView } from '#core/health/decisions/views.ts';
 import {
   learnerRequest,
   transferRequest,

@@ -1,7 +1,7 @@
 /** Contracts of the routes about leases, and about the writers of leased collections. */
 import { z } from 'zod';
-import { epochPattern, resourcePattern, type LeaseInfo } from '#core/cluster/leases/names.ts';
-import type { WriterView } from '#core/cluster/leases/writers/requests.pg.ts';
+import { epochPattern, resourcePattern, type LeaseInfo } from '#core/cluster/topology/lease-names.ts';
+import type { WriterView } from '#core/shards/writers/requests.pg.ts';
 import { waitMs } from '../operations/control.ts';
 import {
   acquireRequest,

@@ -1,6 +1,6 @@
 /** Contracts of the routes about rebalancing. */
 import { z } from 'zod';
-import { measures, type RebalancePlan } from '#core/cluster/rebalance/plan.ts';
+import { measures, type RebalancePlan } from '#core/shards/plan/plan.ts';
 import { rebalanceModes } from '#core/platform/config/replication-settings.ts';
 import { modeRequest, rebalanceRequest, type HotShardView, type ModeView } from '../operations/rebalance.ts';
 import { shard } from './cluster.ts';

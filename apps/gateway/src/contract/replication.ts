@@ -2,9 +2,9 @@
 import { z } from 'zod';
 import type { LimitsView } from '#core/platform/bandwidth/limits.ts';
 import { eventTypes } from '#core/jobs/events/event.ts';
-import { addRequest } from '#core/cluster/membership/replica-request.ts';
-import type { Edge } from '#core/cluster/topology/status.ts';
-import type { ReplicaView } from '#core/cluster/topology/replica-status.ts';
+import { addRequest } from '#core/cluster/topology/replica-request.ts';
+import type { Edge } from '#core/health/status/status.ts';
+import type { ReplicaView } from '#core/health/status/replica-status.ts';
 import type { LagView } from '../operations/cluster.ts';
 import {
   answer,

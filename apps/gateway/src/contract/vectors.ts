@@ -1,13 +1,13 @@
 /** Contracts of the routes about vectors: writes, reads and search. */
 import { z } from 'zod';
-import type { StoredVector } from '#core/gateway/reads/stored-vector.ts';
+import type { StoredVector } from '#core/data/reads/stored-vector.ts';
 import { listsMax } from '#core/collections/indexes.ts';
-import { searchesMax } from '#core/gateway/search/batch.ts';
-import { kMax, efSearchMax } from '#core/gateway/search/request.ts';
-import type { Match, SearchResult } from '#core/gateway/search/result.ts';
+import { searchesMax } from '#core/data/search/batch.ts';
+import { kMax, efSearchMax } from '#core/data/search/request.ts';
+import type { Match, SearchResult } from '#core/data/search/result.ts';
 import { consistencySchema } from '#core/platform/config/levels.ts';
-import { keyBytesMax } from '#core/gateway/writes/item.ts';
-import type { ItemResult } from '#core/gateway/writes/writer.pg.ts';
+import { keyBytesMax } from '#core/data/writes/item.ts';
+import type { ItemResult } from '#core/data/writes/writer.pg.ts';
 import { answer, ifMatch, inCollection, integer, leaseHeader, shows, type RouteContract } from './route.ts';
 import { embedding, embeddingInput, itemProblem, metadata, sibling, version } from './versions.ts';
 

@@ -1,12 +1,12 @@
 /** Schemas that many routes share. */
 import { z } from 'zod';
 import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';
-import type { Sibling } from '#core/gateway/conflicts/siblings.ts';
+import type { Sibling } from '#core/data/conflicts/siblings.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import type { acceptedJob } from '#core/jobs/job.ts';
 import { jobStates } from '#core/jobs/job.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
-import type { EmbeddingView } from '#core/gateway/writes/embedding.ts';
+import type { EmbeddingView } from '#core/data/writes/embedding.ts';
 import type { Problem } from '../http/problem.ts';
 import { shows, time, type AnswerContract } from './route.ts';
 

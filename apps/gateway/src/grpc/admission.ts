@@ -13,7 +13,7 @@ import {
   type ServiceError,
 } from '@grpc/grpc-js';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import type { Leave } from '#core/platform/requests/waiting-room.process.ts';
+import type { Leave } from '#core/platform/requests/waiting-room.ts';
 import type { Access } from '../access/access.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
 import { operationOfMethod } from '../access/operation-table.ts';

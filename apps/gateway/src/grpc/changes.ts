@@ -1,6 +1,6 @@
 /** The changes of a collection as a stream of messages. */
 import { placeText } from '#core/changelog/streams/place.ts';
-import { changeCodec, changeType } from '#core/changelog/encoding/schema.files.ts';
+import { changeCodec, changeType } from '#core/changelog/encoding/schema.ts';
 import type { ChangeOperations } from '../operations/changes.ts';
 import type { CallContext } from './services.ts';
 

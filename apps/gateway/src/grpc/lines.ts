@@ -1,15 +1,15 @@
 /** Import and export as streams of messages. For the import, each vector is a line: the bytes of its message. */
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { floatBytes } from '#core/gateway/exports/line.ts';
-import type { ExportedRow } from '#core/gateway/exports/row.ts';
-import type { ParseLine } from '#core/gateway/imports/line.ts';
+import { floatBytes } from '#core/data/exports/line.ts';
+import type { ExportedRow } from '#core/data/exports/row.ts';
+import type { ParseLine } from '#core/data/imports/line.ts';
 import { versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
-import { embeddingOfText } from '#core/gateway/writes/embedding.ts';
-import { parseItem } from '#core/gateway/writes/item.ts';
-import { modelOfRank } from '#core/gateway/writes/model.ts';
+import { embeddingOfText } from '#core/data/writes/embedding.ts';
+import { parseItem } from '#core/data/writes/item.ts';
+import { modelOfRank } from '#core/data/writes/model.ts';
 import type { ExportOperations, OpenExport } from '../operations/exports.ts';
 import type { ImportOperations, NamedProgress } from '../operations/imports.ts';
-import { messageType } from './message-types.files.ts';
+import { messageType } from './message-types.ts';
 import {
   given,
   readFence,

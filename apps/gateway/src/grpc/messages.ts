@@ -2,18 +2,18 @@
  * Converts between gRPC messages and the values that the operations use. In a message as the loader returns it, names
  * are camelCase, 64-bit integers are texts, and absent fields are missing.
  */
-import { fenceText } from '#core/cluster/leases/names.ts';
-import type { Receipt } from '#core/gateway/writes/acknowledgement.ts';
+import { fenceText } from '#core/cluster/topology/lease-names.ts';
+import type { Receipt } from '#core/data/writes/acknowledgement.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
-import type { Sibling } from '#core/gateway/conflicts/siblings.ts';
-import type { ConflictView } from '#core/gateway/conflicts/view.ts';
+import type { Sibling } from '#core/data/conflicts/siblings.ts';
+import type { ConflictView } from '#core/data/conflicts/view.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import type { StoredVector } from '#core/gateway/reads/stored-vector.ts';
+import type { StoredVector } from '#core/data/reads/stored-vector.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
-import type { EmbeddingView } from '#core/gateway/writes/embedding.ts';
+import type { EmbeddingView } from '#core/data/writes/embedding.ts';
 import { problemOf } from '../http/problem.ts';
 
 export interface EmbeddingMessage {

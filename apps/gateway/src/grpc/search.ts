@@ -2,7 +2,7 @@
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
-import type { SearchResult } from '#core/gateway/search/result.ts';
+import type { SearchResult } from '#core/data/search/result.ts';
 import type { VectorOperations } from '../operations/vectors.ts';
 import {
   given,

@@ -9,8 +9,8 @@ import type { Access } from '../access/access.ts';
 import type { AuditLog } from '../access/audit.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
 import { operationOfRoute, refusesLease, type Operation } from '../access/operation-table.ts';
-import { showsCertificate } from '../access/transport.files.ts';
-import type { Leave, WaitingRoom } from '#core/platform/requests/waiting-room.process.ts';
+import { showsCertificate } from '../access/transport.ts';
+import type { Leave, WaitingRoom } from '#core/platform/requests/waiting-room.ts';
 
 declare module 'fastify' {
   interface FastifyRequest {

@@ -1,10 +1,10 @@
 /** The changes of a collection as server-sent events. */
 import { Controller, Get, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { changeJson, operationOf } from '#core/changelog/streams/change-json.ts';
+import { changeJson, operationOf } from '#core/changelog/encoding/change-json.ts';
 import { placeText, type Place } from '#core/changelog/streams/place.ts';
 import { unknownField } from '#core/platform/requests/fields.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { whileKnown } from '../access/identity.ts';
 import { ChangeOperations, type CollectionStep, type OpenChangeStream } from '../operations/changes.ts';
 import { identityOf } from './call.ts';

@@ -1,10 +1,10 @@
 /** Import and export as lines of JSON, without a limit on their number. */
 import { Controller, Get, Inject, Param, Post, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { exportLine, lastLine } from '#core/gateway/exports/line.ts';
-import { parseLine } from '#core/gateway/imports/line.ts';
-import type { FailedLine } from '#core/gateway/imports/progress.ts';
-import { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import { exportLine, lastLine } from '#core/data/exports/line.ts';
+import { parseLine } from '#core/data/imports/line.ts';
+import type { FailedLine } from '#core/data/imports/progress.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { whileKnown } from '../access/identity.ts';
 import { ExportOperations, type OpenExport } from '../operations/exports.ts';
 import { ImportOperations, type NamedProgress } from '../operations/imports.ts';

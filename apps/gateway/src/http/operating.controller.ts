@@ -1,9 +1,9 @@
 import { Controller, Get, Inject, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { StatusBoard } from '#core/cluster/topology/status.pg.ts';
+import { StatusBoard } from '#core/health/status.pg.ts';
 import { openApiDocument } from '../contract/document.ts';
-import { Dashboard } from '../dashboard/dashboard.files.ts';
+import { Dashboard } from '../dashboard/dashboard.ts';
 import { GatewayMetrics } from '../metrics.ts';
 import { ConflictOperations } from '../operations/conflicts.ts';
 import { ClusterOperations } from '../operations/cluster.ts';

@@ -1,6 +1,6 @@
 import { Controller, Delete, Inject, Param, Post, Query, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { parseRemove } from '#core/cluster/membership/replica-request.ts';
+import { parseRemove } from '#core/cluster/topology/replica-request.ts';
 import { checkFields, invalid, isObject } from '#core/platform/requests/fields.ts';
 import { ReplicaOperations } from '../operations/replicas.ts';
 import { accepted } from './accepted.ts';

@@ -1,8 +1,8 @@
 /** Converts the results of items to the form of HTTP. */
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
-import type { ReadResult } from '#core/gateway/reads/stored-vector.ts';
-import type { SearchOutcome } from '#core/gateway/search/result.ts';
-import type { ItemResult } from '#core/gateway/writes/writer.pg.ts';
+import type { ReadResult } from '#core/data/reads/stored-vector.ts';
+import type { SearchOutcome } from '#core/data/search/result.ts';
+import type { ItemResult } from '#core/data/writes/writer.pg.ts';
 import type { WriteAnswer } from '../operations/vectors.ts';
 import { problemOf } from './problem.ts';
 

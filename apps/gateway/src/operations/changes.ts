@@ -1,12 +1,12 @@
 /** Streams of the changes of a collection. A gateway serves a limited number at once, and ends them when it stops. */
 import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
-import type { ChangeStreams, ChangeStep } from '#core/changelog/streams/streams.process.ts';
+import type { ChangeStreams, ChangeStep } from '#core/changelog/streams/streams.ts';
 import type { Place } from '#core/changelog/streams/place.ts';
 import { isDataChange, type DataChange } from '#core/model/changes/change.ts';
-import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
 import { OpenStreams, type StreamCaller } from './open-streams.ts';
 
 export interface ChangesCall {

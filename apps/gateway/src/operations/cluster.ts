@@ -1,14 +1,14 @@
 /** Reports the state of nodes and edges. */
-import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { replicaStatuses, type ReplicaView } from '#core/cluster/topology/replica-status.ts';
-import type { Health } from '#core/cluster/health/problem.ts';
-import type { Edge } from '#core/cluster/topology/status.ts';
-import type { NodeView, StatusBoard } from '#core/cluster/topology/status.pg.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import { replicaStatuses, type ReplicaView } from '#core/health/status/replica-status.ts';
+import type { Health } from '#core/health/problems/problem.ts';
+import type { Edge } from '#core/health/status/status.ts';
+import type { NodeView, StatusBoard } from '#core/health/status.pg.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
 
 export interface LagView {
   /** The greatest lag of all edges. Null if no edge has been measured. */

@@ -1,28 +1,28 @@
 /** The operations on collections. `by` is the caller, for the history of decisions. */
-import type { AttachPreview } from '#core/cluster/attach/attach.pg.ts';
-import { attachJob } from '#core/cluster/attach/attach-job.pg.ts';
-import { parseAttach, parseDetach } from '#core/cluster/attach/attach-request.ts';
+import type { AttachPreview } from '#core/schema/attach/attach.pg.ts';
+import { attachJob } from '#core/schema/attach/attach-job.pg.ts';
+import { parseAttach, parseDetach } from '#core/schema/attach/attach-request.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import {
   indexesToBuild,
   parseChange,
   parseDefinition,
   type DefinitionDefaults,
-} from '#core/gateway/collections/definition-request.ts';
+} from '#core/data/collections/definition-request.ts';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
-import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import type { JobBoard } from '#core/gateway/jobs/board.pg.ts';
+import type { JobBoard } from '#core/data/jobs/board.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { indexJob, type IndexArguments } from '#core/cluster/ddl/defined-index.pg.ts';
-import { ddlRequest } from '#core/cluster/ddl/request.ts';
-import { ddlJob } from '#core/cluster/ddl/work.pg.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import { indexJob, type IndexArguments } from '#core/schema/ddl/defined-index.pg.ts';
+import { ddlRequest } from '#core/schema/ddl/request.ts';
+import { ddlJob } from '#core/schema/ddl/work.pg.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import { checkCollectionName, isObject, parseWith } from '#core/platform/requests/fields.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { WriterOperations } from './writers.ts';
 

@@ -1,23 +1,23 @@
 /** The operations on conflict records. */
-import { parseFence } from '#core/cluster/leases/names.ts';
+import { parseFence } from '#core/cluster/topology/lease-names.ts';
 import {
   parseConflictFilter,
   parseConflictQuery,
   parseSettleMany,
   type SettleMany,
-} from '#core/gateway/conflicts/query.ts';
-import type { RecordCall } from '#core/gateway/conflicts/record-transaction.pg.ts';
-import type { ResolveCalls, ResolveResult } from '#core/gateway/conflicts/resolve-call.pg.ts';
-import type { ConflictRestorer, RestoreResult } from '#core/gateway/conflicts/restorer.pg.ts';
-import type { ConflictCount, ConflictStore } from '#core/gateway/conflicts/conflict-store.pg.ts';
-import type { ConflictView } from '#core/gateway/conflicts/view.ts';
-import { settleConflictsJob } from '#core/gateway/conflicts/settle-many.pg.ts';
+} from '#core/data/conflicts/query.ts';
+import type { RecordCall } from '#core/data/conflicts/record-transaction.pg.ts';
+import type { ResolveCalls, ResolveResult } from '#core/data/conflicts/resolve-call.pg.ts';
+import type { ConflictRestorer, RestoreResult } from '#core/data/conflicts/restorer.pg.ts';
+import type { ConflictCount, ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
+import type { ConflictView } from '#core/data/conflicts/view.ts';
+import { settleConflictsJob } from '#core/data/conflicts/settle-many.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import type { JobBoard } from '#core/gateway/jobs/board.pg.ts';
+import type { JobBoard } from '#core/data/jobs/board.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { isObject } from '#core/platform/requests/fields.ts';
-import { defaultTimeoutMs, parseLevelOptions } from '#core/gateway/writes/consistency.ts';
+import { defaultTimeoutMs, parseLevelOptions } from '#core/data/writes/consistency.ts';
 import type { Identity } from '../access/identity.ts';
 import type { ReadCall, WriteCall } from './caller.ts';
 

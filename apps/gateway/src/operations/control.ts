@@ -1,9 +1,9 @@
 /** The operations on the control plane: its leader, its topology and history, learners and witnesses. */
 import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
 import { z } from 'zod';
-import type { ControlBoard, ControlReading } from '#core/cluster/control/board.pg.ts';
+import type { ControlBoard, ControlReading } from '#core/health/decisions/board.pg.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
-import { nodeNamed, presentNodes, type TopologyNode } from '#core/cluster/control/topology.ts';
+import { nodeNamed, presentNodes, type TopologyNode } from '#core/cluster/topology/topology.ts';
 import {
   historyView,
   leaderView,
@@ -14,16 +14,16 @@ import {
   type DecisionView,
   type LeaderView,
   type TopologyView,
-} from '#core/cluster/control/views.ts';
-import { addWitness, removeWitness, type WitnessOptions } from '#core/cluster/control/witness.pg.ts';
-import { addRequest } from '#core/cluster/membership/replica-request.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+} from '#core/health/decisions/views.ts';
+import { addWitness, removeWitness, type WitnessOptions } from '#core/membership/witness/witness.pg.ts';
+import { addRequest } from '#core/cluster/topology/replica-request.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import type { Rights } from '#core/platform/access/rights.ts';
 import { nodeAddress } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { checkFields, integerParameter, invalid, parseWith } from '#core/platform/requests/fields.ts';
-import { pause } from '#core/platform/turns.process.ts';
+import { pause } from '#core/platform/turns.ts';
 import type { Caller } from './caller.ts';
 import type { ClusterOperations } from './cluster.ts';
 import { endOf, OpenStreams } from './open-streams.ts';

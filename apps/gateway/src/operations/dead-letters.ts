@@ -1,13 +1,13 @@
 /** The operations on dead letters. */
 import { parseLetterQuery } from '#core/replication/dead-letters/query.ts';
-import type { DeadLetterReplay, ReplayResult } from '#core/gateway/dead-letters/replay.pg.ts';
+import type { DeadLetterReplay, ReplayResult } from '#core/data/dead-letters/replay.pg.ts';
 import type {
   DeadLetterStore,
   InspectedLetter,
   LetterPage,
-} from '#core/gateway/dead-letters/dead-letter-store.pg.ts';
+} from '#core/data/dead-letters/dead-letter-store.pg.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
 
 export class DeadLetterOperations {
   readonly #store: DeadLetterStore;

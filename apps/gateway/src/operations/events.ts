@@ -1,7 +1,7 @@
 /** Streams of events. A gateway serves a limited number at once, and ends them when it stops. */
 import type { OnModuleDestroy } from '@nestjs/common';
 import { parseEventId, parseEventTypes, type ClusterEvent } from '#core/jobs/events/event.ts';
-import type { EventStreams } from '#core/gateway/events/stream.pg.ts';
+import type { EventStreams } from '#core/data/events/stream.pg.ts';
 import type { Rights } from '#core/platform/access/rights.ts';
 import { OpenStreams, type StreamCaller } from './open-streams.ts';
 

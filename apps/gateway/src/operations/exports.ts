@@ -1,15 +1,15 @@
 /** Exports of whole collections. A gateway serves a limited number at once. When it stops, they end with an error. */
 import type { OnModuleDestroy } from '@nestjs/common';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
-import type { Exporter } from '#core/gateway/exports/exporter.pg.ts';
-import { parseExportOptions, type ExportOptions } from '#core/gateway/exports/line.ts';
-import type { ExportedRow } from '#core/gateway/exports/row.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import type { Exporter } from '#core/data/exports/exporter.pg.ts';
+import { parseExportOptions, type ExportOptions } from '#core/data/exports/line.ts';
+import type { ExportedRow } from '#core/data/exports/row.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { idChecks } from '#core/gateway/writes/attached.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
-import { checkKey } from '#core/gateway/writes/item.ts';
-import { checkTokenOf } from '#core/gateway/writes/token.ts';
+import { idChecks } from '#core/data/writes/attached.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { checkKey } from '#core/data/writes/item.ts';
+import { checkTokenOf } from '#core/data/writes/token.ts';
 import { endOf, OpenStreams, type StreamCaller } from './open-streams.ts';
 
 const exportsMax = 16;

@@ -4,29 +4,29 @@
  */
 import { randomUUID } from 'node:crypto';
 import type { OnModuleDestroy } from '@nestjs/common';
-import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import type { Logger } from '#core/platform/observability/logger.process.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
-import { blockDigest, type Block, type BodyPart } from '#core/gateway/imports/blocks.ts';
-import { LargeLoads, type LoadView } from '#core/gateway/imports/large-loads.pg.ts';
-import { importBody, type ReadyBlock } from '#core/gateway/imports/import.process.ts';
-import type { ParseLine } from '#core/gateway/imports/line.ts';
-import type { BlockOutcome, ImportProgress } from '#core/gateway/imports/progress.ts';
-import { readyBlock } from '#core/gateway/imports/write-block.pg.ts';
+import { blockDigest, type Block, type BodyPart } from '#core/data/imports/blocks.ts';
+import { LargeLoads, type LoadView } from '#core/data/imports/large-loads.pg.ts';
+import { importBody, type ReadyBlock } from '#core/data/imports/import.ts';
+import type { ParseLine } from '#core/data/imports/line.ts';
+import type { BlockOutcome, ImportProgress } from '#core/data/imports/progress.ts';
+import { readyBlock } from '#core/data/imports/write-block.pg.ts';
 import { deadlineIn, patiently, remainingMs, within } from '#core/postgres/session.pg.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
-import { positionsOf } from '#core/gateway/writes/name-writes.pg.ts';
-import { tokenText } from '#core/gateway/writes/token.ts';
-import type { WriteContext, Writer } from '#core/gateway/writes/writer.pg.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { positionsOf } from '#core/data/writes/name-writes.pg.ts';
+import { tokenText } from '#core/data/writes/token.ts';
+import type { WriteContext, Writer } from '#core/data/writes/writer.pg.ts';
 import type { GatewayMetrics } from '../metrics.ts';
 import type { WriteCall } from './caller.ts';
 import { endOf, OpenStreams } from './open-streams.ts';
 import { checkIdempotencyKey, writeContextOf } from './write-context.ts';
-import { pause } from '#core/platform/turns.process.ts';
+import { pause } from '#core/platform/turns.ts';
 
 /** Each import holds some blocks in memory. */
 const importsMax = 16;

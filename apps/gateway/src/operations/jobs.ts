@@ -1,5 +1,5 @@
 /** The operations on jobs. */
-import type { JobBoard, JobList } from '#core/gateway/jobs/board.pg.ts';
+import type { JobBoard, JobList } from '#core/data/jobs/board.pg.ts';
 import { parseJobQuery, type JobView } from '#core/jobs/job.ts';
 import type { JobRequest } from '#core/jobs/job-store.pg.ts';
 

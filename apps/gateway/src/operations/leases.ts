@@ -11,15 +11,15 @@ import {
   resourcePattern,
   ttlMsRange,
   type LeaseInfo,
-} from '#core/cluster/leases/names.ts';
+} from '#core/cluster/topology/lease-names.ts';
 import type { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { ownPrefix } from '#core/cluster/leases/state.ts';
+import { ownPrefix } from '#core/cluster/topology/lease-state.ts';
 import type { Lost } from '#core/cluster/leases/store.ts';
 import type { Rights } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { checkFields, invalid, parseWith } from '#core/platform/requests/fields.ts';
 import { limitOf, textOf, type QueryFields } from '#core/platform/requests/list-query.ts';
-import { until } from '#core/platform/turns.process.ts';
+import { until } from '#core/platform/turns.ts';
 import type { GatewayMetrics } from '../metrics.ts';
 import type { Caller } from './caller.ts';
 import { waitMs, waitMsOf } from './control.ts';

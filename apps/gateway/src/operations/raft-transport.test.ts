@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
-import { MemoryRaftDisk } from '#core/cluster/consensus/memory-storage.ts';
-import { RaftNode } from '#core/cluster/consensus/raft-node.process.ts';
-import { freePorts } from '#embedded/ports.os.ts';
+import { MemoryRaftDisk } from '#core/raft/memory-storage.ts';
+import { RaftNode } from '#core/raft/raft-node.ts';
+import { freePorts } from '#embedded/ports.ts';
 import { GrpcRaftTransport } from './raft-transport.ts';
 
 test('a Raft group speaks gRPC, also after a node was away', async () => {

@@ -6,10 +6,10 @@
  * that check the certificates of clients.
  */
 import type * as Grpc from '@grpc/grpc-js';
-import type { NodeId } from '#core/cluster/consensus/core/quorum.ts';
-import type { Letter } from '#core/cluster/consensus/core/recovery.ts';
-import type { RaftTransport } from '#core/cluster/consensus/transport.ts';
-import { decode, encode } from '#core/cluster/consensus/wire.ts';
+import type { NodeId } from '#core/raft/core/quorum.ts';
+import type { Letter } from '#core/raft/core/recovery.ts';
+import type { RaftTransport } from '#core/raft/transport.ts';
+import { decode, encode } from '#core/raft/wire.ts';
 
 export interface GrpcRaftOptions {
   /** Host and port of this node. */

@@ -1,15 +1,15 @@
 /** Plans and starts rebalances, reports hot shards, and sets the automatic mode. */
 import { z } from 'zod';
 import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
-import type { Topology } from '#core/cluster/control/topology.ts';
-import { hotShards, requestsOf } from '#core/cluster/rebalance/hot.ts';
-import { measures, type RebalancePlan } from '#core/cluster/rebalance/plan.ts';
-import { modeOf, stored, type RebalanceSettings } from '#core/cluster/rebalance/state.ts';
-import { RebalanceSurvey } from '#core/cluster/rebalance/survey.pg.ts';
-import type { ReadRates } from '#core/cluster/shards/read-rates.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
-import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
+import type { Topology } from '#core/cluster/topology/topology.ts';
+import { hotShards, requestsOf } from '#core/shards/plan/hot.ts';
+import { measures, type RebalancePlan } from '#core/shards/plan/plan.ts';
+import { modeOf, stored, type RebalanceSettings } from '#core/shards/plan/state.ts';
+import { RebalanceSurvey } from '#core/shards/rebalance/survey.pg.ts';
+import type { ReadRates } from '#core/shards/moves/read-rates.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { rebalanceModes, type RebalanceMode } from '#core/platform/config/replication-settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';

@@ -4,8 +4,8 @@
  */
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { isFinished, type JobView } from '#core/jobs/job.ts';
-import { refuseLostName } from '#core/cluster/membership/members.ts';
-import { refuseAnswering } from '#core/cluster/membership/removable.pg.ts';
+import { refuseLostName } from '#core/cluster/topology/members.ts';
+import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import {
   addJob,
   addReplicaJob,
@@ -14,9 +14,9 @@ import {
   removeReplicaJob,
   type AddedBy,
   type RemoveOptions,
-} from '#core/cluster/membership/replica-request.ts';
-import { sealAddress } from '#core/cluster/membership/seal-address.process.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+} from '#core/cluster/topology/replica-request.ts';
+import { sealAddress } from '#core/cluster/control/seal-address.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { JobOperations } from './jobs.ts';
 
 const jobsSeenMax = 100;

@@ -1,21 +1,21 @@
 /** Reports where the shards of a collection are and what they hold, and moves them. */
 import { z } from 'zod';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
-import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { integerIn, invalid, parseWith } from '#core/platform/requests/fields.ts';
-import { measureShards, type ShardMeasure } from '#core/cluster/shards/measure.pg.ts';
-import { moveJob, type MoveArguments } from '#core/cluster/shards/move-request.ts';
-import type { ReadRates } from '#core/cluster/shards/read-rates.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import { measureShards, type ShardMeasure } from '#core/shards/moves/measure.pg.ts';
+import { moveJob, type MoveArguments } from '#core/shards/moves/move-request.ts';
+import type { ReadRates } from '#core/shards/moves/read-rates.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import type { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { idChecks } from '#core/gateway/writes/attached.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
-import { checkKey } from '#core/gateway/writes/item.ts';
+import { idChecks } from '#core/data/writes/attached.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { checkKey } from '#core/data/writes/item.ts';
 import type { JobOperations } from './jobs.ts';
 import { sessionTimeoutMs } from '#core/postgres/timeouts.ts';
 

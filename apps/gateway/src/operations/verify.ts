@@ -1,10 +1,10 @@
 /** The operation that compares nodes and repairs differences. */
-import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { parseVerifyRequest, verifyArguments } from '#core/replication/verify/request.ts';
-import { defaultTimeoutMs } from '#core/gateway/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
 import type { JobOperations } from './jobs.ts';
 
 export class VerifyOperations {

@@ -1,12 +1,12 @@
 /** Makes the context of a write from the options of the request, the collection and the settings. */
-import { parseFence } from '#core/cluster/leases/names.ts';
-import type { CollectionDirectory } from '#core/gateway/collections/directory.pg.ts';
+import { parseFence } from '#core/cluster/topology/lease-names.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
-import { checkVerb } from '#core/gateway/writes/attached.ts';
-import { parseWriteOptions } from '#core/gateway/writes/consistency.ts';
-import type { WriteContext } from '#core/gateway/writes/writer.pg.ts';
+import { checkVerb } from '#core/data/writes/attached.ts';
+import { parseWriteOptions } from '#core/data/writes/consistency.ts';
+import type { WriteContext } from '#core/data/writes/writer.pg.ts';
 import type { WriteCall } from './caller.ts';
 
 const idempotencyKeyMax = 255;

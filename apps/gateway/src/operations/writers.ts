@@ -2,8 +2,8 @@
 import type { OnModuleDestroy } from '@nestjs/common';
 import { z } from 'zod';
 import type { LeaseReader } from '#core/cluster/leases/reader.ts';
-import { readWriters, wishWriter, type WriterView } from '#core/cluster/leases/writers/requests.pg.ts';
-import type { Nodes } from '#core/cluster/topology/nodes.pg.ts';
+import { readWriters, wishWriter, type WriterView } from '#core/shards/writers/requests.pg.ts';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { nodeAddress } from '#core/platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { checkCollectionName, parseWith } from '#core/platform/requests/fields.ts';

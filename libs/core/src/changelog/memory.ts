@@ -4,7 +4,7 @@
  * number of a batch in its stream, starting at 0.
  */
 import { PgquorumError } from '../platform/errors/error.ts';
-import type { NodeNumber } from '../model/versioning/dot.ts';
+import type { NodeNumber } from '../model/clocks/dot.ts';
 import type { LogBatch, Position } from '../model/changes/change.ts';
 import type { ChangeLogReader, ChangeLogWriter, HeldPositions, Positions } from './port.ts';
 import { partsByStream } from './stream-choice.ts';

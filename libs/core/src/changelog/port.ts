@@ -3,7 +3,7 @@
  * Kafka (kafka/reader.kafka.ts and kafka/writer.kafka.ts) and memory (memory.ts, for simulation).
  * test/contract/change-log.ts tests this contract with each of them.
  */
-import type { NodeNumber } from '../model/versioning/dot.ts';
+import type { NodeNumber } from '../model/clocks/dot.ts';
 import type { LogBatch, Position } from '../model/changes/change.ts';
 
 /**

@@ -131,7 +131,7 @@ export async function lockCollections(client: pg.Client): Promise<void> {
   await client.query(`select pg_advisory_xact_lock(${locks.collections})`);
 }
 
-/** A DDL statement on a large table may hold the lock for hours (cluster/ddl/alter.pg.ts). */
+/** A DDL statement on a large table may hold the lock for hours (schema/ddl/alter.pg.ts). */
 const lockWithinMs = 5000;
 
 /**

@@ -5,8 +5,8 @@
 import { z } from 'zod';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { invalid } from '../platform/requests/fields.ts';
-import { crdtTypes, type CrdtFields } from '../model/versioning/crdt/field.ts';
-import { crdtFieldsMax } from '../model/versioning/crdt/operation.ts';
+import { crdtTypes, type CrdtFields } from '../model/crdt/field.ts';
+import { crdtFieldsMax } from '../model/crdt/operation.ts';
 
 export const strategies = ['lww', 'vector-clock', 'crdt', 'custom'] as const;
 export type Strategy = (typeof strategies)[number];

@@ -6,7 +6,7 @@
  * of the collection in which it was written.
  *
  * The low bits of a version's epoch are for leased collections. They count the times that a writer was replaced without
- * a hand-over (cluster/leases/state.ts). So of two concurrent writes, that of the later writer wins.
+ * a hand-over (cluster/topology/lease-state.ts). So of two concurrent writes, that of the later writer wins.
  */
 import type { Version } from '../model/versioning/version.ts';
 import { PgquorumError } from '../platform/errors/error.ts';

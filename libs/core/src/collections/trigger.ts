@@ -147,7 +147,7 @@ const oneNames = (table: CollectionTable): string[] => table.key.map((_, at) => 
 const oneMatch = (table: CollectionTable, left: string): string =>
   table.key.map(({ name }, at) => `${left}${quoteName(name)} = __key_${at}`).join(' and ');
 
-/** The CRDT state of a newly inserted row: a new life without any operations (model/versioning/crdt/state.ts). */
+/** The CRDT state of a newly inserted row: a new life without any operations (model/crdt/state.ts). */
 const newLifeSql = (node: string, counter: string): string =>
   `jsonb_build_object(${node} || '.' || ${counter}, '{}'::jsonb)`;
 
@@ -298,7 +298,7 @@ function drawAgain(table: CollectionTable, event: TriggerEvent, { strategy }: Co
 `;
 }
 
-/** A branch that is never taken, for its side effect. gateway/writes/lost-writes.pg.ts reads the notes. */
+/** A branch that is never taken, for its side effect. data/writes/lost-writes.pg.ts reads the notes. */
 const noteLost = (table: CollectionTable): string =>
   table.isLeased
     ? `

@@ -6,10 +6,10 @@
  */
 import type pg from 'pg';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
-import { failpoint } from '../platform/faults/failpoint.process.ts';
-import type { Logger } from '../platform/observability/logger.process.ts';
+import { failpoint } from '../platform/faults/failpoint.ts';
+import type { Logger } from '../platform/observability/logger.ts';
 import { TimeLeft } from '../platform/time-left.ts';
-import { every } from '../platform/turns.process.ts';
+import { every } from '../platform/turns.ts';
 import { withConnection } from '../postgres/connect.pg.ts';
 import { locks } from '../postgres/locks.ts';
 import { troubleError } from '../postgres/request-error.ts';

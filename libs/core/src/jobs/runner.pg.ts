@@ -4,8 +4,8 @@
  * runners, and ends the session of a holder that has fallen silent.
  */
 import type pg from 'pg';
-import type { Logger } from '../platform/observability/logger.process.ts';
-import { every, type Turns } from '../platform/turns.process.ts';
+import type { Logger } from '../platform/observability/logger.ts';
+import { every, type Turns } from '../platform/turns.ts';
 import { closeClient, connect } from '../postgres/connect.pg.ts';
 import { locks } from '../postgres/locks.ts';
 import { SilentHolder } from '../postgres/silent-holder.pg.ts';

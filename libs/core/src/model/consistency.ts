@@ -3,9 +3,9 @@
  * shard has two sets, the old one and the new one, and each needs a majority.
  *
  * Two successive sets differ by one node (a move, or a node that joins, leaves or is lost;
- * cluster/membership/remove-work.pg.ts). So majorities of both always overlap. Every node that is counted has checked,
+ * membership/leaving/remove-work.pg.ts). So majorities of both always overlap. Every node that is counted has checked,
  * in its own transaction, that the caller has the same sets as the node itself
- * (gateway/routing/expected-topology.pg.ts). Pure.
+ * (data/routing/expected-topology.pg.ts). Pure.
  */
 import { levels, type Consistency } from '../platform/config/levels.ts';
 

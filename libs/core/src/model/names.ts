@@ -2,7 +2,7 @@
  * Names of objects that belong to a whole server. They contain the name of the cluster, because a server may have
  * databases of several clusters. Pure.
  */
-import type { NodeNumber } from './versioning/dot.ts';
+import type { NodeNumber } from './clocks/dot.ts';
 
 export const publicationName = 'pgquorum';
 

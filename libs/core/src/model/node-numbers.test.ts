@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import { assignNumbers } from './node-numbers.ts';
-import type { NodeNumber } from './versioning/dot.ts';
+import type { NodeNumber } from './clocks/dot.ts';
 
 const known = (number: number, spare: number) => ({
   number: number as NodeNumber,

@@ -1,6 +1,6 @@
 /** Gives numbers to nodes. Pure. */
 import { PgquorumError } from '../platform/errors/error.ts';
-import type { NodeNumber } from './versioning/dot.ts';
+import type { NodeNumber } from './clocks/dot.ts';
 
 export interface FoundNode {
   readonly name: string;

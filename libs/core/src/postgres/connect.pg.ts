@@ -7,7 +7,7 @@ import { callbackify } from 'node:util';
 import pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
-import { delayedSocketsOf } from '../platform/faults/delays.process.ts';
+import { delayedSocketsOf } from '../platform/faults/delays.ts';
 import type { ExpectedNode } from './cluster-node.ts';
 import { sendTogether } from './together.pg.ts';
 import { SerialClient } from './serial-client.pg.ts';

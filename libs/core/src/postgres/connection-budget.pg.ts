@@ -7,7 +7,7 @@
  * server could have twice as many connections each time that all requests run out of time.
  */
 import type pg from 'pg';
-import { WaitingRoom } from '../platform/requests/waiting-room.process.ts';
+import { WaitingRoom } from '../platform/requests/waiting-room.ts';
 import type { ConnectionPlaces } from './connect.pg.ts';
 import { destroySocket, noConnection } from './session.pg.ts';
 

@@ -6,7 +6,7 @@
 import { readFile, readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { ClientBase } from 'pg';
-import { projectRoot } from '../platform/config/project-root.files.ts';
+import { projectRoot } from '../platform/config/project-root.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { locks } from './locks.ts';
 import { pendingMigrations, readMigration, type AppliedMigration, type Migration } from './migrations.ts';

@@ -17,7 +17,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
-import { until, type Turns } from '../platform/turns.process.ts';
+import { until, type Turns } from '../platform/turns.ts';
 import { closeClient, withConnection, type ConnectOptions } from './connect.pg.ts';
 import { keepAliveSql, LockSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';

@@ -4,7 +4,7 @@
  */
 import type { ErrorCode } from '../platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
-import { crdtSqlStates } from '../model/versioning/crdt/operation.ts';
+import { crdtSqlStates } from '../model/crdt/operation.ts';
 import { sqlStateOf } from './sqlstate.ts';
 
 interface DatabaseError {

@@ -8,7 +8,7 @@
  */
 import type { Root, Type } from 'protobufjs';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import type { RowImage, TableImage } from '../../model/changes/change.ts';
 import { toBinary, type ValueForm } from './column-value.ts';

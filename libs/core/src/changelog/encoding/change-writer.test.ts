@@ -2,13 +2,13 @@ import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { commits, writeChanges as change } from '#testing/changes.ts';
 import { ChangeWriter } from './change-writer.ts';
 import { ChangeMessages, type Commit } from './message.ts';
 import { ProtoWriters } from './proto-writer.ts';
-import { changeProtoFile } from './schema.files.ts';
+import { changeProtoFile } from './schema.ts';
 
 const schema = protobuf.parse(readFileSync(changeProtoFile, 'utf8')).root;
 const messages = new ChangeMessages(schema);

@@ -8,7 +8,7 @@
  */
 import { isUtf8 } from 'node:buffer';
 import type { Root, Type } from 'protobufjs';
-import type { Clock } from '../../model/versioning/clock.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
 import type { Version } from '../../model/versioning/version.ts';
 import { BackwardBytes, SwappedElements } from './backward-bytes.ts';
 import type { ColumnImage, RowImage, TableImage, WriteChange } from '../../model/changes/change.ts';

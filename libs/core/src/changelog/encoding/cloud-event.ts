@@ -2,13 +2,13 @@
  * Encodes a change as a CloudEvent 1.0 in structured mode: one JSON object with the change and its metadata.
  * https://github.com/cloudevents/spec Pure.
  */
-import { changeJson, jsonObject, operationOf } from '../streams/change-json.ts';
+import { changeJson, jsonObject, operationOf } from './change-json.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { NameOfNode } from '../../model/versioning/version-view.ts';
 import { keyText, type Change } from '../../model/changes/change.ts';
 import { ChangeHeaders, eventId, messageKey, type ChangeEncoder } from './codec.ts';
 import type { Commit } from './message.ts';
-import type { RecordContent } from '../kafka/record-batch.ts';
+import type { RecordContent } from './record-batch.ts';
 
 export const CLOUD_EVENT = 'application/cloudevents+json; charset=UTF-8';
 

@@ -2,14 +2,14 @@ import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
-import type { CrdtState } from '../../model/versioning/crdt/state.ts';
+import type { CrdtState } from '../../model/crdt/state.ts';
 import type { RememberedRequest } from '../../model/versioning/merge.ts';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import type { Change, ConflictRecord, RowImage, WriteChange } from '../../model/changes/change.ts';
 import { eventId, messageKey, PROTOBUF } from './codec.ts';
 import type { Commit } from './message.ts';
-import { changeCodec, changeProtoFile } from './schema.files.ts';
+import { changeCodec, changeProtoFile } from './schema.ts';
 
 const codec = changeCodec();
 const commit: Commit = {

@@ -9,17 +9,17 @@
 import { createHash } from 'node:crypto';
 import { crc32 } from 'node:zlib';
 import protobuf, { type Root, type Type } from 'protobufjs';
-import { lsnText } from '../wal/lsn.ts';
+import { lsnText } from '../lsn.ts';
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
-import type { Clock } from '../../model/versioning/clock.ts';
-import { dotText } from '../../model/versioning/dot.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import { dotText } from '../../model/clocks/dot.ts';
 import { keyText, type Change } from '../../model/changes/change.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { ChangeReader } from './change-reader.ts';
 import { ChangeWriter } from './change-writer.ts';
 import { ChangeMessages, type ChangeMessage, type Commit, type DecodedChange } from './message.ts';
 import { ProtoWriters, type WriteMessage } from './proto-writer.ts';
-import { SharedHeaders, type RecordContent } from '../kafka/record-batch.ts';
+import { SharedHeaders, type RecordContent } from './record-batch.ts';
 
 export const PROTOBUF = 'application/protobuf';
 

@@ -6,7 +6,7 @@
  * one. The change log does not have the previous row, and some readers refuse `u` without `before`. A delete has `op`
  * `d` and the key in `before`. No message has a null value.
  */
-import { jsonObject } from '../streams/change-json.ts';
+import { jsonObject } from './change-json.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import {
   keyText,
@@ -19,7 +19,7 @@ import { ChangeHeaders, eventId, type ChangeEncoder } from './codec.ts';
 import { envelopeSchema, keySchema } from './debezium-schema.ts';
 import { jsonValue } from './json-value.ts';
 import type { Commit } from './message.ts';
-import type { RecordContent } from '../kafka/record-batch.ts';
+import type { RecordContent } from './record-batch.ts';
 
 export interface KnownTable {
   readonly schema: string;

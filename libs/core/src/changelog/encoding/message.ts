@@ -5,11 +5,11 @@
  */
 import type { Enum, Root } from 'protobufjs';
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
-import type { Clock } from '../../model/versioning/clock.ts';
-import type { CrdtState } from '../../model/versioning/crdt/state.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import type { CrdtState } from '../../model/crdt/state.ts';
 import type { RememberedRequest } from '../../model/versioning/merge.ts';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import type {
   Change,
   ColumnImage,

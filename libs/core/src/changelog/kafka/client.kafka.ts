@@ -7,7 +7,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import type * as KafkaLibrary from '@platformatic/kafka';
 import type { Admin, ClusterTopicMetadata, Connection, ConnectionOptions } from '@platformatic/kafka';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { randomPause } from '../../platform/faults/delays.process.ts';
+import { randomPause } from '../../platform/faults/delays.ts';
 import { connectTimeoutMs } from '../../postgres/timeouts.ts';
 
 let loaded: Promise<typeof KafkaLibrary> | undefined;

@@ -5,10 +5,10 @@
  * some time later (sent.pg.ts). So if someone recreates the slot, the feed notices.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { failpoint } from '../../platform/faults/failpoint.process.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { problemText } from '../../postgres/sqlstate.ts';
 import { readStart, setProblem } from '../progress.pg.ts';
 import type { LogBatch } from '../../model/changes/change.ts';

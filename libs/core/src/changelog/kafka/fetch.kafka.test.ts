@@ -11,7 +11,7 @@ import {
   writeRecords,
   type Codec,
   type Stamp,
-} from './record-batch.ts';
+} from '../encoding/record-batch.ts';
 
 interface Message {
   readonly key: string;

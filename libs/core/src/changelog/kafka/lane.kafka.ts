@@ -22,11 +22,11 @@ import {
 } from './client.kafka.ts';
 import type { Commit } from '../encoding/message.ts';
 import { KafkaProducer, type PartitionBatch } from './producer.kafka.ts';
-import { writeBatchHeader, writeRecords, type Codec } from './record-batch.ts';
+import { writeBatchHeader, writeRecords, type Codec } from '../encoding/record-batch.ts';
 import { rowBytes } from '../stream-choice.ts';
 import { ensureTopic, translate } from './topic.kafka.ts';
 import { messageBytesMax, type TopicSettings } from './topic-settings.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { ChangeEncoder } from '../encoding/codec.ts';
 
 /** The largest request. With half this size, each row costs the broker a third more. Twice the size is not faster. */

@@ -11,7 +11,7 @@ import type * as KafkaLibrary from '@platformatic/kafka';
 import type { Connection, produceV7 } from '@platformatic/kafka';
 import type { Acknowledged } from './acknowledged.ts';
 import { kafkaLibrary, TopicConnection, type KafkaAddress, type KafkaError } from './client.kafka.ts';
-import { stampBatch } from './record-batch.ts';
+import { stampBatch } from '../encoding/record-batch.ts';
 import { inspectTopic } from './topic.kafka.ts';
 
 /** How long a leader waits for its replicas. */

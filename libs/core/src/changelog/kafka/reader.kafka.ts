@@ -12,10 +12,10 @@
  * partition is read again from its new end, because the writer sends the lost messages again (sent.pg.ts).
  */
 import { once } from 'node:events';
-import { keepPace } from '../../platform/bandwidth/keep-pace.process.ts';
+import { keepPace } from '../../platform/bandwidth/keep-pace.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import {
   Backoff,

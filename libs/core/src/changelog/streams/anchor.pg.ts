@@ -8,11 +8,11 @@
  */
 import { randomBytes } from 'node:crypto';
 import type pg from 'pg';
-import { lsnFromText } from '../wal/lsn.ts';
+import { lsnFromText } from '../lsn.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { anchorSlot, publicationName } from '../../model/names.ts';
 import { locks } from '../../postgres/locks.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 

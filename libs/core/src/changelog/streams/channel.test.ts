@@ -2,8 +2,8 @@ import { afterEach, expect, test } from '@jest/globals';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import { MemoryLog } from '../memory.ts';
 import type { Epoch, ShardNumber } from '../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
-import { ChangeChannel } from './channel.process.ts';
+import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
+import { ChangeChannel } from './channel.ts';
 import type { OriginPlace } from './place.ts';
 import type { ChangeSource } from './source.ts';
 

@@ -4,7 +4,7 @@ import type { ChangeCodec } from '../encoding/codec.ts';
 import type { ChangeLogReader } from '../port.ts';
 import { KafkaLogReader } from '../kafka/reader.kafka.ts';
 import { heldPositions, inspectTopic, translate } from '../kafka/topic.kafka.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { HeldLog, OriginPlace } from './place.ts';
 import type { ChangeSource } from './source.ts';
 

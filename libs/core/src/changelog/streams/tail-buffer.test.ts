@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { TailBuffer, type TailCursor } from './tail-buffer.ts';
 
 const never = new AbortController().signal;

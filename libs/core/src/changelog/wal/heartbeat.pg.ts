@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { every, type Turns } from '../../platform/turns.process.ts';
+import { every, type Turns } from '../../platform/turns.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { isDiskFull } from '../../postgres/unwritable.pg.ts';

@@ -18,10 +18,10 @@ import {
   type WriteChange,
 } from '../../model/changes/change.ts';
 import { conflictChange, recordFromJson, type ConflictJson } from '../../model/changes/conflict-record.ts';
-import type { Clock } from '../../model/versioning/clock.ts';
-import type { CrdtState } from '../../model/versioning/crdt/state.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import type { CrdtState } from '../../model/crdt/state.ts';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { unchanged, type Tuple } from './pgoutput.ts';
 import { readClock, readJsonbText, readKeyText, readUuid } from './values.ts';
 

@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import { OriginCatalog } from './catalog.pg.ts';
 import { TransactionJoin, type Joined, type RelationRole, type Reread } from './join.ts';
-import { lsnFromText } from './lsn.ts';
+import { lsnFromText } from '../lsn.ts';
 import { PublishedCheck } from './published.pg.ts';
 import { parsePgoutput, type PgoutputMessage, type Tuple } from './pgoutput.ts';
 import { noteUnversionedSql } from '../../collections/unversioned-writes.ts';
@@ -20,7 +20,7 @@ import { partsBySize } from './state-size.pg.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import {
   keyText,
   type Change,

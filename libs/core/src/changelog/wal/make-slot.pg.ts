@@ -6,7 +6,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { every, pause } from '../../platform/turns.process.ts';
+import { every, pause } from '../../platform/turns.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 
 export interface SlotWait {
@@ -66,7 +66,7 @@ async function watch(pid: number, { node, signal, onWaiting }: SlotWait, done: A
   if (!done.aborted) await ask('select pg_cancel_backend($1)::text as what');
 }
 
-/** Says who runs a transaction. Health takes its advice from these texts (cluster/health/causes.ts). */
+/** Says who runs a transaction. Health takes its advice from these texts (health/problems/causes.ts). */
 export const transactionTextSql = (xid: string): string => `coalesce(
   (select format('the prepared transaction %L in database %I is neither committed nor rolled back', p.gid, p.database)
   from pg_prepared_xacts p where p.transaction = ${xid}),

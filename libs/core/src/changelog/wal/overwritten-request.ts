@@ -9,7 +9,7 @@
  */
 import type { RememberedRequest } from '../../model/versioning/merge.ts';
 import type { Version } from '../../model/versioning/version.ts';
-import { sameDot } from '../../model/versioning/dot.ts';
+import { sameDot } from '../../model/clocks/dot.ts';
 
 export function overwrittenRequest(
   written: Version,

@@ -31,11 +31,11 @@ import {
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { covers, includes, type Clock } from '../../model/versioning/clock.ts';
-import type { CrdtState } from '../../model/versioning/crdt/state.ts';
+import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
+import type { CrdtState } from '../../model/crdt/state.ts';
 import type { RememberedRequest } from '../../model/versioning/merge.ts';
 import { versionFrom, type ShardNumber, type VersionFields } from '../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { binaryColumnsSql, ColumnsChanged, type PublishedCollection } from './catalog.pg.ts';
 import type { ConflictMark, Reread } from './join.ts';
 import { overwrittenRequest } from './overwritten-request.ts';

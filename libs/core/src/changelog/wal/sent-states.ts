@@ -11,7 +11,7 @@
  */
 import type { WriteChange } from '../../model/changes/change.ts';
 import { keyText } from '../../model/changes/change.ts';
-import { covers, includes, type Clock } from '../../model/versioning/clock.ts';
+import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
 import type { Reread } from './join.ts';
 
 const keysMax = 10_000;

@@ -28,7 +28,7 @@ import { publicationName } from '../../model/names.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
-import { lsnFromText, lsnText } from './lsn.ts';
+import { lsnFromText, lsnText } from '../lsn.ts';
 import { maySpareMarked } from './marks.pg.ts';
 import { replicationService } from './replication-service.pg.ts';
 import { undecodable } from './undecodable.ts';

@@ -1,6 +1,6 @@
 /** Decodes the few column types whose values replication itself needs, from Postgres's binary format. Pure. */
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { Clock } from '../../model/versioning/clock.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
 
 export const readUuid = (value: Buffer): string => {
   const hex = value.toString('hex');

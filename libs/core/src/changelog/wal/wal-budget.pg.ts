@@ -4,8 +4,8 @@
  * slot that is being read is never dropped.
  */
 import type pg from 'pg';
-import type { Logger } from '../../platform/observability/logger.process.ts';
-import { every, type Turns } from '../../platform/turns.process.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { every, type Turns } from '../../platform/turns.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { slotPrefix } from '../../model/names.ts';

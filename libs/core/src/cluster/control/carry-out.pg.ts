@@ -7,9 +7,9 @@
 import type pg from 'pg';
 import { adoptEntries } from '../../collections/shard-map.pg.ts';
 import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
-import { adoptNumber } from '../topology/adopt.pg.ts';
-import { retireNumbers } from '../membership/retire.pg.ts';
-import { type Topology, collectionNamed, type TopologyNode, memberRows } from './topology.ts';
+import { adoptNumber } from './adopt.pg.ts';
+import { retireNumbers } from './retire.pg.ts';
+import { type Topology, collectionNamed, type TopologyNode, memberRows } from '../topology/topology.ts';
 import { storeTopology } from './tables.pg.ts';
 
 export const carryingOut = {

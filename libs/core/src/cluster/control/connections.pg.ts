@@ -6,8 +6,8 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { connect, closeClient } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { openAddress } from '../membership/sealed-address.ts';
-import type { TopologyNode } from './topology.ts';
+import { openAddress } from '../topology/sealed-address.ts';
+import type { TopologyNode } from '../topology/topology.ts';
 
 const options = {
   application: 'pgquorum control',

@@ -4,12 +4,12 @@
  * not wake for them, and they do not push decisions out of the history.
  */
 import type pg from 'pg';
-import type { StateMachine } from '../consensus/state-machine.ts';
-import { noLeases } from '../leases/state.ts';
-import { storeLeases } from '../leases/tables.pg.ts';
-import { inNewGeneration, nextMachineState, type Proposal } from './machine-state.ts';
+import type { StateMachine } from '../../raft/state-machine.ts';
+import { noLeases } from '../topology/lease-state.ts';
+import { storeLeases } from './lease-tables.pg.ts';
+import { inNewGeneration, nextMachineState, type Proposal } from '../topology/machine-state.ts';
 import { storeTopology } from './tables.pg.ts';
-import { fromSnapshot, noTopology, snapshotOf } from './topology.ts';
+import { fromSnapshot, noTopology, snapshotOf } from '../topology/topology.ts';
 
 /** The indexes that the tables have. */
 export interface Stored {

@@ -1,30 +1,30 @@
 /**
  * The Raft member of one node. It applies the log to the node's tables (machine.pg.ts), passes on what processes
  * propose at this node, and reports who leads. As the leader it also keeps the voters in step with the topology
- * (voters.ts), and watches the other nodes (watcher.process.ts).
+ * (voters.ts), and watches the other nodes (watcher.ts).
  *
  * The caller holds the node's lock `control`. That only decides who runs the member: if two do, the storage stops the
- * earlier one (consensus/storage.pg.ts).
+ * earlier one (raft/storage.pg.ts).
  */
 import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { pauseTogether, type Turns, pause } from '../../platform/turns.process.ts';
+import { pauseTogether, type Turns, pause } from '../../platform/turns.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { settled } from '../../postgres/settled.ts';
-import type { RaftNodeSettings } from '../consensus/raft-node-settings.ts';
+import type { RaftNodeSettings } from '../../raft/raft-node-settings.ts';
 
-import { RaftNode, type Waiting } from '../consensus/raft-node.process.ts';
-import { lineageSql, PostgresRaftStorage, type RaftMemory } from '../consensus/storage.pg.ts';
-import { PostgresMailbox } from '../consensus/mailbox.pg.ts';
+import { RaftNode, type Waiting } from '../../raft/raft-node.ts';
+import { lineageSql, PostgresRaftStorage, type RaftMemory } from '../../raft/storage.pg.ts';
+import { PostgresMailbox } from '../../raft/mailbox.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
-import { isLeaseCommand, decideLeases } from '../leases/state.ts';
-import { isCurrent, noteCurrent, leaseCounts } from '../leases/tables.pg.ts';
+import { isLeaseCommand, decideLeases } from '../topology/lease-state.ts';
+import { isCurrent, noteCurrent, leaseCounts } from './lease-tables.pg.ts';
 import { ControlMachine } from './machine.pg.ts';
-import type { Proposal } from './machine-state.ts';
-import type { WaitsFor } from './member-status.ts';
+import type { Proposal } from '../topology/machine-state.ts';
+import type { WaitsFor } from '../topology/member-status.ts';
 import {
   type Generation,
   generationSetting,
@@ -34,11 +34,11 @@ import {
   type TopologyNode,
   presentNodes,
   nodeNamed,
-} from './topology.ts';
-import { type Command, decide } from './decide.ts';
+} from '../topology/topology.ts';
+import { type Command, decide } from '../topology/decide.ts';
 import { proposalChannel, readMemberStatus, readTopology, storeTopology } from './tables.pg.ts';
-import { nextVoteNote, nextVoterStep } from './voters.ts';
-import { Watcher, type WatchOptions } from './watcher.process.ts';
+import { nextVoteNote, nextVoterStep } from '../topology/voters.ts';
+import { Watcher, type WatchOptions } from './watcher.ts';
 import {
   cannotWrite,
   requireWritable,
@@ -55,7 +55,7 @@ const askedResumeAfterMs = 1000;
 
 /** What the settings say about Raft. */
 export interface ControlSettings extends Omit<RaftNodeSettings, 'requestTimeoutMs'> {
-  /** When a member resumes unconfirmed (consensus/core/recovery.ts). Without it, or with 0, an operator decides. */
+  /** When a member resumes unconfirmed (raft/core/recovery.ts). Without it, or with 0, an operator decides. */
   readonly resumeAfterMs?: number;
 }
 
@@ -94,7 +94,7 @@ const reportSql = `with reported as (
 
 /**
  * $1: another member knows of a loss. This is stored, because that member may forget it. A node that has taken another
- * number has found a loss by itself (topology/identity.ts).
+ * number has found a loss by itself (identity/identity.ts).
  */
 const waitingSql = `update pgquorum.raft r set lineage = case when not $1 then r.lineage end
   returning r.resume_asked is not distinct from pg_postmaster_start_time() as "isAsked",

@@ -7,7 +7,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
-import { raftNodeDefaults } from '../consensus/raft-node-settings.ts';
+import { raftNodeDefaults } from '../../raft/raft-node-settings.ts';
 import { type ControlSettings, ControlMember } from './member.pg.ts';
 import { type ControlConnections } from './connections.pg.ts';
 import { isWriteRefused } from '../../postgres/unwritable.pg.ts';

@@ -20,19 +20,19 @@ import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
 import { isUnreachable, sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
-import { indexLeap, termsPerGeneration } from '../consensus/core/message.ts';
-import { linesLeap } from '../leases/state.ts';
-import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
+import { indexLeap, termsPerGeneration } from '../../raft/core/message.ts';
+import { linesLeap } from '../topology/lease-state.ts';
+import { PostgresRaftStorage } from '../../raft/storage.pg.ts';
 import { beginLog, readMemberStatus, readTopology, sendProposal } from './tables.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { StandIns } from './stand-ins.pg.ts';
-import { noTopology, type Topology, presentNodes, nodeNamed } from './topology.ts';
-import { type Command, type TopologyProposal, decide } from './decide.ts';
-import { leaseCounts } from '../leases/tables.pg.ts';
+import { noTopology, type Topology, presentNodes, nodeNamed } from '../topology/topology.ts';
+import { type Command, type TopologyProposal, decide } from '../topology/decide.ts';
+import { leaseCounts } from './lease-tables.pg.ts';
 import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
-import { cancelledJoinId } from './node-commands.ts';
-import { wantedVoters, withVoters } from './voters.ts';
-import { latestStatus, type MemberStatus } from './member-status.ts';
+import { cancelledJoinId } from '../topology/node-commands.ts';
+import { wantedVoters, withVoters } from '../topology/voters.ts';
+import { latestStatus, type MemberStatus } from '../topology/member-status.ts';
 import { cannotWrite, isWriteRefused } from '../../postgres/unwritable.pg.ts';
 
 export interface ReachedMember extends MemberStatus {
@@ -170,7 +170,7 @@ export class TopologyStore implements AsyncDisposable {
   }
 
   /**
-   * Lets all voters that wait after a start of their server take part unconfirmed (consensus/core/recovery.ts).
+   * Lets all voters that wait after a start of their server take part unconfirmed (raft/core/recovery.ts).
    * Resolves with their names when the cluster decides again.
    */
   async resume(by = itself): Promise<string[]> {

@@ -8,10 +8,10 @@ import type pg from 'pg';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { noLeases } from '../leases/state.ts';
-import { storeLeases } from '../leases/tables.pg.ts';
-import { PostgresRaftStorage } from '../consensus/storage.pg.ts';
-import { noMembers } from '../consensus/core/membership.ts';
+import { noLeases } from '../topology/lease-state.ts';
+import { storeLeases } from './lease-tables.pg.ts';
+import { PostgresRaftStorage } from '../../raft/storage.pg.ts';
+import { noMembers } from '../../raft/core/membership.ts';
 import {
   type Topology,
   type TopologyPart,
@@ -20,8 +20,8 @@ import {
   changedParts,
   allParts,
   snapshotOf,
-} from './topology.ts';
-import type { MemberStatus } from './member-status.ts';
+} from '../topology/topology.ts';
+import type { MemberStatus } from '../topology/member-status.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;

@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
-import { newNode } from './node-commands.ts';
-import { type Liveness, noTopology, type Topology } from './topology.ts';
-import { nextVoterStep, wantedVoters } from './voters.ts';
+import { newNode } from '../topology/node-commands.ts';
+import { type Liveness, noTopology, type Topology } from '../topology/topology.ts';
+import { nextVoterStep, wantedVoters } from '../topology/voters.ts';
 
 /** Each letter is the zone of a node. The nodes are numbered from 1. */
 class Group {

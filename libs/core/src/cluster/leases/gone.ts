@@ -6,7 +6,7 @@
  * free lock, and lets go only when it has all answers. A node counts if its link was still open then.
  */
 import type { Links } from './links.ts';
-import type { SessionState } from './state.ts';
+import type { SessionState } from '../topology/lease-state.ts';
 
 const answeredWithinMs = 1000;
 

@@ -10,11 +10,11 @@ import { runPrepared } from '../../postgres/prepared.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { sendProposal } from '../control/tables.pg.ts';
-import { openAddress } from '../membership/sealed-address.ts';
+import { openAddress } from '../topology/sealed-address.ts';
 import { hasOwnProcess, poolerAt } from '../../postgres/pooler.pg.ts';
 import type { LeaseLink, LeaseNetwork, LeaseNode, LeaseTimers, Question, Report } from './port.ts';
-import type { LeaseCommand, SessionState } from './state.ts';
-import { leaseJsonSql, sessionJsonSql } from './tables.pg.ts';
+import type { LeaseCommand, SessionState } from '../topology/lease-state.ts';
+import { leaseJsonSql, sessionJsonSql } from '../control/lease-tables.pg.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 
 const connection = {

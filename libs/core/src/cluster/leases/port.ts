@@ -7,7 +7,7 @@
  * - When the session ends, the database frees its locks at once. `onLost` may be called later than that, or never.
  * - A call that has rejected may have been executed.
  */
-import type { Lease, LeaseCommand, SessionState } from './state.ts';
+import type { Lease, LeaseCommand, SessionState } from '../topology/lease-state.ts';
 
 /** A node or a witness. */
 export interface LeaseNode {

@@ -10,7 +10,7 @@
  */
 import { newestReport, type Links } from './links.ts';
 import { pauseOn, type LeaseTimers, type Question, type Report } from './port.ts';
-import { ownPrefix, type Lease } from './state.ts';
+import { ownPrefix, type Lease } from '../topology/lease-state.ts';
 
 /** Enough for a node whose server has restarted to catch up. */
 const answeredWithinMs = 3000;

@@ -7,7 +7,7 @@
  * does not make the leases of all others fragile.
  */
 import { Links } from './links.ts';
-import { checkResource, checkTtl, leaseInfo, parseEpoch, type LeaseInfo } from './names.ts';
+import { checkResource, checkTtl, leaseInfo, parseEpoch, type LeaseInfo } from '../topology/lease-names.ts';
 import type { LeaseNetwork } from './port.ts';
 import { LeaseReader } from './reader.ts';
 import { LeaseStore, lost, type Held, type Lost, type Released, type WriterLease } from './store.ts';

@@ -12,7 +12,7 @@ import { goneSessions } from './gone.ts';
 import { newestReport } from './links.ts';
 import { orAfter, pauseOn, type LeaseTimers, type Report } from './port.ts';
 import type { Presence } from './presence.ts';
-import type { Lease, LeaseCommand, LeaseStep, SessionState } from './state.ts';
+import type { Lease, LeaseCommand, LeaseStep, SessionState } from '../topology/lease-state.ts';
 
 type Claiming = Extract<LeaseStep, { kind: 'claim' | 'adopt' }>;
 type WithoutTicket<S> = S extends unknown ? Omit<S, 'ticket'> : never;

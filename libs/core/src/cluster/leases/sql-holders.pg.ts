@@ -4,12 +4,12 @@
  */
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { every, pause, type Turns } from '../../platform/turns.process.ts';
+import { every, pause, type Turns } from '../../platform/turns.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { checkTtl } from './names.ts';
+import { checkTtl } from '../topology/lease-names.ts';
 import { PostgresLeaseNetwork } from './network.pg.ts';
 import { LeaseStore, type WriterLease } from './store.ts';
 

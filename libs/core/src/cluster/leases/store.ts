@@ -16,12 +16,12 @@ import {
   ttlMsRange,
   twoNodes,
   type LeaseInfo,
-} from './names.ts';
+} from '../topology/lease-names.ts';
 import { orAfter, pauseOn, type LeaseNetwork } from './port.ts';
 import { Presence } from './presence.ts';
 import { LeaseReader } from './reader.ts';
 import { LeaseSession, type OwnClaim } from './session.ts';
-import { waitingMax, type Lease } from './state.ts';
+import { waitingMax, type Lease } from '../topology/lease-state.ts';
 
 export interface LeaseStoreOptions {
   /** The name under which it holds leases, unless a call gives another one. */

@@ -2,7 +2,7 @@
  * The loop `leases` of a replicator. While its node leads, it ends the leases of processes that are gone. Whoever waits
  * for a lease does that too, and sooner. This loop is for the leases that nobody waits for.
  */
-import { every, type Turns } from '../../platform/turns.process.ts';
+import { every, type Turns } from '../../platform/turns.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import type { LeaseStore } from './store.ts';

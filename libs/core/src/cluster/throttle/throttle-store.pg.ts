@@ -1,9 +1,9 @@
 /** The bandwidth limits as a setting of the topology. */
 import { type Limits, type LimitsView, limitsView } from '../../platform/bandwidth/limits.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { type Nodes } from '../topology/nodes.pg.ts';
+import { type Nodes } from '../nodes/nodes.pg.ts';
 import { newestTopology, TopologyStore } from '../control/store.pg.ts';
-import type { Topology } from '../control/topology.ts';
+import type { Topology } from '../topology/topology.ts';
 
 /** SQL: StoredLimits as this node knows them, or null. */
 export const limitsSql = `select (p.value -> 'value') || jsonb_build_object('revision', p.value -> 'revision')

@@ -9,7 +9,7 @@ import { makePlacement } from '../../model/placement/kind.ts';
 import type { Placement } from '../../model/placement/placement-node.ts';
 import { replicasOf } from '../../model/placement/replicas.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 
 const keptMax = 100_000;
 

@@ -5,10 +5,10 @@
  * Column values stay in Postgres's binary format all the way from the origin's WAL to the statement on the target.
  * Nothing is parsed that nobody reads.
  */
-import type { Clock } from '../versioning/clock.ts';
+import type { Clock } from '../clocks/clock.ts';
 import type { ConflictKind, RememberedRequest } from '../versioning/merge.ts';
 import type { ShardNumber, Version } from '../versioning/version.ts';
-import type { Dot, HlcValue, NodeNumber } from '../versioning/dot.ts';
+import type { Dot, HlcValue, NodeNumber } from '../clocks/dot.ts';
 
 export interface ColumnImage {
   readonly name: string;

@@ -3,10 +3,10 @@
  * would lose its last digits. Pure.
  */
 import { keyText, type ConflictChange, type ConflictRecord, type ConflictState } from './change.ts';
-import type { Clock } from '../versioning/clock.ts';
-import type { CrdtState } from '../versioning/crdt/state.ts';
+import type { Clock } from '../clocks/clock.ts';
+import type { CrdtState } from '../crdt/state.ts';
 import { versionFrom, type ShardNumber } from '../versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '../clocks/dot.ts';
 
 /** A record as JSON: column name of pgquorum.conflict -> value. Bigints are texts. */
 export interface ConflictJson {

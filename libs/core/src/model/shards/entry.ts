@@ -2,7 +2,7 @@
  * The shard map of a collection whose shards are not all on every node. For each shard, it names the replicas in order
  * of preference. Pure.
  *
- * The Raft log decides the entries (cluster/shards/change.pg.ts). The cleaner (replication/purging/cleaner.pg.ts)
+ * The Raft log decides the entries (shards/moves/change.pg.ts). The cleaner (replication/purging/cleaner.pg.ts)
  * deletes states of shards that a node does not hold.
  *
  * Every node has a copy of the whole map (pgquorum.shard_map), and a row with its own role for each shard

@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import { conflictId } from './conflict-id.ts';
-import type { NodeNumber } from './dot.ts';
+import type { NodeNumber } from '../clocks/dot.ts';
 
 const dot = (origin: number, counter: number) => ({ origin: origin as NodeNumber, counter });
 

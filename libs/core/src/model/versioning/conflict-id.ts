@@ -3,7 +3,7 @@
  * same record the same id. Pure.
  */
 import { createHash } from 'node:crypto';
-import { dotText, type Dot } from './dot.ts';
+import { dotText, type Dot } from '../clocks/dot.ts';
 
 export function conflictId(collection: string, key: string, loser: Dot): string {
   const hex = createHash('sha256')

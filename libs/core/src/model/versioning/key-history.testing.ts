@@ -3,9 +3,9 @@
  * system can reach, so they are made by playing steps with the production code. Plain data in, states out; the
  * generators are in the tests.
  */
-import { hlcFromMs } from './hlc.ts';
-import type { CrdtFields } from './crdt/field.ts';
-import type { Operations } from './crdt/operation.ts';
+import { hlcFromMs } from '../clocks/hlc.ts';
+import type { CrdtFields } from '../crdt/field.ts';
+import type { Operations } from '../crdt/operation.ts';
 import { operateLocally, writeLocally } from './local-write.ts';
 import {
   absentState,
@@ -19,7 +19,7 @@ import {
 } from './merge.ts';
 import { noHorizon } from './purge.ts';
 import type { Version } from './version.ts';
-import type { Dot, NodeNumber } from './dot.ts';
+import type { Dot, NodeNumber } from '../clocks/dot.ts';
 
 /** A row is named after the write that made it. */
 export type Row = string;

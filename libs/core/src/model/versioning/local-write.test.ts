@@ -1,10 +1,10 @@
 import { describe, expect, test } from '@jest/globals';
-import { hlcFromMs } from './hlc.ts';
+import { hlcFromMs } from '../clocks/hlc.ts';
 import { writeLocally, type LocalWrite } from './local-write.ts';
 import { absentState, mergeStates, type KeyState } from './merge.ts';
 import { noHorizon } from './purge.ts';
 import type { Epoch } from './version.ts';
-import type { HlcValue, NodeNumber } from './dot.ts';
+import type { HlcValue, NodeNumber } from '../clocks/dot.ts';
 
 const write = (over: Partial<LocalWrite<string>> = {}): LocalWrite<string> => ({
   node: 1 as NodeNumber,

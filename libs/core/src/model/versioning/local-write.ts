@@ -8,16 +8,16 @@
  * on every node that receives it.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { join, type Clock } from './clock.ts';
-import { applyOperations } from './crdt/apply-operations.ts';
-import type { CrdtFields } from './crdt/field.ts';
-import type { Operations } from './crdt/operation.ts';
-import { newLife, type CrdtState } from './crdt/state.ts';
-import { nextHlc } from './hlc.ts';
+import { join, type Clock } from '../clocks/clock.ts';
+import { applyOperations } from '../crdt/apply-operations.ts';
+import type { CrdtFields } from '../crdt/field.ts';
+import type { Operations } from '../crdt/operation.ts';
+import { newLife, type CrdtState } from '../crdt/state.ts';
+import { nextHlc } from '../clocks/hlc.ts';
 import type { KeyState } from './merge.ts';
 import type { PurgeHorizon } from './purge.ts';
 import type { Epoch, Version } from './version.ts';
-import type { Dot, HlcValue, NodeNumber } from './dot.ts';
+import type { Dot, HlcValue, NodeNumber } from '../clocks/dot.ts';
 
 export interface LocalWrite<R> {
   readonly node: NodeNumber;

@@ -6,8 +6,8 @@
  */
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { covers, includes, join, type Clock } from './clock.ts';
-import type { Operations } from './crdt/operation.ts';
+import { covers, includes, join, type Clock } from '../clocks/clock.ts';
+import type { Operations } from '../crdt/operation.ts';
 import { play, requestsOf, type HistoryStep, type Row } from './key-history.testing.ts';
 import {
   absentState,
@@ -21,8 +21,8 @@ import {
   type Stamped,
 } from './merge.ts';
 import { compareVersions, type Epoch, type Version } from './version.ts';
-import { dotText, sameDot, type HlcValue, type NodeNumber } from './dot.ts';
-import { histories } from '#testing/histories.process.ts';
+import { dotText, sameDot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
+import { histories } from '#testing/histories.ts';
 
 const nodes = 4;
 const node = fc.nat({ max: nodes - 1 });

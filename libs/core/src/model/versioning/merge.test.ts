@@ -1,5 +1,5 @@
 import { describe, expect, test } from '@jest/globals';
-import type { Clock } from './clock.ts';
+import type { Clock } from '../clocks/clock.ts';
 import { requestsOf } from './key-history.testing.ts';
 import {
   absentState,
@@ -12,7 +12,7 @@ import {
   type Stamped,
 } from './merge.ts';
 import type { Epoch, Version } from './version.ts';
-import { dotText, type HlcValue, type NodeNumber } from './dot.ts';
+import { dotText, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
 
 function write(
   dot: readonly [number, number],

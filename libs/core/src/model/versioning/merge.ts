@@ -20,10 +20,10 @@
  *   remembered requests never change which row wins.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { covers, emptyClock, join, type Clock } from './clock.ts';
-import { dotOf, livesOf, mergeCrdt, type CrdtState } from './crdt/state.ts';
+import { covers, emptyClock, join, type Clock } from '../clocks/clock.ts';
+import { dotOf, livesOf, mergeCrdt, type CrdtState } from '../crdt/state.ts';
 import { compareVersions, type Version } from './version.ts';
-import { dotText, sameDot, type Dot, type HlcValue } from './dot.ts';
+import { dotText, sameDot, type Dot, type HlcValue } from '../clocks/dot.ts';
 
 export interface Stamped<R> {
   readonly version: Version;

@@ -1,8 +1,8 @@
 /** Purging against a model that forgets nothing: every write knows all that its node had seen, purged or not. */
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { covers, includes, type Clock } from './clock.ts';
-import { hlcFromMs } from './hlc.ts';
+import { covers, includes, type Clock } from '../clocks/clock.ts';
+import { hlcFromMs } from '../clocks/hlc.ts';
 import { writeLocally } from './local-write.ts';
 import { absentState, deltaState, mergeStates, type KeyState } from './merge.ts';
 import {
@@ -15,7 +15,7 @@ import {
   type PurgeHorizon,
   type PurgeRounds,
 } from './purge.ts';
-import type { NodeNumber } from './dot.ts';
+import type { NodeNumber } from '../clocks/dot.ts';
 
 type Row = string;
 type Step =

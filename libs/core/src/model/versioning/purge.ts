@@ -25,9 +25,9 @@
  * a node that was restored, or that copies its data from others, takes over their horizon only when it is complete.
  * States that are copied to it are merged without `admit`.
  */
-import { covers, includes, join, type Clock } from './clock.ts';
+import { covers, includes, join, type Clock } from '../clocks/clock.ts';
 import { versionsOf, type KeyState, type Stamped } from './merge.ts';
-import type { HlcValue, NodeNumber } from './dot.ts';
+import type { HlcValue, NodeNumber } from '../clocks/dot.ts';
 
 /** The horizon of one shard on one node. It only grows. */
 export interface PurgeHorizon {

@@ -2,8 +2,8 @@
  * A version as the API shows it. 64-bit numbers are texts. The origin is shown by the name of the node, but the clock
  * uses numbers, because a node may have had several. Pure.
  */
-import type { Clock } from './clock.ts';
-import { dotText, type Dot, type NodeNumber } from './dot.ts';
+import type { Clock } from '../clocks/clock.ts';
+import { dotText, type Dot, type NodeNumber } from '../clocks/dot.ts';
 
 export interface VersionView {
   /** `<number>.<counter>`, as in `ETag` and `If-Match`. */

@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { compareVersions, type Epoch, type Version } from './version.ts';
-import { dotText, sameDot, type HlcValue, type NodeNumber } from './dot.ts';
+import { dotText, sameDot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
 
 const version: fc.Arbitrary<Version> = fc
   .record({

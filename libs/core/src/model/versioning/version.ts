@@ -1,7 +1,7 @@
 /** What identifies a write and decides its order. Pure. docs/concepts/overview.md explains the terms. */
-import type { Clock } from './clock.ts';
-import type { CrdtState } from './crdt/state.ts';
-import type { Brand, NodeNumber, HlcValue, Dot } from './dot.ts';
+import type { Clock } from '../clocks/clock.ts';
+import type { CrdtState } from '../crdt/state.ts';
+import type { Brand, NodeNumber, HlcValue, Dot } from '../clocks/dot.ts';
 
 export type ShardNumber = Brand<number, 'Shard'>;
 export type Epoch = Brand<bigint, 'Epoch'>;

@@ -11,10 +11,10 @@
  * deep verification finds them.
  */
 import type pg from 'pg';
-import { keepRate } from '../../platform/bandwidth/keep-pace.process.ts';
+import { keepRate } from '../../platform/bandwidth/keep-pace.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import type { KeyTexts, StatePlace } from '../../model/changes/change.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
 import { NodeSink, type NodeSinkOptions } from './node-sink.pg.ts';

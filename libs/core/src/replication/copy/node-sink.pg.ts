@@ -9,7 +9,7 @@ import { ApplySession } from '../apply/target/session.pg.ts';
 import { applyTransaction } from '../apply/transaction/transaction.pg.ts';
 import type { DataChange } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { RefusedState, StateBatch, StateSink, Taken } from './port.ts';
 

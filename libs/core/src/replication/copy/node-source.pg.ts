@@ -4,7 +4,7 @@
  * and why the source then waits for the disk.
  */
 import type pg from 'pg';
-import { keepPace } from '../../platform/bandwidth/keep-pace.process.ts';
+import { keepPace } from '../../platform/bandwidth/keep-pace.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import { OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
 import { isRowless, readStates } from '../../changelog/wal/reread.pg.ts';

@@ -11,12 +11,12 @@ import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { every, type Turns } from '../../platform/turns.process.ts';
+import { every, type Turns } from '../../platform/turns.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { foldable, lowestOrigin } from '../../model/versioning/crdt/fold.ts';
-import { livesOf } from '../../model/versioning/crdt/state.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import { foldable, lowestOrigin } from '../../model/crdt/fold.ts';
+import { livesOf } from '../../model/crdt/state.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import {
   foldKeys,
   foldPatiently,

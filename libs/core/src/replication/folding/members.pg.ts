@@ -10,8 +10,8 @@ import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { isConnectionError } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import type { Clock } from '../../model/versioning/clock.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { Looks } from './stability.ts';
 import { keyArrays, rememberSql, seenSql } from './statements.ts';
 

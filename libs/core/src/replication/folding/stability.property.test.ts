@@ -6,14 +6,14 @@
  */
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { join, type Clock } from '../../model/versioning/clock.ts';
-import { applyOperations } from '../../model/versioning/crdt/apply-operations.ts';
-import { fold, foldable, lowestOrigin } from '../../model/versioning/crdt/fold.ts';
-import { livesOf, mergeCrdt, type SeenCrdt } from '../../model/versioning/crdt/state.ts';
-import { valueOf } from '../../model/versioning/crdt/values.ts';
-import type { HlcValue, NodeNumber } from '../../model/versioning/dot.ts';
+import { join, type Clock } from '../../model/clocks/clock.ts';
+import { applyOperations } from '../../model/crdt/apply-operations.ts';
+import { fold, foldable, lowestOrigin } from '../../model/crdt/fold.ts';
+import { livesOf, mergeCrdt, type SeenCrdt } from '../../model/crdt/state.ts';
+import { valueOf } from '../../model/crdt/values.ts';
+import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { hasUnfolded, isHeard, isSeenByAll, type Looks } from './stability.ts';
-import { histories } from '#testing/histories.process.ts';
+import { histories } from '#testing/histories.ts';
 
 const nodes = 3;
 const fields = { n: 'pn-counter' } as const;

@@ -20,11 +20,11 @@
  * they were taken on, and a member that lost a part of its past gets a new number. Until such a node has caught up with
  * its own past, it must not receive repeats of older requests; looks cannot prevent that.
  */
-import { covers, type Clock } from '../../model/versioning/clock.ts';
-import type { Dots } from '../../model/versioning/crdt/dots.ts';
-import { lowestOrigin } from '../../model/versioning/crdt/fold.ts';
-import { livesOf, type CrdtState } from '../../model/versioning/crdt/state.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import { covers, type Clock } from '../../model/clocks/clock.ts';
+import type { Dots } from '../../model/crdt/dots.ts';
+import { lowestOrigin } from '../../model/crdt/fold.ts';
+import { livesOf, type CrdtState } from '../../model/crdt/state.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 
 /** Member -> what it had seen of the key when the look was taken. */
 export type Looks = ReadonlyMap<NodeNumber, Clock>;

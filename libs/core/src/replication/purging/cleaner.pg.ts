@@ -19,18 +19,18 @@
 import type pg from 'pg';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { causedRows } from '../apply/transaction/caused-changes.ts';
-import { RowsStillRefer } from '../apply/transaction/outcomes.ts';
+import { RowsStillRefer } from '../apply/target/outcomes.ts';
 import { touchedSql, watchSql } from '../apply/transaction/statements.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { failpoint } from '../../platform/faults/failpoint.process.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { becomeReplica } from '../../postgres/replica-role.pg.ts';
 import { classifySqlState, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
-import { includes, type Clock } from '../../model/versioning/clock.ts';
+import { includes, type Clock } from '../../model/clocks/clock.ts';
 import { holdersOf, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
 
 export interface CleanOptions {

@@ -15,11 +15,11 @@ import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { versionTable } from '../../collections/trigger.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { epochSql } from '../../collections/epoch.ts';
 import { keyArrays, match, readPage, removeStates, wantedKeys, type Here, type Kept } from './cleaner.pg.ts';
-import { emptyClock, includes, join, type Clock } from '../../model/versioning/clock.ts';
+import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
 import { purgedSql } from './horizon.pg.ts';
 
 export interface DropPurgedOptions {

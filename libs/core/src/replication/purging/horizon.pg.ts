@@ -25,12 +25,12 @@ import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { keyTextSql, versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/turns.process.ts';
+import { until } from '../../platform/turns.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import { emptyClock, join, type Clock } from '../../model/versioning/clock.ts';
+import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
 import type { PurgeHorizon } from '../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { HlcValue } from '../../model/versioning/dot.ts';
+import type { HlcValue } from '../../model/clocks/dot.ts';
 
 export interface ShardOf {
   readonly table: CollectionTable;

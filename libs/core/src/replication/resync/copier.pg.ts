@@ -16,13 +16,13 @@
  * - Load is bounded: one batch is held at a time (replication/copy), and keys per second and the edge's bandwidth are
  *   limited.
  */
-import { pauseTogether } from '../../platform/turns.process.ts';
+import { pauseTogether } from '../../platform/turns.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { keepMissed } from '../apply/parking/parking.pg.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
-import { failpoint } from '../../platform/faults/failpoint.process.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';

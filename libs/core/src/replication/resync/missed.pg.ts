@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import { classifyFailure } from '../apply/parking/failure.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { StatePlace } from '../../model/changes/change.ts';
 import { runningEnded, withWaitSql } from './recreate-slot.pg.ts';

@@ -7,7 +7,7 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
 import type { SlotWait } from '../../changelog/wal/make-slot.pg.ts';
 import { edgeSlot } from '../../model/names.ts';

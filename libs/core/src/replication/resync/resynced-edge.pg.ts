@@ -6,7 +6,7 @@ import type pg from 'pg';
 import { runEdge, type EdgeOptions } from '../apply/lanes/edge.pg.ts';
 import { setProblem } from '../../changelog/progress.pg.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { failpoint } from '../../platform/faults/failpoint.process.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
 import { withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { NoteWait } from './note.pg.ts';

@@ -3,7 +3,7 @@
  * a heartbeat moves the positions beyond the mark: it reaches every stream after all earlier commits. What this reports
  * as applied is on disk.
  */
-import { pause } from '../../platform/turns.process.ts';
+import { pause } from '../../platform/turns.ts';
 import type pg from 'pg';
 import { hasReachedSql } from '../apply/reached.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';

@@ -9,10 +9,10 @@ import type { Paces } from '../../platform/bandwidth/pace.ts';
 import type { KeyTexts } from '../../model/changes/change.ts';
 import { keyText } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { emptyClock, join, sameClock, type Clock } from '../../model/versioning/clock.ts';
+import { emptyClock, join, sameClock, type Clock } from '../../model/clocks/clock.ts';
 import { caughtUp, markNow } from './catch-up.pg.ts';
 import {
   differenceOf,

@@ -6,7 +6,7 @@
  * `then`, or if nothing has changed and they still differ. Otherwise the key was written again meanwhile, and no
  * verdict is possible yet.
  */
-import { emptyClock, includes, join, type Clock } from '../../model/versioning/clock.ts';
+import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
 
 export interface KeyView {
   /** Null if the node has no version of the key. */

@@ -9,7 +9,7 @@ import type pg from 'pg';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { tellEvent } from '../../jobs/events/tell.pg.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { CollectionPass } from './collection-pass.pg.ts';

@@ -8,15 +8,15 @@
  * changes or dead letters.
  */
 import type pg from 'pg';
-import { failpoint } from '../../platform/faults/failpoint.process.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { askCounter, deleteTombstones, raiseHorizon, readHorizon } from '../purging/horizon.pg.ts';
-import { emptyClock, join, type Clock } from '../../model/versioning/clock.ts';
+import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
 import { nextRound, type HolderReport, type PurgeRounds } from '../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { NodeNumber } from '../../model/versioning/dot.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { caughtUp, markNow, parkedPair } from './catch-up.pg.ts';
 import { keepRounds, readRounds } from './verified.pg.ts';
 import type { VerifyNode } from './verify-node.pg.ts';

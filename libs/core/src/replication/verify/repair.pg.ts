@@ -5,12 +5,12 @@
  * without firing the triggers and all nodes have the same version, only the operator can decide: the rows of the
  * preferred node get a new version.
  */
-import { UnversionedRows } from '../apply/transaction/outcomes.ts';
+import { UnversionedRows } from '../apply/target/outcomes.ts';
 import { stampRows } from '../apply/target/stamp.pg.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { keyText, type KeyTexts } from '../../model/changes/change.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
-import type { Clock } from '../../model/versioning/clock.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
 import {
   absentView,
   differenceOf,
@@ -21,7 +21,7 @@ import {
   type KeyViews,
 } from './compare.ts';
 import { NodeCopy } from '../copy/copy.pg.ts';
-import { preferRows } from './prefer-row.pg.ts';
+import { preferRows } from '../apply/transaction/prefer-row.pg.ts';
 import type { Outcome } from './report.ts';
 import type { Repair } from './request.ts';
 import type { VerifyNode } from './verify-node.pg.ts';

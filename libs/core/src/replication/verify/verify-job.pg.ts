@@ -8,7 +8,7 @@ import { listCollections } from '../../collections/catalog.pg.ts';
 import { noteComparedSql } from '../../collections/unversioned-writes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
-import type { Logger } from '../../platform/observability/logger.process.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';

@@ -7,7 +7,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import type { Clock } from '../../model/versioning/clock.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
 import { absentView, type BucketDigest, type KeyView } from './compare.ts';
 import {
   comparedColumns,

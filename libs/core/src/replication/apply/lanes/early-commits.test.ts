@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import type { DataChange } from '../../../model/changes/change.ts';
-import { hlcFromMs } from '../../../model/versioning/hlc.ts';
+import { hlcFromMs } from '../../../model/clocks/hlc.ts';
 import { mayBeFlushedLater, mayBeUnflushed } from './early-commits.ts';
 
 const now = 1_800_000_000_000;

@@ -12,8 +12,8 @@
  * On a disk that takes 3 ms per commit, the appliers of three nodes would otherwise leave little of it to users.
  */
 import type { DataChange } from '../../../model/changes/change.ts';
-import { hlcMs } from '../../../model/versioning/hlc.ts';
-import type { HlcValue } from '../../../model/versioning/dot.ts';
+import { hlcMs } from '../../../model/clocks/hlc.ts';
+import type { HlcValue } from '../../../model/clocks/dot.ts';
 
 const writtenWithinMs = 10_000;
 const readWithinMs = 60_000;

@@ -10,7 +10,7 @@
 import type pg from 'pg';
 import { isDataChange, type DataChange, type LogBatch } from '../../../model/changes/change.ts';
 import type { ChangeLogReader } from '../../../changelog/port.ts';
-import type { Logger } from '../../../platform/observability/logger.process.ts';
+import type { Logger } from '../../../platform/observability/logger.ts';
 import { closeClient, connect } from '../../../postgres/connect.pg.ts';
 import { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import type { ClusterNode } from '../../../postgres/cluster-node.ts';
@@ -20,7 +20,7 @@ import { Lane } from './lane.pg.ts';
 import { keepMissed } from '../parking/parking.pg.ts';
 import { LanePositions } from './positions.ts';
 import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
-import type { ApplyCounts } from '../transaction/outcomes.ts';
+import type { ApplyCounts } from '../target/outcomes.ts';
 
 export interface EdgeOptions {
   readonly cluster: string;
@@ -190,7 +190,7 @@ class RunningEdge {
   /**
    * Lets the lanes apply what has arrived, and write how far they got. This matters most if the log has broken off: the
    * origin may be lost for good. Or its server comes back without the end of its WAL, and the origin recognizes that by
-   * this progress (cluster/topology/identity.ts).
+   * this progress (membership/identity/identity.ts).
    */
   private async drain(lanes: readonly Promise<void>[]): Promise<void> {
     for (const lane of this.lanes) lane.drain();

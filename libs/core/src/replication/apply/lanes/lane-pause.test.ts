@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { Rest } from './lane-pause.process.ts';
+import { Rest } from './lane-pause.ts';
 
 const restsOf = (...tookMs: number[]): number[] => {
   const rest = new Rest();

@@ -2,9 +2,9 @@
  * Owns the database session of a lane. It opens the session on demand, replaces it after a failure, and knows which
  * collections are paused. Changes that a lane cannot apply are stored through it, durably, before the lane continues.
  */
-import { pause } from '../../../platform/turns.process.ts';
-import { failpoint } from '../../../platform/faults/failpoint.process.ts';
-import type { Logger } from '../../../platform/observability/logger.process.ts';
+import { pause } from '../../../platform/turns.ts';
+import { failpoint } from '../../../platform/faults/failpoint.ts';
+import type { Logger } from '../../../platform/observability/logger.ts';
 import { classifyFailure } from '../parking/failure.ts';
 import { keepMissed, pausedCollections } from '../parking/parking.pg.ts';
 import { ApplySession, type SessionOptions } from '../target/session.pg.ts';

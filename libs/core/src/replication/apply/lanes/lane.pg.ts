@@ -5,21 +5,21 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { PgquorumError } from '../../../platform/errors/error.ts';
-import { failpoint } from '../../../platform/faults/failpoint.process.ts';
-import type { Logger } from '../../../platform/observability/logger.process.ts';
+import { failpoint } from '../../../platform/faults/failpoint.ts';
+import type { Logger } from '../../../platform/observability/logger.ts';
 import { isStalePlan, lockNotAvailable, sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { applyInParts, type Obstacle } from '../parking/apply-in-parts.pg.ts';
 import { failureOf } from '../parking/failure-of.pg.ts';
 import { deadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
 import { LaneSession } from './lane-session.pg.ts';
 import type { ApplySession, SessionOptions } from '../target/session.pg.ts';
-import { nothingWritten, type ApplyCounts } from '../transaction/outcomes.ts';
+import { nothingWritten, type ApplyCounts } from '../target/outcomes.ts';
 import { LockedTables } from './locked-tables.pg.ts';
 import { LaneQueue } from './lane-queue.ts';
 import type { ProgressMark, Reached } from '../reached.ts';
 import { Pace } from './pace.ts';
 import { kindsOf, partsOf } from '../parking/parts.ts';
-import { Rest } from './lane-pause.process.ts';
+import { Rest } from './lane-pause.ts';
 import { StandingWrites } from './standing-writes.pg.ts';
 import { mayBeFlushedLater } from './early-commits.ts';
 import { applyTransaction, writeProgressAlone } from '../transaction/transaction.pg.ts';

@@ -5,10 +5,10 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
-import type { Logger } from '../../../platform/observability/logger.process.ts';
+import type { Logger } from '../../../platform/observability/logger.ts';
 import type { Failure } from './failure.ts';
 import { failureOf } from './failure-of.pg.ts';
-import type { UnversionedRows } from '../transaction/outcomes.ts';
+import type { UnversionedRows } from '../target/outcomes.ts';
 import { halves } from './parts.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { stampRows } from '../target/stamp.pg.ts';

@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { classifyFailure } from './failure.ts';
-import { LocalWriteSlippedIn, UnversionedRows } from '../transaction/outcomes.ts';
+import { LocalWriteSlippedIn, UnversionedRows } from '../target/outcomes.ts';
 
 const database = (code: string) => Object.assign(new Error('from the database'), { code });
 

@@ -11,7 +11,7 @@ import {
   RowsStillRefer,
   ShardRolesChanged,
   UnversionedRows,
-} from '../transaction/outcomes.ts';
+} from '../target/outcomes.ts';
 
 const uniqueViolation = '23505';
 

@@ -5,8 +5,8 @@
 import pg from 'pg';
 import type { ColumnArray } from '../../../postgres/binary-array.ts';
 import { runBulk } from '../../../postgres/bulk-statement.pg.ts';
-import type { CopyData } from '../transaction/copy-format.ts';
-import { runCopy } from '../transaction/copy-statement.pg.ts';
+import type { CopyData } from './copy-format.ts';
+import { runCopy } from './copy-statement.pg.ts';
 import { SendBuffer } from '../../../postgres/send-buffer.ts';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
@@ -17,7 +17,7 @@ import { runPrepared } from '../../../postgres/prepared.pg.ts';
 import { mayRun, originTrials } from '../../../postgres/rights.pg.ts';
 import { sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { becomeReplica } from '../../../postgres/replica-role.pg.ts';
-import { KnownRoles } from '../transaction/shard-roles.ts';
+import { KnownRoles } from './shard-roles.ts';
 import { TargetCatalog } from './target.pg.ts';
 
 export interface SessionOptions {

@@ -9,12 +9,12 @@ import type pg from 'pg';
 import { supersedeOpenSql } from '../../../model/changes/conflict-record.ts';
 import { keyTextSql, versionTable } from '../../../collections/trigger.ts';
 import { stampCtes } from '../../../collections/unversioned-rows.ts';
-import type { Logger } from '../../../platform/observability/logger.process.ts';
+import type { Logger } from '../../../platform/observability/logger.ts';
 import { withConnection } from '../../../postgres/connect.pg.ts';
 import { quoteName, quoteTable } from '../../../postgres/identifier.ts';
 import { TargetCatalog } from './target.pg.ts';
 import type { TargetTable } from './target-table.ts';
-import type { UnversionedRows } from '../transaction/outcomes.ts';
+import type { UnversionedRows } from './outcomes.ts';
 
 export async function stampRows(node: NodeAddress, rows: UnversionedRows, logger: Logger): Promise<void> {
   await withConnection(node, { application: 'pgquorum stamp' }, async (client) => {

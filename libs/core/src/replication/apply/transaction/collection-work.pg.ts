@@ -10,7 +10,7 @@ import {
   type RowImage,
 } from '../../../model/changes/change.ts';
 import { recordToJson } from '../../../model/changes/conflict-record.ts';
-import { failpoint } from '../../../platform/faults/failpoint.process.ts';
+import { failpoint } from '../../../platform/faults/failpoint.ts';
 import {
   absentState,
   isOperation,
@@ -19,7 +19,7 @@ import {
   type Stamped,
 } from '../../../model/versioning/merge.ts';
 import { noHorizon } from '../../../model/versioning/purge.ts';
-import { sameDot, type Dot } from '../../../model/versioning/dot.ts';
+import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import { int2Array, int8Array, jsonbArray, textArray, uuidArray } from '../../../postgres/binary-array.ts';
 import { sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { settled } from '../../../postgres/settled.ts';
@@ -32,11 +32,11 @@ import { LackingImages } from './lacking-images.pg.ts';
 import { inOrder, readKeyOrder, type KeyOrder } from './key-order.pg.ts';
 import { LocalStates } from './local-states.pg.ts';
 import { LoserRows } from './loser-rows.pg.ts';
-import { ValuesNotFreed, type ApplyCounts } from './outcomes.ts';
+import { ValuesNotFreed, type ApplyCounts } from '../target/outcomes.ts';
 import { isNothing, planKey, type ReceivedState, type RowSource } from './plan.ts';
 import { returningRow } from './returning-rows.pg.ts';
 import { RowWrites, type RowWriting } from './row-writes.pg.ts';
-import { checkHeld, checkPassed } from './shard-roles.ts';
+import { checkHeld, checkPassed } from '../target/shard-roles.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import * as sql from './statements.ts';
 import type { TargetTable } from '../target/target-table.ts';

@@ -3,9 +3,9 @@
  * one (collections/epoch.ts), and the horizons of purged versions (model/versioning/purge.ts).
  */
 import { epochSql } from '../../../collections/epoch.ts';
-import type { Clock } from '../../../model/versioning/clock.ts';
+import type { Clock } from '../../../model/clocks/clock.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
-import type { HlcValue } from '../../../model/versioning/dot.ts';
+import type { HlcValue } from '../../../model/clocks/dot.ts';
 import { type ApplySession } from '../target/session.pg.ts';
 
 export async function readEpoch(session: ApplySession, collection: string): Promise<bigint> {

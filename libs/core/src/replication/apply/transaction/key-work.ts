@@ -1,12 +1,12 @@
 /** The incoming changes of one key, its local version, and the plan made from both. Pure. */
 import { keyText, type ConflictRecord, type WriteChange } from '../../../model/changes/change.ts';
 import { advances } from '../../../model/changes/conflict-record.ts';
-import type { Clock } from '../../../model/versioning/clock.ts';
+import type { Clock } from '../../../model/clocks/clock.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { RememberedRequest } from '../../../model/versioning/merge.ts';
 import { isKeyedRequest } from '../../../model/versioning/request.ts';
 import type { Version } from '../../../model/versioning/version.ts';
-import { sameDot, type Dot } from '../../../model/versioning/dot.ts';
+import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import type { KeyPlan } from './plan.ts';
 
 export interface KeyWork {

@@ -5,10 +5,10 @@
  */
 import type { TableImage } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
-import { sameDot } from '../../../model/versioning/dot.ts';
+import { sameDot } from '../../../model/clocks/dot.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import type { Planned } from './key-work.ts';
-import { checkMissing, missingColumns } from './missing-column.ts';
+import { checkMissing, missingColumns } from '../target/missing-column.ts';
 import { holdingSql } from './statements.ts';
 import { matchColumns } from '../target/target.pg.ts';
 import type { TargetColumn } from '../target/target-table.ts';

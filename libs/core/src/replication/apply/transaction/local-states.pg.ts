@@ -5,12 +5,12 @@
 import { keyText, type ConflictRecord } from '../../../model/changes/change.ts';
 import { recordFromJson, type ConflictJson } from '../../../model/changes/conflict-record.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
-import { covers, type Clock } from '../../../model/versioning/clock.ts';
-import type { CrdtState } from '../../../model/versioning/crdt/state.ts';
+import { covers, type Clock } from '../../../model/clocks/clock.ts';
+import type { CrdtState } from '../../../model/crdt/state.ts';
 import type { RequestWrite } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import { versionFrom, type VersionFields } from '../../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../../model/versioning/dot.ts';
+import type { HlcValue, NodeNumber } from '../../../model/clocks/dot.ts';
 import { textArray, uuidArray } from '../../../postgres/binary-array.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
 import { runPrepared } from '../../../postgres/prepared.pg.ts';
@@ -19,7 +19,7 @@ import type { CollectionStatements } from '../target/collection-statements.pg.ts
 import { horizonsOf, type HorizonRow, readEpoch } from './forgotten-data.pg.ts';
 import { requestsOf, type KeyWork, type LocalVersion } from './key-work.ts';
 import type { ShardRole } from '../../../model/shards/entry.ts';
-import { LocalWriteSlippedIn, UnversionedRows } from './outcomes.ts';
+import { LocalWriteSlippedIn, UnversionedRows } from '../target/outcomes.ts';
 import * as sql from './statements.ts';
 
 interface RequestRow {

@@ -8,12 +8,12 @@ import {
   type RowImage,
   type WriteChange,
 } from '../../../model/changes/change.ts';
-import { hlcFromMs } from '../../../model/versioning/hlc.ts';
+import { hlcFromMs } from '../../../model/clocks/hlc.ts';
 import { conflictId } from '../../../model/versioning/conflict-id.ts';
 import type { Stamped } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../../model/versioning/version.ts';
-import { dotText, sameDot, type Dot, type NodeNumber } from '../../../model/versioning/dot.ts';
+import { dotText, sameDot, type Dot, type NodeNumber } from '../../../model/clocks/dot.ts';
 import { arrayOf, textArray } from '../../../postgres/binary-array.ts';
 import { settled } from '../../../postgres/settled.ts';
 import type { KeyPlan, NewLoser, RowSource } from './plan.ts';

@@ -4,8 +4,8 @@
  */
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import type { Operations } from '../../../model/versioning/crdt/operation.ts';
-import { includes } from '../../../model/versioning/clock.ts';
+import type { Operations } from '../../../model/crdt/operation.ts';
+import { includes } from '../../../model/clocks/clock.ts';
 import {
   play,
   type History,
@@ -21,9 +21,9 @@ import {
   type KeyState,
   type Stamped,
 } from '../../../model/versioning/merge.ts';
-import { dotText, sameDot } from '../../../model/versioning/dot.ts';
+import { dotText, sameDot } from '../../../model/clocks/dot.ts';
 import { isNothing, planKey, type KeyPlan, type RowSource } from './plan.ts';
-import { histories } from '#testing/histories.process.ts';
+import { histories } from '#testing/histories.ts';
 
 const nodes = 4;
 const node = fc.nat({ max: nodes - 1 });

@@ -2,8 +2,8 @@
  * Merges incoming changes into the local state of one key, and plans what to write to the tables. transaction.pg.ts
  * carries out the plan; the simulation tests run the same function. Pure.
  */
-import { sameCrdt, type CrdtState } from '../../../model/versioning/crdt/state.ts';
-import { covers, join, sameClock, type Clock } from '../../../model/versioning/clock.ts';
+import { sameCrdt, type CrdtState } from '../../../model/crdt/state.ts';
+import { covers, join, sameClock, type Clock } from '../../../model/clocks/clock.ts';
 import {
   conflictKind,
   isOperation,
@@ -19,7 +19,7 @@ import {
 } from '../../../model/versioning/merge.ts';
 import { admit, noHorizon, type PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { Version } from '../../../model/versioning/version.ts';
-import { sameDot, type Dot } from '../../../model/versioning/dot.ts';
+import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
 
 /** Where to find the row of a version after the merge. */
 export type RowSource =

@@ -6,7 +6,7 @@
 import type { ConflictRecord, RowImage } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { quoteText } from '../../../postgres/identifier.ts';
-import { dotText, sameDot, type Dot } from '../../../model/versioning/dot.ts';
+import { dotText, sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import type { TargetTable } from '../target/target-table.ts';
 

@@ -2,9 +2,9 @@
 import type { RowImage } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { arrayOf, type ColumnArray } from '../../../postgres/binary-array.ts';
-import { binaryRows } from './copy-format.ts';
+import { binaryRows } from '../target/copy-format.ts';
 import { shortHash, type CollectionStatements } from '../target/collection-statements.pg.ts';
-import { missingColumns } from './missing-column.ts';
+import { missingColumns } from '../target/missing-column.ts';
 import * as sql from './statements.ts';
 import { matchColumns, valuesFor } from '../target/target.pg.ts';
 import type { TargetColumn } from '../target/target-table.ts';

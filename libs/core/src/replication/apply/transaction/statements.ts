@@ -13,7 +13,7 @@ import {
 } from '../../../model/changes/conflict-record.ts';
 import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.ts';
 import { epochSql } from '../../../collections/epoch.ts';
-import { missingColumns } from './missing-column.ts';
+import { missingColumns } from '../target/missing-column.ts';
 import type { TargetColumn, TargetTable } from '../target/target-table.ts';
 
 const names = (count: number, prefix: string): string[] =>

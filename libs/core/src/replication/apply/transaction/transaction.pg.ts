@@ -14,8 +14,8 @@
 import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { flushSql } from '../../../postgres/flush.pg.ts';
-import { failpoint } from '../../../platform/faults/failpoint.process.ts';
-import { versionRows } from '../../verify/prefer-row.pg.ts';
+import { failpoint } from '../../../platform/faults/failpoint.ts';
+import { versionRows } from './prefer-row.pg.ts';
 import { causedRows } from './caused-changes.ts';
 import {
   CopyRefused,
@@ -23,7 +23,7 @@ import {
   ShardRolesChanged,
   ValuesNotFreed,
   type ApplyCounts,
-} from './outcomes.ts';
+} from '../target/outcomes.ts';
 import type { RowWriting } from './row-writes.pg.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import type { ProgressMark } from '../reached.ts';

@@ -1,5 +1,5 @@
 /** Writes the versions of a batch by compare-and-set against the versions that the plan was made from. */
-import { sameClock } from '../../../model/versioning/clock.ts';
+import { sameClock } from '../../../model/clocks/clock.ts';
 import {
   boolArray,
   int2Array,
@@ -11,8 +11,8 @@ import {
 import { sqlStateOf } from '../../../postgres/sqlstate.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import type { Planned } from './key-work.ts';
-import { textRows } from './copy-format.ts';
-import { LocalWriteSlippedIn } from './outcomes.ts';
+import { textRows } from '../target/copy-format.ts';
+import { LocalWriteSlippedIn } from '../target/outcomes.ts';
 import * as sql from './statements.ts';
 
 /** Sends the statements. One of them rejects with LocalWriteSlippedIn if a version has changed since it was read. */

@@ -1,0 +1,172 @@
+/**
+ * Verifies tokens (JWT). The key for a token depends on the settings and on the algorithm that the token names: HS256
+ * only uses the secret, RS256 and ES256 only use public keys. So a public key is never used as a secret. All other
+ * algorithms are refused, especially "none".
+ */
+import { createPublicKey, createSecretKey, type KeyObject } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import {
+  createRemoteJWKSet,
+  decodeProtectedHeader,
+  errors,
+  jwtVerify,
+  type CryptoKey,
+  type JWTHeaderParameters,
+  type JWTPayload,
+  type FlattenedJWSInput,
+} from 'jose';
+import { rightsOfClaim } from '#core/data/access/claims.ts';
+import { GrantMistake } from '#core/platform/access/rights.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import type { Identity } from './identity.ts';
+
+export type TokenSettings = Pick<
+  Settings,
+  'jwtSecret' | 'jwtPublicKeyFile' | 'jwtJwksUrl' | 'jwtIssuer' | 'jwtAudience' | 'jwtClaim'
+>;
+
+const clockToleranceS = 30;
+const subjectCharactersMax = 200;
+/**
+ * Keys are cached for ten minutes. If a token names an unknown key, the key set is read again at once, but not more
+ * often than this.
+ */
+const keySetCooldownMs = 30_000;
+const keySetTimeoutMs = 5_000;
+const keySetAgeMaxMs = 600_000;
+
+type FindKey = (header: JWTHeaderParameters, token: FlattenedJWSInput) => Promise<KeyObject | CryptoKey>;
+
+export const takesTokens = ({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl }: TokenSettings): boolean =>
+  jwtSecret !== undefined || jwtPublicKeyFile !== undefined || jwtJwksUrl !== undefined;
+
+/** Whether the text has the form of a token. */
+export const looksLikeToken = (text: string): boolean => /^[\w-]+\.[\w-]+\.[\w-]*$/.test(text);
+
+export class Tokens {
+  readonly #settings: TokenSettings;
+  readonly #keys: ReadonlyMap<string, FindKey>;
+
+  /** Throws `settings_invalid`. */
+  constructor(settings: TokenSettings) {
+    this.#settings = settings;
+    this.#keys = findersOf(settings);
+  }
+
+  /** Throws `unauthenticated` or `identity_unavailable`. */
+  async identify(token: string): Promise<Identity> {
+    const { jwtClaim } = this.#settings;
+    const payload = await this.#verify(token);
+    const { sub, exp } = payload;
+    if (sub === undefined || sub === '' || sub.length > subjectCharactersMax)
+      throw refused(`the claim sub of the token must have 1 to ${subjectCharactersMax} characters`);
+    try {
+      return {
+        principal: `jwt:${sub}`,
+        rights: rightsOfClaim(payload[jwtClaim]),
+        expiresAtMs: (exp! + clockToleranceS) * 1000,
+      };
+    } catch (cause) {
+      if (cause instanceof GrantMistake)
+        throw refused(`the claim ${jwtClaim} of the token: ${cause.message}`);
+      throw cause;
+    }
+  }
+
+  async #verify(token: string): Promise<JWTPayload> {
+    const { jwtIssuer: issuer, jwtAudience: audience } = this.#settings;
+    try {
+      const { alg = 'none' } = decodeProtectedHeader(token);
+      const find = this.#keys.get(alg);
+      if (find === undefined) throw refused('the gateway does not accept tokens with this algorithm');
+      const { payload } = await jwtVerify(token, find, {
+        algorithms: [alg],
+        clockTolerance: clockToleranceS,
+        requiredClaims: ['exp', 'sub'],
+        ...(issuer === undefined ? {} : { issuer }),
+        ...(audience === undefined ? {} : { audience }),
+      });
+      return payload;
+    } catch (cause) {
+      if (cause instanceof PgquorumError) throw cause;
+      throw refused(reasonOf(cause), cause);
+    }
+  }
+}
+
+function findersOf({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl, jwtAudience }: TokenSettings) {
+  const finders = new Map<string, FindKey>();
+  if (jwtSecret !== undefined) {
+    const key = createSecretKey(jwtSecret, 'utf8');
+    finders.set('HS256', () => Promise.resolve(key));
+  }
+  if (jwtPublicKeyFile === undefined && jwtJwksUrl === undefined) return finders;
+  if (jwtAudience === undefined)
+    throw invalid(
+      'PGQUORUM_JWT_AUDIENCE: is required; without it, the gateway would accept tokens that were issued for other ' +
+        'services',
+    );
+  if (jwtPublicKeyFile !== undefined && jwtJwksUrl !== undefined)
+    throw invalid('PGQUORUM_JWT_PUBLIC_KEY_FILE and PGQUORUM_JWT_JWKS_URL: set only one of them');
+  if (jwtPublicKeyFile !== undefined) {
+    const { algorithm, key } = readPublicKey(jwtPublicKeyFile);
+    finders.set(algorithm, () => Promise.resolve(key));
+  }
+  if (jwtJwksUrl !== undefined) {
+    const find = remoteKeys(jwtJwksUrl);
+    for (const algorithm of ['RS256', 'ES256']) finders.set(algorithm, find);
+  }
+  return finders;
+}
+
+function readPublicKey(file: string): { algorithm: string; key: KeyObject } {
+  try {
+    const key = createPublicKey(readFileSync(file));
+    const { modulusLength = 0, namedCurve } = key.asymmetricKeyDetails ?? {};
+    if (key.asymmetricKeyType === 'rsa' && modulusLength >= 2048) return { algorithm: 'RS256', key };
+    if (key.asymmetricKeyType === 'ec' && namedCurve === 'prime256v1') return { algorithm: 'ES256', key };
+  } catch (cause) {
+    throw new PgquorumError(
+      'settings_invalid',
+      'PGQUORUM_JWT_PUBLIC_KEY_FILE: must be a PEM file with a public key',
+      { cause },
+    );
+  }
+  throw invalid('PGQUORUM_JWT_PUBLIC_KEY_FILE: must be an RSA key of at least 2048 bits, or a P-256 key');
+}
+
+function remoteKeys(url: string): FindKey {
+  const find = createRemoteJWKSet(new URL(url), {
+    timeoutDuration: keySetTimeoutMs,
+    cooldownDuration: keySetCooldownMs,
+    cacheMaxAge: keySetAgeMaxMs,
+  });
+  return async (header, token) => {
+    try {
+      return await find(header, token);
+    } catch (cause) {
+      if (
+        cause instanceof errors.JWKSNoMatchingKey ||
+        cause instanceof errors.JWKSMultipleMatchingKeys ||
+        cause instanceof errors.JOSENotSupported
+      )
+        throw cause;
+      throw new PgquorumError('identity_unavailable', 'the keys cannot be read from PGQUORUM_JWT_JWKS_URL', {
+        cause,
+      });
+    }
+  };
+}
+
+const invalid = (detail: string): PgquorumError => new PgquorumError('settings_invalid', detail);
+const refused = (detail: string, cause?: unknown): PgquorumError =>
+  new PgquorumError('unauthenticated', detail, { cause });
+
+/** The reason never contains the token itself. */
+function reasonOf(cause: unknown): string {
+  if (cause instanceof errors.JWTExpired) return 'the token has expired';
+  if (cause instanceof errors.JWTClaimValidationFailed)
+    return `the claim ${cause.claim} of the token ${cause.reason === 'missing' ? 'is missing' : 'has a wrong value'}`;
+  return 'the token cannot be verified';
+}

@@ -1,0 +1,216 @@
+/**
+ * Provides the changes of all origins of a cluster to clients, in one stream. The changes of each origin are in the
+ * order of its log. Clients can store their place in the stream and continue from it. If an origin cannot be read, the
+ * stream waits for it while the others continue.
+ */
+import type { LogBatch, Position } from '../../model/changes/change.ts';
+import { FetchQueue } from '../kafka/fetch-queue.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import type { ChangeChannel } from './channel.ts';
+import { checkHeld, parsePlace, type HeldLog, type OriginPlace, type Place } from './place.ts';
+import { pause } from '../../platform/turns.ts';
+
+export interface ChangeStep {
+  /** Null if there was nothing new for a while. */
+  readonly batch: LogBatch | null;
+  /** The name of the origin of the batch. */
+  readonly origin: string;
+  /** Everything up to this place was returned, including this batch. */
+  readonly place: Place;
+  /** Origins that cannot be read at the moment, and the reason. */
+  readonly waiting: ReadonlyMap<string, string>;
+}
+
+export interface OpenChanges {
+  /** Where the stream starts. */
+  readonly place: Place;
+  readonly steps: AsyncGenerator<ChangeStep, void>;
+}
+
+const silenceMs = 2000;
+const retryMs = 1000;
+
+/**
+ * Where a stream may start without a stored place: `now` returns only new changes, `earliest` everything that the logs
+ * still have.
+ */
+export const fromWords = ['now', 'earliest'] as const;
+
+export class ChangeStreams {
+  #channels: readonly ChangeChannel[];
+  readonly #open = new Set<FetchQueue<{ origin: string; batch: LogBatch | null }>>();
+  readonly #closing = new Set<Promise<void>>();
+
+  constructor(channels: readonly ChangeChannel[]) {
+    this.#channels = channels;
+  }
+
+  /**
+   * Call this after nodes were added or removed. Open streams do not include the changes of new nodes. So they end with
+   * the same error that a client gets if it returns with its old place.
+   */
+  replace(channels: readonly ChangeChannel[]): void {
+    const before = this.#channels;
+    this.#channels = channels;
+    for (const queue of this.#open)
+      queue.fail(new PgquorumError('position_expired', 'nodes were added or removed since the stream began'));
+    const closing = closeAll(before).finally(() => this.#closing.delete(closing));
+    this.#closing.add(closing);
+  }
+
+  /**
+   * `from` is the text of a place, `now` or `earliest`. Throws `position_expired` if the place is known to have
+   * expired.
+   */
+  async open({ from, signal }: { from: string; signal: AbortSignal }): Promise<OpenChanges> {
+    const place =
+      from === 'now' || from === 'earliest'
+        ? await this.#placeNow(from)
+        : await this.#placeAgain(parsePlace(from));
+    return { place, steps: this.#steps(place, signal) };
+  }
+
+  /**
+   * Needs an answer from every origin. If the position of one were missing, a client could not continue from the place.
+   */
+  async #placeNow(from: (typeof fromWords)[number]): Promise<Place> {
+    const places = await Promise.all(
+      this.#channels.map(async (channel): Promise<[string, OriginPlace]> => {
+        const { generation, first, end } = await channel.source.held().catch((cause: unknown) => {
+          if (!mayPass(cause)) throw cause;
+          throw new PgquorumError('replicas_unavailable', `the changes of ${channel.origin} cannot be read`, {
+            cause,
+          });
+        });
+        return [channel.origin, { generation, positions: from === 'now' ? end : first }];
+      }),
+    );
+    return new Map(places);
+  }
+
+  async #placeAgain(place: Place): Promise<Place> {
+    const origins = this.#channels.map(({ origin }) => origin);
+    const gone = [...place.keys()].filter((origin) => !origins.includes(origin));
+    const fresh = origins.filter((origin) => !place.has(origin));
+    if (gone.length > 0 || fresh.length > 0)
+      throw new PgquorumError(
+        'position_expired',
+        `nodes were added or removed since this position: ${[...gone, ...fresh].join(', ')}`,
+      );
+    await Promise.all(
+      this.#channels.map(async ({ origin, source }) => {
+        const held = await source.held().catch((cause: unknown): HeldLog | null => {
+          if (mayPass(cause)) return null; // checked again when the origin can be read
+          throw cause;
+        });
+        if (held !== null) checkHeld(origin, place.get(origin)!, held);
+      }),
+    );
+    return place;
+  }
+
+  async *#steps(begin: Place, signal: AbortSignal): AsyncGenerator<ChangeStep, void> {
+    const queue = new FetchQueue<{ origin: string; batch: LogBatch | null }>(1);
+    this.#open.add(queue);
+    const waiting = new Map<string, string>();
+    const stop = new AbortController();
+    const either = AbortSignal.any([signal, stop.signal]);
+    const end = (): void => queue.end();
+    either.addEventListener('abort', end, { once: true });
+    if (either.aborted) end();
+    const pumps = this.#channels.map((channel) =>
+      pump({ channel, place: begin.get(channel.origin)!, queue, waiting, signal: either }),
+    );
+    const silence = setInterval(() => {
+      if (queue.bytes === 0) queue.put({ origin: '', batch: null }, 1);
+    }, silenceMs);
+    const place = new Map(begin);
+    try {
+      for (;;) {
+        const taken = await queue.take();
+        if (taken === null) return;
+        const { origin, batch } = taken.value;
+        if (batch !== null && batch.position !== null) {
+          const { generation, positions } = place.get(origin)!;
+          place.set(origin, { generation, positions: advanced(positions, batch.stream, batch.position) });
+        }
+        yield { origin, batch, place, waiting };
+        taken.release();
+      }
+    } finally {
+      clearInterval(silence);
+      this.#open.delete(queue);
+      stop.abort();
+      await Promise.all(pumps);
+    }
+  }
+
+  async close(): Promise<void> {
+    await Promise.all([closeAll(this.#channels), ...this.#closing]);
+  }
+}
+
+const closeAll = async (channels: readonly ChangeChannel[]): Promise<void> => {
+  await Promise.all(channels.map((channel) => channel.close()));
+};
+
+const advanced = (
+  positions: ReadonlyMap<number, Position>,
+  stream: number,
+  position: Position,
+): ReadonlyMap<number, Position> => new Map(positions).set(stream, position);
+
+interface Pump {
+  readonly channel: ChangeChannel;
+  readonly place: OriginPlace;
+  readonly queue: FetchQueue<{ origin: string; batch: LogBatch | null }>;
+  readonly waiting: Map<string, string>;
+  readonly signal: AbortSignal;
+}
+
+/** Never rejects. Errors that do not pass by waiting end the stream. */
+async function pump({ channel, place, queue, waiting, signal }: Pump): Promise<void> {
+  const { origin } = channel;
+  const held = new Map(place.positions);
+  while (!signal.aborted) {
+    try {
+      checkHeld(origin, { generation: place.generation, positions: held }, await channel.source.held());
+      for await (const batch of channel.follow({ generation: place.generation, positions: held }, signal)) {
+        waiting.delete(origin);
+        await queue.room();
+        if (signal.aborted) return;
+        queue.put({ origin, batch }, 1);
+        if (batch.position !== null) held.set(batch.stream, batch.position);
+      }
+    } catch (cause) {
+      if (signal.aborted) return;
+      if (isGone(cause)) return queue.fail(asExpired(origin, cause));
+      waiting.set(origin, isPgquorumError(cause) ? cause.detail : 'the node cannot be reached');
+      await pause(retryMs, signal);
+    }
+  }
+}
+
+/**
+ * All other errors are reported in `waiting` and retried. A broken connection can cause many different errors, and the
+ * position stays valid.
+ */
+const isGone = (cause: unknown): boolean =>
+  isPgquorumError(cause) && (cause.code === 'position_lost' || cause.code === 'position_expired');
+
+/**
+ * Whether the error may be temporary: the node or Kafka cannot be reached, is shutting down, has no resources left, or
+ * an object is in use.
+ */
+function mayPass(cause: unknown): boolean {
+  if (isPgquorumError(cause)) return cause.entry.retry;
+  const state = sqlStateOf(cause);
+  return isConnectionError(cause) || (state !== null && /^(53|57|55)/.test(state));
+}
+
+function asExpired(origin: string, cause: unknown): Error {
+  if (isPgquorumError(cause) && cause.code === 'position_lost')
+    return new PgquorumError('position_expired', `the changes of ${origin}: ${cause.detail}`, { cause });
+  return cause instanceof Error ? cause : new Error(String(cause));
+}

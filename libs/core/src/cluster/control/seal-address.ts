@@ -1,0 +1,33 @@
+/**
+ * Seals the password of an address before the address is stored. The reasons are in sealed-address.ts, which also opens
+ * the seal.
+ */
+import { createCipheriv, randomBytes } from 'node:crypto';
+import {
+  cipher,
+  keyOf,
+  mark,
+  nonceBytes,
+  passwordOf,
+  passwordsOf,
+  withPassword,
+  type Place,
+} from '../topology/sealed-address.ts';
+
+/** One for all seals of this process, because each further salt costs a slow derivation for each password. */
+const salt = randomBytes(16);
+
+/** Returns the address as it may be stored. `nodes` are all nodes, with the addresses that this process uses. */
+export function sealAddress(url: string, nodes: readonly Place[]): string {
+  const password = passwordOf({ url });
+  const openers = passwordsOf(nodes);
+  if (password === '' || password.startsWith(mark) || openers.length === 0) return url;
+
+  const sealed = openers.map((opener) => {
+    const nonce = randomBytes(nonceBytes);
+    const sealing = createCipheriv(cipher, keyOf(opener, salt), nonce);
+    const text = Buffer.concat([sealing.update(password, 'utf8'), sealing.final()]);
+    return Buffer.concat([nonce, sealing.getAuthTag(), text]).toString('base64url');
+  });
+  return withPassword(url, `${mark}${[salt.toString('base64url'), ...sealed].join('.')}`);
+}

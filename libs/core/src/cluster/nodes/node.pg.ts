@@ -1,0 +1,479 @@
+/**
+ * One node as a gateway uses it: a connection pool, and whether the node can be reached. The node counts as up until a
+ * connection or a probe fails, and again after probes succeed (breaker.ts). While it is down, only probes ask it.
+ * Probes use their own connections, so that a busy pool does not look like a dead node.
+ */
+import type pg from 'pg';
+import type { ChangedTable } from '../../collections/changed-table.ts';
+import { sentTypes, typeSql, type SentType } from '../../collections/definition.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { toCommonMoment } from '../../platform/common-moment.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { connectionProblem, createPool, type Server } from '../../postgres/connect.pg.ts';
+import { ConnectionBudget, missUs } from '../../postgres/connection-budget.pg.ts';
+import { statusConnections } from '../../postgres/connection-shares.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { quoteName, quoteText } from '../../postgres/identifier.ts';
+import { withSession, type SessionOptions } from '../../postgres/session.pg.ts';
+import { isConnectionError, isStalePlan, sqlStateOf } from '../../postgres/sqlstate.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { Breaker, type BreakerState } from './breaker.ts';
+import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { probe, type ProbeAnswer } from './probe.pg.ts';
+import { StalledCommits } from './stalled-commits.pg.ts';
+import { answerTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import { TableLocks, type TableUse } from './table-locks.pg.ts';
+import { isDiskFull, isReadOnly, type Unwritable } from '../../postgres/unwritable.pg.ts';
+
+const probeUpMs = 1000;
+const probeDownMs = 200;
+const probeTimeoutMs = 2000;
+/**
+ * How long a request waits for a probe if the node counts as down. A server that was restarted answers or refuses
+ * within this time.
+ */
+const trialMs = 25;
+/** A node counts as silent if requests wait for a connection and a probe has waited this long for its answer. */
+const silentMsMin = 800;
+/** For so long, it is in doubt whether a node is down. A probe on a silent connection takes most of it. */
+const momentMs = 3000;
+/** How long a node counts as late after another node had to answer a read for it. */
+const lateMs = 1000;
+const tooManyConnections = '53300';
+/** How long a disk counts as full after a statement has failed because of it. Smaller writes may still succeed. */
+const diskFullForMs = 30_000;
+/** SQLSTATE: the node leaves the cluster, or was declared lost. */
+const removedNode = 'PQ013';
+
+/** The server refuses the login, or the database does not exist. */
+const isRefused = (sqlstate: string | null): boolean =>
+  sqlstate !== null && (sqlstate.startsWith('28') || sqlstate === '3D000');
+
+/** Returns true if the next node should be asked after this error, because the problem may affect only this node. */
+export function isNodeFailure(error: unknown): boolean {
+  if (error instanceof PgquorumError) return error.code === 'node_unreachable';
+  const sqlstate = sqlStateOf(error);
+  return (
+    isConnectionError(error) ||
+    isRefused(sqlstate) ||
+    isReadOnly(error) ||
+    sqlstate === removedNode ||
+    (sqlstate !== null && sqlstate.startsWith('53'))
+  );
+}
+
+/** The node is up, but no connection became free in time. */
+export const isOverloaded = (error: unknown): boolean =>
+  error instanceof PgquorumError && error.code === 'overloaded';
+
+/** `joining` is null while it is unknown. The node may still be empty, or it may hold data that others rely on. */
+export type KnownNode = Omit<ClusterNode, 'joining'> & { readonly joining: boolean | null };
+
+export interface TimedSample extends ClockSample {
+  readonly atMs: number;
+}
+
+interface NodeOptions {
+  /** Connections to the node, without those for probes and status. */
+  readonly poolMax: number;
+  /**
+   * How many of them may be used at once for work other than requests (connection-budget.pg.ts). 0 = that work is not
+   * counted.
+   */
+  readonly othersMax?: number;
+  /** The name of the application that the servers see. */
+  readonly application: string;
+  readonly probeEveryMs?: number | undefined;
+  /** `wasAway`: before this, the node did not answer or could not write. */
+  readonly onAnswer: (
+    node: Node,
+    answer: ProbeAnswer,
+    probe: { wasAway: boolean; askedAtMs: number },
+  ) => void;
+}
+
+interface RunOptions extends Pick<SessionOptions, 'bytesMax'> {
+  /** Gets a function that cuts off the work. */
+  readonly onStart?: (cut: () => void) => void;
+}
+
+export class Node {
+  readonly name: string;
+  readonly number: NodeNumber;
+  readonly spare: NodeNumber | null;
+  /** Connections that are opened with this address count towards the limit of the pool. */
+  readonly address: NodeAddress & Server;
+  readonly pool: pg.Pool;
+  readonly connections: ConnectionBudget;
+  /** A few connections for probes and status only, so that these never wait for other work. */
+  readonly statusPool: pg.Pool;
+  readonly commits: StalledCommits;
+  readonly locks: TableLocks;
+  readonly #inflight = new Set<() => void>();
+  readonly #breaker = new Breaker();
+  #asking: Promise<void> | null = null;
+  #askedAtMs = 0;
+  /** Null until the node has answered. */
+  #joining: boolean | null;
+  #leaving = false;
+  #unwritable: Unwritable | null = null;
+  #changed: readonly ChangedTable[] = [];
+  #parked: readonly string[] = [];
+  #closed = false;
+  #lateUntilMs = 0;
+  /** When the node was last found to be down, or unable to write. */
+  #lostAtMs = -Infinity;
+  #diskFull = { sinceMs: 0, untilMs: 0 };
+  #timer: NodeJS.Timeout | undefined;
+  #clock: TimedSample | null = null;
+  #problem: string | null = null;
+  #typeOids: Promise<Readonly<Record<SentType, number>>> | undefined;
+
+  readonly #onAnswer: NodeOptions['onAnswer'];
+  readonly #probeEveryMs: number;
+
+  constructor(node: KnownNode, options: NodeOptions) {
+    const { poolMax, othersMax = 0, application } = options;
+    this.#onAnswer = options.onAnswer;
+    this.#probeEveryMs = options.probeEveryMs ?? probeUpMs;
+    this.name = node.name;
+    this.number = node.number;
+    this.spare = node.spare;
+    this.#joining = node.joining;
+    this.pool = createPool(node.address, {
+      application,
+      max: poolMax,
+      pipeline: true,
+      byKey: true,
+      patience: 'brief',
+    });
+    this.connections = new ConnectionBudget({ pool: this.pool, othersMax });
+    this.address = othersMax === 0 ? node.address : { ...node.address, places: this.connections };
+    this.statusPool = createPool(node.address, {
+      application: `${application} status`,
+      max: statusConnections,
+      patience: 'brief',
+      answerWithinMs: probeTimeoutMs,
+    });
+    this.commits = new StalledCommits(this.address);
+    this.pool.on('connect', missUs);
+    this.locks = new TableLocks(node.address, this.statusPool);
+    this.#schedule();
+  }
+
+  get zone(): string {
+    return this.address.zone;
+  }
+
+  /** The clock of the node, from the last successful probe. */
+  get clock(): TimedSample | null {
+    return this.#clock;
+  }
+
+  /** Collections whose table was dropped, renamed or replaced on this node, from the last successful probe. */
+  get changedTables(): readonly ChangedTable[] {
+    return this.#changed;
+  }
+
+  /** Whether writes of other nodes may be waiting for this node's table, or were a moment ago. */
+  holdsBack(collection: string): boolean {
+    return this.#parked.includes(collection) || this.locks.stoppedWrites(collection);
+  }
+
+  /** The error of the last probe. Null if it succeeded. */
+  get problem(): string | null {
+    return this.#problem;
+  }
+
+  /** When this process lost the node, in ms since 1970. Undefined while the node is up. */
+  get lostAtMs(): number | undefined {
+    return this.isUp || this.#lostAtMs < 0 ? undefined : performance.timeOrigin + this.#lostAtMs;
+  }
+
+  /** Since when statements fail because the disk is full, in ms since 1970. Undefined if none has failed lately. */
+  get diskFullSinceMs(): number | undefined {
+    return performance.now() < this.#diskFull.untilMs ? this.#diskFull.sinceMs : undefined;
+  }
+
+  get isUp(): boolean {
+    return this.#breaker.state === 'closed';
+  }
+
+  /** Why the node cannot write although it is up, from the last probe. */
+  get unwritable(): Unwritable | null {
+    return this.isUp ? this.#unwritable : null;
+  }
+
+  get takesWrites(): boolean {
+    return this.isUp && this.#unwritable === null;
+  }
+
+  /**
+   * True while the node counts as down only since a moment ago, or may be up again. A connection that was lost or fell
+   * silent, also that of a probe, says little about the node.
+   */
+  get isInDoubt(): boolean {
+    const { state } = this.#breaker;
+    if (state === 'open' || this.unwritable === 'commits_hang')
+      return performance.now() - this.#lostAtMs < sessionTimeoutMs(this.address, momentMs);
+    return state !== 'closed';
+  }
+
+  get breaker(): BreakerState {
+    return this.isUp && (this.commits.isStalled || this.#unwritable === 'commits_hang')
+      ? 'stalled'
+      : this.#breaker.state;
+  }
+
+  /** True for a moment after another node had to answer a read because this node was late. */
+  get isLate(): boolean {
+    return performance.now() < this.#lateUntilMs;
+  }
+
+  /** For a moment, reads that any node can answer go to other nodes first. */
+  noticeLate(): void {
+    this.#lateUntilMs = performance.now() + lateMs;
+  }
+
+  /** How long the current probe has been waiting for its answer. */
+  get silentMs(): number {
+    return this.#asking === null ? 0 : performance.now() - this.#askedAtMs;
+  }
+
+  get #isSilent(): boolean {
+    return this.silentMs > answerTimeoutMs(this.address, silentMsMin);
+  }
+
+  /**
+   * True while the node joins or leaves. A joining node would answer without an error, but its data is incomplete. A
+   * leaving node must hand over its data, and writes that go to other nodes need no handover.
+   */
+  get isAside(): boolean {
+    return this.#joining !== false || this.#leaving;
+  }
+
+  /**
+   * True if the node is still copying its data and is not a replica yet. False if the node cannot be asked, because it
+   * may have finished joining.
+   */
+  get isJoining(): boolean {
+    return this.isUp && this.#joining === true;
+  }
+
+  /**
+   * Runs `work` on a connection to this node. If it throws an error for which isNodeFailure is true, ask another node.
+   */
+  async run<T>(
+    deadline: Deadline,
+    work: (client: pg.PoolClient) => Promise<T>,
+    { bytesMax, onStart }: RunOptions = {},
+  ): Promise<T> {
+    if (this.#closed) throw new PgquorumError('node_unreachable', `node ${this.name} was removed`);
+    if (this.#breaker.keepsOut) await this.#tryOut();
+    const options = {
+      pool: this.pool,
+      deadline,
+      onLost: (cut: () => void) => {
+        onStart?.(cut);
+        return this.whenLost(cut);
+      },
+      isSilent: () => this.#isSilent,
+      onCut: () => this.connections.cutOff(),
+      bytesMax,
+    };
+    try {
+      return await withSession(options, work).catch((cause: unknown) => {
+        // A table was altered. The server refused the statement before it did anything, so run it again on another
+        // connection.
+        if (!isStalePlan(cause)) throw cause;
+        return withSession(options, work);
+      });
+    } catch (cause) {
+      if (isConnectionError(cause) && sqlStateOf(cause) !== tooManyConnections) this.noticeLoss();
+      if (isDiskFull(cause))
+        this.#diskFull = {
+          sinceMs: this.diskFullSinceMs ?? Date.now(),
+          untilMs: performance.now() + diskFullForMs,
+        };
+      throw cause;
+    }
+  }
+
+  /** Like `run`, for work that only reads a collection. If its table is locked, this gives up with `table_busy`. */
+  async read<T>(
+    use: TableUse,
+    deadline: Deadline,
+    work: (client: pg.PoolClient) => Promise<T>,
+    limits?: Pick<SessionOptions, 'bytesMax'>,
+  ): Promise<T> {
+    await this.locks.checkKnown(use, deadline);
+    let busy: PgquorumError | undefined;
+    let leave: (() => void) | undefined;
+    const stop = this.locks.watch(use, (error) => {
+      busy = error;
+      leave?.();
+    });
+    try {
+      return await this.run(deadline, work, { ...limits, onStart: (cut) => (leave = cut) });
+    } catch (cause) {
+      throw busy ?? cause;
+    } finally {
+      stop();
+    }
+  }
+
+  /**
+   * The error for a request that waits in vain for a connection. If the node is silent, there is not too much work:
+   * then another node can do it.
+   */
+  allBusy(): PgquorumError {
+    return this.#isSilent
+      ? new PgquorumError('node_unreachable', `node ${this.name} no longer answers`)
+      : new PgquorumError('overloaded', `all connections to node ${this.name} are busy`);
+  }
+
+  /** Returns the OID of a vector type on this node. Binary arrays contain the type of their elements. */
+  async vectorOid(type: SentType): Promise<number> {
+    const oids = sentTypes.map(
+      (name) => `${quoteText(typeSql[name])}::regtype::oid::int as ${quoteName(name)}`,
+    );
+    this.#typeOids ??= this.statusPool.query<Record<SentType, number>>(`select ${oids.join(', ')}`).then(
+      (result) => result.rows[0]!,
+      (cause: unknown) => {
+        this.#typeOids = undefined;
+        if (isConnectionError(cause)) this.noticeLoss();
+        throw cause;
+      },
+    );
+    return (await this.#typeOids)[type];
+  }
+
+  /** After a lost connection, a probe decides at once whether the node or only the connection failed. */
+  noticeLoss(): void {
+    if (this.isUp) this.#lostAtMs = performance.now();
+    this.#breaker.lost();
+    this.#schedule(0);
+  }
+
+  /** Calls `cut` when the node is found to be down. Returns a function that unregisters `cut`. */
+  whenLost(cut: () => void): () => void {
+    this.#inflight.add(cut);
+    return () => this.#inflight.delete(cut);
+  }
+
+  /** Probes the node now, to read its list of members. */
+  async lookAgain(): Promise<void> {
+    if (!this.#closed) await this.#probe();
+  }
+
+  /**
+   * The known state may be out of date, so this waits briefly for a probe. The first request after a restart finds the
+   * node at once. Throws if the node is still down.
+   */
+  async #tryOut(): Promise<void> {
+    if (this.#breaker.state === 'open') await this.isProbed(trialMs);
+    if (this.#breaker.keepsOut)
+      throw new PgquorumError('node_unreachable', `node ${this.name} does not answer`);
+  }
+
+  /**
+   * Returns whether a probe ends within this time, with any result. If not, the node seems to hang, because a running
+   * server answers and a stopped one refuses.
+   */
+  async isProbed(withinMs: number): Promise<boolean> {
+    let timer: NodeJS.Timeout | undefined;
+    const over = new Promise<boolean>((resolve) => {
+      timer = setTimeout(() => resolve(false), withinMs);
+    });
+    const isProbed = await Promise.race([this.#ask().then(() => true), over]);
+    clearTimeout(timer);
+    return isProbed;
+  }
+
+  #schedule(afterMs = this.isUp ? this.#probeEveryMs : probeDownMs): void {
+    if (this.#closed) return;
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => void this.#ask(), toCommonMoment(afterMs, Date.now()));
+    this.#timer.unref();
+  }
+
+  /** Starts a probe, or returns the one that is running. */
+  #ask(): Promise<void> {
+    if (this.#asking !== null) return this.#asking;
+    this.#askedAtMs = performance.now();
+    this.#asking = this.#probe().finally(() => {
+      this.#asking = null;
+    });
+    return this.#asking;
+  }
+
+  async #probe(): Promise<void> {
+    try {
+      const { answer, askedAtMs: beganMs } = await probe(this.statusPool);
+      this.#joining = answer.joining;
+      this.#leaving = answer.leaving;
+      this.#changed = answer.changed;
+      this.#parked = answer.parked;
+      const was = this.#unwritable;
+      this.#unwritable = answer.unwritable;
+      if (was === null && this.unwritable !== null) this.#lostAtMs = performance.now();
+      if (was === 'disk_full' && answer.unwritable === null) this.#diskFull.untilMs = 0;
+      // Report the answer before the node counts as up. By then it must be known what the node has missed.
+      if (!this.#closed)
+        this.#onAnswer(this, answer, { wasAway: this.#breaker.keepsOut || was !== null, askedAtMs: beganMs });
+      const atMs = performance.now();
+      this.#clock = { ...takeSample(answer.followed.nowMs, beganMs, atMs), atMs };
+      this.#problem = null;
+      this.#breaker.answered({ atMs, tookMs: atMs - beganMs });
+      if (this.#breaker.keepsOut) this.#letGo();
+    } catch (cause) {
+      this.#problem = connectionProblem(cause);
+      // The error "too many connections" shows that the server is running.
+      if (sqlStateOf(cause) !== tooManyConnections) {
+        if (this.isUp) this.#lostAtMs = performance.now();
+        this.#breaker.failed(performance.now());
+        this.#letGo();
+      }
+    }
+    this.#schedule();
+  }
+
+  /**
+   * Cuts off everything that still waits for this node, because no answer will come. The work continues on other nodes.
+   */
+  #letGo(): void {
+    for (const cut of this.#inflight) cut();
+  }
+
+  /** Waits for work that is still running. */
+  async close(): Promise<void> {
+    if (this.#closed) return;
+    this.#closed = true;
+    clearTimeout(this.#timer);
+    this.commits.close();
+    await Promise.all([this.pool.end(), this.statusPool.end()]);
+  }
+}
+
+/**
+ * Runs `work` on the first of these nodes that can do it. Callers put nodes that count as down last. These are tried
+ * too, because their known state may be out of date.
+ */
+export async function onFirst<T>(
+  nodes: readonly Node[],
+  deadline: Deadline,
+  work: (client: pg.PoolClient, node: Node) => Promise<T>,
+  isForOthers = isNodeFailure,
+): Promise<T> {
+  let last: unknown;
+  for (const node of nodes) {
+    try {
+      return await node.run(deadline, (client) => work(client, node));
+    } catch (cause) {
+      if (!isForOthers(cause)) throw cause;
+      last = cause;
+    }
+  }
+  throw new PgquorumError('replicas_unavailable', 'no node could serve the request', { cause: last });
+}

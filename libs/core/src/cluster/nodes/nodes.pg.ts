@@ -1,0 +1,302 @@
+/**
+ * The nodes as a gateway uses them. Each probe also reads which members the node knows. So new nodes are used and
+ * removed nodes are closed without a restart. Work that a removed node had begun continues on another node.
+ */
+import { isDeepStrictEqual } from 'node:util';
+import { tableChanged } from '../../collections/changed-table.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { within } from '../../postgres/session.pg.ts';
+import {
+  isRemoved,
+  isRemovedNumber,
+  joinMembers,
+  numberOf,
+  resolveNodes,
+  type MemberRow,
+} from '../topology/members.ts';
+import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
+import { CatchingUp } from './catching-up.ts';
+import { Node, type KnownNode } from './node.pg.ts';
+import type { WitnessName } from './probe.pg.ts';
+import { Revisions } from './revisions.ts';
+
+export interface NodesOptions {
+  /** Connections to each node, without those for probes and status. */
+  readonly poolMax: number;
+  /**
+   * How many of them may be used at once for work other than requests (connection-budget.pg.ts). 0 = that work is not
+   * counted.
+   */
+  readonly othersMax?: number;
+  readonly zone?: string | undefined;
+  /** The name of the application that the servers see. */
+  readonly application?: string;
+  /** How often a node that is up is probed. The default finds a dead node within a second. */
+  readonly probeEveryMs?: number;
+  /** Listed nodes that could not join yet. */
+  readonly waiting?: readonly WaitingNode[];
+  /** The witnesses that the caller knows of. */
+  readonly witnesses?: readonly WitnessName[];
+}
+
+const firstLookMs = 500;
+
+export class Nodes {
+  #all: readonly Node[];
+  #byName: ReadonlyMap<string, Node>;
+  readonly #nameByNumber: Map<number, string>;
+  readonly #options: NodesOptions;
+  /** What each node knows about the members, and what all know together. Null when it must be computed again. */
+  readonly #views = new Map<string, readonly MemberRow[]>();
+  #joined: readonly MemberRow[] | null = null;
+  readonly #catchingUp = new CatchingUp();
+  readonly #revisions = new Revisions();
+  /** Node -> the index of its topology. */
+  readonly #decided = new Map<string, number>();
+  readonly #carriedOut = new Map<string, number>();
+  /** Node -> its last return, and how far the nodes had carried out the topology then. */
+  readonly #returns = new Map<string, { readonly since: string; readonly carriedOut: number }>();
+  readonly #listeners = new Set<() => void>();
+  readonly #closing = new Set<Promise<void>>();
+  /** Listed nodes that could not join yet, and why. They are used as soon as the other nodes know them as members. */
+  waiting: readonly WaitingNode[];
+  #witnesses: { readonly all: readonly WitnessName[]; readonly index: number };
+  #turn = 0;
+
+  constructor(nodes: readonly ClusterNode[], options: NodesOptions) {
+    this.#options = options;
+    this.waiting = options.waiting ?? [];
+    this.#witnesses = { all: options.witnesses ?? [], index: 0 };
+    this.#all = nodes.map((node) => this.#open({ joining: false, ...node }));
+    this.#byName = new Map(this.#all.map((node) => [node.name, node]));
+    this.#nameByNumber = new Map(
+      this.#all.flatMap((node) => [
+        [node.number as number, node.name] as const,
+        [(node.spare ?? node.number) as number, node.name] as const,
+      ]),
+    );
+  }
+
+  #open(node: KnownNode): Node {
+    const { poolMax, othersMax = 0, application = 'pgquorum gateway', probeEveryMs } = this.#options;
+    return new Node(node, {
+      poolMax,
+      othersMax,
+      application,
+      probeEveryMs,
+      onAnswer: (
+        from,
+        { members, followed, decided, carriedOut, revisions, witnesses },
+        { wasAway, askedAtMs },
+      ) => {
+        if (!this.#all.includes(from)) return;
+        if (isRemovedNumber(followed.number, this.members))
+          throw new PgquorumError(
+            'node_unreachable',
+            'the database at its address belongs to a removed node',
+          );
+        this.#catchingUp.answered(from.name, followed, wasAway);
+        this.#revisions.answered(from.name, revisions, { askedAtMs, atMs: performance.now(), wasAway });
+        this.#decided.set(from.name, decided);
+        this.#carriedOut.set(from.name, carriedOut);
+        this.#learnMembers(from, members);
+        this.#learnWitnesses(witnesses, decided);
+      },
+    });
+  }
+
+  /** The current nodes. The array is replaced when nodes are added or removed. */
+  get all(): readonly Node[] {
+    return this.#all;
+  }
+
+  get live(): readonly Node[] {
+    return this.#all.filter((node) => node.isUp && !node.isAside);
+  }
+
+  /** The nodes that are neither joining nor leaving. */
+  get settled(): readonly Node[] {
+    return this.all.filter((node) => !node.isAside);
+  }
+
+  /**
+   * Throws `table_changed` if the table of the collection was replaced or dropped on a live node. Then writes are
+   * refused for all keys, on whichever node they would begin, because it is not decided yet whose rows count.
+   */
+  checkTables(collection: string): void {
+    for (const node of this.live) {
+      const changed = node.changedTables.find((one) => one.collection === collection);
+      if (changed !== undefined) throw tableChanged(node.name, changed);
+    }
+  }
+
+  byName(name: string): Node | undefined {
+    return this.#byName.get(name);
+  }
+
+  /** They hold no data, so they are not among the nodes. */
+  get witnesses(): readonly WitnessName[] {
+    return this.#witnesses.all;
+  }
+
+  #learnWitnesses(all: readonly WitnessName[], index: number): void {
+    if (index <= this.#witnesses.index) return;
+    const [before, now] = [this.witnesses, all].map((some) => some.map(({ member }) => member).join());
+    this.#witnesses = { all, index };
+    if (now !== before) for (const listener of this.#listeners) listener();
+  }
+
+  /** Calls the listener whenever nodes or witnesses are added or removed. */
+  onChange(listener: () => void): void {
+    this.#listeners.add(listener);
+  }
+
+  /** The members, as known by all nodes together. */
+  get members(): readonly MemberRow[] {
+    this.#joined ??= joinMembers([...this.#views.values()]);
+    return this.#joined;
+  }
+
+  #learnMembers(from: Node, members: readonly MemberRow[]): void {
+    if (!isDeepStrictEqual(this.#views.get(from.name), members)) {
+      this.#views.set(from.name, members);
+      this.#joined = null;
+    }
+    const known = this.members;
+    const listed = [...this.#all, ...this.waiting.filter(({ name }) => !this.#byName.has(name))];
+    const addresses = resolveNodes(
+      listed.map(({ address }) => address),
+      known,
+    ).nodes;
+    const gone = this.#all.filter(({ name }) => isRemoved(name, known));
+    const fresh = addresses.flatMap((address) => {
+      const numbers = this.#byName.has(address.name) ? null : numberOf(address.name, known);
+      return numbers === null ? [] : [this.#open({ name: address.name, ...numbers, address, joining: null })];
+    });
+    if (gone.length === 0 && fresh.length === 0) return;
+    this.#all = [...this.#all.filter((node) => !gone.includes(node)), ...fresh];
+    this.#byName = new Map(this.#all.map((node) => [node.name, node]));
+    this.learnNames(known);
+    for (const node of gone) {
+      this.#views.delete(node.name);
+      this.#joined = null;
+      this.#catchingUp.forget(node.name);
+      this.#revisions.forget(node.name);
+      for (const known of [this.#decided, this.#carriedOut, this.#returns]) known.delete(node.name);
+      const closing = node.close().finally(() => this.#closing.delete(closing));
+      this.#closing.add(closing);
+    }
+    for (const listener of this.#listeners) listener();
+  }
+
+  learnNames(members: readonly { readonly number: number; readonly name: string }[]): void {
+    for (const { number, name } of members) this.#nameByNumber.set(number, name);
+  }
+
+  /**
+   * Asks all nodes now who the members are. Used if another process has learned of a change earlier than this one. Does
+   * not wait for nodes that count as down.
+   */
+  async lookAgain(deadline: Deadline): Promise<void> {
+    const asked = this.#all.map((node) => ({ waited: node.isUp, answer: node.lookAgain() }));
+    await within(deadline, Promise.all(asked.flatMap(({ waited, answer }) => (waited ? [answer] : []))));
+  }
+
+  /** Probes all nodes, and waits briefly for those that answer. */
+  async lookSoon(): Promise<void> {
+    await Promise.all(this.#all.map((node) => node.isProbed(firstLookMs)));
+  }
+
+  /** For a caller that has just changed a collection. A node that lacks the change now was left out of it. */
+  async learnChange(collection: string, deadline: Deadline): Promise<void> {
+    await this.lookAgain(deadline);
+    this.#revisions.settle(collection);
+  }
+
+  /** Returns the name for a number. A node keeps its name when it changes its number. */
+  nameOf(number: number): string {
+    return this.#nameByNumber.get(number) ?? String(number);
+  }
+
+  /** The node has not carried out the last change of the collection, so it must get no requests for it. */
+  lacks(node: Node, collection: string): boolean {
+    return this.#revisions.lacks(node.name, collection);
+  }
+
+  /** Whether another node had a newer topology when they were last asked. */
+  missesDecisions(name: string): boolean {
+    return (this.#decided.get(name) ?? Infinity) < Math.max(...this.#decided.values());
+  }
+
+  /** The node was away, and still lacks writes that the others accepted in the meantime. */
+  isBehind(node: Node): boolean {
+    return this.#catchingUp.isBehind(node.name, this.#isUp);
+  }
+
+  /**
+   * Whether a node that has returned has the changes and the topology that the others had at the first of these calls.
+   * `since` tells its returns apart.
+   */
+  hasCaughtUp(name: string, since: string): boolean {
+    const own = this.#carriedOut.get(name);
+    if (own === undefined || !this.#isUp(name)) return false;
+    const back = this.#returns.get(name);
+    if (back?.since === since) return own >= back.carriedOut && !this.#catchingUp.isBehind(name, this.#isUp);
+    this.#returns.set(name, { since, carriedOut: Math.max(...this.#carriedOut.values()) });
+    this.#catchingUp.cameBack(name);
+    return false;
+  }
+
+  /** The node is not behind, and did not catch up only a moment ago. */
+  isSteady(node: Node): boolean {
+    return this.#catchingUp.isSteady(node.name, this.#isUp);
+  }
+
+  readonly #isUp = (name: string): boolean => this.byName(name)?.isUp === true;
+
+  /**
+   * Returns the nodes in the order in which to ask them, without joining and leaving nodes. Nodes that are up come
+   * first, among them those that can write, and then those that have caught up. With `nearest`, nodes in the zone of
+   * this process come before equally good ones.
+   */
+  inOrder(names: readonly string[], choice: 'primary' | 'nearest' = 'primary'): Node[] {
+    const nodes = names.flatMap((name) => this.byName(name) ?? []).filter((node) => !node.isAside);
+    const ranks = new Map(
+      nodes.map((node) => [
+        node,
+        (node.takesWrites ? 0 : node.isUp ? 4 : 8) +
+          (this.isBehind(node) ? 2 : 0) +
+          (choice === 'nearest' && node.zone !== this.#options.zone ? 1 : 0),
+      ]),
+    );
+    return nodes.toSorted((a, b) => ranks.get(a)! - ranks.get(b)!);
+  }
+
+  /** Returns the first of these nodes that can write, even if it is behind. So all processes choose the same node. */
+  firstUp(names: readonly string[]): Node | undefined {
+    const up = names.flatMap((name) => this.byName(name) ?? []).filter((node) => node.isUp && !node.isAside);
+    return up.find((node) => node.takesWrites) ?? up[0];
+  }
+
+  /**
+   * Returns all nodes, nearest first. Equally near nodes take turns. Late nodes come after the other nodes that are up.
+   * With a collection, nodes that lack its last change are left out, and one whose table is locked counts as late.
+   */
+  anyOrder(collection?: string): Node[] {
+    this.#turn = (this.#turn + 1) % Math.max(1, this.all.length);
+    const turned = [...this.all.slice(this.#turn), ...this.all.slice(0, this.#turn)];
+    const ordered = this.inOrder(
+      turned.flatMap((node) => (collection !== undefined && this.lacks(node, collection) ? [] : node.name)),
+      'nearest',
+    );
+    const isLate = (node: Node) =>
+      node.isLate || (collection !== undefined && node.locks.stopsWrites(collection));
+    const rank = (node: Node) => (node.isUp ? Number(isLate(node)) + Number(this.isBehind(node)) : 3);
+    return ordered.some(isLate) ? ordered.toSorted((a, b) => rank(a) - rank(b)) : ordered;
+  }
+
+  async close(): Promise<void> {
+    await Promise.all([...this.#all.map((node) => node.close()), ...this.#closing]);
+  }
+}

@@ -1,0 +1,78 @@
+/**
+ * Detects a node that answers while its commits hang, because its disk is stuck or a synchronous standby is gone.
+ * Probes only read, so the node would count as up, and each write to its shards would wait there until its time is
+ * over. After one commit has taken long, this class sends a test commit. If that takes long too, it is repeated until
+ * it is fast again. The first commit alone proves nothing: it may have been sent together with slow statements.
+ */
+import type pg from 'pg';
+import { pause } from '../../platform/turns.ts';
+import { withConnection, type Server } from '../../postgres/connect.pg.ts';
+import { flushSql } from '../../postgres/flush.pg.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
+
+/** A commit is slow if the server takes longer than this. */
+const quickMs = 750;
+const tryEveryMs = 500;
+
+export class StalledCommits {
+  readonly #server: Server;
+  readonly #end = new AbortController();
+  #isStalled = false;
+  #isTesting = false;
+
+  constructor(server: Server) {
+    this.#server = server;
+  }
+
+  get isStalled(): boolean {
+    return this.#isStalled;
+  }
+
+  /** Call this when a commit is sent. Call the returned function when the commit is answered. */
+  sent(): () => void {
+    return this.#whenSlow(() => void this.#test());
+  }
+
+  #whenSlow(notice: () => void): () => void {
+    const timer = setTimeout(notice, answerTimeoutMs(this.#server, quickMs)).unref();
+    return () => clearTimeout(timer);
+  }
+
+  /**
+   * The connection has no limit for answers. If it gave up, the commit would still hang on the server and keep its
+   * session.
+   */
+  async #test(): Promise<void> {
+    if (this.#isTesting) return;
+    this.#isTesting = true;
+    const { signal } = this.#end;
+    const connection = { application: 'pgquorum gateway commits', signal };
+    do {
+      try {
+        await withConnection(this.#server, connection, (client) => this.#untilQuick(client));
+        this.#isStalled = false;
+      } catch {
+        await pause(tryEveryMs, signal); // the breaker handles nodes that cannot be reached
+      }
+    } while (this.#isStalled && !signal.aborted);
+    this.#isTesting = false;
+  }
+
+  /** Times only the commits. The one that waited until the problem was over proves nothing; the next one does. */
+  async #untilQuick(client: pg.Client): Promise<void> {
+    for (;;) {
+      let isQuick = true;
+      const answered = this.#whenSlow(() => {
+        isQuick = false;
+        this.#isStalled = true;
+      });
+      await client.query(flushSql).finally(answered);
+      if (isQuick) return;
+      await pause(tryEveryMs, this.#end.signal);
+    }
+  }
+
+  close(): void {
+    this.#end.abort();
+  }
+}

@@ -1,0 +1,174 @@
+/**
+ * Applies one proposal to the topology. Every node does this for every entry of the log, and must get the same result.
+ * Pure.
+ *
+ * A proposal may be in the log several times, because its proposer asks another node when one is slow. Only the first
+ * one counts. A command that is not allowed changes nothing but the history, where its proposer finds the reason.
+ */
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { join } from '../../model/clocks/clock.ts';
+import { type NodeCommand, changedNodes, describeNodeCommand } from './node-commands.ts';
+import { changedLiveness } from './liveness.ts';
+import {
+  type CollectionCommand,
+  type ShardCommand,
+  changedCollection,
+  changedShard,
+  describeCollectionCommand,
+} from './collection-commands.ts';
+import {
+  type DecidedHorizons,
+  type Topology,
+  type Decision,
+  withEntry,
+  collectionNamed,
+  type DecidedCollection,
+  type Liveness,
+  nodeNamed,
+} from './topology.ts';
+
+export type Command =
+  | NodeCommand
+  | CollectionCommand
+  | ShardCommand
+  /** The purge horizons that every holder has stored. Nodes that join later take them from here. */
+  | {
+      readonly kind: 'raise-horizons';
+      readonly name: string;
+      readonly epoch: number;
+      readonly horizons: DecidedHorizons;
+    }
+  /** With `was`, it is refused if the node has another state by now. */
+  | {
+      readonly kind: 'note-liveness';
+      readonly name: string;
+      readonly state: Liveness['state'];
+      readonly was?: Liveness['state'];
+    }
+  /** Changes only the history. The member that takes the proposal then asks the leader to hand over. */
+  | { readonly kind: 'transfer-leadership'; readonly name: string }
+  /** Changes only the history. Waiting members were told in their own tables (TopologyStore.resume). */
+  | { readonly kind: 'resume'; readonly names: readonly string[] }
+  | { readonly kind: 'set'; readonly name: string; readonly revision: number; readonly value: unknown };
+
+export interface TopologyProposal {
+  readonly id: string;
+  readonly by: string;
+  readonly at: string;
+  readonly command: Command;
+}
+
+/** Proposals are repeated for seconds, and far fewer than these are decided in that time. */
+export const historyMax = 1000;
+
+export function decide(topology: Topology, proposal: TopologyProposal, index: number): Topology {
+  const { id, by, at, command } = proposal;
+  if (topology.history.has(id)) return topology;
+  let next = topology;
+  let refusal: Decision['refusal'] = null;
+  try {
+    next = applied(topology, proposal, index);
+  } catch (cause) {
+    if (!isPgquorumError(cause) || cause.code === 'invariant_broken') throw cause;
+    refusal = { code: cause.code, detail: cause.detail };
+  }
+  const history = withEntry(topology.history, id, { index, at, by, what: describe(command), refusal });
+  if (history.size > historyMax)
+    history.delete([...history].reduce((a, b) => (a[1].index < b[1].index ? a : b))[0]);
+  return { ...next, index, history };
+}
+
+function applied(topology: Topology, { command, by, at }: TopologyProposal, index: number): Topology {
+  switch (command.kind) {
+    case 'create-collection':
+    case 'change-collection':
+    case 'alter-table':
+    case 'drop-collection':
+      return withCollection(topology, changedCollection(topology, command));
+    case 'change-shard':
+      return withCollection(topology, changedShard(topology, command, index));
+    case 'raise-horizons': {
+      const { name, epoch } = command;
+      if (collectionNamed(topology, name).epoch !== epoch)
+        throw new PgquorumError('collection_not_found', `collection ${name} was dropped`);
+      const raised = higherHorizons(topology.horizons.get(name) ?? {}, command.horizons);
+      return { ...topology, horizons: withEntry(topology.horizons, name, raised) };
+    }
+    case 'note-liveness': {
+      const { name, state } = command;
+      const node = nodeNamed(topology, name);
+      if (node === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
+      const key = String(node.member);
+      const before = topology.liveness.get(key);
+      const was = before?.state ?? 'up';
+      if (was === state) return topology;
+      if (was !== (command.was ?? was)) throw new PgquorumError('version_mismatch', `node ${name} is ${was}`);
+      return { ...topology, liveness: withEntry(topology.liveness, key, changedLiveness(before, state, at)) };
+    }
+    case 'transfer-leadership': {
+      const node = nodeNamed(topology, command.name);
+      if (node === undefined) throw new PgquorumError('node_not_found', `node ${command.name}`);
+      if (node.role === 'learner')
+        throw new PgquorumError('invalid_request', `node ${node.name} is a learner, so it cannot lead`);
+      return topology;
+    }
+    case 'resume':
+      return topology;
+    case 'set': {
+      const { name, value } = command;
+      const revision = topology.settings.get(name)?.revision ?? 0;
+      if (revision !== command.revision)
+        throw new PgquorumError('version_mismatch', `the setting ${name} already has revision ${revision}`);
+      return {
+        ...topology,
+        settings: withEntry(topology.settings, name, { value, revision: revision + 1, by }),
+      };
+    }
+    default: {
+      const nodes = new Map(topology.nodes);
+      for (const node of changedNodes(topology, command)) nodes.set(String(node.member), { ...node, index });
+      return { ...topology, nodes };
+    }
+  }
+}
+
+function withCollection(topology: Topology, collection: DecidedCollection): Topology {
+  const { name, epoch } = collection;
+  const horizons = new Map(topology.horizons);
+  if (epoch !== collectionNamed(topology, name).epoch) horizons.delete(name);
+  return { ...topology, horizons, collections: withEntry(topology.collections, name, collection) };
+}
+
+function higherHorizons(before: DecidedHorizons, given: DecidedHorizons): DecidedHorizons {
+  const raised = Object.entries(given).map(([shard, { clock, hlc }]) => {
+    const old = before[shard] ?? { clock, hlc };
+    return [
+      shard,
+      { clock: join(old.clock, clock), hlc: BigInt(old.hlc) > BigInt(hlc) ? old.hlc : hlc },
+    ] as const;
+  });
+  return { ...before, ...Object.fromEntries(raised) };
+}
+
+function describe(command: Command): string {
+  switch (command.kind) {
+    case 'create-collection':
+    case 'change-collection':
+    case 'alter-table':
+    case 'drop-collection':
+    case 'change-shard':
+      return describeCollectionCommand(command);
+    case 'raise-horizons':
+      return `raise the purge horizons of ${Object.keys(command.horizons).length} shards of ${command.name}`;
+    case 'note-liveness':
+      return `node ${command.name} is ${command.state}`;
+    case 'transfer-leadership':
+      return `hand the leadership to node ${command.name}`;
+    case 'resume':
+      return `let ${command.names.join(', ')} resume without the missing voters`;
+    case 'set':
+      return `set ${command.name} to ${JSON.stringify(command.value)}`;
+    default:
+      return describeNodeCommand(command);
+  }
+}

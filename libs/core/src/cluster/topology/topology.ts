@@ -1,0 +1,260 @@
+/**
+ * The topology: everything that the cluster has decided. It is the state machine of the Raft log, and only commands
+ * change it (decide.ts). It says what should be. Each node then carries it out at its own pace (carry-out.pg.ts). Pure.
+ */
+import type { CollectionTable, CollectionDefinition } from '../../collections/definition.ts';
+import type { ShardMap } from '../../model/shards/entry.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import type { ErrorCode } from '../../platform/errors/codes.ts';
+import { noLeases, restoredLeases, storedLeases, type LeaseState, type StoredLeases } from './lease-state.ts';
+import type { MemberChange, MemberRow } from './members.ts';
+
+export interface TopologyNode {
+  /** Its number in the Raft group. This is the first number that the node got, and it never changes. */
+  readonly member: number;
+  readonly name: string;
+  readonly zone: string;
+  readonly weight: number;
+  /** The password is sealed (sealed-address.ts). Null when a removed node does not have to be reached any more. */
+  readonly url: string | null;
+  /** A `learner` holds data and never votes. A `witness` votes and holds no data. */
+  readonly role: 'voter' | 'learner' | 'witness';
+  /**
+   * Whether it counts for the majorities of leases. The leader makes this follow the voters of the Raft group, by one
+   * node at a time (voters.ts).
+   */
+  readonly votes: boolean;
+  /** The origin of its writes. */
+  readonly number: number;
+  readonly spare: number | null;
+  /** The numbers under which it has written before. */
+  readonly former: readonly number[];
+  /** The highest number that was ever given to it. */
+  readonly highest: number;
+  /** `preparing`: it has joined a cluster without collections, and its slots may not exist yet. */
+  readonly joining: 'preparing' | 'copying' | null;
+  /** How the node is being removed, or was removed. */
+  readonly change: MemberChange | null;
+  /** The last job that was to remove it. Earlier jobs neither continue nor undo anything. */
+  readonly job: string | null;
+  readonly removed: boolean;
+  /** The index of the last command that changed this node. */
+  readonly index: number;
+}
+
+/** What the leader has last decided about a node that was silent. A node without an entry is up. */
+export interface Liveness {
+  /** `returning`: it answers again, but has not caught up yet. */
+  readonly state: 'up' | 'suspect' | 'down' | 'returning';
+  /** By the clock of the leader that decided it. */
+  readonly since: string;
+  /** How often it has failed without a long time between. The more often, the later it may return (liveness.ts). */
+  readonly failures: number;
+}
+
+/** An `alter table` that every node runs once. */
+export interface DecidedStatement {
+  readonly job: string;
+  readonly sql: string;
+}
+
+export interface LiveCollection {
+  readonly table: CollectionTable;
+  readonly definition: CollectionDefinition;
+  readonly statements: readonly DecidedStatement[];
+  /** Empty if every node holds every shard. */
+  readonly map: ShardMap;
+}
+
+/** Stays after a drop, because changes of the dropped collection may arrive at any later time. */
+export interface DecidedCollection {
+  readonly name: string;
+  /**
+   * Tells collections of the same name apart. It is 0 for the first one, and each drop raises it above the index
+   * of the topology on which the drop was based. Every version of a row has it, so changes carry it.
+   */
+  readonly epoch: number;
+  /** Counts the commands for this name, except those that move shards. */
+  readonly revision: number;
+  /** Where each node keeps the losing rows of open conflicts when it detaches the last table of this name. */
+  readonly losers?: { readonly schema: string; readonly name: string } | null;
+  /** Null after a drop. */
+  readonly live: LiveCollection | null;
+}
+
+/** Shard -> its purge horizon. The hlc is a text, because it has 64 bits. */
+export type DecidedHorizons = Readonly<Record<string, { readonly clock: Clock; readonly hlc: string }>>;
+
+export interface DecidedSetting {
+  readonly value: unknown;
+  readonly revision: number;
+  readonly by: string;
+}
+
+/** The setting that tells of the last generation which began because a member resumed unconfirmed. */
+export const generationSetting = 'generation';
+
+export interface Generation {
+  /** The index with which it began. */
+  readonly index: number;
+  /** Whether all voters have taken it up. The leader decides this. */
+  readonly isEverywhere: boolean;
+}
+
+/** A line of the history. */
+export interface Decision {
+  readonly index: number;
+  /** By the clock of the process that proposed it. */
+  readonly at: string;
+  readonly by: string;
+  readonly what: string;
+  /** Why the command changed nothing. */
+  readonly refusal: { readonly code: ErrorCode; readonly detail: string } | null;
+}
+
+export interface Topology {
+  /** The place of the last command in the log. */
+  readonly index: number;
+  /** By member number. Removed nodes stay, because their numbers are never given out again. */
+  readonly nodes: ReadonlyMap<string, TopologyNode>;
+  /** By member number. */
+  readonly liveness: ReadonlyMap<string, Liveness>;
+  readonly collections: ReadonlyMap<string, DecidedCollection>;
+  /** By collection. */
+  readonly horizons: ReadonlyMap<string, DecidedHorizons>;
+  readonly settings: ReadonlyMap<string, DecidedSetting>;
+  /** The last decisions, by the id of their proposal. */
+  readonly history: ReadonlyMap<string, Decision>;
+}
+
+export const noTopology: Topology = {
+  index: 0,
+  nodes: new Map(),
+  liveness: new Map(),
+  collections: new Map(),
+  horizons: new Map(),
+  settings: new Map(),
+  history: new Map(),
+};
+
+/** The list must not be empty. */
+export const newestOf = (all: readonly Topology[]): Topology =>
+  all.reduce((a, b) => (b.index > a.index ? b : a));
+
+export const withEntry = <T>(map: ReadonlyMap<string, T>, name: string, value: T): Map<string, T> =>
+  new Map(map).set(name, value);
+
+/** The nodes and witnesses that were not removed, oldest first. */
+export const presentNodes = ({ nodes }: Topology): TopologyNode[] =>
+  [...nodes.values()].filter(({ removed }) => !removed).toSorted((a, b) => a.member - b.member);
+
+export const witnessesOf = (topology: Topology): TopologyNode[] =>
+  presentNodes(topology).filter(({ role }) => role === 'witness');
+
+export const nodeNamed = (topology: Topology, name: string): TopologyNode | undefined =>
+  presentNodes(topology).find((node) => node.name === name);
+
+export const livenessOf = ({ liveness }: Topology, { member }: TopologyNode): Liveness['state'] =>
+  liveness.get(String(member))?.state ?? 'up';
+
+/** The names of the nodes that the leader has declared down, at the latest at this time. */
+export const downNodes = (topology: Topology, sinceMs = Infinity): string[] =>
+  presentNodes(topology).flatMap(({ name, member }) => {
+    const liveness = topology.liveness.get(String(member));
+    return liveness?.state === 'down' && Date.parse(liveness.since) <= sinceMs ? [name] : [];
+  });
+
+/** The nodes and witnesses of which leases need a majority. */
+export const leaseVoters = (topology: Topology): TopologyNode[] =>
+  presentNodes(topology).filter(({ votes, change }) => votes && change !== 'lost');
+
+/**
+ * Whether the voters of leases may change again, if these members have stored the topology. A majority of the voters
+ * meets every majority from before their last change. Otherwise such an earlier majority could confirm a lease that the
+ * later voters have given to somebody else (leases/links.ts).
+ */
+export function isKnownWidely(topology: Topology, having: readonly number[]): boolean {
+  const voters = leaseVoters(topology);
+  return (
+    voters.length === 0 || voters.filter(({ member }) => having.includes(member)).length * 2 > voters.length
+  );
+}
+
+/** The index of the last command that has changed a node. */
+export const lastNodeChange = ({ nodes }: Topology): number =>
+  Math.max(0, ...[...nodes.values()].map(({ index }) => index));
+
+/** The lowest number that was never given out. */
+export const nextNumber = ({ nodes }: Topology): number =>
+  Math.max(0, ...[...nodes.values()].map(({ highest }) => highest)) + 1;
+
+/** Also for a name that was never used. */
+export const collectionNamed = ({ collections }: Topology, name: string): DecidedCollection =>
+  collections.get(name) ?? { name, epoch: 0, revision: 0, live: null };
+
+/** The shard maps by collection, for collections that have one. */
+export const shardMaps = ({ collections }: Topology): Map<string, ShardMap> =>
+  new Map(
+    [...collections.values()].flatMap(({ name, live }) =>
+      live === null || live.map.length === 0 ? [] : [[name, live.map] as const],
+    ),
+  );
+
+/** The nodes with data, in the form of pgquorum.member: one row for each number. */
+export function memberRows({ nodes }: Topology): MemberRow[] {
+  const rows = [...nodes.values()].flatMap((node): MemberRow[] => {
+    if (node.role === 'witness') return [];
+    const { name, zone, weight, url, change, removed } = node;
+    const unused = { name, zone, weight, url: null, change: removed ? change : null };
+    return [
+      { number: node.number, name, zone, weight, url, change, spare: false, retired: removed },
+      ...(node.spare === null ? [] : [{ ...unused, number: node.spare, spare: true, retired: removed }]),
+      ...node.former.map((number) => ({ ...unused, number, spare: false, retired: true })),
+    ];
+  });
+  return rows.toSorted((a, b) => a.number - b.number);
+}
+
+// The topology as rows of pgquorum.topology_part
+// -----------------------------------------------------------------------------
+
+const kinds = ['nodes', 'liveness', 'collections', 'horizons', 'settings', 'history'] as const;
+
+export interface TopologyPart {
+  readonly kind: (typeof kinds)[number];
+  readonly name: string;
+  /** Null if the part was deleted. */
+  readonly value: unknown;
+}
+
+/** What a command has changed. Commands replace what they change, so this compares objects by identity. */
+export const changedParts = (before: Topology, after: Topology): TopologyPart[] =>
+  kinds.flatMap((kind) =>
+    before[kind] === after[kind]
+      ? []
+      : [...new Set([...before[kind].keys(), ...after[kind].keys()])]
+          .filter((name) => before[kind].get(name) !== after[kind].get(name))
+          .map((name) => ({ kind, name, value: after[kind].get(name) ?? null })),
+  );
+
+export const allParts = (topology: Topology): TopologyPart[] => changedParts(noTopology, topology);
+
+export function topologyOf(index: number, parts: readonly TopologyPart[]): Topology {
+  const of = (kind: TopologyPart['kind']) =>
+    new Map(parts.filter((part) => part.kind === kind).map(({ name, value }) => [name, value]));
+  return { index, ...Object.fromEntries(kinds.map((kind) => [kind, of(kind)])) } as Topology;
+}
+
+export const snapshotOf = (
+  topology: Topology,
+  leases: LeaseState = { ...noLeases, index: topology.index },
+): Buffer => Buffer.from(JSON.stringify([topology.index, allParts(topology), storedLeases(leases)]));
+
+export function fromSnapshot(data: Uint8Array): { topology: Topology; leases: LeaseState } {
+  const [index, parts, leases] = JSON.parse(Buffer.from(data).toString()) as [
+    number,
+    TopologyPart[],
+    StoredLeases,
+  ];
+  return { topology: topologyOf(index, parts), leases: restoredLeases(leases) };
+}

@@ -1,0 +1,283 @@
+/**
+ * Parses the definition of a collection as users send it: fills in defaults, checks values, and clearly refuses what
+ * this version cannot do. Pure.
+ */
+import { z } from 'zod';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { choice, invalid, isObject, notSupported, parseWith } from '../../platform/requests/fields.ts';
+import { splitPointsProblem, type RangePartitioning } from '../../model/placement/partitioning.ts';
+import { checkAttachedRules } from '../../schema/attach/attach-request.ts';
+import {
+  changedRules,
+  conflictRules,
+  conflictRulesSchema,
+  type Strategy,
+} from '../../collections/conflict-rules.ts';
+import { consistencySchema } from '../../platform/config/levels.ts';
+import { listsMax, type IndexPart } from '../../collections/indexes.ts';
+import {
+  dimensionMax,
+  indexDimensionMax,
+  ivfflatMetrics,
+  metricSchema,
+  metricsOf,
+  vectorTypeSchema,
+  type CollectionDefinition,
+  type IndexDefinition,
+  type TextSearch,
+} from '../../collections/definition.ts';
+
+const shardsMax = 4096;
+/** Each shard has a lease. With more of them, a change of writers keeps the replicators busy for many seconds. */
+const leasedShardsMax = 1024;
+const integer = (min: number, max: number) => z.number().int().min(min).max(max);
+
+const indexRequest = z
+  .strictObject({
+    type: choice(['hnsw', 'ivfflat', 'none']).default('hnsw'),
+    m: integer(2, 100).optional(),
+    efConstruction: integer(4, 1000).optional(),
+    lists: integer(1, listsMax).optional(),
+  })
+  .meta({ id: 'IndexRequest' });
+
+/** The language must be a text search configuration that comes with Postgres. Others may be missing on some nodes. */
+const textSearchRequest = z
+  .strictObject({
+    field: z
+      .string()
+      .regex(/^[^.]+(\.[^.]+)*$/, 'must be a field of the metadata')
+      .max(200)
+      .optional(),
+    column: z.string().min(1).max(63).optional(),
+    language: z
+      .string()
+      .regex(/^[a-z]{1,32}$/, 'must be a language that Postgres knows, such as english')
+      .default('simple'),
+  })
+  .meta({
+    id: 'TextSearchRequest',
+    description: 'The text that searches with `text` use: a field of the metadata, or a column.',
+  });
+
+const writesRequest = choice(['any', 'leased']).describe('`leased`: each shard has one node that writes it.');
+
+export const definitionRequest = z.strictObject({
+  dimension: integer(1, Math.max(...Object.values(dimensionMax))),
+  metric: metricSchema.optional(),
+  vectorType: vectorTypeSchema.default('vector'),
+  shards: integer(1, shardsMax).optional(),
+  replicationFactor: integer(1, 64).optional(),
+  partitioning: z
+    .strictObject({ type: choice(['hash', 'range']), splitPoints: z.array(z.string()).optional() })
+    .optional(),
+  nonHostWrites: choice(['accept', 'refuse']).optional(),
+  consistency: consistencySchema.optional(),
+  writes: writesRequest.default('any'),
+  conflicts: conflictRulesSchema.optional(),
+  index: indexRequest.optional(),
+  metadataIndex: z.boolean().optional().describe('An index on the metadata, for filters.'),
+  textSearch: textSearchRequest.optional(),
+});
+
+export interface DefinitionDefaults {
+  readonly shards: number;
+  readonly strategy: Strategy;
+  /** Used if the request names none. Undefined: all nodes. */
+  readonly replicationFactor?: number | undefined;
+  /** The number of nodes that can hold shards. */
+  readonly nodes: number;
+}
+
+export function parseDefinition(body: unknown, defaults: DefinitionDefaults): CollectionDefinition {
+  if (!isObject(body))
+    throw new PgquorumError('invalid_request', 'the body must be an object with the definition');
+  const value = parseWith(definitionRequest, body);
+  const partitioning = rangeOf(value);
+  const definition = {
+    dimension: value.dimension,
+    metric: value.metric ?? metricsOf[value.vectorType][0],
+    vectorType: value.vectorType,
+    shards:
+      partitioning === undefined ? (value.shards ?? defaults.shards) : partitioning.splitPoints.length + 1,
+    ...(partitioning === undefined ? {} : { partitioning }),
+    ...heldBy(value, defaults),
+    ...(value.consistency === undefined ? {} : { consistency: value.consistency }),
+    writes: value.writes,
+    conflicts: conflictRules(value.conflicts, defaults.strategy),
+    index: parseIndex(value.index ?? { type: 'hnsw' }),
+    ...(value.metadataIndex === true ? { metadataIndex: true as const } : {}),
+    ...(value.textSearch === undefined ? {} : { textSearch: parseTextSearch(value.textSearch) }),
+  };
+  if (value.textSearch?.column !== undefined)
+    throw invalid(
+      'textSearch.column: a new table does not have this column yet; add the column, then change the collection',
+    );
+  checkLeasable(definition);
+  checkType(definition);
+  checkIndexable(definition);
+  return definition;
+}
+
+/** Returns undefined for partitioning by hash. */
+function rangeOf({ partitioning, shards }: z.infer<typeof definitionRequest>): RangePartitioning | undefined {
+  const points = partitioning?.splitPoints;
+  if (partitioning?.type !== 'range') {
+    if (points !== undefined) throw invalid('partitioning.splitPoints: only the type range has split points');
+    return undefined;
+  }
+  if (points === undefined || points.length === 0)
+    throw invalid(
+      'partitioning.splitPoints: must have at least one split point; the number of shards is one more',
+    );
+  if (points.length >= shardsMax)
+    throw invalid(`partitioning.splitPoints: must have at most ${shardsMax - 1} split points`);
+  const problem = splitPointsProblem(points);
+  if (problem !== null) throw invalid(`partitioning.${problem}`);
+  if (shards !== undefined && shards !== points.length + 1)
+    throw invalid(`shards: must be ${points.length + 1} for ${points.length} split points, or be left out`);
+  return { type: 'range', splitPoints: points };
+}
+
+/** Returns nothing if every node holds every shard: such a collection has no shard map. */
+function heldBy(
+  value: z.infer<typeof definitionRequest>,
+  defaults: DefinitionDefaults,
+): Pick<CollectionDefinition, 'replicationFactor' | 'nonHostWrites'> {
+  const replicationFactor = value.replicationFactor ?? defaults.replicationFactor;
+  if (replicationFactor === undefined || replicationFactor >= defaults.nodes) return {};
+  if ((value.conflicts?.strategy ?? defaults.strategy) === 'crdt')
+    throw notSupported(
+      'replicationFactor',
+      'in this version, every node must hold every shard of a collection with CRDT fields, so it must be at ' +
+        `least ${defaults.nodes}`,
+    );
+  if (value.nonHostWrites === 'accept' && value.conflicts?.models !== undefined)
+    throw notSupported(
+      'nonHostWrites',
+      'a collection with ranked models must refuse writes on nodes that do not hold the shard',
+    );
+  return {
+    replicationFactor,
+    ...(value.nonHostWrites === 'refuse' ? { nonHostWrites: 'refuse' as const } : {}),
+    ...ranked(value.conflicts?.models),
+  };
+}
+
+/**
+ * A collection that ranks its models must refuse writes on nodes that do not hold the shard. A node deletes the
+ * versions of a shard that it has given up, and with them the rank of its own earlier writes. A later write on that
+ * node would have seen the earlier one and could still have a lower rank. No order of versions allows that.
+ */
+const ranked = (models: readonly string[] | undefined): Pick<CollectionDefinition, 'nonHostWrites'> =>
+  models === undefined ? {} : { nonHostWrites: 'refuse' };
+
+export const changeRequest = z.strictObject({
+  consistency: consistencySchema.optional(),
+  conflicts: conflictRulesSchema.optional(),
+  index: indexRequest.optional().describe('Replaces the whole index definition. The index is then rebuilt.'),
+  metadataIndex: z.boolean().optional().describe('An index on the metadata, for filters.'),
+  textSearch: textSearchRequest.nullable().optional().describe('Null removes the text search.'),
+  writes: writesRequest.optional(),
+});
+
+/** Returns the definition after a change. Refuses changes of fields that are fixed. */
+export function parseChange(body: unknown, before: CollectionDefinition): CollectionDefinition {
+  if (!isObject(body))
+    throw new PgquorumError('invalid_request', 'the body must be an object with the fields to change');
+  const change = parseWith(changeRequest, body);
+
+  for (const field of ['index', 'metadataIndex'] as const)
+    if (before.attached !== undefined && change[field] !== undefined)
+      throw notSupported(field, 'the owner of an attached table manages its indexes');
+  const { metadataIndex: hadIndex, textSearch: searched, ...kept } = before;
+  const textSearch =
+    change.textSearch === undefined
+      ? searched
+      : change.textSearch === null
+        ? undefined
+        : parseTextSearch(change.textSearch);
+  const after = {
+    ...kept,
+    ...(change.index === undefined ? {} : { index: parseIndex(change.index) }),
+    ...((change.metadataIndex ?? hadIndex) === true ? { metadataIndex: true as const } : {}),
+    ...(textSearch === undefined ? {} : { textSearch }),
+    ...(change.consistency === undefined ? {} : { consistency: change.consistency }),
+    writes: change.writes ?? before.writes,
+    conflicts: changedRules(before.conflicts, change.conflicts ?? {}),
+    ...(before.replicationFactor === undefined ? {} : ranked(change.conflicts?.models)),
+  };
+  if (before.attached !== undefined) checkAttachedRules(after.conflicts);
+  if (before.replicationFactor !== undefined && after.conflicts.strategy === 'crdt')
+    throw notSupported(
+      'conflicts.strategy',
+      'in this version, every node must hold every shard of a collection with CRDT fields, but the replication ' +
+        'factor of this collection is lower',
+    );
+  checkLeasable(after);
+  checkType(after);
+  checkIndexable(after);
+  return after;
+}
+
+/** The indexes that a change asks to build. */
+export const indexesToBuild = (body: unknown): IndexPart[] =>
+  isObject(body)
+    ? [
+        ...(body['index'] === undefined ? [] : (['embedding'] as const)),
+        ...(body['metadataIndex'] === undefined ? [] : (['metadata'] as const)),
+        ...(body['textSearch'] === undefined ? [] : (['text'] as const)),
+      ]
+    : [];
+
+function parseTextSearch({ field, column, language }: z.infer<typeof textSearchRequest>): TextSearch {
+  if (field !== undefined && column === undefined) return { field, language };
+  if (column !== undefined && field === undefined) return { column, language };
+  throw invalid('textSearch: must have either field or column');
+}
+
+/** Options of an index, with the index type that they belong to. */
+const indexOptions = { m: 'hnsw', efConstruction: 'hnsw', lists: 'ivfflat' } as const;
+
+function parseIndex(index: z.infer<typeof indexRequest>): IndexDefinition {
+  const { type, m = 16, efConstruction = 64, lists } = index;
+  for (const [option, owner] of Object.entries(indexOptions))
+    if (type !== owner && index[option as keyof typeof indexOptions] !== undefined)
+      throw invalid(`index.${option}: only the type ${owner} has this option`);
+  if (type === 'none') return { type };
+  if (type === 'ivfflat') return lists === undefined ? { type } : { type, lists };
+  if (efConstruction < 2 * m) throw invalid(`index.efConstruction: must be at least twice m (${2 * m})`);
+  return { type, m, efConstruction };
+}
+
+function checkLeasable({ writes, shards }: CollectionDefinition): void {
+  if (writes === 'leased' && shards > leasedShardsMax)
+    throw notSupported(
+      'writes',
+      `a leased collection can have at most ${leasedShardsMax} shards, not ${shards}`,
+    );
+}
+
+/** Checks that metric, dimension and conflict rules fit the vector type. */
+function checkType({ vectorType, dimension, metric, conflicts }: CollectionDefinition): void {
+  const metrics = metricsOf[vectorType];
+  if (!metrics.includes(metric))
+    throw invalid(`metric: ${metric} cannot be used with ${vectorType}; use one of ${metrics.join(', ')}`);
+  const max = dimensionMax[vectorType];
+  if (dimension > max) throw invalid(`dimension: must be at most ${max} for ${vectorType}`);
+  if (vectorType === 'bit' && conflicts.cosineTolerance !== undefined)
+    throw invalid('conflicts.cosineTolerance: bit vectors have no cosine distance');
+}
+
+function checkIndexable({ index, vectorType, dimension, metric, attached }: CollectionDefinition): void {
+  if (index.type === 'none' || attached !== undefined) return;
+  if (index.type === 'ivfflat' && !ivfflatMetrics[vectorType].includes(metric))
+    throw invalid(`index.type: ivfflat does not support ${vectorType} with ${metric}; use hnsw`);
+  const max = indexDimensionMax[vectorType];
+  if (dimension > max) {
+    throw new PgquorumError(
+      'dimension_not_indexable',
+      `${index.type} supports ${vectorType} up to ${max} dimensions, not ${dimension}`,
+    );
+  }
+}

@@ -1,0 +1,271 @@
+/**
+ * The collections as a gateway knows them. Every request needs them, so they are read from a node and cached for a
+ * moment. Whoever gets an error that a changed collection would explain calls `forget`, and the next request reads the
+ * collection again.
+ */
+import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
+import {
+  attachCollection,
+  previewAttach,
+  type AttachOutcome,
+  type AttachPreview,
+} from '../../schema/attach/attach.pg.ts';
+import type { AttachRequest, DetachRequest } from '../../schema/attach/attach-request.ts';
+import type { CollectionDefinition } from '../../collections/definition.ts';
+import {
+  listCollections,
+  measureCollection,
+  readCollection,
+  type CollectionRow,
+} from '../../collections/catalog.pg.ts';
+import { detachCollection } from '../../schema/attach/detach.pg.ts';
+import { checkDdl } from '../../schema/ddl/check.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { requestError } from '../../postgres/request-error.ts';
+import { deadlineIn, isOver, within } from '../../postgres/session.pg.ts';
+import { coverShards } from '../../model/shards/cover.ts';
+import { newest } from '../../model/shards/entry.ts';
+import { checkCollectionName } from '../../platform/requests/fields.ts';
+import { firstAnswer } from '../../cluster/nodes/first-answer.ts';
+import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import {
+  type CreateOptions,
+  type CollectionRequest,
+  type DefinitionCheck,
+  createCollection,
+  changeCollection,
+  dropCollection,
+} from '../../schema/create/change.pg.ts';
+
+const keptMs = 1000;
+const lateAfterMs = 100;
+/** How often a request reads a newer shard map and retries before it gives up. */
+export const staleMapTries = 20;
+const staleMapPauseMs = 25;
+/** Time limit for reading a newer row. Callers share the read, so it does not depend on their deadlines. */
+const lookMs = 10_000;
+const allGoneMs = 2000;
+const allGonePauseMs = 50;
+
+export interface MeasuredCollection extends CollectionRow {
+  readonly rows: number;
+  readonly bytes: string;
+}
+
+export class CollectionDirectory {
+  readonly #nodes: Nodes;
+  readonly #check: DefinitionCheck | undefined;
+  readonly #entries = new Map<string, { readonly row: CollectionRow; readonly untilMs: number }>();
+  /** A row that a node refused -> the row that replaced it. */
+  readonly #newer = new WeakMap<CollectionRow, Promise<CollectionRow>>();
+
+  /** `check` rejects definitions that the nodes do not support. */
+  constructor(nodes: Nodes, check?: DefinitionCheck) {
+    this.#nodes = nodes;
+    this.#check = check;
+  }
+
+  async get(name: string, deadline: Deadline): Promise<CollectionRow> {
+    checkCollectionName(name);
+    const kept = this.#entries.get(name);
+    if (kept !== undefined && performance.now() < kept.untilMs) return kept.row;
+    return this.#keep(name, [await this.#readInTime(name, deadline)]);
+  }
+
+  /** As `get`, for a write. Fails while the collection's table is missing or replaced on some node. */
+  async getToWrite(name: string, deadline: Deadline): Promise<CollectionRow> {
+    const found = await this.get(name, deadline);
+    this.#nodes.checkTables(name);
+    return found;
+  }
+
+  /** Every request needs this read now and then. So if a node does not answer soon, another one is asked too. */
+  async #readInTime(name: string, deadline: Deadline): Promise<CollectionRow | null> {
+    const nodes = this.#nodes.anyOrder(name);
+    const readFrom = (order: readonly Node[]) => (until: Deadline) =>
+      onFirst(order, until, (client) => readCollection(client, name));
+    const { answer, from } = await firstAnswer({
+      deadline,
+      lateAfterMs,
+      first: readFrom(nodes),
+      second: () => (nodes.length > 1 ? readFrom([...nodes.slice(1), nodes[0]!]) : null),
+    });
+    if (from === 'second') nodes[0]!.noticeLate();
+    return answer;
+  }
+
+  /**
+   * Reads the collection as the nodes know it now. Called after a node refused what this process expected of the shards
+   * or of the cluster's nodes. Requests that were refused with the same row share one read.
+   */
+  newerThan(row: CollectionRow, deadline: Deadline): Promise<CollectionRow> {
+    let looking = this.#newer.get(row);
+    if (looking === undefined) {
+      looking = this.#lookAgain(row);
+      this.#newer.set(row, looking);
+      looking.catch(() => this.#newer.delete(row)); // each caller gets the error from `looking`
+    }
+    return within(deadline, looking);
+  }
+
+  async #lookAgain({ name, map }: CollectionRow): Promise<CollectionRow> {
+    const deadline = deadlineIn(lookMs);
+    // The change spreads from node to node. After a short pause more of them know it.
+    await sleep(staleMapPauseMs * (0.5 + Math.random()));
+    if (map === undefined) await this.#nodes.lookAgain(deadline);
+    const found = await this.refresh(name, deadline);
+    const names = new Set(found.map?.flatMap(({ replicas, next }) => [...replicas, ...(next ?? [])]));
+    // The map names a node that this process does not know yet: it has just joined.
+    if ([...names].some((one) => this.#nodes.byName(one) === undefined))
+      await this.#nodes.lookAgain(deadline);
+    return found;
+  }
+
+  /** Asks all nodes that can be reached. */
+  async refresh(name: string, deadline: Deadline): Promise<CollectionRow> {
+    checkCollectionName(name);
+    // All nodes answered a moment ago. If all of them fail at once, they are probably overloaded, so try again for a
+    // while.
+    const until = performance.now() + allGoneMs;
+    for (;;) {
+      const asked = await Promise.allSettled(
+        this.#nodes
+          .anyOrder(name)
+          .map((node) => node.run(deadline, (client) => readCollection(client, name))),
+      );
+      const rows = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
+      if (rows.length > 0) return this.#keep(name, rows);
+      if (isOver(deadline)) throw timeOver(deadline);
+      if (performance.now() > until)
+        throw new PgquorumError('replicas_unavailable', 'no node could be asked for the shard map');
+      await sleep(allGonePauseMs);
+    }
+  }
+
+  /**
+   * Caches the collection with the newest entry of each shard, and the newest writers: one node may have older ones
+   * than what another node said before.
+   */
+  #keep(name: string, rows: readonly (CollectionRow | null)[]): CollectionRow {
+    const found = rows.find((row) => row !== null);
+    const before = this.#entries.get(name)?.row;
+    this.#entries.delete(name);
+    if (found == null) throw new PgquorumError('collection_not_found', `collection ${name}`);
+    const maps = [...rows, before].flatMap((row) =>
+      row?.epoch === found.epoch && row.map !== undefined ? [row.map] : [],
+    );
+    const map = newest(maps).filter(({ shard }) => shard < found.table.shards);
+    const [writers] = [...rows, before]
+      .flatMap((row) => (row?.epoch === found.epoch ? (row.writers ?? []) : []))
+      .toSorted((a, b) => b.index - a.index);
+    const row = {
+      ...found,
+      ...(found.map === undefined ? {} : { map }),
+      ...(found.writers === undefined ? {} : { writers: writers! }),
+    };
+    this.#entries.set(name, { row, untilMs: performance.now() + keptMs });
+    return row;
+  }
+
+  forget(name: string): void {
+    this.#entries.delete(name);
+  }
+
+  list(deadline: Deadline): Promise<CollectionRow[]> {
+    return onFirst(this.#nodes.anyOrder(), deadline, (client) => listCollections(client));
+  }
+
+  async measure(name: string, deadline: Deadline): Promise<MeasuredCollection> {
+    const row = await this.get(name, deadline);
+    const measuring =
+      row.map === undefined
+        ? onFirst(this.#nodes.anyOrder(name), deadline, (client) =>
+            measureCollection(client, row.table, null),
+          )
+        : this.#measureParts(row, deadline);
+    try {
+      return { ...row, ...(await measuring) };
+    } catch (cause) {
+      throw requestError(cause, name); // it may have been dropped since it was read
+    }
+  }
+
+  /** Counts each shard on one of its replicas. `bytes` is the sum for the nodes that were asked. */
+  async #measureParts(
+    { table, map }: CollectionRow,
+    deadline: Deadline,
+  ): Promise<{ rows: number; bytes: string }> {
+    const live = this.#nodes.anyOrder(table.collection).filter((node) => node.isUp);
+    const { nodes, missing } = coverShards(
+      map ?? [],
+      live.map(({ name }) => name),
+    );
+    if (missing.length > 0)
+      throw new PgquorumError('replicas_unavailable', `${missing.length} shards have no available replica`);
+    const parts = await Promise.all(
+      [...nodes].map(([name, shards]) =>
+        this.#nodes.byName(name)!.run(deadline, (client) => measureCollection(client, table, shards)),
+      ),
+    );
+    return {
+      rows: parts.reduce((sum, part) => sum + part.rows, 0),
+      bytes: String(parts.reduce((sum, part) => sum + BigInt(part.bytes), 0n)),
+    };
+  }
+
+  create(
+    name: string,
+    wanted: Pick<CreateOptions, 'definition' | 'replicas' | 'by'>,
+  ): Promise<{ created: boolean }> {
+    return this.#changing(name, (request) => createCollection({ ...request, ...wanted, check: this.#check }));
+  }
+
+  change(
+    name: string,
+    change: (before: CollectionDefinition) => CollectionDefinition,
+    by?: string,
+  ): Promise<void> {
+    return this.#changing(name, (request) =>
+      changeCollection({ ...request, by, change, check: this.#check }),
+    );
+  }
+
+  /** Throws if something prevents this statement from running on all nodes. */
+  async checkDdl(name: string, statement: string, deadline: Deadline): Promise<void> {
+    checkCollectionName(name);
+    await onFirst(this.#nodes.anyOrder(name), deadline, (client) =>
+      checkDdl(client, { collection: name, statement }),
+    );
+  }
+
+  drop(name: string, by?: string): Promise<void> {
+    return this.#changing(name, (request) => dropCollection({ ...request, by }));
+  }
+
+  /** Returns what attaching the table would do. */
+  previewAttach(name: string, request: AttachRequest): Promise<AttachPreview> {
+    return this.#changing(name, (place) => previewAttach({ ...place, request }));
+  }
+
+  attach(name: string, request: AttachRequest, by?: string): Promise<AttachOutcome> {
+    return this.#changing(name, (place) => attachCollection({ ...place, request, by }));
+  }
+
+  detach(name: string, request: DetachRequest, by?: string): Promise<void> {
+    return this.#changing(name, (place) => detachCollection({ ...place, ...request, by }));
+  }
+
+  async #changing<T>(name: string, change: (request: CollectionRequest) => Promise<T>): Promise<T> {
+    checkCollectionName(name);
+    try {
+      const result = await change({ nodes: this.#nodes.all.map((node) => node.address), name });
+      await this.#nodes.learnChange(name, deadlineIn(lookMs));
+      return result;
+    } finally {
+      this.forget(name);
+    }
+  }
+}

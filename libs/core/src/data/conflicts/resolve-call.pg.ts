@@ -1,0 +1,124 @@
+/**
+ * Resolves a conflict for a user. The key gets the values that the call names, and otherwise stays as it is. The new
+ * version wins over all conflicting ones.
+ */
+import { embeddingColumn, metadataColumn } from '../../collections/definition.ts';
+import type pg from 'pg';
+import { readCollection } from '../../collections/catalog.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
+import { checkVerb } from '../writes/attached.ts';
+import { parseEmbedding, textOfEmbedding } from '../writes/embedding.ts';
+import { metadataText } from '../writes/item.ts';
+import { checkIfMatch, parseIfMatch } from '../writes/if-match.ts';
+import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
+import { nameLoserModel } from './loser-model.pg.ts';
+import type { RecordCall, RecordTransactions, SettledAnswer, Settling } from './record-transaction.pg.ts';
+import type { ConflictJson } from '../../model/changes/conflict-record.ts';
+import { resolveLocked, type ResolvedRow } from './resolution.pg.ts';
+
+export interface ResolveCall extends RecordCall {
+  /** `{metadata?, embedding?}`, or `{deleted: true}`. */
+  readonly body: unknown;
+  /** `<origin>.<counter>`: resolves only if this is the current version of the key. */
+  readonly ifMatch: string | null;
+}
+
+export interface ResolveResult extends SettledAnswer {
+  readonly id: string;
+  readonly collection: string;
+  readonly key: string;
+  readonly deleted: boolean;
+  /** Ids of all records that this call closed. */
+  readonly resolved: readonly string[];
+}
+
+export class ResolveCalls {
+  readonly #transactions: RecordTransactions;
+
+  constructor(transactions: RecordTransactions) {
+    this.#transactions = transactions;
+  }
+
+  async resolve({ body, ifMatch: given, ...call }: ResolveCall): Promise<ResolveResult> {
+    const wanted = parseBody(body ?? {});
+    const ifMatch = parseIfMatch(given);
+    const { done, answer } = await this.#transactions.run(call, (client, record) =>
+      resolveOn(client, { record, wanted, ifMatch }),
+    );
+    const { id, collection, key } = done.record;
+    return { id, collection, key, deleted: done.version.deleted, resolved: done.resolved, ...answer };
+  }
+}
+
+interface Wanted {
+  readonly deleted: boolean;
+  readonly embedding?: unknown;
+  readonly metadata?: string;
+}
+
+function parseBody(body: unknown): Wanted {
+  if (!isObject(body)) throw invalid('the body must be an object');
+  checkFields(body, '', ['metadata', 'embedding', 'deleted']);
+  const { metadata, deleted = false } = body;
+  if (typeof deleted !== 'boolean') throw invalid('deleted: must be true or false');
+  const named = ['metadata', 'embedding'].find((field) => Object.hasOwn(body, field));
+  if (deleted && named !== undefined) throw invalid(`${named}: must be left out if deleted is true`);
+  return {
+    deleted,
+    ...(Object.hasOwn(body, 'embedding') ? { embedding: body['embedding'] } : {}),
+    ...(metadata === undefined ? {} : { metadata: metadataText(metadata) }),
+  };
+}
+
+interface ResolveOn {
+  readonly record: ConflictJson;
+  readonly wanted: Wanted;
+  readonly ifMatch: string | null;
+}
+
+async function resolveOn(
+  client: pg.ClientBase,
+  { record, wanted, ifMatch }: ResolveOn,
+): Promise<Settling & { record: ConflictJson; version: LockedVersion; resolved: readonly string[] }> {
+  const collection = await readCollection(client, record.collection);
+  if (collection === null) throw new PgquorumError('collection_not_found', `collection ${record.collection}`);
+  const row = resolvedRow(collection, record, wanted);
+  const locked = await LockedKey.lock(client, collection.table, record.key_texts);
+  checkIfMatch(ifMatch, locked.version);
+  // The losing embedding is only used if the key is deleted.
+  if (locked.row === null && !wanted.deleted && wanted.embedding === undefined && !record.loser_deleted)
+    await nameLoserModel(client, collection, locked, record);
+  const { version, records } = await resolveLocked(locked, {
+    table: collection.table,
+    key: record.key_texts,
+    row,
+    decidedBy: 'user',
+    reason: 'resolved by a call',
+    alsoRecords: [record.id],
+  });
+  return { record, version, fresh: true, resolved: records };
+}
+
+/** If the key is deleted, the losing row comes back, if there is one, with the values that the call names. */
+function resolvedRow(collection: CollectionRow, record: ConflictJson, wanted: Wanted): ResolvedRow {
+  if (wanted.deleted) return { kind: 'deleted' };
+  const { table, definition } = collection;
+  const { embedding, metadata } = wanted;
+  if (embedding !== undefined) checkVerb(collection, 'upsert');
+  const intoMetadata = metadataColumn(table);
+  if (metadata !== undefined && intoMetadata === null)
+    throw new PgquorumError('invalid_metadata', 'metadata: the table has no metadata column');
+  const columns: RowTexts = {
+    ...(metadata === undefined ? {} : { [intoMetadata!]: metadata }),
+    ...(embedding === undefined
+      ? {}
+      : {
+          [embeddingColumn(table)!]:
+            embedding === null ? null : textOfEmbedding(parseEmbedding(embedding, definition)),
+        }),
+  };
+  const lost = record.loser_deleted ? null : (record.loser_row as RowTexts);
+  return { kind: 'patch', columns, base: lost ?? (embedding === undefined ? null : {}) };
+}

@@ -1,0 +1,151 @@
+/**
+ * Restores the losing write of a conflict. Writes it again as a new version that has seen all others, whatever the row
+ * is now. The row that it replaces is kept as a record, so a restore loses nothing either. This is one transaction on
+ * the shard's primary. It locks in the same order as users' writes: row, version, record.
+ */
+import type pg from 'pg';
+import { readCollection } from '../../collections/catalog.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { conflictId } from '../../model/versioning/conflict-id.ts';
+import type { VersionColumns } from '../../model/versioning/version-view.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { checkIfMatch, parseIfMatch } from '../writes/if-match.ts';
+import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
+import { nameLoserModel } from './loser-model.pg.ts';
+import {
+  readRecord,
+  type RecordCall,
+  type RecordTransactions,
+  type SettledAnswer,
+  type Settling,
+} from './record-transaction.pg.ts';
+import { conflictColumns, type ConflictJson } from '../../model/changes/conflict-record.ts';
+
+export interface RestoreResult extends SettledAnswer {
+  readonly id: string;
+  readonly collection: string;
+  readonly key: string;
+  readonly deleted: boolean;
+  /** The record of the row that was replaced. Null if there was none. */
+  readonly replaced: string | null;
+}
+
+export interface RestoreOptions extends RecordCall {
+  /** `<origin>.<counter>`: restores only if this is the current version of the key. */
+  readonly ifMatch: string | null;
+}
+
+export class ConflictRestorer {
+  readonly #transactions: RecordTransactions;
+
+  constructor(transactions: RecordTransactions) {
+    this.#transactions = transactions;
+  }
+
+  async restore(options: RestoreOptions): Promise<RestoreResult> {
+    const ifMatch = parseIfMatch(options.ifMatch);
+    const { done, answer } = await this.#transactions.run(options, (client, record) =>
+      restoreOn(client, record, ifMatch),
+    );
+    const { id, collection, key, deleted, replaced } = done;
+    return { id, collection, key, deleted, replaced, ...answer };
+  }
+}
+
+type Restored = Omit<RestoreResult, keyof SettledAnswer> & Settling;
+
+/** Runs in a transaction about the record (record-transaction.pg.ts). */
+export async function restoreOn(
+  client: pg.ClientBase,
+  unlocked: ConflictJson,
+  ifMatch: string | null,
+): Promise<Restored> {
+  const { id } = unlocked;
+  const collection = await readCollection(client, unlocked.collection);
+  if (collection === null)
+    throw new PgquorumError('collection_not_found', `collection ${unlocked.collection}`);
+  const locked = await LockedKey.lock(client, collection.table, unlocked.key_texts);
+  const { row, version: current } = locked;
+  checkIfMatch(ifMatch, current);
+  const record = (await readRecord(client, id, ' for update')) ?? unlocked;
+  const stands = record.loser_deleted && row === null;
+  if (!record.loser_deleted) {
+    await nameLoserModel(client, collection, locked, record);
+    await locked.put((record.loser_row ?? {}) as RowTexts);
+  } else if (!stands) await locked.remove();
+  const version = stands ? current : await locked.versionNow();
+  if (version === null)
+    throw new PgquorumError(
+      'conflict_not_restorable',
+      'the key was never written on this node, and the losing write was a delete',
+    );
+  const replaced =
+    current === null || isSame(current, version)
+      ? null
+      : await recordReplaced({ client, record, current, row, version });
+  await client.query(
+    `update pgquorum.conflict c set state = 'restored', state_hlc = greatest(pgquorum.now_hlc(), c.state_hlc + 1),
+      state_origin = n.number, applied = false from pgquorum.node n where c.id = $1`,
+    [id],
+  );
+  return {
+    id,
+    collection: record.collection,
+    key: record.key,
+    deleted: record.loser_deleted,
+    version,
+    fresh: !stands,
+    replaced,
+  };
+}
+
+const isSame = (a: VersionColumns, b: VersionColumns): boolean =>
+  a.origin === b.origin && a.counter === b.counter;
+
+interface ReplacedOptions {
+  readonly client: pg.ClientBase;
+  readonly record: ConflictJson;
+  readonly current: LockedVersion;
+  readonly row: RowTexts | null;
+  readonly version: LockedVersion;
+}
+
+async function recordReplaced({ client, record, current, row, version }: ReplacedOptions): Promise<string> {
+  const id = conflictId(record.collection, record.key, {
+    origin: current.origin as NodeNumber,
+    counter: Number(current.counter),
+  });
+  const replaced: ConflictJson = {
+    id,
+    collection: record.collection,
+    key: record.key,
+    key_texts: record.key_texts,
+    shard: current.shard,
+    kind: 'replaced',
+    loser_rank: current.rank,
+    loser_epoch: current.epoch,
+    loser_hlc: current.hlc,
+    loser_origin: current.origin,
+    loser_counter: current.counter,
+    loser_clock: current.clock,
+    loser_deleted: current.deleted,
+    loser_request: current.request,
+    loser_crdt: current.crdt ?? null,
+    loser_row: current.deleted ? null : row,
+    winner_hlc: version.hlc,
+    winner_origin: version.origin,
+    winner_counter: version.counter,
+    state: 'superseded',
+    state_hlc: version.hlc,
+    state_origin: version.origin,
+    decided_by: 'restore',
+    reason: `conflict ${record.id} was restored`,
+  };
+  const columns = conflictColumns.join(', ');
+  await client.query(
+    `insert into pgquorum.conflict (${columns}, applied) select ${columns}, false
+      from jsonb_populate_record(null::pgquorum.conflict, $1::jsonb) on conflict do nothing`,
+    [JSON.stringify(replaced)],
+  );
+  return id;
+}

@@ -1,0 +1,149 @@
+/**
+ * Dead letters of all nodes. Each node keeps the changes that it could not apply. So a list asks every node, and names
+ * those that did not answer.
+ */
+import type pg from 'pg';
+import { changeCodec } from '../../changelog/encoding/schema.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import { makeCursor } from '../../platform/requests/list-query.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { discardedSql } from '../../replication/dead-letters/events.ts';
+import {
+  letterColumns,
+  letterView,
+  type LetterView,
+  type StoredLetter,
+} from '../../replication/dead-letters/letter.ts';
+import {
+  compareLetters,
+  letterConditions,
+  parseLetterId,
+  type LetterPosition,
+  type LetterQuery,
+} from '../../replication/dead-letters/query.ts';
+
+const cursorOf = ({ at, node, number }: LetterPosition): string => makeCursor(at, node, number);
+
+export interface LetterPage {
+  readonly items: LetterView[];
+  readonly nextCursor?: string;
+  /** Nodes that could not be asked. Their letters are missing in the page. */
+  readonly unreachable?: string[];
+}
+
+/** With its payload, in the JSON form of `pgquorum.v1.Change`. */
+export interface InspectedLetter extends LetterView {
+  readonly payload: Record<string, unknown>;
+}
+
+export class DeadLetterStore {
+  readonly #nodes: Nodes;
+
+  constructor(nodes: Nodes) {
+    this.#nodes = nodes;
+  }
+
+  /** Newest first. */
+  async list(query: LetterQuery, deadline: Deadline): Promise<LetterPage> {
+    const asked = query.node === null ? this.#nodes.all : [this.#node(query.node)];
+    const unreachable: string[] = [];
+    const pages = await Promise.all(
+      asked.map(async (node) => {
+        try {
+          const rows = await node.run(deadline, (client) => readPage(client, query, node.name));
+          return rows.map((letter) => ({ letter, place: placeOf(letter, node) }));
+        } catch (cause) {
+          if (!isNodeFailure(cause)) throw cause;
+          unreachable.push(node.name);
+          return [];
+        }
+      }),
+    );
+    const found = pages.flat().toSorted((a, b) => compareLetters(a.place, b.place));
+    const shown = found.slice(0, query.limit);
+    return {
+      items: shown.map(({ letter, place }) => letterView(letter, place.node, (n) => this.#nodes.nameOf(n))),
+      ...(found.length > shown.length ? { nextCursor: cursorOf(shown.at(-1)!.place) } : {}),
+      ...(unreachable.length > 0 ? { unreachable: unreachable.toSorted() } : {}),
+    };
+  }
+
+  async get(id: string, deadline: Deadline): Promise<InspectedLetter> {
+    const { node, number } = this.place(id);
+    const { rows } = await reached(node, () =>
+      node.run(deadline, (client) =>
+        client.query<StoredLetter & { payload: string }>(
+          `select ${letterColumns}, encode(d.payload, 'base64') as payload from pgquorum.dead_letter d
+            where d.id = $1::bigint`,
+          [number],
+        ),
+      ),
+    );
+    const [found] = rows;
+    if (found === undefined) throw new PgquorumError('dead_letter_not_found', `dead letter ${id}`);
+    const { payload, ...letter } = found;
+    return {
+      ...letterView(letter, node.name, (n) => this.#nodes.nameOf(n)),
+      payload: changeCodec().inspect(Buffer.from(payload, 'base64')),
+    };
+  }
+
+  /** Gives up the change. The node differs from the others in this key until the key is written again. */
+  async discard(id: string, by: string, deadline: Deadline): Promise<void> {
+    const { node, number } = this.place(id);
+    const gone = await reached(node, () =>
+      node.run(deadline, (client) => client.query(discardedSql, [number, by])),
+    );
+    if (gone.rowCount === 0) throw new PgquorumError('dead_letter_not_found', `dead letter ${id}`);
+  }
+
+  /** Returns the node that keeps the letter with this id. The letter itself may no longer exist. */
+  place(id: string): { readonly node: Node; readonly number: string } {
+    const { node: name, number } = parseLetterId(id);
+    const node = this.#nodes.byName(name);
+    if (node === undefined) throw new PgquorumError('dead_letter_not_found', `there is no node ${name}`);
+    return { node, number };
+  }
+
+  #node(name: string): Node {
+    const node = this.#nodes.byName(name);
+    if (node === undefined) throw new PgquorumError('invalid_request', `node: there is no node ${name}`);
+    return node;
+  }
+}
+
+/** Runs work that only this node can do. Fails with `node_unreachable` if the node cannot do it now. */
+export async function reached<T>(node: Node, work: () => Promise<T>): Promise<T> {
+  try {
+    return await work();
+  } catch (cause) {
+    if (!isNodeFailure(cause)) throw cause;
+    throw new PgquorumError(
+      'node_unreachable',
+      `node ${node.name}, which stores the dead letter, is not available`,
+      {
+        cause,
+      },
+    );
+  }
+}
+
+const placeOf = ({ at, number }: StoredLetter, node: Node): LetterPosition => ({
+  at,
+  node: node.name,
+  number,
+});
+
+/** Reads one letter more than the limit, which shows whether there is a next page. */
+async function readPage(client: pg.ClientBase, query: LetterQuery, node: string): Promise<StoredLetter[]> {
+  const values: unknown[] = [];
+  const conditions = letterConditions(query, node, (value) => `$${values.push(value)}`);
+  const { rows } = await client.query<StoredLetter>(
+    `select ${letterColumns} from pgquorum.dead_letter d where ${conditions.join(' and ')} order by d.at desc, d.id desc
+      limit ${query.limit + 1}`,
+    values,
+  );
+  return rows;
+}

@@ -1,0 +1,119 @@
+/**
+ * Streams of events for clients. Each stream polls one node. If that node fails, the stream continues on another node
+ * and may repeat some events: delivery is at least once. While its client is slow, a stream holds at most one page and
+ * no connection.
+ */
+import { pause } from '../../platform/turns.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { deadlineIn } from '../../postgres/session.pg.ts';
+import { isNodeFailure, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import {
+  eventView,
+  type ClusterEvent,
+  type EventId,
+  type EventPlace,
+  type EventType,
+} from '../../jobs/events/event.ts';
+import { placeAfter, placeNow, placeSince, readEvents } from '../../jobs/events/log.pg.ts';
+
+const pollMs = 250;
+const pageMax = 200;
+const answerWithinMs = 5000;
+
+export interface StreamOptions {
+  /** The last event that the client has. Null: only new events. */
+  readonly after: EventId | null;
+  readonly types: readonly EventType[];
+  readonly signal: AbortSignal;
+}
+
+interface Reading {
+  readonly node: Node;
+  readonly place: EventPlace;
+}
+
+export class EventStreams {
+  readonly #nodes: Nodes;
+
+  constructor(nodes: Nodes) {
+    this.#nodes = nodes;
+  }
+
+  /**
+   * Finds the event to start at. Fails if the node no longer has it. The stream yields pages until the signal aborts.
+   * While nothing happens, the pages are empty.
+   */
+  async open(options: StreamOptions): Promise<AsyncGenerator<readonly ClusterEvent[], void>> {
+    const { after } = options;
+    const begin = await this.#begin(after, deadlineIn(answerWithinMs, options.signal));
+    return this.#pages(begin, after?.atMs ?? Date.now(), options);
+  }
+
+  async #begin(after: EventId | null, deadline: Deadline): Promise<Reading> {
+    const own = after === null ? undefined : this.#nodes.byName(after.node);
+    if (after !== null && own?.isUp === true) {
+      try {
+        return { node: own, place: await own.run(deadline, (client) => placeAfter(client, after)) };
+      } catch (cause) {
+        if (!isNodeFailure(cause)) throw cause;
+      }
+    }
+    return this.#beginAnywhere(after === null ? null : after.atMs, deadline);
+  }
+
+  #beginAnywhere(sinceMs: number | null, deadline: Deadline): Promise<Reading> {
+    return onFirst(this.#nodes.anyOrder(), deadline, async (client, node) => ({
+      node,
+      place: await (sinceMs === null ? placeNow(client) : placeSince(client, sinceMs)),
+    }));
+  }
+
+  async *#pages(
+    begin: Reading,
+    openedMs: number,
+    { types, signal }: StreamOptions,
+  ): AsyncGenerator<readonly ClusterEvent[], void> {
+    let reading = begin;
+    let lastMs = openedMs;
+    while (!signal.aborted) {
+      const { node, place } = reading;
+      let events: readonly ClusterEvent[] = [];
+      try {
+        const page = await node.run(
+          deadlineIn(answerWithinMs, signal),
+          async (client) =>
+            (await readEvents(client, { after: place, types, limit: pageMax })) ?? {
+              events: [],
+              next: await placeSince(client, lastMs),
+            },
+        );
+        reading = { node, place: page.next };
+        lastMs = page.events.at(-1)?.atMs ?? lastMs;
+        events = page.events.map((event) =>
+          eventView(event, node.name, (number) => this.#nodes.nameOf(number)),
+        );
+      } catch (cause) {
+        if (signal.aborted) return;
+        if (!isNodeFailure(cause)) throw cause;
+        reading = await this.#elsewhere(reading, lastMs, signal);
+      }
+      yield events;
+      // The loop's condition notices the abort.
+      if (events.length < pageMax) await pause(pollMs, signal);
+    }
+  }
+
+  /**
+   * Continues on another node. If no node answers, returns the same place, and the stream tries again until the client
+   * disconnects.
+   */
+  async #elsewhere(reading: Reading, lastMs: number, signal: AbortSignal): Promise<Reading> {
+    try {
+      return await this.#beginAnywhere(lastMs, deadlineIn(answerWithinMs, signal));
+    } catch (cause) {
+      if (signal.aborted || isNodeFailure(cause) || this.#nodes.live.length === 0) return reading;
+      throw cause;
+    }
+  }
+}

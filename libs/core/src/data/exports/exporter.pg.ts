@@ -1,0 +1,157 @@
+/**
+ * Exports all rows of a collection: one shard after the other, ordered by key within each.
+ *
+ * Each page is read separately from the first live replica of its shard. So nothing is held open, and if a node fails
+ * the next one continues. Rows that a node still has of shards it gave up are never shown. The id of a row tells its
+ * place in the export, so the last id is enough to resume.
+ *
+ * A row that exists from the beginning to the end is exported exactly once. A write during the export is included if
+ * the replica has it when its page is read.
+ */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import { requestError } from '../../postgres/request-error.ts';
+import { deadlineIn, patiently } from '../../postgres/session.pg.ts';
+import { inOneAnswer } from '../../postgres/together.pg.ts';
+import { isReached } from '../reads/token-reached.pg.ts';
+import { checkStillHeld } from '../../shards/moves/held.pg.ts';
+import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
+import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { notYetVisible, type Token } from '../writes/token.ts';
+import { settled } from '../../postgres/settled.ts';
+import { hasUnversioned, readPage, type ExportPage } from './page.pg.ts';
+import type { ExportedRow, ExportWanted } from './row.ts';
+
+/** For one page, including retries on other replicas. */
+const pageTimeoutMs = 60_000;
+const countTimeoutMs = 600_000;
+
+export interface ExportRequest extends ExportWanted {
+  /** Resume after this id. Null: start at the beginning. */
+  readonly after: string | null;
+  /** The export includes the writes that this token names. */
+  readonly token: Token | null;
+  readonly signal: AbortSignal;
+}
+
+interface Place {
+  readonly shard: ShardNumber;
+  readonly after: string | null;
+}
+
+export class Exporter {
+  readonly #router: ReplicaRouter;
+
+  constructor(router: ReplicaRouter) {
+    this.#router = router;
+  }
+
+  /** Throws if a shard has no live replica, since the export could not be complete. */
+  checkLive(collection: CollectionRow): void {
+    const missing = shardsFrom(collection, 0).filter(
+      (shard) => !this.#router.replicasOf(collection, shard).some((node) => node.isUp),
+    );
+    if (missing.length > 0)
+      throw new PgquorumError('replicas_unavailable', `${missing.length} shards have no available replica`);
+  }
+
+  /** Reads the next page while the caller uses the current one. Ends with an error if rows are missing. */
+  async *pages(
+    collection: CollectionRow,
+    request: ExportRequest,
+  ): AsyncGenerator<readonly ExportedRow[], void> {
+    const { after } = request;
+    const first = after === null ? 0 : shardOf(after, collection.table);
+    const pages = this.#pages(collection, shardsFrom(collection, first), request);
+    let next = pages.next();
+    try {
+      for (;;) {
+        const { done, value } = await next;
+        if (done === true) break;
+        next = pages.next();
+        next.catch(() => undefined); // reported when it is awaited
+        if (value.length > 0) yield value;
+      }
+    } finally {
+      await next.catch(() => undefined); // reported already, or the caller has stopped
+    }
+    await this.#checkVersioned(collection, request.signal);
+  }
+
+  async *#pages(
+    collection: CollectionRow,
+    shards: readonly ShardNumber[],
+    request: ExportRequest,
+  ): AsyncGenerator<readonly ExportedRow[], void> {
+    let { after } = request;
+    for (const shard of shards) {
+      do {
+        const page = await this.#page(collection.name, { shard, after }, request);
+        yield page.rows;
+        after = page.next;
+      } while (after !== null);
+    }
+  }
+
+  #page(name: string, place: Place, request: ExportRequest): Promise<ExportPage> {
+    const { embedding, crdt, token } = request;
+    const deadline = deadlineIn(pageTimeoutMs, request.signal);
+    return patiently(deadline, async () => {
+      const collection = await this.#router.directory.get(name, deadline);
+      const named = token?.writes.filter(({ id }) => shardOf(id, collection.table) === place.shard) ?? [];
+      let page: ExportPage | undefined;
+      let isBehind = false;
+      await this.#router.run([place], {
+        collection,
+        deadline,
+        order: ({ shard }, { collection: current }) => this.#router.replicasOf(current, shard),
+        work: async (node, items, { collection: current }) => {
+          const [reached, read] = await node.read({ collection: name, access: 'read' }, deadline, (client) =>
+            inOneAnswer(client, () =>
+              settled([
+                token === null ? undefined : isReached(client, current, token, named),
+                readPage(client, current, { embedding, crdt, ...place }),
+                checkStillHeld(client, current, [place.shard]),
+              ]),
+            ),
+          );
+          if (reached === false) isBehind = true;
+          else page = read;
+          return page === undefined ? items : [];
+        },
+        failed: (_, cause) => {
+          throw isBehind || cause === null ? notYetVisible() : requestError(cause, name);
+        },
+      });
+      return page!;
+    });
+  }
+
+  async #checkVersioned(collection: CollectionRow, signal: AbortSignal): Promise<void> {
+    const deadline = deadlineIn(countTimeoutMs, signal);
+    const found = await Promise.all(
+      this.#router.nodes.live.map((node) =>
+        node
+          .read({ collection: collection.name, access: 'read' }, deadline, (client) =>
+            hasUnversioned(client, collection),
+          )
+          .catch((cause: unknown) => {
+            if (isNodeFailure(cause) || isTableBusy(cause)) return false; // the export did without this node
+            throw requestError(cause, collection.name);
+          }),
+      ),
+    );
+    if (found.includes(true))
+      throw new PgquorumError(
+        'version_missing',
+        'the export does not contain rows without a version: their table is being attached, or they were ' +
+          'written while its triggers were disabled',
+      );
+  }
+}
+
+const shardsFrom = ({ table }: CollectionRow, first: number): ShardNumber[] =>
+  Array.from({ length: table.shards - first }, (_, at) => (first + at) as ShardNumber);

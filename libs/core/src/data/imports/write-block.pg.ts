@@ -1,0 +1,126 @@
+/**
+ * Writes a block of an import, in the same way as other writes. Temporary errors are retried for as long as the block
+ * has time. Errors of single lines are recorded. Any other error ends the import.
+ */
+import type { PgquorumError } from '../../platform/errors/error.ts';
+import { patiently } from '../../postgres/session.pg.ts';
+import { shapeOf } from '../writes/attached.ts';
+import type { ParsedItem, WriteItem } from '../writes/item.ts';
+import { joinTokens, type Token } from '../writes/token.ts';
+import type { WriteContext, Writer } from '../writes/writer.pg.ts';
+import type { Block } from './blocks.ts';
+import type { ReadyBlock } from './import.ts';
+import { tooLong, type ParseLine } from './line.ts';
+import type { BlockOutcome, FailedLine } from './progress.ts';
+
+export interface BlockOptions {
+  readonly writer: Writer;
+  readonly collection: WriteContext['collection'];
+  readonly block: Block;
+  readonly parse: ParseLine;
+  /** Lines before this one are already done. They are parsed, but not written. */
+  readonly from: number;
+  /**
+   * Each round is a request of its own. It has the same id whenever the import is repeated with the same idempotency
+   * key.
+   */
+  readonly contextOf: (round: number) => Promise<WriteContext>;
+}
+
+interface Numbered {
+  /** Starts at 1. */
+  readonly line: number;
+  readonly item: ParsedItem<WriteItem> & { readonly ok: true };
+}
+
+export function readyBlock(options: BlockOptions): ReadyBlock {
+  const { block, collection, from, parse } = options;
+  const shape = shapeOf(collection);
+  const failures: FailedLine[] = [];
+  const rounds: Numbered[][] = [];
+  const times = new Map<string, number>();
+  for (const [at, bytes] of block.lines.entries()) {
+    const line = block.before + at + 1;
+    const parsed = bytes === null ? tooLong() : parse(bytes, shape);
+    if (parsed === null) continue;
+    if (!parsed.ok) {
+      if (line > from) failures.push({ line, id: parsed.id, error: parsed.error });
+      continue;
+    }
+    // One statement can write an id only once. If the id occurs again, that line belongs to the next round.
+    const { id } = parsed.item;
+    const round = times.get(id) ?? 0;
+    times.set(id, round + 1);
+    if (line > from) (rounds[round] ??= []).push({ line, item: parsed });
+  }
+  return { ids: new Set(times.keys()), write: () => writeRounds(options, rounds, failures) };
+}
+
+async function writeRounds(
+  { writer, collection, block, contextOf }: BlockOptions,
+  rounds: readonly (readonly Numbered[] | undefined)[],
+  wrong: readonly FailedLine[],
+): Promise<BlockOutcome> {
+  const refused: FailedLine[] = [];
+  let written = 0;
+  let names: Token | null = { collection: collection.name, writes: [], positions: [] };
+  const onNamed = (token: Token | null): void => void (names = joinTokens(names, token));
+  for (const [round, items] of rounds.entries()) {
+    if (items === undefined) continue;
+    const failures = await writeItems({ writer, contextNow: () => contextOf(round), onNamed }, items);
+    refused.push(...failures);
+    written += items.length - failures.length;
+  }
+  const failures = [...wrong, ...refused].toSorted((a, b) => a.line - b.line);
+  return { before: block.before, lines: block.lines.length, written, failures, names };
+}
+
+interface ItemsOptions {
+  readonly writer: Writer;
+  readonly contextNow: () => Promise<WriteContext>;
+  /** Called for each request, with the token that names its writes. */
+  readonly onNamed: (token: Token | null) => void;
+}
+
+/** Returns the lines that would fail again if they were repeated. */
+async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Promise<FailedLine[]> {
+  const { writer, contextNow, onNamed } = options;
+  const context = await contextNow();
+  const refused: FailedLine[] = [];
+  const together: Numbered[][] = [];
+  let left = items;
+  await patiently(context.deadline, async () => {
+    const { results, token } = await writer.upsert(
+      context,
+      left.map(({ item }) => item),
+    );
+    onNamed(token);
+    const failed = results.flatMap((result, at) =>
+      'error' in result ? [{ ...left[at]!, id: result.id, error: result.error }] : [],
+    );
+    left = failed.filter(({ error }) => isForAll(error));
+    // Items that were written in one transaction fail together, with the same error object.
+    const groups = Map.groupBy(
+      failed.filter(({ error }) => !isForAll(error)),
+      ({ error }) => error,
+    );
+    for (const group of groups.values())
+      if (group.length === 1) refused.push(...group.map(({ line, id, error }) => ({ line, id, error })));
+      else together.push(group);
+    const [first] = failed.filter(({ error }) => isForAll(error));
+    if (first !== undefined) throw first.error;
+  });
+  // Finds the lines at fault: writes each half separately, again and again, until they are alone.
+  for (const group of together) {
+    const middle = Math.ceil(group.length / 2);
+    for (const half of [group.slice(0, middle), group.slice(middle)])
+      refused.push(...(await writeItems(options, half)));
+  }
+  return refused;
+}
+
+/** Whether the error is not the fault of a single line. */
+const isForAll = ({ code, entry }: PgquorumError): boolean =>
+  entry.retry ||
+  entry.http >= 500 ||
+  ['collection_not_found', 'idempotency_key_reused', 'fenced'].includes(code);

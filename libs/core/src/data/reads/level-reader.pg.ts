@@ -1,0 +1,427 @@
+/**
+ * Reads by id at QUORUM and ALL, with read repair.
+ *
+ * The promise: an answer includes every write that was acknowledged at QUORUM before the read began, and no later read
+ * at QUORUM returns an older state. So:
+ *
+ * - The reader asks enough replicas. Each confirms in the same transaction that it knows the same set of replicas. If
+ *   all of them have seen the same writes of a key, enough replicas hold the row, and it is the answer.
+ * - If they differ, one replica first merges the whole states of the others. Its row is read, and its state is sent
+ *   back to the others. The row is the answer only when enough of them hold it. Rows that lose in the merge are kept as
+ *   conflicts, so a difference never fails a read.
+ *
+ * Two shortcuts would be wrong. If the reader answered before enough replicas hold the row, a later read could miss it.
+ * If it compared only the winning versions, an open conflict could stay on one node.
+ */
+import type pg from 'pg';
+import { mayBeUnflushed } from '../../replication/apply/lanes/early-commits.ts';
+import { waitFlushed } from '../../postgres/flush.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { staleMapTries } from '../collections/directory.pg.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { isStaleDefinition, isStaleMap, requestError } from '../../postgres/request-error.ts';
+import { forUsers, remainingMs, within } from '../../postgres/session.pg.ts';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { isNodeFailure, isOverloaded, type Node } from '../../cluster/nodes/node.pg.ts';
+import { isTableBusy, pauseForLock, type TableUse } from '../../cluster/nodes/table-locks.pg.ts';
+import { covers, includes, sameClock } from '../../model/clocks/clock.ts';
+import type { KeyItem } from '../writes/item.ts';
+import { type Consistency } from '../../platform/config/levels.ts';
+import { everyReplica, isMet, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
+import { expectHolders, readExpecting, replicaSets } from '../routing/expected-topology.pg.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { keyOf, type QuorumReplicator, type Spreading } from '../writes/quorum-replicator.pg.ts';
+import type { ReplicaStates } from '../writes/replica-states.pg.ts';
+import { notYetVisible, writesOf, type Token } from '../writes/token.ts';
+import { statement } from '../../collections/write-statements.ts';
+import { settled } from '../../postgres/settled.ts';
+import { isReached, purgedAmong } from './token-reached.pg.ts';
+import { readDigests, readRows, type Digest } from './read-rows.pg.ts';
+import { notThere, resultOf, type ReadResult, type StoredRow } from './stored-vector.ts';
+
+const confirmedStatement = statement(
+  `select ${confirmedSql} and not exists (select from pgquorum.resync r where r.went_back) as confirmed
+    from pgquorum.node n`,
+);
+
+export interface LevelReadOptions {
+  readonly level: Exclude<Consistency, 'one'>;
+  readonly deadline: Deadline;
+  readonly siblings: boolean;
+  readonly token: Token | null;
+}
+
+export interface LevelReaderOptions {
+  readonly router: ReplicaRouter;
+  readonly replicator: QuorumReplicator;
+  readonly states: ReplicaStates;
+}
+
+/** Items whose shards have the same replicas. */
+interface Group {
+  readonly collection: CollectionRow;
+  readonly items: readonly KeyItem[];
+  readonly sets: ReplicaSets;
+}
+
+/** The nodes that could not be asked, with the cause. */
+type Failed = Map<Node, unknown>;
+
+/** What the replicas have of some keys. */
+interface Answers {
+  /** The node that returned whole rows, and these rows. */
+  readonly home: Node;
+  readonly rows: ReadonlyMap<string, StoredRow>;
+  /** Whether `home` has applied the logs up to the positions in the token. */
+  readonly reached: boolean;
+  /** Keys that were deleted and purged after the token's write. No version can show that write any more. */
+  readonly purged: ReadonlySet<string>;
+  /** What the other nodes have seen. */
+  readonly others: ReadonlyMap<Node, ReadonlyMap<string, Digest>>;
+}
+
+export class LevelReader {
+  readonly #router: ReplicaRouter;
+  readonly #replicator: QuorumReplicator;
+  readonly #states: ReplicaStates;
+
+  constructor(options: LevelReaderOptions) {
+    this.#router = options.router;
+    this.#replicator = options.replicator;
+    this.#states = options.states;
+  }
+
+  /** Returns the results by id. */
+  async read(
+    given: CollectionRow,
+    items: readonly KeyItem[],
+    options: LevelReadOptions,
+  ): Promise<Map<string, ReadResult>> {
+    let collection = given;
+    const found = new Map<string, ReadResult>();
+    for (let staleTries = 0; ; staleTries += 1) {
+      const groups = this.#groups(
+        collection,
+        items.filter(({ id }) => !found.has(id)),
+      );
+      const stale = await Promise.all(groups.map((group) => this.#readGroup(group, options, found)));
+      if (!stale.some(Boolean)) return found;
+      try {
+        if (staleTries >= staleMapTries)
+          throw new PgquorumError(
+            'stale_shard_map',
+            'the shards moved to other nodes during every attempt to read them',
+          );
+        collection = await this.#router.directory.newerThan(collection, options.deadline);
+      } catch (cause) {
+        if (!isPgquorumError(cause)) throw cause;
+        // Results that were read before the error remain valid.
+        for (const { id } of items) if (!found.has(id)) found.set(id, { id, error: cause });
+        return found;
+      }
+    }
+  }
+
+  #groups(collection: CollectionRow, items: readonly KeyItem[]): Group[] {
+    const groups = new Map<string, { items: KeyItem[]; sets: ReplicaSets }>();
+    for (const item of items) {
+      const sets = replicaSets(collection, item.shard, this.#router.nodes);
+      const key = JSON.stringify(sets);
+      const group = groups.get(key);
+      if (group === undefined) groups.set(key, { items: [item], sets });
+      else group.items.push(item);
+    }
+    return [...groups.values()].map((group) => ({ collection, ...group }));
+  }
+
+  /** Returns true if a node knows a newer set of replicas. `lock` has ended the try before this one. */
+  async #readGroup(
+    group: Group,
+    options: LevelReadOptions,
+    found: Map<string, ReadResult>,
+    lock?: PgquorumError,
+  ): Promise<boolean> {
+    const { collection } = group;
+    let items = group.items.filter(({ id }) => !found.has(id));
+    try {
+      for (const failed: Failed = new Map(); ;) {
+        const answers = await this.#ask(group, items, options, failed);
+        const differing = items.filter(({ id }) => !agree(answers, id));
+        for (const { id } of items)
+          if (agree(answers, id)) found.set(id, this.#resultOf(group, answers, id, options));
+        if (differing.length === 0) return false;
+        const lost = await this.#repair({ ...group, items: differing }, answers, options, found);
+        if (lost === null) return false;
+        // The other nodes may be enough without it.
+        failed.set(lost, lost.locks.errorFor({ collection: collection.name, access: 'write' }));
+        items = differing;
+      }
+    } catch (cause) {
+      if (isStaleMap(cause)) return true;
+      if (isTableBusy(cause) && (await pauseForLock(options.deadline)))
+        return this.#readGroup(group, options, found, cause);
+      if (isStaleDefinition(cause)) this.#router.directory.forget(collection.name);
+      const known = requestError(cause, collection.name);
+      if (!(known instanceof PgquorumError)) throw known;
+      const error = known.code === 'timeout' ? (lock ?? known) : known;
+      for (const { id } of items) if (!found.has(id)) found.set(id, { id, error });
+      return false;
+    }
+  }
+
+  #resultOf(
+    { collection }: Group,
+    { home, rows, reached, purged }: Answers,
+    id: string,
+    { token }: LevelReadOptions,
+  ): ReadResult {
+    const row = rows.get(id);
+    const dot = token?.writes.find((write) => write.id === id)?.dot;
+    if (!reached || (dot !== undefined && !purged.has(id) && !covers(row?.seen ?? {}, dot)))
+      return { id, error: notYetVisible() };
+    const nameOf = (number: number): string => this.#router.nodes.nameOf(number);
+    return row === undefined ? notThere(id) : resultOf(row, { node: home.name, collection, nameOf });
+  }
+
+  /**
+   * Asks replicas until the level is reached. The first one in order returns rows; all others that are up return what
+   * they have seen.
+   */
+  async #ask(
+    group: Group,
+    items: readonly KeyItem[],
+    options: LevelReadOptions,
+    failed: Failed,
+  ): Promise<Answers> {
+    const names = everyReplica(group.sets);
+    for (;;) {
+      // Nodes that a shard is moving to come last, since they have little of it yet. So do nodes that cannot merge what
+      // the others have, because their table is locked.
+      const [complete] = group.sets;
+      const rank = (node: Node): number =>
+        Number(!complete!.includes(node.name)) + 2 * Number(node.locks.stopsWrites(group.collection.name));
+      const up = this.#router.nodes
+        .inOrder(names, 'nearest')
+        .filter(
+          (node) => node.isUp && !failed.has(node) && !this.#router.nodes.lacks(node, group.collection.name),
+        )
+        .toSorted((a, b) => rank(a) - rank(b));
+      const [home, ...others] = up;
+      if (home === undefined || !isMet(options.level, group.sets, new Set(up.map(({ name }) => name))))
+        throw (
+          [...failed.values()].find((cause) => isOverloaded(cause) || isTableBusy(cause)) ??
+          new PgquorumError(
+            'replicas_unavailable',
+            `fewer replicas of the shard are available than the ${requiredOf(options.level, group.sets)} that ` +
+              `consistency=${options.level} needs`,
+          )
+        );
+      const answers = await this.#askThese(group, items, { ...options, home, others, failed });
+      if (answers !== null) return answers;
+    }
+  }
+
+  /** Returns null if a node failed and the others are not enough. */
+  async #askThese(
+    group: Group,
+    items: readonly KeyItem[],
+    ask: LevelReadOptions & {
+      readonly home: Node;
+      readonly others: readonly Node[];
+      readonly failed: Failed;
+    },
+  ): Promise<Answers | null> {
+    const ids = items.map(({ id }) => id);
+    const { home, failed, level, siblings, deadline, token } = ask;
+    // `others` has the versions of a node as soon as they are read, because any difference matters at once. `held` has
+    // the node only when its versions are on disk, because only then it counts for the level.
+    const others = new Map<Node, ReadonlyMap<string, Digest>>();
+    const held = new Set([home.name]);
+    const enough = (): boolean => isMet(level, group.sets, held);
+    const onFailure = (node: Node) => (cause: unknown) => {
+      // An overloaded or locked node should not delay the answer, if the others are enough.
+      if (!isNodeFailure(cause) && !isOverloaded(cause) && !isTableBusy(cause)) throw cause;
+      failed.set(node, cause);
+      others.delete(node);
+    };
+    const rows = this.#readAgreed(home, group, { deadline, access: 'read' }, async (client) => {
+      const writes = token === null ? [] : writesOf(token, ids);
+      const [reached, purged, read] = await settled([
+        token === null || token.positions.length === 0
+          ? undefined
+          : isReached(client, group.collection, token, []),
+        writes.length === 0 ? undefined : purgedAmong(client, group.collection, writes),
+        readRows(client, group.collection, ids, { siblings, seen: true }),
+      ]);
+      return { reached: reached !== false, purged: purged ?? new Set<string>(), versions: read };
+    });
+    const asked = ask.others.map((node) =>
+      this.#readAgreed(
+        node,
+        group,
+        { deadline, access: 'read versions' },
+        async (client) => ({ versions: await readDigests(client, group.collection, ids) }),
+        ({ versions }) => void others.set(node, versions),
+      ).then(() => void held.add(node.name), onFailure(node)),
+    );
+    const first = rows.catch(onFailure(home));
+    // Resolves as soon as enough nodes have answered. Rejects if one refuses, since that concerns all items of the
+    // group.
+    const complete = new Promise<void>((resolve, reject) => {
+      for (const one of asked) one.then(() => enough() && resolve(), reject);
+      Promise.all(asked).then(() => resolve(), reject);
+    });
+    const [read] = await Promise.all([first, complete]);
+    return read === undefined || !enough()
+      ? null
+      : { home, rows: read.versions, reached: read.reached, purged: read.purged, others };
+  }
+
+  /** When this resolves, the versions that were read are on the node's disk. */
+  #readAgreed<T extends { readonly versions: ReadonlyMap<string, Pick<StoredRow, 'hlc'>> }>(
+    node: Node,
+    { collection, items }: Group,
+    { deadline, access }: Pick<TableUse, 'access'> & { readonly deadline: Deadline },
+    read: (client: Parameters<Parameters<Node['run']>[1]>[0]) => Promise<T>,
+    onRead?: (found: T) => void,
+  ): Promise<T> {
+    const expected = expectHolders(collection, items, this.#router.nodes);
+    const work = async (client: pg.PoolClient): Promise<T> => {
+      const [found, confirmed] = await readExpecting(client, expected, () => [
+        read(client),
+        client.query<{ confirmed: boolean }>(confirmedStatement),
+      ]);
+      // A restored database may lack writes that it acknowledged before, until a resync has copied them.
+      if (confirmed.rows[0]?.confirmed !== true)
+        throw new PgquorumError(
+          'node_unreachable',
+          `the database of node ${node.name} was restarted or replaced, and the other nodes have not confirmed it yet`,
+        );
+      onRead?.(found);
+      const now = Date.now();
+      if ([...found.versions.values()].some(({ hlc }) => hlc != null && mayBeUnflushed(BigInt(hlc), now)))
+        await waitFlushed(client);
+      return found;
+    };
+    return node.read({ collection: collection.name, access }, deadline, work, forUsers);
+  }
+
+  /** Returns the node that failed, so that the caller tries again without it. Returns null when it is done. */
+  async #repair(
+    group: Group,
+    answers: Answers,
+    options: LevelReadOptions,
+    found: Map<string, ReadResult>,
+  ): Promise<Node | null> {
+    const { home, others } = answers;
+    const { collection, items, sets } = group;
+    const { deadline, level } = options;
+    const gathered = await Promise.allSettled(
+      [...others].map(([node, digests]) => this.#gather(group, { ...answers, node, digests }, deadline)),
+    );
+    for (const one of gathered) if (one.status === 'rejected') throw one.reason;
+    const lost = gathered.flatMap((one) => (one.status === 'fulfilled' && one.value ? [one.value] : []));
+    if (lost.length > 0) return lost[0]!;
+    const merged = await this.#readAgreed(home, group, { deadline, access: 'read' }, async (client) => ({
+      versions: await readRows(
+        client,
+        collection,
+        items.map(({ id }) => id),
+        { siblings: options.siblings, seen: true },
+      ),
+    })).catch((cause: unknown) => {
+      if (isNodeFailure(cause) || isTableBusy(cause)) return null;
+      throw cause;
+    });
+    if (merged === null) return home;
+    const rows = merged.versions;
+    const spreading = items.map(({ id, shard }): Spreading => ({
+      id,
+      shard,
+      dots: [],
+      holders: new Set<string>(),
+      sets,
+    }));
+    await this.#replicator.replicateFrom(home, spreading, {
+      collection,
+      level,
+      deadline,
+      committedHere: false,
+    });
+    for (const { id, holders, sets: newest, locks } of spreading) {
+      const isThere = rows.get(id)?.seen != null;
+      // If the key was never written, there is nothing to send.
+      const held = !isThere || isMet(level, newest, holders);
+      const [lock] = locks?.values() ?? [];
+      if (!held && lock !== undefined) throw lock;
+      found.set(
+        id,
+        held
+          ? this.#resultOf(group, { ...answers, rows }, id, options)
+          : { id, error: notHeld(level, deadline) },
+      );
+    }
+    return null;
+  }
+
+  /** Copies to `home` what `node` has and `home` lacks. Returns the one that failed, or null. */
+  async #gather(
+    { collection, items }: Group,
+    {
+      home,
+      rows,
+      node,
+      digests,
+    }: Pick<Answers, 'home' | 'rows'> & {
+      readonly node: Node;
+      readonly digests: ReadonlyMap<string, Digest>;
+    },
+    deadline: Deadline,
+  ): Promise<Node | null> {
+    const more = items.filter(({ id }) => hasMore(digests.get(id), rows.get(id)));
+    if (more.length === 0) return null;
+    let asked = node;
+    try {
+      const states = await this.#states.read(node, {
+        table: collection.table,
+        keys: more.map(({ id }) => keyOf(collection, id)),
+        durable: new Set(),
+        deadline,
+        expected: expectHolders(collection, more, this.#router.nodes),
+      });
+      asked = home;
+      if (states.size > 0)
+        await within(deadline, this.#states.send(home, collection, [...states.values()], deadline));
+      return null;
+    } catch (cause) {
+      if (isNodeFailure(cause) || isTableBusy(cause)) return asked;
+      throw cause;
+    }
+  }
+}
+
+const notHeld = (level: Consistency, deadline: Deadline): PgquorumError =>
+  remainingMs(deadline) <= 0
+    ? new PgquorumError(
+        'timeout',
+        `the replicas differ, and could not be repaired within ${deadline.timeoutMs} ms`,
+      )
+    : new PgquorumError(
+        'replicas_unavailable',
+        `the replicas differ, and too few could be repaired for consistency=${level}`,
+      );
+
+const agree = ({ rows, others }: Answers, id: string): boolean =>
+  [...others.values()].every((digests) => same(rows.get(id), digests.get(id)));
+
+function same(a: Digest | undefined, b: Digest | undefined): boolean {
+  const [one, other] = [a?.seen ?? null, b?.seen ?? null];
+  if (one === null || other === null) return one === other;
+  return a!.origin === b!.origin && a!.counter === b!.counter && sameClock(one, other);
+}
+
+function hasMore(a: Digest | undefined, than: Digest | undefined): boolean {
+  const [seen, known] = [a?.seen ?? null, than?.seen ?? null];
+  return seen !== null && (known === null || !includes(known, seen));
+}

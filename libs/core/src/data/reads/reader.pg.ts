@@ -1,0 +1,254 @@
+/**
+ * Reads by id. At ONE, the first live node of the shard that knows the key answers. That is the node which took the
+ * write, unless it has failed since. For other levels see level-reader.pg.ts.
+ */
+import { pause } from '../../platform/turns.ts';
+import type pg from 'pg';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { isStaleMap, requestError } from '../../postgres/request-error.ts';
+import { inOneAnswer } from '../../postgres/together.pg.ts';
+import { checkStillHeld } from '../../shards/moves/held.pg.ts';
+import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import type { KeyItem, ParsedItem } from '../writes/item.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import type { LevelReader } from './level-reader.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { readRows } from './read-rows.pg.ts';
+import { isReached } from './token-reached.pg.ts';
+import { checkTokenOf, notYetVisible, writesOf, type Token } from '../writes/token.ts';
+import { forUsers, remainingMs } from '../../postgres/session.pg.ts';
+import { notThere, resultOf, type ReadResult, type StoredRow, type StoredVector } from './stored-vector.ts';
+
+const tokenPollMs = 20;
+/**
+ * If a node has not answered a read after this time, it is probed. If it does not answer the probe within the same
+ * time, it seems to hang, and another node is read. A node that is only slow is awaited, because others may not have
+ * the latest writes yet.
+ */
+const stillMs = 250;
+/** The same for a node that is known to hang. */
+const knownStillMs = 25;
+
+export interface ReadCallOptions {
+  readonly deadline: Deadline;
+  readonly siblings: boolean;
+  readonly token: Token | null;
+  readonly level: Consistency;
+}
+
+export class Reader {
+  readonly #router: ReplicaRouter;
+  readonly #levels: LevelReader;
+  readonly #onSecondRead: OnSecondRead | undefined;
+
+  constructor(options: {
+    readonly router: ReplicaRouter;
+    readonly levels: LevelReader;
+    readonly onSecondRead?: OnSecondRead;
+  }) {
+    this.#router = options.router;
+    this.#onSecondRead = options.onSecondRead;
+    this.#levels = options.levels;
+  }
+
+  async get(collection: CollectionRow, item: KeyItem, options: ReadCallOptions): Promise<StoredVector> {
+    const [found] = await this.getAll(collection, [{ ok: true, item }], options);
+    if (found === undefined) throw new PgquorumError('internal', 'a read gave no result');
+    if ('error' in found) throw found.error;
+    return found;
+  }
+
+  async getAll(
+    collection: CollectionRow,
+    parsed: readonly ParsedItem<KeyItem>[],
+    options: ReadCallOptions,
+  ): Promise<ReadResult[]> {
+    const items = parsed.flatMap((one) => (one.ok ? [one.item] : []));
+    const found = await this.#untilSeen(collection, items, options);
+    return parsed.map((one) => (one.ok ? found.get(one.item.id)! : { id: one.id, error: one.error }));
+  }
+
+  /** With a token, waits for writes that have not arrived yet. */
+  async #untilSeen(
+    collection: CollectionRow,
+    items: readonly KeyItem[],
+    options: ReadCallOptions,
+  ): Promise<Map<string, ReadResult>> {
+    const { token, level, deadline } = options;
+    if (token !== null) checkTokenOf(token, collection.name);
+    const all = new Map<string, ReadResult>();
+    for (let waiting = items; ;) {
+      const reading =
+        level === 'one'
+          ? this.#atOne(collection, waiting, options)
+          : this.#levels.read(collection, waiting, { ...options, level });
+      const found = await reading.catch((cause: unknown) => {
+        if (all.size > 0 && isTimeout(cause)) return new Map<string, ReadResult>();
+        throw cause;
+      });
+      // If the time runs out in a later try, `not_yet_visible` remains the answer.
+      for (const [id, result] of found)
+        if (!(all.has(id) && 'error' in result && isTimeout(result.error))) all.set(id, result);
+      waiting = waiting.filter(({ id }) => isNotYetVisible(all.get(id)!));
+      if (waiting.length === 0 || remainingMs(deadline) <= tokenPollMs) return all;
+      // The next read reports the abort.
+      await pause(tokenPollMs, deadline.signal);
+    }
+  }
+
+  /** Reads each key from the first node of its shard that knows it. */
+  async #atOne(
+    collection: CollectionRow,
+    items: readonly KeyItem[],
+    options: ReadCallOptions,
+  ): Promise<Map<string, ReadResult>> {
+    const found = new Map<string, ReadResult>();
+    /** Answers of nodes without a row: they do not know the key, or do not have the token's writes yet. */
+    const answered = new Map<KeyItem, 'unknown' | 'behind'>();
+    await this.#router.run(items, {
+      collection,
+      deadline: options.deadline,
+      // Nodes that refused the map come last: it may name a node that has not copied the shard yet.
+      order: (item, { collection: current, refused }) =>
+        this.#router
+          .replicasOf(current, item.shard)
+          .toSorted((a, b) => Number(refused.has(a)) - Number(refused.has(b))),
+      partsRefused: true,
+      work: async (node, asked, { collection: current, refused }) => {
+        let read: NodeRows;
+        try {
+          read = await this.#readInTime(node, current, asked, options);
+        } catch (cause) {
+          // The node also refuses the newest map, and other nodes have already answered for all of these items.
+          if (isStaleMap(cause) && refused.has(node) && asked.every((item) => answered.has(item)))
+            return asked;
+          throw cause;
+        }
+        return asked.filter((item) => {
+          const row = read.rows?.get(item.id);
+          if (row !== undefined) found.set(item.id, this.#resultOf(row, read.node, collection));
+          else if (answered.get(item) !== 'behind')
+            answered.set(item, read.rows === null ? 'behind' : 'unknown');
+          return row === undefined;
+        });
+      },
+      failed: (left, cause, node) => {
+        if (node !== null) throw requestError(cause, collection.name);
+        for (const item of left) {
+          const answer = answered.get(item);
+          if (answer === undefined && isPgquorumError(cause) && cause.code !== 'replicas_unavailable')
+            throw cause;
+          found.set(item.id, answers[answer ?? 'none'](item.id));
+        }
+      },
+    });
+    return found;
+  }
+
+  #resultOf(row: StoredRow, node: Node, collection: CollectionRow): ReadResult {
+    return resultOf(row, {
+      node: node.name,
+      collection,
+      nameOf: (number) => this.#router.nodes.nameOf(number),
+    });
+  }
+
+  /** Reads from this node. If it seems to hang, reads from another one that holds all of the items. */
+  async #readInTime(
+    node: Node,
+    collection: CollectionRow,
+    items: readonly KeyItem[],
+    options: ReadHeldOptions,
+  ): Promise<NodeRows> {
+    const readOn = async (from: Node, deadline: Deadline): Promise<NodeRows> => ({
+      node: from,
+      rows: await from.read(
+        { collection: collection.name, access: 'read' },
+        deadline,
+        (client) => readHeld(client, collection, items, options),
+        forUsers,
+      ),
+    });
+    let askedTwice = false;
+    const { answer } = await firstAnswer({
+      deadline: options.deadline,
+      lateAfterMs: node.silentMs < stillMs ? stillMs : knownStillMs,
+      first: (deadline) => readOn(node, deadline),
+      second: (): Attempt<NodeRows> | null => {
+        const other = this.#otherThan(node, collection, items);
+        if (other === null) return null;
+        return async (deadline) => {
+          // The node answers, so it is only slow. The error ends only this second try; the first one is awaited.
+          if (await node.isProbed(Math.max(0, stillMs - node.silentMs))) throw notYetVisible();
+          askedTwice = true;
+          const read = await readOn(other, deadline);
+          // A row that is missing or deleted here may still be on its way. Only the first node can say that it does not
+          // exist.
+          if (items.some(({ id }) => read.rows?.get(id)?.present !== true)) throw notYetVisible();
+          return read;
+        };
+      },
+    });
+    const outcome = answer.node === node ? 'lost' : 'won';
+    if (askedTwice) this.#onSecondRead?.({ late: node.name, outcome });
+    return answer;
+  }
+
+  /** Returns another node that holds the shards of all items. */
+  #otherThan(node: Node, collection: CollectionRow, items: readonly KeyItem[]): Node | null {
+    const { nodes, placement } = this.#router;
+    const holders = items.map(({ shard }) => placement.replicasOf(collection, shard));
+    const others = nodes
+      .inOrder(holders[0]!)
+      .filter((one) => one !== node && one.isUp && !nodes.lacks(one, collection.name));
+    return (
+      others.find((one) => one.silentMs < stillMs && holders.every((names) => names.includes(one.name))) ??
+      null
+    );
+  }
+}
+
+/** Results for a key of which no node returned a row. */
+const answers = {
+  unknown: notThere,
+  behind: (id: string): ReadResult => ({ id, error: notYetVisible() }),
+  none: (id: string): ReadResult => ({
+    id,
+    error: new PgquorumError('replicas_unavailable', 'no node with the shard can be read'),
+  }),
+};
+
+interface NodeRows {
+  readonly node: Node;
+  /** Null if the node does not have all of the token's writes to these keys. */
+  readonly rows: Map<string, StoredRow> | null;
+}
+
+type ReadHeldOptions = Pick<ReadCallOptions, 'token' | 'siblings' | 'deadline'>;
+
+async function readHeld(
+  client: pg.PoolClient,
+  collection: CollectionRow,
+  items: readonly KeyItem[],
+  { token, siblings }: ReadHeldOptions,
+): Promise<NodeRows['rows']> {
+  const ids = items.map((item) => item.id);
+  const shards = items.map((item) => item.shard);
+  const [reached, found] = await inOneAnswer(client, () =>
+    settled([
+      token === null ? undefined : isReached(client, collection, token, writesOf(token, ids)),
+      readRows(client, collection, ids, { siblings }),
+      checkStillHeld(client, collection, shards),
+    ]),
+  );
+  return reached === false ? null : found;
+}
+
+const isTimeout = (cause: unknown): boolean => cause instanceof PgquorumError && cause.code === 'timeout';
+
+const isNotYetVisible = (result: ReadResult): boolean =>
+  'error' in result && result.error.code === 'not_yet_visible';

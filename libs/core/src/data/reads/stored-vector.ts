@@ -1,0 +1,80 @@
+/** Makes the answer of a read from a node's row. Pure. */
+import type { CollectionDefinition } from '../../collections/definition.ts';
+import { siblingView, type Sibling, type SiblingJson } from '../conflicts/siblings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { JsonText } from '../../platform/requests/json-text.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import {
+  versionView,
+  type NameOfNode,
+  type VersionColumns,
+  type VersionView,
+} from '../../model/versioning/version-view.ts';
+import { jsonOfEmbedding, type EmbeddingView } from '../writes/embedding.ts';
+import { modelOfRank } from '../writes/model.ts';
+
+export interface StoredVector {
+  readonly id: string;
+  readonly embedding: JsonText<EmbeddingView> | null;
+  readonly metadata: JsonText | null;
+  readonly version: VersionView | null;
+  readonly node: string;
+  /** Only in collections that declare CRDT fields. */
+  readonly crdt?: unknown;
+  /** The embedding model that the write named. Only in collections that list models. */
+  readonly model?: string | null;
+  /** Open conflicts of the key, if they were requested. */
+  readonly siblings?: readonly Sibling[];
+}
+
+export type ReadResult = StoredVector | { readonly id: string | null; readonly error: PgquorumError };
+
+export interface StoredRow extends Partial<VersionColumns> {
+  readonly id: string;
+  /** False for a tombstone. */
+  readonly present: boolean;
+  readonly embedding: string | null;
+  readonly metadata: string | null;
+  readonly rank: number | null;
+  readonly crdt?: unknown;
+  readonly siblings?: readonly SiblingJson[];
+  /** All writes of the key that the node has merged, if requested. Null if the key has no version. */
+  readonly seen?: Clock | null;
+}
+
+export interface ReadFrom {
+  readonly node: string;
+  readonly collection: { readonly definition: CollectionDefinition };
+  readonly nameOf: NameOfNode;
+}
+
+export const notThere = (id: string): ReadResult => ({
+  id,
+  error: new PgquorumError('vector_not_found', `vector ${JSON.stringify(id)}`),
+});
+
+/** A tombstone gives the same result as a key that does not exist. */
+export function resultOf(row: StoredRow, from: ReadFrom): ReadResult {
+  return row.present ? storedVector(row, from) : notThere(row.id);
+}
+
+function storedVector(row: StoredRow, { node, collection, nameOf }: ReadFrom): StoredVector {
+  const { hlc, origin, counter, clock } = row;
+  const { conflicts } = collection.definition;
+  const version =
+    hlc != null && origin != null && counter != null && clock != null
+      ? versionView({ hlc, origin, counter, clock }, nameOf)
+      : null;
+  return {
+    id: row.id,
+    embedding: row.embedding === null ? null : jsonOfEmbedding(row.embedding),
+    metadata: row.metadata === null ? null : new JsonText(row.metadata),
+    ...(row.crdt === undefined ? {} : { crdt: row.crdt }),
+    ...(conflicts.models === undefined ? {} : { model: modelOfRank(row.rank, conflicts.models) }),
+    version,
+    node,
+    ...(row.siblings === undefined
+      ? {}
+      : { siblings: row.siblings.map((sibling) => siblingView(sibling, nameOf)) }),
+  };
+}

@@ -1,0 +1,233 @@
+/**
+ * Finds a node for each item of a request. Writes, reads by id, exports and calls about conflicts all come through
+ * here.
+ *
+ * - Items with the same first node are sent there together.
+ * - If a node fails, its items go to the next nodes of their shards.
+ * - If a node refuses the shard map (`isStaleMap`), the gateway reads the map again and retries.
+ * - A write in a leased collection goes only to the writer of its shard. It waits while the shard changes its writer.
+ * - If the table is locked on a node, its items go to the next nodes too. If none of them can help, they wait for the
+ *   lock.
+ * - Any other error fails only the items that were sent to that node.
+ */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
+import { isTableBusy, pauseForLock } from '../../cluster/nodes/table-locks.pg.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { isOver } from '../../postgres/session.pg.ts';
+import {
+  isStaleDefinition,
+  isStaleMap,
+  isUnknownEpoch,
+  lacksLeases,
+  otherWriterIn,
+} from '../../postgres/request-error.ts';
+import { staleMapTries, type CollectionDirectory } from '../collections/directory.pg.ts';
+
+export interface Routed {
+  readonly shard: ShardNumber;
+}
+
+/** What was learned so far about a group of items that were sent to the same nodes. */
+export interface Journey {
+  /** With the newest shard map that was read for them. */
+  readonly collection: CollectionRow;
+  /** Nodes that failed, or that had none of the items. */
+  readonly tried: ReadonlySet<Node>;
+  /** Nodes that refused the map. They are asked again with a newer one. */
+  readonly refused: ReadonlySet<Node>;
+  readonly refusals: number;
+  /** The last failure of a node. */
+  readonly cause: unknown;
+  /** Names the lock of the first node whose table was locked. */
+  readonly lock?: PgquorumError | undefined;
+  /** A node has answered that it does not have the items. That counts, even if another node is locked. */
+  readonly isAnswered?: true;
+}
+
+export interface Route<T extends Routed> {
+  readonly collection: CollectionRow;
+  readonly deadline: Deadline;
+  readonly writes?: true;
+  /** The items must not go to another node because of a lock. */
+  readonly waitsForLock?: boolean;
+  /** The nodes that may serve an item, the best one first. */
+  readonly order: (item: T, journey: Journey) => readonly Node[];
+  /** Resolves with the items for which the next node must be asked. */
+  readonly work: (node: Node, items: readonly T[], journey: Journey) => Promise<readonly T[]>;
+  /**
+   * Called with the items that no node has served. `node` is the one that refused them, or null when no node was left
+   * to ask. In that case `cause` is null if none of the nodes failed.
+   */
+  readonly failed: (items: readonly T[], cause: unknown, node: Node | null) => Promise<void> | void;
+  /** After a node refused the map, asks it for each shard separately: it did not say which shards it lacks. */
+  readonly partsRefused?: boolean;
+}
+
+export interface RouterParts {
+  readonly nodes: Nodes;
+  readonly placement: ShardPlacement;
+  readonly directory: CollectionDirectory;
+}
+
+export class ReplicaRouter {
+  readonly nodes: Nodes;
+  readonly placement: ShardPlacement;
+  readonly directory: CollectionDirectory;
+
+  constructor(parts: RouterParts) {
+    this.nodes = parts.nodes;
+    this.placement = parts.placement;
+    this.directory = parts.directory;
+  }
+
+  /** The replicas of a shard: the primary first, then nodes whose table is locked, and nodes that are down last. */
+  replicasOf(collection: CollectionRow, shard: ShardNumber): Node[] {
+    const rank = (node: Node): number => (node.isUp ? Number(node.locks.stopsWrites(collection.name)) : 2);
+    return this.nodes
+      .inOrder(this.placement.replicasOf(collection, shard))
+      .filter((node) => !this.nodes.lacks(node, collection.name))
+      .sort((a, b) => rank(a) - rank(b));
+  }
+
+  /** Resolves when each item is done or has failed. Rejects only when `failed` throws. */
+  run<T extends Routed>(items: readonly T[], route: Route<T>): Promise<void> {
+    const { collection } = route;
+    return this.#go(items, route, {
+      collection,
+      tried: new Set(),
+      refused: new Set(),
+      refusals: 0,
+      cause: null,
+    });
+  }
+
+  async #go<T extends Routed>(items: readonly T[], route: Route<T>, journey: Journey): Promise<void> {
+    const writers = route.writes && journey.collection.writers;
+    const orderOf = (item: T): readonly Node[] => {
+      if (writers === undefined) return route.order(item, journey);
+      const writer = this.nodes.byName(writers.byShard[item.shard]?.node ?? '');
+      return writer === undefined ? [] : [writer];
+    };
+    const nextOf = (item: T): Node | undefined =>
+      orderOf(item).find(
+        (node) => !journey.tried.has(node) && !this.nodes.lacks(node, journey.collection.name),
+      );
+    await Promise.all(
+      [...Map.groupBy(items, nextOf)].flatMap(([node, group]): unknown[] => {
+        if (node === undefined && writers !== undefined && journey.tried.size === 0)
+          return [this.#awaitWriter(group, route, journey)];
+        if (node === undefined && journey.lock !== undefined && journey.isAnswered === undefined)
+          return [this.#awaitLock(group, route, journey)];
+        if (node === undefined) return [route.failed(group, noneLeft(journey.cause), null)];
+        const apart = route.partsRefused === true && journey.refused.has(node);
+        const parts = apart ? [...Map.groupBy(group, ({ shard }) => shard).values()] : [group];
+        return parts.map((part) => this.#ask(node, part, route, journey));
+      }),
+    );
+  }
+
+  async #ask<T extends Routed>(
+    node: Node,
+    items: readonly T[],
+    route: Route<T>,
+    journey: Journey,
+  ): Promise<void> {
+    const next = { ...journey, tried: new Set([...journey.tried, node]) };
+    let left: readonly T[];
+    try {
+      left = await route.work(node, items, journey);
+    } catch (cause) {
+      if (isTableBusy(cause))
+        return route.waitsForLock === true
+          ? this.#awaitLock(items, route, { ...journey, lock: cause })
+          : this.#go(items, route, { ...next, lock: journey.lock ?? cause });
+      const isElsewhere = isNodeFailure(cause) || lacksLeases(cause);
+      const lacksWriter = isStaleMap(cause) || isElsewhere || (isTimeout(cause) && !node.isUp);
+      if (route.writes && journey.collection.writers !== undefined && lacksWriter)
+        return this.#awaitWriter(items, route, { ...journey, cause });
+      if (isStaleMap(cause) && journey.refusals < staleMapTries)
+        return this.#goByNewerMap(node, items, route, journey);
+      if (isElsewhere) return this.#go(items, route, { ...next, cause });
+      if (isStaleDefinition(cause)) this.directory.forget(journey.collection.name);
+      const use = { collection: journey.collection.name, access: route.writes ? 'write' : 'read' } as const;
+      return route.failed(items, (isTimeout(cause) ? node.locks.errorFor(use) : undefined) ?? cause, node);
+    }
+    if (left.length > 0) await this.#go(left, route, { ...next, isAnswered: true });
+  }
+
+  /** Tries all nodes again, until the deadline. */
+  async #awaitLock<T extends Routed>(items: readonly T[], route: Route<T>, journey: Journey): Promise<void> {
+    if (!(await pauseForLock(route.deadline))) return route.failed(items, journey.lock, null);
+    await this.#go(items, route, { ...journey, tried: new Set(), lock: undefined });
+  }
+
+  /** Tries again with the newest writers, until the deadline. */
+  async #awaitWriter<T extends Routed>(
+    items: readonly T[],
+    route: Route<T>,
+    journey: Journey,
+  ): Promise<void> {
+    let collection: CollectionRow;
+    try {
+      if (isOver(route.deadline)) throw timeOver(route.deadline);
+      collection = await this.directory.newerThan(journey.collection, route.deadline);
+    } catch (cause) {
+      const isLate = isOver(route.deadline) || isTimeout(cause);
+      return route.failed(items, isLate ? noWriter(journey, items[0]!) : cause, null);
+    }
+    await this.#go(items, route, { ...journey, collection, tried: new Set() });
+  }
+
+  async #goByNewerMap<T extends Routed>(
+    node: Node,
+    items: readonly T[],
+    route: Route<T>,
+    journey: Journey,
+  ): Promise<void> {
+    let collection: CollectionRow;
+    try {
+      collection = await this.directory.newerThan(journey.collection, route.deadline);
+    } catch (cause) {
+      return route.failed(items, cause, null);
+    }
+    const refused = new Set([...journey.refused, node]);
+    await this.#go(items, route, { ...journey, collection, refused, refusals: journey.refusals + 1 });
+  }
+}
+
+const isTimeout = (cause: unknown): boolean => isPgquorumError(cause) && cause.code === 'timeout';
+
+function noneLeft(cause: unknown): PgquorumError | null {
+  if (cause === null) return null;
+  return isUnknownEpoch(cause)
+    ? new PgquorumError(
+        'fenced',
+        'no node with the shard knows this epoch of the lease; nothing was written',
+        { cause },
+      )
+    : new PgquorumError('replicas_unavailable', 'no node with the shard could serve the request', { cause });
+}
+
+function noWriter({ collection: { name, writers }, cause }: Journey, { shard }: Routed): PgquorumError {
+  if (isUnknownEpoch(cause)) return noneLeft(cause)!;
+  // The node had confirmed that it writes the shards of the request. So the trigger has refused another shard.
+  const other = otherWriterIn(cause);
+  if (other !== null)
+    return new PgquorumError(
+      'writer_elsewhere',
+      `a foreign key or a trigger of ${name} changes rows that another node writes: ${other}; transfer the ` +
+        'shards of these tables to one node',
+      { cause },
+    );
+  const writer = writers?.byShard[shard]?.node;
+  const why =
+    writer === undefined ? 'no node holds its lease' : `${writer} holds its lease, but is down or not ready`;
+  return new PgquorumError('writer_elsewhere', `shard ${shard} of ${name} got no writer in time: ${why}`, {
+    cause,
+  });
+}

@@ -1,0 +1,342 @@
+/**
+ * Runs a group of searches on a node. If the node is late, other replicas are asked for the same rows. The attempt that
+ * is no longer needed is cut off, which also ends its statement on the server.
+ */
+import type pg from 'pg';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { runPrepared } from '../../postgres/prepared.pg.ts';
+import { inOneAnswer } from '../../postgres/together.pg.ts';
+import { forUsers, remainingMs } from '../../postgres/session.pg.ts';
+import { isReached } from '../reads/token-reached.pg.ts';
+import { coverShards, type Cover } from '../../model/shards/cover.ts';
+import { checkStillHeld } from '../../shards/moves/held.pg.ts';
+import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
+import { Hedging } from '../../cluster/nodes/hedging.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { VersionColumns } from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { settled } from '../../postgres/settled.ts';
+import { notYetVisible, type Token } from '../writes/token.ts';
+import { statement } from '../../collections/write-statements.ts';
+import { Leftovers } from './leftovers.ts';
+import { isServedByIndex } from './filter.ts';
+import { FilterSamples, type TimedSample } from './filter-samples.pg.ts';
+import type { SearchRequest } from './request.ts';
+import { searchStatement, type Search, type SearchStatement, type Wanted } from './statement.ts';
+import { wayThroughFilter, type Explanation, type Way } from './way.ts';
+
+export interface Row extends Partial<VersionColumns> {
+  readonly id: string;
+  readonly distance: number;
+  /** How well the row matches the text. Only in a search by text. */
+  readonly relevance?: number;
+  readonly embedding?: string;
+  readonly metadata?: string | null;
+  readonly crdt?: unknown;
+}
+
+export interface FoundRows {
+  /** The rows of each search. */
+  readonly rows: readonly (readonly Row[])[];
+  /** Names of the nodes that found them. */
+  readonly nodes: readonly string[];
+  /** Only for searches that ask for an explanation. */
+  readonly explained: ReadonlyMap<Search, readonly Explanation[]>;
+}
+
+interface Asked {
+  /** Null: all shards that the node has. */
+  readonly shards: readonly ShardNumber[] | null;
+  readonly deadline: Deadline;
+}
+
+export class NodeSearcher {
+  readonly #nodes: Nodes;
+  readonly #onSecondRead: OnSecondRead | undefined;
+  readonly #hedging = new Hedging();
+  readonly #leftovers = new Leftovers();
+  readonly #samples = new FilterSamples();
+
+  constructor(nodes: Nodes, onSecondRead?: OnSecondRead) {
+    this.#nodes = nodes;
+    this.#onSecondRead = onSecondRead;
+  }
+
+  /** All searches of `part` must have the same token. */
+  async ask(
+    node: Node,
+    collection: CollectionRow,
+    part: readonly Search[],
+    { shards, deadline }: Asked,
+  ): Promise<FoundRows> {
+    const kind = kindOf(node, collection, part);
+    const startedAt = performance.now();
+    const { answer, from, askedTwice } = await firstAnswer({
+      deadline,
+      lateAfterMs: this.#hedging.begin(kind) * part.length,
+      first: (until) => this.#askOne(node, collection, part, { shards, deadline: until }),
+      second: () => this.#elsewhere(node, collection, part, shards),
+    });
+    // If another node answered first, this node would have taken at least as long. So if all nodes become slow, that
+    // soon counts as usual.
+    this.#hedging.answered(kind, (performance.now() - startedAt) / part.length);
+    if (from === 'second') node.noticeLate();
+    if (askedTwice) this.#onSecondRead?.({ late: node.name, outcome: from === 'second' ? 'won' : 'lost' });
+    return answer;
+  }
+
+  /**
+   * Asks other nodes for the same rows. Returns null if they do not have all shards, or if there were too many second
+   * reads.
+   */
+  #elsewhere(
+    late: Node,
+    collection: CollectionRow,
+    part: readonly Search[],
+    shards: readonly ShardNumber[] | null,
+  ): Attempt<FoundRows> | null {
+    const others = this.#nodes
+      .anyOrder(collection.name)
+      .filter((node) => node !== late && node.isUp && !node.isLate);
+    const asked = shards === null ? others.slice(0, 1).map((node) => [node, null] as const) : replicasOf();
+    if (asked.length === 0 || !this.#hedging.take()) return null;
+    return async (deadline) => {
+      const found = await Promise.all(
+        asked.map(([node, theirs]) => this.#askOne(node, collection, part, { shards: theirs, deadline })),
+      );
+      return {
+        rows: part.map((_, at) => found.flatMap(({ rows }) => rows[at]!)),
+        nodes: found.flatMap(({ nodes }) => nodes),
+        explained: new Map(
+          part.map((search) => [search, found.flatMap(({ explained }) => explained.get(search) ?? [])]),
+        ),
+      };
+    };
+
+    function replicasOf(): (readonly [Node, readonly ShardNumber[]])[] {
+      const map = (collection.map ?? []).filter(({ shard }) => shards!.includes(shard));
+      const { nodes, missing } = coverShards(
+        map,
+        others.map(({ name }) => name),
+      );
+      return missing.length > 0
+        ? []
+        : [...nodes].map(([name, theirs]) => [others.find((node) => node.name === name)!, theirs] as const);
+    }
+  }
+
+  #askOne(
+    node: Node,
+    collection: CollectionRow,
+    part: readonly Search[],
+    { shards, deadline }: Asked,
+  ): Promise<FoundRows> {
+    const work = async (client: pg.PoolClient): Promise<FoundRows> => {
+      await checkReached(client, collection, part[0]!.request.token, shards);
+      const held = () => (shards === null ? Promise.resolve() : checkStillHeld(client, collection, shards));
+      const explained = new Map<Search, [Explanation]>();
+      const explain: Finding['explain'] = (search, how) => {
+        const before = explained.get(search)?.[0].ms ?? 0;
+        explained.set(search, [{ ...how, node: node.name, ms: before + how.ms }]);
+      };
+      const run = (searches: readonly Search[], of: readonly ShardNumber[] | null): Promise<Row[][]> =>
+        findNearest(
+          client,
+          { collection, searches, shards: of },
+          {
+            node: node.name,
+            samples: this.#samples,
+            deadline,
+            held,
+            explain,
+          },
+        );
+      const rows = await this.#leftovers.around({ node, collection, shards }, part, run);
+      return { rows, nodes: [node.name], explained };
+    };
+    return node.read({ collection: collection.name, access: 'read' }, deadline, work, forUsers);
+  }
+}
+
+/** Searches of the same kind take about the same time. */
+const kindOf = (node: Node, collection: CollectionRow, part: readonly Search[]): string =>
+  [
+    node.name,
+    collection.name,
+    part.some(({ request }) => request.exact),
+    part.some(({ request }) => request.filter !== null),
+  ].join(' ');
+
+/**
+ * Nodes that are late or locked, or that have not caught up after being down, are only asked for shards that no other
+ * node has.
+ */
+export const coverInTime = (
+  { name: collection, map = [] }: CollectionRow,
+  order: readonly Node[],
+  nodes: Nodes,
+): Cover =>
+  coverShards(
+    map,
+    order.map(({ name }) => name),
+    new Set(
+      order
+        .filter((node) => node.isLate || nodes.isBehind(node) || node.locks.stopsWrites(collection))
+        .map(({ name }) => name),
+    ),
+  );
+
+/**
+ * Throws `not_yet_visible` if the node lacks writes that the token names. If the node is only asked for some shards,
+ * writes to other shards do not matter.
+ */
+async function checkReached(
+  client: pg.PoolClient,
+  collection: CollectionRow,
+  token: Token | null,
+  shards: readonly ShardNumber[] | null,
+): Promise<void> {
+  if (token === null) return;
+  const writes = token.writes.filter(
+    ({ id }) => shards === null || shards.includes(shardOf(id, collection.table)),
+  );
+  if (!(await isReached(client, collection, token, writes))) throw notYetVisible();
+}
+
+interface Finding {
+  /** The node's name. */
+  readonly node: string;
+  readonly samples: FilterSamples;
+  readonly deadline: Deadline;
+  /** Sent after the last search: checks that the node still holds the shards. */
+  readonly held: () => Promise<void>;
+  readonly explain: (search: Search, how: Omit<Explanation, 'node'>) => void;
+}
+
+/** A search, and how to run it. */
+interface Planned {
+  readonly search: Search;
+  readonly way: Way;
+  readonly isFilterIndexed: boolean;
+  readonly sample: TimedSample | null;
+}
+
+/**
+ * If a search through an index returns fewer rows than requested, all rows are searched: the index may reach only a
+ * part of them, or only few that pass the filter.
+ */
+async function findNearest(
+  client: pg.PoolClient,
+  {
+    collection,
+    searches,
+    shards,
+  }: {
+    readonly collection: CollectionRow;
+    readonly searches: readonly Search[];
+    readonly shards: Wanted['shards'];
+  },
+  finding: Finding,
+): Promise<Row[][]> {
+  const run = async (some: readonly Planned[]): Promise<Row[][]> => {
+    const found = await runSearches(
+      client,
+      some.map(({ search, way }) => searchStatement(collection, search, { shards, way })),
+      finding,
+    );
+    const asksForIndex = some.some(({ search, way }) => search.request.explain && way.kind === 'nearest');
+    const { node, samples, deadline } = finding;
+    const isIndexed =
+      !asksForIndex ||
+      (await samples.tableOf(client, { node, collection }, timeoutOf(deadline))).hasVectorIndex;
+    return some.map(({ search, way, sample }, at) => {
+      const { rows, ms } = found[at]!;
+      if (search.request.explain)
+        finding.explain(search, {
+          way: way.kind === 'nearest' && !isIndexed ? 'all' : way.kind,
+          rowsMatching: sample === null ? null : Math.round(sample.passing / sample.share),
+          ms: (sample?.ms ?? 0) + ms,
+        });
+      return rows;
+    });
+  };
+  const planned = await settled(
+    searches.map((search) =>
+      plan(search, (request) =>
+        finding.samples.of(
+          client,
+          { node: finding.node, collection, request, shards },
+          timeoutOf(finding.deadline),
+        ),
+      ),
+    ),
+  );
+  const found = await run(planned);
+  const short = planned.filter(
+    ({ search: { request }, way }, at) =>
+      (way.kind === 'index' || way.kind === 'nearest') && found[at]!.length < request.k,
+  );
+  if (short.length === 0) return found;
+  const again = await run(
+    short.map((one) => ({ ...one, way: { kind: 'all', isFilterIndexed: one.isFilterIndexed } })),
+  );
+  return planned.map((one, at) => again[short.indexOf(one)] ?? found[at]!);
+}
+
+async function plan(
+  search: Search,
+  sampleOf: (request: SearchRequest) => Promise<TimedSample>,
+): Promise<Planned> {
+  const { request } = search;
+  const planned = { search, sample: null, isFilterIndexed: false };
+  if (request.by === 'text') return { ...planned, way: { kind: 'text' } };
+  if (request.filter === null)
+    return { ...planned, way: request.exact ? { kind: 'all', isFilterIndexed: false } : { kind: 'nearest' } };
+  const sample = await sampleOf(request);
+  const isFilterIndexed = sample.isMetadataIndexed && isServedByIndex(request.filter);
+  const way: Way = request.exact
+    ? { kind: 'all', isFilterIndexed }
+    : wayThroughFilter(request.k, sample, isFilterIndexed);
+  return { search, sample, isFilterIndexed, way };
+}
+
+const timeoutOf = (deadline: Deadline): number => Math.max(1, Math.ceil(remainingMs(deadline)));
+
+/** The server's clock. Read before and after a search. */
+const clockStatement = statement('select extract(epoch from clock_timestamp())::float8 * 1000 as ms');
+
+/** Sends all searches before the first is answered. Each has its own transaction, so an error ends only one of them. */
+async function runSearches(
+  client: pg.PoolClient,
+  statements: readonly SearchStatement[],
+  { deadline, held }: Finding,
+): Promise<{ readonly rows: Row[]; readonly ms: number }[]> {
+  const timeout = String(timeoutOf(deadline));
+  const clock = (isWanted: boolean) =>
+    isWanted ? runPrepared<{ ms: number }>(client, { ...clockStatement, values: [] }) : undefined;
+  const sent = statements.map(async ({ settings, text, values, isCommon, isTimed }, at) => {
+    const bound = [timeout];
+    // The values are bound, because the server keeps each different text for as long as the connection lives.
+    const set = settings.map((one) => {
+      const value = 'sql' in one ? one.sql : `$${bound.push(String(one.value))}`;
+      return `set_config('${one.name}', ${value}, true)`;
+    });
+    const setting = statement(`select set_config('statement_timeout', $1, true), ${set.join(', ')}`);
+    const [, began, found, ended] = await inOneAnswer(client, () =>
+      settled([
+        runPrepared(client, { ...setting, values: bound }),
+        clock(isTimed),
+        isCommon
+          ? runPrepared<Row>(client, { ...statement(text), values: [...values] })
+          : client.query<Row>(text, [...values]),
+        clock(isTimed),
+        at === statements.length - 1 ? held() : undefined,
+      ]),
+    );
+    return { rows: found.rows, ms: (ended?.rows[0]!.ms ?? 0) - (began?.rows[0]!.ms ?? 0) };
+  });
+  return settled(sent);
+}

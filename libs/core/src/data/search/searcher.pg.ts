@@ -1,0 +1,372 @@
+/**
+ * Finds the nearest rows of a collection.
+ *
+ * If every node holds every shard, one node is asked. Otherwise the smallest set of live replicas is asked that has all
+ * shards. Each of them returns only rows of the shards that it is asked for. So rows that a node should no longer have
+ * never show (a shard that moved away, a write by SQL on a node without the shard), and no row comes twice.
+ *
+ * Searches of one request are grouped where possible: a node answers a group on one connection, without a pause between
+ * them.
+ */
+import { pause } from '../../platform/turns.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { staleMapTries, type CollectionDirectory } from '../collections/directory.pg.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { isStaleDefinition, isStaleMap, requestError } from '../../postgres/request-error.ts';
+import { remainingMs } from '../../postgres/session.pg.ts';
+import type { Reader } from '../reads/reader.pg.ts';
+import type { ReadResult } from '../reads/stored-vector.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import { JsonText } from '../../platform/requests/json-text.ts';
+import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
+import type { OnSecondRead } from '../../cluster/nodes/first-answer.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { isTableBusy, pauseForLock } from '../../cluster/nodes/table-locks.pg.ts';
+import { versionView } from '../../model/versioning/version-view.ts';
+import { jsonOfEmbedding, textOfEmbedding } from '../writes/embedding.ts';
+import { checkTokenOf, notYetVisible, isBehind } from '../writes/token.ts';
+import { attempt, connectionsMax, partsOf } from './batch.ts';
+import { coverInTime, NodeSearcher, type FoundRows, type Row } from './node-searcher.pg.ts';
+import { checkDirection, scoreOf, type SearchRequest } from './request.ts';
+import { fuse, sidesOf } from './fusion.ts';
+import type { Match, SearchOutcome, SearchResult } from './result.ts';
+import { checkFilter, type Search } from './statement.ts';
+
+const tokenPollMs = 20;
+
+export class Searcher {
+  readonly #nodes: Nodes;
+  readonly #reader: Reader;
+  readonly #directory: CollectionDirectory;
+  readonly #nodeSearcher: NodeSearcher;
+
+  constructor(options: {
+    readonly nodes: Nodes;
+    readonly reader: Reader;
+    readonly directory: CollectionDirectory;
+    readonly onSecondRead?: OnSecondRead;
+  }) {
+    this.#nodes = options.nodes;
+    this.#reader = options.reader;
+    this.#directory = options.directory;
+    this.#nodeSearcher = new NodeSearcher(options.nodes, options.onSecondRead);
+  }
+
+  async search(collection: CollectionRow, request: SearchRequest, deadline: Deadline): Promise<SearchResult> {
+    const [found] = await this.searchAll(collection, [request], deadline);
+    if (found === undefined) throw new PgquorumError('internal', 'a search gave no result');
+    if (isPgquorumError(found)) throw found;
+    return found;
+  }
+
+  /**
+   * Returns an outcome for each request, in the same order. Requests that are errors already are returned as they are.
+   * A search near a stored vector may have to wait until that vector has the writes of the token. Other searches do not
+   * wait for it.
+   */
+  async searchAll(
+    collection: CollectionRow,
+    requests: readonly (SearchRequest | PgquorumError)[],
+    deadline: Deadline,
+  ): Promise<SearchOutcome[]> {
+    const sides = requests.map((one) => (isPgquorumError(one) ? [one] : sidesOf(one)));
+    const outcomes = await this.#searchSides(collection, sides.flat(), deadline);
+    return requests.map((one, at) => {
+      const own = outcomes.splice(0, sides[at]!.length);
+      return isPgquorumError(one) ? one : fuse(one, own);
+    });
+  }
+
+  async #searchSides(
+    collection: CollectionRow,
+    requests: readonly (SearchRequest | PgquorumError)[],
+    deadline: Deadline,
+  ): Promise<SearchOutcome[]> {
+    const together = Map.groupBy(requests.keys(), (at) => awaitedOf(requests[at]!));
+    const outcomes: SearchOutcome[] = [];
+    await Promise.all(
+      [...together.values()].map(async (places) => {
+        const found = await this.#searchTogether(
+          collection,
+          places.map((at) => requests[at]!),
+          deadline,
+        );
+        places.forEach((at, place) => (outcomes[at] = found[place]!));
+      }),
+    );
+    return outcomes;
+  }
+
+  async #searchTogether(
+    collection: CollectionRow,
+    requests: readonly (SearchRequest | PgquorumError)[],
+    deadline: Deadline,
+  ): Promise<SearchOutcome[]> {
+    const searches = await this.#prepare(collection, requests, deadline);
+    const outcomes = new Map<Search, SearchOutcome>();
+    const parts = partsOf(searches.filter((one): one is Search => !isPgquorumError(one)));
+    const left = parts.values();
+    const runParts = async (): Promise<void> => {
+      for (const part of left) {
+        const found = await this.#searchPart(collection, part, deadline);
+        part.forEach((search, at) => outcomes.set(search, found[at]!));
+      }
+    };
+    await Promise.all(Array.from({ length: Math.min(parts.length, connectionsMax) }, runParts));
+    return searches.map((one) => (isPgquorumError(one) ? one : outcomes.get(one)!));
+  }
+
+  /**
+   * Checks what depends on the collection, and reads the stored vectors to search near. All searches near a stored
+   * vector must have the same token.
+   */
+  async #prepare(
+    collection: CollectionRow,
+    requests: readonly (SearchRequest | PgquorumError)[],
+    deadline: Deadline,
+  ): Promise<(Search | PgquorumError)[]> {
+    const checked = requests.map((request) =>
+      isPgquorumError(request)
+        ? request
+        : attempt(() => {
+            if (request.token !== null) checkTokenOf(request.token, collection.name);
+            if (request.filter !== null) checkFilter(collection, request);
+            return request;
+          }),
+    );
+    const near = checked.flatMap((one) =>
+      !isPgquorumError(one) && one.near.kind === 'id' ? [{ id: one.near.id, token: one.token }] : [],
+    );
+    const stored =
+      near.length === 0
+        ? []
+        : await this.#reader.getAll(
+            collection,
+            [...new Set(near.map(({ id }) => id))].map((id) => ({
+              ok: true,
+              item: { id, shard: shardOf(id, collection.table) },
+            })),
+            { deadline, siblings: false, token: near[0]!.token, level: 'one' },
+          );
+    const byId = new Map(stored.map((one) => [one.id, one]));
+    return checked.map((request) =>
+      isPgquorumError(request)
+        ? request
+        : attempt(() => ({ request, near: nearOf(collection, request, byId) })),
+    );
+  }
+
+  async #searchPart(
+    collection: CollectionRow,
+    part: readonly Search[],
+    deadline: Deadline,
+  ): Promise<SearchOutcome[]> {
+    try {
+      return await this.#untilSeen(collection, part, deadline);
+    } catch (cause) {
+      // Mistakes in a single search were found earlier. This error is about the nodes or the time, so it is the outcome
+      // of all.
+      if (!isPgquorumError(cause)) throw cause;
+      return part.map(() => cause);
+    }
+  }
+
+  async #untilSeen(
+    collection: CollectionRow,
+    part: readonly Search[],
+    deadline: Deadline,
+  ): Promise<SearchResult[]> {
+    for (let behind: unknown = null; ;) {
+      try {
+        return collection.map === undefined
+          ? await this.#searchOne(collection, part, deadline)
+          : await this.#searchShards(collection, part, deadline);
+      } catch (cause) {
+        // If the time runs out in a later try, `not_yet_visible` remains the answer.
+        if (behind !== null && isPgquorumError(cause) && cause.code === 'timeout') throw behind;
+        if (isTableBusy(cause) && (await pauseForLock(deadline))) continue;
+        if (!isBehind(cause) || remainingMs(deadline) <= tokenPollMs) throw cause;
+        behind = cause;
+        // The writes that the token names have not arrived yet. If the pause is aborted, the next search reports it.
+        await pause(tokenPollMs, deadline.signal);
+      }
+    }
+  }
+
+  /** Searches on the first node that can do it and has the writes that the token names. */
+  async #searchOne(
+    collection: CollectionRow,
+    part: readonly Search[],
+    deadline: Deadline,
+  ): Promise<SearchResult[]> {
+    let behind: unknown = null;
+    let lock: PgquorumError | undefined;
+    for (const node of this.#nodes.anyOrder(collection.name)) {
+      try {
+        const found = await this.#nodeSearcher.ask(node, collection, part, { shards: null, deadline });
+        const shards = collection.table.shards;
+        return found.rows.map((rows, at) => ({
+          matches: rows.filter(isMatch(part[at]!)).map((row) => this.#match(collection, row)),
+          shardsSearched: shards,
+          shardsTotal: shards,
+          partial: false,
+          nodes: found.nodes,
+          ...explained(part[at]!, [found]),
+        }));
+      } catch (cause) {
+        if (isBehind(cause)) behind = cause;
+        else if (isTableBusy(cause)) lock ??= cause;
+        else if (!isNodeFailure(cause)) throw this.#failure(collection, cause);
+      }
+    }
+    throw lock ?? behind ?? new PgquorumError('replicas_unavailable', 'no node could serve the request');
+  }
+
+  async #searchShards(
+    given: CollectionRow,
+    part: readonly Search[],
+    deadline: Deadline,
+  ): Promise<SearchResult[]> {
+    const { allowPartial } = part[0]!.request;
+    let collection = given;
+    const failed = new Set<string>();
+    let behind = false;
+    let lock: PgquorumError | undefined;
+    for (let staleTries = 0; ;) {
+      const order = this.#nodes
+        .anyOrder(collection.name)
+        .filter((node) => node.isUp && !failed.has(node.name));
+      const { nodes, missing } = coverInTime(collection, order, this.#nodes);
+      const total = collection.table.shards;
+      if (missing.length > 0 && lock !== undefined) throw lock;
+      if (missing.length > 0 && behind) throw notYetVisible();
+      if (missing.length > 0 && !allowPartial)
+        throw new PgquorumError(
+          'replicas_unavailable',
+          `${missing.length} of ${total} shards have no available replica; to search only the other shards, ` +
+            'send "allowPartial": true',
+        );
+      const asked = [...nodes];
+      const answers = await Promise.allSettled(
+        asked.map(([name, shards]) =>
+          this.#nodeSearcher.ask(this.#nodes.byName(name)!, collection, part, { shards, deadline }),
+        ),
+      );
+      const causes = answers.map((answer) =>
+        answer.status === 'rejected' ? (answer.reason as unknown) : null,
+      );
+      const other = causes.find((cause) => cause !== null && !isForOthers(cause) && !isStaleMap(cause));
+      if (other !== undefined) throw this.#failure(collection, other);
+      causes.forEach((cause, at) => {
+        if (isBehind(cause)) behind = true;
+        if (isTableBusy(cause)) lock ??= cause;
+        if (cause !== null && isForOthers(cause)) failed.add(asked[at]![0]);
+      });
+      if (causes.some((cause) => cause !== null)) {
+        if (causes.some(isStaleMap)) {
+          staleTries += 1;
+          if (staleTries > staleMapTries)
+            throw new PgquorumError(
+              'stale_shard_map',
+              'the shards moved to other nodes during every attempt to search them',
+            );
+          collection = await this.#directory.newerThan(collection, deadline);
+        }
+        continue;
+      }
+      const found = answers.flatMap((answer) => (answer.status === 'fulfilled' ? [answer.value] : []));
+      return this.#merge(collection, part, found, total - missing.length);
+    }
+  }
+
+  #merge(
+    collection: CollectionRow,
+    part: readonly Search[],
+    found: readonly FoundRows[],
+    shardsSearched: number,
+  ): SearchResult[] {
+    const shardsTotal = collection.table.shards;
+    const nodes = [...new Set(found.flatMap((one) => one.nodes))];
+    return part.map((search, at) => {
+      const rows = found.flatMap((one) => one.rows[at]!).filter(isMatch(search));
+      return {
+        matches: nearest(rows, search.request.k).map((row) => this.#match(collection, row)),
+        shardsSearched,
+        shardsTotal,
+        partial: shardsSearched < shardsTotal,
+        nodes,
+        ...explained(search, found),
+      };
+    });
+  }
+
+  #failure(collection: CollectionRow, cause: unknown): unknown {
+    if (isStaleDefinition(cause)) this.#directory.forget(collection.name);
+    return requestError(cause, collection.name);
+  }
+
+  #match(collection: CollectionRow, row: Row): Match {
+    const { hlc, origin, counter, clock } = row;
+    return {
+      id: row.id,
+      distance: row.distance,
+      score: scoreOf(collection.definition.metric, row.distance),
+      ...(row.embedding === undefined ? {} : { embedding: jsonOfEmbedding(row.embedding) }),
+      ...(row.metadata === undefined
+        ? {}
+        : { metadata: row.metadata === null ? null : new JsonText(row.metadata) }),
+      ...(row.crdt === undefined ? {} : { crdt: row.crdt }),
+      ...(hlc != null && origin != null && counter != null && clock != null
+        ? { version: versionView({ hlc, origin, counter, clock }, (number) => this.#nodes.nameOf(number)) }
+        : {}),
+    };
+  }
+}
+
+/** The token whose writes must have arrived before the search can begin. */
+const awaitedOf = (request: SearchRequest | PgquorumError): string =>
+  !isPgquorumError(request) && request.near.kind === 'id' ? JSON.stringify(request.token) : 'null';
+
+/** The vector to search near, in pgvector's binary or text format. */
+function nearOf(
+  { definition }: CollectionRow,
+  { near }: SearchRequest,
+  stored: ReadonlyMap<string | null, ReadResult>,
+): Buffer | string {
+  if (near.kind === 'embedding') return near.embedding;
+  const found = stored.get(near.id)!;
+  if ('error' in found) throw found.error;
+  if (found.embedding === null)
+    throw new PgquorumError('invalid_request', 'id: this vector has no embedding to search with');
+  const embedding = found.embedding.parse();
+  checkDirection(embedding, definition);
+  return textOfEmbedding(embedding);
+}
+
+const explained = (search: Search, found: readonly FoundRows[]): Pick<SearchResult, 'explain'> =>
+  search.request.explain ? { explain: found.flatMap((one) => one.explained.get(search) ?? []) } : {};
+
+/** Whether another node may succeed. */
+const isForOthers = (cause: unknown): boolean =>
+  isNodeFailure(cause) || isBehind(cause) || isTableBusy(cause);
+
+/**
+ * Drops rows beyond `maxDistance`. The query does not do that: if no further row is near enough, an index scan would go
+ * on to its limit.
+ */
+const isMatch =
+  ({ request: { maxDistance } }: Search) =>
+  ({ distance }: Row): boolean =>
+    !Number.isNaN(distance) && (maxDistance === null || distance <= maxDistance);
+
+/** Merges the rows of several nodes, in the same order in which each node returns its own. */
+const nearest = (rows: readonly Row[], k: number): Row[] =>
+  rows
+    .toSorted(
+      (a, b) =>
+        (b.relevance ?? 0) - (a.relevance ?? 0) ||
+        a.distance - b.distance ||
+        Buffer.compare(Buffer.from(a.id), Buffer.from(b.id)),
+    )
+    .slice(0, k);

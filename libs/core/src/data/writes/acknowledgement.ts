@@ -1,0 +1,123 @@
+/**
+ * The answer to the caller of a write: which nodes have it, and whether they are enough for the level. It is made after
+ * quorum-replicator.pg.ts has sent the write to the replicas. Pure.
+ */
+import { type Consistency } from '../../platform/config/levels.ts';
+import { isMet, reachedBy, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { VersionView } from '../../model/versioning/version-view.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { Fence } from '../../cluster/topology/lease-names.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Dot } from '../../model/clocks/dot.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+
+export interface LevelOptions {
+  readonly level: Consistency;
+  /** What to answer if a write is committed, but too few replicas acknowledge it in time. */
+  readonly onTimeout: 'fail' | 'degrade';
+}
+
+export interface Acknowledgement {
+  /** Names of the nodes that have the write. */
+  readonly acks: readonly string[];
+  /** The level that was reached, never higher than the requested one. */
+  readonly reached: Consistency;
+  readonly met: boolean;
+  readonly required: number;
+  /** Set if the write must not be acknowledged, because its lease is over. */
+  readonly refusal?: PgquorumError;
+  /** Describes the locked tables that have kept the write from further replicas. */
+  readonly locks: readonly string[];
+}
+
+export function acknowledgedBy(
+  holders: ReadonlySet<string>,
+  {
+    level,
+    sets,
+    coordinator,
+    locks,
+  }: {
+    level: Consistency;
+    sets: ReplicaSets;
+    coordinator: string;
+    locks?: ReadonlyMap<string, PgquorumError> | undefined;
+  },
+): Acknowledgement {
+  const met = isMet(level, sets, holders);
+  return {
+    acks: holders.size > 0 ? [...holders] : [coordinator],
+    met,
+    reached: met ? level : (reachedBy(sets, holders) ?? 'one'),
+    required: requiredOf(level, sets),
+    locks: [...(locks?.values() ?? [])].map(({ detail }) => detail),
+  };
+}
+
+/** Describes a write that is committed but not on enough replicas yet. */
+export interface Receipt {
+  readonly id: string;
+  readonly version: VersionView;
+  readonly acks: readonly string[];
+  readonly required: number;
+  readonly stands: true;
+  readonly retrySafe: boolean;
+}
+
+interface Reached {
+  readonly acks: readonly string[];
+  /** Set if it is lower than the requested level. */
+  readonly reached?: Consistency;
+}
+
+/**
+ * Adds the acknowledging nodes to the result. If there are too few, returns an error with a receipt instead, unless
+ * `onTimeout` is `degrade`.
+ */
+export function withAcks<T extends Pick<Receipt, 'id' | 'version'>>(
+  { level, onTimeout, keyed }: LevelOptions & { readonly keyed: object | null },
+  result: T,
+  { acks, met, reached, required, refusal, locks }: Acknowledgement,
+  isRepeatable = true,
+): (T & Reached) | { readonly id: string; readonly error: PgquorumError } {
+  if (refusal !== undefined) return { id: result.id, error: refusal };
+  if (met) return { ...result, acks };
+  if (onTimeout === 'degrade') return { ...result, acks, reached };
+  const { id, version } = result;
+  const receipt: Receipt = {
+    id,
+    version,
+    acks,
+    required,
+    stands: true,
+    retrySafe: isRepeatable || keyed !== null,
+  };
+  const error = new PgquorumError(
+    'consistency_not_met',
+    `only ${acks.length} of the ${required} replicas that consistency=${level} needs acknowledged the write in ` +
+      ['time; the write is kept, and reaches the other replicas later', ...locks].join('; '),
+    { extra: { receipt } },
+  );
+  return { id, error };
+}
+
+/** A write that one node has committed. */
+export interface CommittedWrite {
+  readonly id: string;
+  readonly shard: ShardNumber;
+  readonly dots: readonly Dot[];
+  /** Name of the node that committed it. */
+  readonly coordinator: string;
+  /** True if this request committed it. False if an earlier request with the same idempotency key did. */
+  readonly fresh: boolean;
+  /** For a fresh write in a leased collection: the line of the writer that committed it. */
+  readonly line?: number | undefined;
+}
+
+export interface LevelContext extends LevelOptions {
+  readonly collection: CollectionRow;
+  readonly deadline: Deadline;
+  /** The lease that the request names. */
+  readonly fence?: Fence | undefined;
+}

@@ -1,0 +1,124 @@
+/**
+ * The sessions of a gateway that apply changes to one node, or look there for changes. They are opened on demand, and
+ * closed after an idle time.
+ */
+import { ApplySession } from '../../replication/apply/target/session.pg.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
+import { destroySocket } from '../../postgres/session.pg.ts';
+import { isStalePlan, isUnreachable } from '../../postgres/sqlstate.ts';
+
+export interface ApplySessionsOptions {
+  readonly target: NodeAddress;
+  readonly sessionsMax: number;
+  /** `application_name` of the sessions. */
+  readonly application: string;
+  /**
+   * Registers a callback for when other parts of the process find that the node is gone. Returns a function that
+   * unregisters it.
+   */
+  readonly whenLost: (cut: () => void) => () => void;
+}
+
+const idleMs = 30_000;
+const waiting = { waitingMax: 1000, waitMs: 5000 };
+
+export class ApplySessions {
+  readonly #options: ApplySessionsOptions;
+  readonly #room: WaitingRoom;
+  readonly #idle: ApplySession[] = [];
+  /** All sessions, idle or not. */
+  readonly #all = new Set<ApplySession>();
+  #idleTimer: NodeJS.Timeout | undefined;
+  #closed = false;
+
+  constructor(options: ApplySessionsOptions) {
+    this.#options = options;
+    this.#room = new WaitingRoom({ runningMax: options.sessionsMax, ...waiting });
+  }
+
+  get closed(): boolean {
+    return this.#closed;
+  }
+
+  /** Whether there is a session, so that `use` need not open one first. */
+  get isOpen(): boolean {
+    return this.#all.size > 0;
+  }
+
+  /** Runs `work` on a session. `work` must be safe to repeat: a session that was idle may have been lost long ago. */
+  async use<T>(work: (session: ApplySession) => Promise<T>): Promise<T> {
+    const leave = await this.#room.enter();
+    try {
+      return await this.#attempt(work);
+    } finally {
+      leave();
+    }
+  }
+
+  async #attempt<T>(work: (session: ApplySession) => Promise<T>): Promise<T> {
+    if (this.#closed) throw notUsed();
+    clearTimeout(this.#idleTimer);
+    const reused = await this.#takeIdle();
+    let session = reused;
+    let unregister: (() => void) | undefined;
+    try {
+      session ??= await this.#open();
+      const { client } = session;
+      // Otherwise the session would wait for a node that has fallen silent.
+      unregister = this.#options.whenLost(() => destroySocket(client));
+      const result = await work(session);
+      this.#release(session);
+      return result;
+    } catch (cause) {
+      const isOfNoUse = isUnreachable(cause) || isStalePlan(cause);
+      if (session !== undefined) await (isOfNoUse ? this.#end(session) : this.#release(session));
+      if (reused === undefined || !isOfNoUse) throw cause;
+      await this.#closeIdle();
+      return await this.#attempt(work);
+    } finally {
+      unregister?.();
+    }
+  }
+
+  async #takeIdle(): Promise<ApplySession | undefined> {
+    const session = this.#idle.pop();
+    if (session?.isOld !== true) return session;
+    await this.#end(session);
+    return undefined;
+  }
+
+  #release(session: ApplySession): void {
+    this.#idle.push(session);
+    if (this.#idle.length < this.#all.size || this.#closed) return;
+    clearTimeout(this.#idleTimer);
+    this.#idleTimer = setTimeout(() => void this.#closeIdle(), idleMs).unref();
+  }
+
+  async #open(): Promise<ApplySession> {
+    const { target, application } = this.#options;
+    const session = await ApplySession.open({ node: target, application, originName: null });
+    this.#all.add(session);
+    return session;
+  }
+
+  async #end(session: ApplySession): Promise<void> {
+    this.#all.delete(session);
+    await session.close();
+  }
+
+  async #closeIdle(): Promise<void> {
+    await Promise.all(this.#idle.splice(0).map((session) => this.#end(session)));
+  }
+
+  /** Ends all sessions, also those at work. Call it again after the work has ended, which may have opened others. */
+  async close(): Promise<void> {
+    this.#closed = true;
+    clearTimeout(this.#idleTimer);
+    await Promise.all([...this.#all].map((session) => this.#end(session)));
+  }
+}
+
+export const notUsed = (): PgquorumError =>
+  new PgquorumError('node_unreachable', 'the node is no longer part of the cluster');

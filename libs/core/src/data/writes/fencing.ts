@@ -1,0 +1,94 @@
+/**
+ * Keeps the writes of an earlier holder from being acknowledged (G6). Pure.
+ *
+ * The node that commits a write checks the lease in its transaction. That node may not know the next holder yet. So
+ * beyond ONE, a majority of all nodes is asked too, after the write has reached its replicas. If they confirm the
+ * lease, the next holder is granted later than that, and its reads at QUORUM find the write.
+ *
+ * The same holds for the writer of a shard in a leased collection, whose lease the gateway names itself.
+ */
+import { notHeldText, type Fence } from '../../cluster/topology/lease-names.ts';
+import type { LeaseTimers } from '../../cluster/leases/port.ts';
+import type { LeaseReader, LeasesRead } from '../../cluster/leases/reader.ts';
+import type { Lease } from '../../cluster/topology/lease-state.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+
+/** A write that is on enough replicas. */
+export interface FencedWrite {
+  /** In a leased collection: the resource of its shard, and the line in which it was committed. */
+  readonly writer?: { readonly resource: string; readonly line: number | undefined } | undefined;
+  /** The nodes that have it. */
+  readonly acks: readonly string[];
+}
+
+/** A lease that was confirmed this recently is not asked for before a write. */
+const trustedMs = 500;
+const rememberedMax = 10_000;
+
+export class Fencing {
+  readonly #reader: LeaseReader;
+  readonly #timers: Pick<LeaseTimers, 'now'>;
+  /** By resource. */
+  readonly #confirmed = new Map<string, { readonly epoch: number; readonly atMs: number }>();
+
+  constructor(reader: LeaseReader, timers: Pick<LeaseTimers, 'now'>) {
+    this.#reader = reader;
+    this.#timers = timers;
+  }
+
+  /** Throws `fenced` before anything is written. G6 does not rest on this: it only avoids writes that would stand. */
+  async before(fence: Fence): Promise<void> {
+    const known = this.#confirmed.get(fence.resource);
+    if (known?.epoch === fence.epoch && this.#timers.now() < known.atMs + trustedMs) return;
+    const lease = (await this.#read(fence, [])).get(fence.resource);
+    if (lease?.epoch !== fence.epoch) throw fenced(fence, lease, 'nothing was written');
+  }
+
+  /** Returns for each write why it must not be acknowledged, or null. */
+  async after(fence: Fence | undefined, writes: readonly FencedWrite[]): Promise<(PgquorumError | null)[]> {
+    let leases: LeasesRead;
+    try {
+      leases = await this.#read(
+        fence,
+        writes.flatMap(({ writer }) => writer?.resource ?? []),
+      );
+    } catch (cause) {
+      if (!isPgquorumError(cause)) throw cause;
+      const detail = `the write is committed, but its lease could not be confirmed: ${cause.detail}`;
+      return writes.map(() => new PgquorumError('write_outcome_unknown', detail, { cause }));
+    }
+    if (fence !== undefined && leases.get(fence.resource)?.epoch !== fence.epoch) {
+      const error = fenced(fence, leases.get(fence.resource), 'the write was committed before, and is kept');
+      return writes.map(() => error);
+    }
+    return writes.map((write) => (isOnWriter(write, leases) ? null : writerChanged()));
+  }
+
+  async #read(fence: Fence | undefined, others: readonly string[]): Promise<LeasesRead> {
+    if (fence === undefined) return this.#reader.read(others);
+    const { resource } = fence;
+    const atMs = this.#timers.now();
+    const leases = await this.#reader.read([resource, ...others]);
+    if (this.#confirmed.size >= rememberedMax) this.#confirmed.clear();
+    this.#confirmed.set(resource, { epoch: leases.get(resource)?.epoch ?? 0, atMs });
+    return leases;
+  }
+}
+
+/** A repeated request has no line: it was committed earlier. Then the writer must have it. */
+function isOnWriter({ writer, acks }: FencedWrite, leases: LeasesRead): boolean {
+  if (writer === undefined) return true;
+  const lease = leases.get(writer.resource);
+  if (lease === undefined) return false;
+  return writer.line === undefined ? acks.includes(lease.holder) : lease.line?.epoch === writer.line;
+}
+
+const fenced = (fence: Fence, lease: Lease | undefined, outcome: string): PgquorumError =>
+  new PgquorumError('fenced', `${notHeldText(fence, lease)}; ${outcome}`);
+
+const writerChanged = (): PgquorumError =>
+  new PgquorumError(
+    'write_outcome_unknown',
+    'another node took over the shard while the write was on its way; the write is either in the row, or in a ' +
+      'conflict record',
+  );

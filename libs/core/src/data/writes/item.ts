@@ -1,0 +1,217 @@
+/**
+ * Parses the items of a write. An invalid item carries its own error. An unknown field makes the whole request fail.
+ * Pure.
+ */
+import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
+import { shardOf, type Partitioned } from '../../model/placement/partitioning.ts';
+import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
+import { isRawNumber } from '../../platform/requests/lossless-json.ts';
+import type { CrdtFields } from '../../model/crdt/field.ts';
+import { valuesProblem } from '../../model/crdt/operation.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { embeddingBytes, VectorRoom, type EmbeddingShape } from './embedding.ts';
+import { namedModel, type Models, type NamedModel } from './model.ts';
+
+export const keyBytesMax = 512;
+export const metadataBytesMax = 1024 * 1024;
+const metadataLevelsMax = 64;
+
+/** Refers to a vector by its key. */
+export interface KeyItem {
+  readonly id: string;
+  readonly shard: ShardNumber;
+}
+
+export interface WriteItem extends KeyItem {
+  /** In the binary format of its type. Null: no embedding. */
+  readonly embedding: Buffer | null;
+  /** JSON text of an object. Null: an existing row keeps its metadata. */
+  readonly metadata: string | null;
+  readonly model: NamedModel | null;
+  /** JSON text with the values that the CRDT fields shall have. Only set by imports. */
+  readonly crdt?: string;
+}
+
+export type CheckId = (id: string) => void;
+
+export type ParsedItem<T> =
+  | { readonly ok: true; readonly item: T }
+  | { readonly ok: false; readonly id: string | null; readonly error: PgquorumError };
+
+export interface ItemShape extends EmbeddingShape, Partitioned {
+  /** Throws if the text is not a valid id of this collection. */
+  readonly checkId?: CheckId;
+  /** The attached table has no column for metadata. */
+  readonly withoutMetadata?: boolean;
+  /** An upsert without metadata keeps the metadata of the row. */
+  readonly keepsMetadata?: boolean;
+  readonly models: Models;
+  readonly crdt?: CrdtFields | undefined;
+}
+
+/** Returns why this is not a valid id, or null if it is. */
+export function keyProblem(id: unknown): string | null {
+  if (typeof id !== 'string') return 'id: must be a string';
+  if (id === '') return 'id: must not be empty';
+  if (Buffer.byteLength(id) > keyBytesMax) return `id: must have at most ${keyBytesMax} bytes`;
+  if (id.includes('\0')) return 'id: contains the character NUL';
+  return id.isWellFormed() ? null : 'id: contains an unpaired surrogate';
+}
+
+export function checkKey(id: unknown): string {
+  const problem = keyProblem(id);
+  if (problem !== null) throw new PgquorumError('invalid_key', problem);
+  return id as string;
+}
+
+const laterFields = {
+  crdt: 'to change CRDT fields, send PATCH for each vector',
+};
+
+export function parseItems(values: unknown, shape: ItemShape): ParsedItem<WriteItem>[] {
+  if (!Array.isArray(values)) throw invalid('vectors: must be an array');
+  values.forEach((value, at) => checkItemFields(value, `vectors.${at}`));
+  const repeated = repeatedIds(values.map((value: { id?: unknown }) => value.id));
+  const room = new VectorRoom(values.length);
+  return (values as Record<string, unknown>[]).map((value) =>
+    attempt(value['id'], () => itemOf(value, shape, repeated, room)),
+  );
+}
+
+/**
+ * Parses an item that is not part of a batch, so an unknown field is an error of this item only. The item may have
+ * values of CRDT fields, as exports write them.
+ */
+export function parseItem(value: unknown, shape: ItemShape): ParsedItem<WriteItem> {
+  return attempt(isObject(value) ? value['id'] : null, () => {
+    if (!isObject(value) || value['crdt'] === undefined) return aloneItem(value, shape);
+    const { crdt, ...row } = value;
+    return withValues(aloneItem(row, shape), crdt, shape);
+  });
+}
+
+function aloneItem(value: unknown, shape: ItemShape): WriteItem {
+  checkItemFields(value, '');
+  return itemOf(value, shape, new Set());
+}
+
+function withValues(item: WriteItem, crdt: unknown, { crdt: fields = {} }: ItemShape): WriteItem {
+  const problem = valuesProblem(crdt, fields);
+  if (problem !== null) throw new PgquorumError(problem.code, problem.detail);
+  return Object.keys(crdt as object).length === 0 ? item : { ...item, crdt: JSON.stringify(crdt) };
+}
+
+function checkItemFields(value: unknown, path: string): asserts value is Readonly<Record<string, unknown>> {
+  if (!isObject(value) || isRawNumber(value))
+    throw invalid(`${path === '' ? 'an item' : path}: must be an object`);
+  checkFields(value, path, ['id', 'embedding', 'metadata', 'model'], laterFields);
+  checkEmbeddingFields(value['embedding'], path === '' ? 'embedding' : `${path}.embedding`);
+}
+
+/** Unknown fields inside an embedding make the whole request fail, too. */
+export function checkEmbeddingFields(embedding: unknown, path: string): void {
+  if (isObject(embedding)) checkFields(embedding, path, ['base64', 'indices', 'values', 'dimension']);
+}
+
+/** Parses the ids of a read or a delete. */
+export function parseIds(
+  values: unknown,
+  partitioned: Partitioned,
+  check?: CheckId,
+): ParsedItem<{ id: string; shard: ShardNumber }>[] {
+  if (!Array.isArray(values)) throw invalid('ids: must be an array');
+  const repeated = repeatedIds(values);
+  return values.map((id) =>
+    attempt(id, () => ({ id: checkNew(id, repeated, check), shard: shardOf(id as string, partitioned) })),
+  );
+}
+
+function attempt<T>(id: unknown, parse: () => T): ParsedItem<T> {
+  try {
+    return { ok: true, item: parse() };
+  } catch (error) {
+    if (!isPgquorumError(error)) throw error;
+    return { ok: false, id: typeof id === 'string' ? id.slice(0, keyBytesMax).toWellFormed() : null, error };
+  }
+}
+
+function repeatedIds(ids: readonly unknown[]): ReadonlySet<unknown> {
+  const once = new Set<unknown>();
+  const twice = new Set<unknown>();
+  for (const id of ids) (once.has(id) ? twice : once).add(id);
+  return twice;
+}
+
+/** If an id is in the batch twice, all items with it fail: nobody can know which one was meant. */
+function checkNew(id: unknown, repeated: ReadonlySet<unknown>, check?: CheckId): string {
+  const key = checkKey(id);
+  check?.(key);
+  if (repeated.has(key))
+    throw new PgquorumError('duplicate_key', 'the batch contains this id more than once');
+  return key;
+}
+
+function itemOf(
+  value: Readonly<Record<string, unknown>>,
+  shape: ItemShape,
+  repeated: ReadonlySet<unknown>,
+  room?: VectorRoom,
+): WriteItem {
+  const id = checkNew(value['id'], repeated, shape.checkId);
+  const { embedding } = value;
+  if (embedding === undefined)
+    throw new PgquorumError(
+      'invalid_vector',
+      'embedding: is missing; for a vector without an embedding, send null',
+    );
+  if (shape.withoutMetadata === true && value['metadata'] !== undefined)
+    throw new PgquorumError('invalid_metadata', 'metadata: the table has no metadata column');
+  return {
+    id,
+    shard: shardOf(id, shape),
+    embedding: embedding === null ? null : embeddingBytes(embedding, shape, room),
+    metadata:
+      shape.keepsMetadata === true && value['metadata'] === undefined
+        ? null
+        : metadataText(value['metadata']),
+    model: namedModel(value['model'], shape.models),
+  };
+}
+
+/** Returns the JSON text of metadata. */
+export function metadataText(metadata: unknown): string {
+  if (metadata === undefined) return '{}';
+  if (!isObject(metadata) || isRawNumber(metadata))
+    throw new PgquorumError('invalid_metadata', 'metadata: must be an object');
+  checkJson(metadata, 1);
+  const text = JSON.stringify(metadata);
+  if (Buffer.byteLength(text) > metadataBytesMax)
+    throw new PgquorumError('invalid_metadata', `metadata: is larger than ${metadataBytesMax} bytes`);
+  return text;
+}
+
+/** Rejects what jsonb cannot store: NUL, unpaired surrogates, and numbers beyond its range. */
+export function checkJson(value: unknown, level: number): void {
+  if (typeof value === 'string') checkJsonText(value);
+  if (typeof value !== 'object' || value === null) return;
+  if (isRawNumber(value)) return checkRange(value.rawJSON);
+  if (level > metadataLevelsMax)
+    throw new PgquorumError('invalid_metadata', `metadata: has more than ${metadataLevelsMax} levels`);
+  for (const [key, inner] of Object.entries(value)) {
+    checkJsonText(key);
+    checkJson(inner, level + 1);
+  }
+}
+
+function checkJsonText(text: string): void {
+  if (text.includes('\0'))
+    throw new PgquorumError('invalid_metadata', 'metadata: contains the character NUL');
+  if (!text.isWellFormed())
+    throw new PgquorumError('invalid_metadata', 'metadata: contains an unpaired surrogate');
+}
+
+function checkRange(source: string): void {
+  const exponent = /[eE]([+-]?\d+)$/.exec(source)?.[1];
+  if (source.length > 1000 || (exponent !== undefined && Math.abs(Number(exponent)) > 1000))
+    throw new PgquorumError('invalid_metadata', 'metadata: has a number with more than 1000 digits');
+}

@@ -1,0 +1,69 @@
+/**
+ * Makes the token for a write. A small batch is named by the versions of its keys. A large one is named by the WAL
+ * positions of the nodes that committed it.
+ */
+import type { Deadline } from '../../postgres/deadline.ts';
+import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import type { CommittedWrite, LevelContext } from './acknowledgement.ts';
+import { isNameable, type Token, type TokenPosition } from './token.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
+
+/** The writes are valid without a token, so the caller does not wait long for one. */
+const positionTimeoutMs = 2000;
+
+/**
+ * Returns null if the token could not cover all writes. Must be called after the commits, so that the positions include
+ * them.
+ */
+export async function nameWrites(
+  { collection: { name: collection }, deadline }: Pick<LevelContext, 'collection' | 'deadline'>,
+  done: readonly CommittedWrite[],
+  nodes: Nodes,
+): Promise<Token | null> {
+  if (isNameable(done.map(({ id }) => id)))
+    return {
+      collection,
+      // Sorted, so that a repeated request gets the same token.
+      writes: done
+        .flatMap(({ id, dots }) => dots.map((dot) => ({ id, dot })))
+        .toSorted((a, b) => (a.id < b.id ? -1 : a.id > b.id ? 1 : 0)),
+      positions: [],
+    };
+  const names = [...new Set(done.map(({ coordinator }) => coordinator))];
+  const positions = await positionsOf(
+    names.map((name) => nodes.byName(name)),
+    deadline,
+  );
+  // A node that has taken a new number since cannot give a position for writes under its old number.
+  const told = new Set(positions?.map(({ origin }) => origin));
+  const isAll = done.every(({ dots }) => dots.every(({ origin }) => told.has(origin)));
+  return positions !== null && isAll ? { collection, writes: [], positions } : null;
+}
+
+/** The current WAL positions of the nodes. Null if one of them does not answer. */
+export async function positionsOf(
+  nodes: readonly (Node | undefined)[],
+  deadline: Deadline,
+): Promise<TokenPosition[] | null> {
+  const found = await Promise.all(
+    nodes.map(async (node) => {
+      if (node?.isUp !== true) return null;
+      const withinMs = Math.min(sessionTimeoutMs(node.address, positionTimeoutMs), remainingMs(deadline));
+      return positionOf(node, deadlineIn(withinMs, deadline.signal)).catch(() => null); // no token then
+    }),
+  );
+  return found.every((one) => one !== null) ? found : null;
+}
+
+async function positionOf(node: Node, deadline: Deadline): Promise<TokenPosition> {
+  const { rows } = await node.run(deadline, (client) =>
+    client.query<{ number: number; position: string }>(
+      `select n.number, (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as position from pgquorum.node n`,
+    ),
+  );
+  const { number, position } = rows[0]!;
+  return { origin: number as NodeNumber, position };
+}

@@ -1,0 +1,60 @@
+/** Parses and checks a patch of one vector: the changes of the row, and the operations on its CRDT fields. Pure. */
+import type { CollectionDefinition } from '../../collections/definition.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
+import { parseOperations } from '../../model/crdt/operation.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { embeddingBytes } from './embedding.ts';
+import { checkEmbeddingFields, metadataText } from './item.ts';
+import { namedModel, type NamedModel } from './model.ts';
+
+export interface PatchItem {
+  readonly id: string;
+  readonly shard: ShardNumber;
+  /** JSON text of a merge patch. Null: the metadata stays as it is. */
+  readonly metadata: string | null;
+  /** In the binary format of its type. Undefined: the embedding stays as it is. */
+  readonly embedding: Buffer | null | undefined;
+  readonly model: NamedModel | null;
+  /** JSON text of the operations, by field. Null: none. */
+  readonly operations: string | null;
+  /** `<origin>.<counter>`: the patch applies only if the vector has this version. */
+  readonly ifMatch: string | null;
+}
+
+/** Whether the patch changes the row itself. Operations on CRDT fields alone keep its version. */
+export const patchesRow = ({ metadata, embedding, model }: PatchItem): boolean =>
+  metadata !== null || embedding !== undefined || model !== null;
+
+const fields = ['metadata', 'embedding', 'model', 'crdt'];
+
+export function parsePatch(
+  body: unknown,
+  definition: CollectionDefinition,
+  target: { readonly id: string; readonly ifMatch: string | null },
+): PatchItem {
+  if (!isObject(body)) throw invalid('the body must be an object');
+  checkFields(body, '', fields);
+  if (!fields.some((field) => body[field] !== undefined))
+    throw invalid(`the body must have at least one of ${fields.join(', ')}`);
+  const { metadata, embedding, crdt } = body;
+  checkEmbeddingFields(embedding, 'embedding');
+  return {
+    ...target,
+    shard: shardOf(target.id, definition),
+    metadata: metadata === undefined ? null : metadataText(metadata),
+    embedding: embedding === undefined ? undefined : parsedEmbedding(embedding, definition),
+    model: namedModel(body['model'], definition.conflicts.models),
+    operations: crdt === undefined ? null : operationsText(crdt, definition),
+  };
+}
+
+const parsedEmbedding = (embedding: unknown, definition: CollectionDefinition): Buffer | null =>
+  embedding === null ? null : embeddingBytes(embedding, definition);
+
+function operationsText(crdt: unknown, { conflicts }: CollectionDefinition): string {
+  const parsed = parseOperations(crdt, conflicts.crdt ?? {});
+  if (!parsed.ok) throw new PgquorumError(parsed.problem.code, parsed.problem.detail);
+  return JSON.stringify(parsed.operations);
+}

@@ -1,0 +1,356 @@
+/**
+ * Patches one vector on the first live node of its shard, or on the next one if that node fails.
+ *
+ * If the connection is lost during the commit, the patch is repeated under the same request id, and both count as one
+ * write. Operations on CRDT fields are repeated only if the caller gave an idempotency key: without it they would count
+ * twice.
+ *
+ * In a leased collection, patches beyond ONE are linearizable. So an earlier try counts only if it has not lost against
+ * the next writer (lost-writes.pg.ts), and a refusal for If-Match is confirmed like a write.
+ */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { lineOf } from '../../collections/writers.ts';
+import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import {
+  clockView,
+  dotOf,
+  versionText,
+  versionView,
+  type VersionColumns,
+  type VersionView,
+} from '../../model/versioning/version-view.ts';
+import { covers } from '../../model/clocks/clock.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { CommitProgress } from '../../postgres/transaction.pg.ts';
+import { foundInstead } from './if-match.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { withAcks, type Acknowledgement } from './acknowledgement.ts';
+import { askAboutRequest } from './idempotency.pg.ts';
+import { fatesOf } from './lost-writes.pg.ts';
+import { patchesRow, type PatchItem } from './patch-item.ts';
+import {
+  patchOn,
+  patchRecords,
+  type DotColumns,
+  type PatchOutcome,
+  type PatchRecord,
+} from './patch-transaction.pg.ts';
+import type { QuorumReplicator } from './quorum-replicator.pg.ts';
+import { encodeToken } from './token.ts';
+import type { SharedWrites, Verb } from './shared-writes.pg.ts';
+import { writeName, type RequestIdentity } from './transaction.pg.ts';
+import { homesOf, writeOrder } from './write-order.pg.ts';
+import {
+  identify,
+  outcomeUnknown,
+  writeError,
+  type ItemResult,
+  type WriteContext,
+  type WriterParts,
+} from './writer.pg.ts';
+
+/** Each patch is a request of its own. */
+const patching: Verb<PatchItem, ReadonlyMap<string, PatchOutcome>> = {
+  writeOn: (_node, { table, definition }, { parts, ...options }) =>
+    patchOn({
+      ...options,
+      table,
+      vectorType: definition.vectorType,
+      models: definition.conflicts.models,
+      patches: parts.flatMap(({ request, items }) => items.map((item) => ({ request, item }))),
+    }),
+  bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
+};
+
+type DonePatch = Exclude<PatchOutcome, { kind: 'refused' }>;
+type Patched = Exclude<ItemResult, { error: unknown }>;
+export type PatchResult = Patched & { readonly token: string };
+
+export class Patcher {
+  readonly #router: ReplicaRouter;
+  readonly #replicator: QuorumReplicator;
+  readonly #shared: SharedWrites;
+
+  constructor({ router, replicator, shared }: WriterParts) {
+    this.#router = router;
+    this.#replicator = replicator;
+    this.#shared = shared;
+  }
+
+  async patch(context: WriteContext, item: PatchItem): Promise<PatchResult> {
+    const request = identify(context);
+    await this.#replicator.checkFence(context);
+    const unreachable = await this.#replicator.unreachable(context, item.shard);
+    if (unreachable !== null) throw unreachable;
+    const lost = new Set<string>();
+    let records = request.bodyHash === null ? [] : await this.#recall(context, item, request);
+    for (let current = context; ;) {
+      const repeated = records.length === 0 ? null : await this.#repeat(current, item, records);
+      if (repeated !== null) return repeated;
+      for (const record of records) if (!record.operation) lost.add(writeName(item.id, dotOf(record)));
+      const { outcome, node, collection } = await this.#commit(current, item, {
+        ...request,
+        ...(lost.size === 0 ? {} : { lost }),
+      });
+      current = { ...current, collection };
+      if (outcome.kind === 'written') return this.#written(current, item, node, outcome);
+      records = [...outcome.records];
+    }
+  }
+
+  /** Finds what earlier requests with the same idempotency key wrote. */
+  #recall(context: WriteContext, item: PatchItem, request: RequestIdentity): Promise<PatchRecord[]> {
+    const { collection, deadline } = context;
+    return askAboutRequest({
+      nodes: homesOf(this.#router, collection, request),
+      table: collection.table,
+      request,
+      deadline,
+      read: (client) => patchRecords(client, collection.table, { request: request.id, key: item.id }),
+      // If one try has lost, another one may have won.
+      isAll: (found) => !mustHaveStood(context, item) && found.some((record) => isNow(record, record.now)),
+    });
+  }
+
+  /** Answers with what earlier tries wrote. Returns null if they have lost, and the patch has to be done again. */
+  async #repeat(
+    context: WriteContext,
+    item: PatchItem,
+    records: readonly PatchRecord[],
+  ): Promise<PatchResult | null> {
+    const { id, shard } = item;
+    const acknowledged = await this.#replicate(context, this.#recorded(item, records), records, false);
+    const rows = mustHaveStood(context, item) ? records.filter(({ operation }) => !operation) : [];
+    const earlier = rows.map((row) => ({ id, shard, dot: dotOf(row) }));
+    const fates = await fatesOf(this.#router.nodes, context, earlier);
+    if (fates.length > 0 && fates.every((fate) => fate === 'lost')) {
+      if (item.ifMatch === null) return null;
+      // In a leased collection the writer compares again. It may know a further try.
+      if (context.collection.writers !== undefined && item.operations === null) return null;
+      throw new PgquorumError(
+        'version_mismatch',
+        `another write has replaced version ${item.ifMatch} at the same time, and this patch has lost against it` +
+          (item.operations === null ? '' : '; only its operations on CRDT fields count'),
+      );
+    }
+    const counting = records.filter((record) => (fates[rows.indexOf(record)] ?? 'stood') === 'stood');
+    const unknown = fates.includes('stood') ? undefined : fates.find(isPgquorumError);
+    const result = this.#recorded(item, unknown === undefined ? counting : records);
+    const answer = answerOf(context, item, { result, dots: records, acknowledged });
+    if (unknown !== undefined) throw unknown;
+    return answer;
+  }
+
+  async #written(
+    context: WriteContext,
+    item: PatchItem,
+    node: Node,
+    outcome: Extract<PatchOutcome, { kind: 'written' }>,
+  ): Promise<PatchResult> {
+    const result = this.#result(item, {
+      version: versionView(outcome.version, (number) => this.#router.nodes.nameOf(number)),
+      operation: outcome.operation,
+      coordinator: node.name,
+    });
+    // A patch of CRDT fields alone makes no new version of the row. That version belongs to an earlier write.
+    const dots = [
+      ...(outcome.operation === null || patchesRow(item) ? [outcome.version] : []),
+      ...(outcome.operation === null ? [] : [outcome.operation]),
+    ];
+    const acknowledged = await this.#replicate(context, result, dots, true);
+    return answerOf(context, item, { result, dots, acknowledged });
+  }
+
+  async #replicate(
+    context: WriteContext,
+    { id, shard, coordinator }: Patched,
+    dots: readonly DotColumns[],
+    fresh: boolean,
+  ): Promise<Acknowledgement> {
+    const line = fresh ? lineOf(context.collection, { shard }) : undefined;
+    const write = { id, shard, dots: dots.map(dotOf), coordinator, fresh, line };
+    return (await this.#replicator.replicate(context, [write])).get(id)!;
+  }
+
+  /**
+   * Throws unless the version that refused a patch will stay. The node may no longer be the writer, or it may be alone
+   * with that version. Then the expected version can still be the current one.
+   */
+  async #confirmRefusal(
+    context: WriteContext,
+    { id, shard, ifMatch }: PatchItem,
+    node: Node,
+    version: VersionColumns,
+  ): Promise<void> {
+    const { nodes } = this.#router;
+    const [origin, counter] = ifMatch!.split('.') as [string, string];
+    const expected = dotOf({ origin: Number(origin), counter });
+    const author = nodes.byName(nodes.nameOf(expected.origin));
+    if (context.keyed !== null && author?.isUp === false && !covers(version.clock, expected))
+      throw new PgquorumError(
+        'write_outcome_unknown',
+        `only node ${author.name} can have version ${ifMatch}, and it does not answer; an earlier try of this ` +
+          'request may have been committed there',
+      );
+    const line = lineOf(context.collection, { shard });
+    const found = { id, shard, dots: [dotOf(version)], coordinator: node.name, fresh: false, line };
+    const confirming = { ...context, level: 'quorum', onTimeout: 'fail', fence: undefined } as const;
+    const { met, refusal } = (await this.#replicator.replicate(confirming, [found])).get(id)!;
+    if (met && refusal === undefined) return;
+    throw new PgquorumError(
+      met ? 'writer_elsewhere' : 'replicas_unavailable',
+      `node ${node.name} has another version than the expected one, but ` +
+        `${met ? 'it may no longer be the writer' : 'too few replicas confirmed that version in time'}; nothing ` +
+        'was written',
+    );
+  }
+
+  async #commit(
+    context: WriteContext,
+    item: PatchItem,
+    request: RequestIdentity,
+  ): Promise<{ outcome: DonePatch; node: Node; collection: CollectionRow }> {
+    const { collection, deadline } = context;
+    let done: { outcome: DonePatch; node: Node; collection: CollectionRow } | undefined;
+    let mayStand = false;
+    let current = context;
+    await this.#router.run([item], {
+      collection,
+      deadline,
+      writes: true,
+      // Another gateway may not have met the lock yet. Two nodes would then accept the same version.
+      waitsForLock: item.ifMatch !== null,
+      order: (_, journey) => writeOrder(this.#router, journey.collection, item, context),
+      work: async (node, _, journey) => {
+        current = { ...context, collection: journey.collection };
+        const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
+        try {
+          const outcome = await this.#patchOn(node, current, {
+            item,
+            request: { ...request, mayStand: mayStand || request.lost !== undefined },
+            progress,
+          });
+          done = { outcome, node, collection: journey.collection };
+          return [];
+        } catch (cause) {
+          mayStand ||= progress.commitSent;
+          // Operations on CRDT fields would count twice if another node repeated them.
+          const countsTwice = mayStand && item.operations !== null && request.bodyHash === null;
+          throw countsTwice && isNodeFailure(cause) ? outcomeUnknown(cause) : cause;
+        }
+      },
+      // An earlier try may have been committed, and this node may refuse because of it. So the outcome is unknown.
+      failed: async (_, cause, node) => {
+        if (mayStand) throw outcomeUnknown(cause);
+        const found = current.collection.writers === undefined ? undefined : foundInstead(cause);
+        if (found !== undefined && context.level !== 'one')
+          await this.#confirmRefusal(current, item, node!, found);
+        throw await writeError(cause, node, context);
+      },
+    });
+    return done!;
+  }
+
+  async #patchOn(
+    node: Node,
+    context: WriteContext,
+    attempt: {
+      readonly item: PatchItem;
+      readonly request: RequestIdentity;
+      readonly progress: CommitProgress;
+    },
+  ): Promise<DonePatch> {
+    const { collection, deadline } = context;
+    const { item, request, progress } = attempt;
+    const isFirst = this.#router.placement.replicasOf(collection, item.shard)[0] === node.name;
+    const { expected } = this.#replicator.committingOn(node, context, [item]);
+    await this.#replicator.catchUp(context, node, { id: item.id, shard: item.shard, isFirst });
+    const outcomes = await this.#shared.write(node, {
+      verb: patching,
+      collection,
+      part: { request, items: [item] },
+      expected,
+      deadline,
+      progress,
+    });
+    const outcome = outcomes.get(item.id)!;
+    if (outcome.kind === 'refused') throw outcome.error;
+    return outcome;
+  }
+
+  /**
+   * The result of an earlier request with the same key. The full version is known only while it is still the row's
+   * current one.
+   */
+  #recorded(item: PatchItem, records: readonly PatchRecord[]): Patched {
+    const rows = records.filter((record) => !record.operation);
+    const row = rows.find((record) => isNow(record, record.now)) ?? rows[0] ?? null;
+    const operation = records.find((record) => record.operation) ?? null;
+    const now = row === null ? latest(records) : isNow(row, row.now) ? row.now : null;
+    const dot = now ?? row ?? records[0]!;
+    const version: VersionView = {
+      text: versionText(dot.origin, dot.counter),
+      origin: this.#router.nodes.nameOf(dot.origin),
+      counter: dot.counter,
+      hlc: now?.hlc ?? null,
+      clock: now === null ? null : clockView(now.clock),
+    };
+    const coordinator = this.#router.nodes.nameOf((row ?? operation ?? dot).origin);
+    return this.#result(item, { version, operation, coordinator });
+  }
+
+  #result(
+    { id, shard }: PatchItem,
+    done: { version: VersionView; operation: DotColumns | null; coordinator: string },
+  ): Patched {
+    const { version, operation, coordinator } = done;
+    return {
+      id,
+      shard,
+      version,
+      ...(operation === null
+        ? {}
+        : { operation: { origin: this.#router.nodes.nameOf(operation.origin), counter: operation.counter } }),
+      coordinator,
+      acks: [coordinator],
+    };
+  }
+}
+
+/**
+ * Whether a repeat fails if its earlier write has lost. Otherwise concurrent writes are all acknowledged, and leave a
+ * conflict.
+ */
+const mustHaveStood = ({ collection }: WriteContext, { ifMatch }: PatchItem): boolean =>
+  collection.writers !== undefined || ifMatch !== null;
+
+function answerOf(
+  context: WriteContext,
+  { id, operations }: PatchItem,
+  done: {
+    readonly result: Patched;
+    readonly dots: readonly DotColumns[];
+    readonly acknowledged: Acknowledgement;
+  },
+): PatchResult {
+  const told = withAcks(context, done.result, done.acknowledged, operations === null);
+  if ('error' in told) throw told.error;
+  const token = encodeToken({
+    collection: context.collection.name,
+    writes: done.dots.map((dot) => ({ id, dot: dotOf(dot) })),
+    positions: [],
+  });
+  return { ...told, token };
+}
+
+const isNow = (dot: DotColumns, now: VersionColumns | null): boolean =>
+  now !== null && now.origin === dot.origin && now.counter === dot.counter;
+
+/** The newest version of the row on any of the nodes. */
+const latest = (records: readonly PatchRecord[]): VersionColumns | null =>
+  records
+    .flatMap(({ now }) => now ?? [])
+    .reduce<VersionColumns | null>(
+      (best, now) => (best === null || BigInt(now.hlc) > BigInt(best.hlc) ? now : best),
+      null,
+    );

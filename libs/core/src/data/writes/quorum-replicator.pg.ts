@@ -1,0 +1,489 @@
+/**
+ * The second half of a write at QUORUM or ALL. One node, the coordinator, has committed the write. The change log is
+ * bringing it to the other replicas of its shard, and this class waits until enough of them have it. If the log is
+ * slow or stands still, it sends them the whole state of the key.
+ *
+ * A replica counts if two things hold. It expects the same replicas as the gateway, which its own transaction checks.
+ * And what it has seen of the key covers the write and is on its disk. Nothing here undoes a write: it is valid from
+ * its first commit. If too few replicas answer in time, the change log still brings it to the others.
+ */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+
+import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
+import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
+import { keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
+import { covers } from '../../model/clocks/clock.ts';
+import { dotOf } from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { dotText, type Dot } from '../../model/clocks/dot.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { isStaleMap } from '../../postgres/request-error.ts';
+import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';
+import { pause, until } from '../../platform/turns.ts';
+import { staleMapTries } from '../collections/directory.pg.ts';
+import { expectHolders, expectWriting, replicaSets } from '../routing/expected-topology.pg.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import {
+  acknowledgedBy,
+  type Acknowledgement,
+  type CommittedWrite,
+  type LevelContext,
+} from './acknowledgement.ts';
+import { confirmLeases } from './confirm-leases.pg.ts';
+import type { Fencing } from './fencing.ts';
+import type { ReplicaStates } from './replica-states.pg.ts';
+import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
+
+/** A key whose state is sent to its replicas. */
+export interface Spreading {
+  readonly id: string;
+  readonly shard: ShardNumber;
+  /** The writes that a replica must have seen. Empty: whatever the source has. */
+  readonly dots: readonly Dot[];
+  /** Names of the nodes that have them. */
+  readonly holders: Set<string>;
+  sets: ReplicaSets;
+  /** A node that has it, or should get it, could not be reached. */
+  isLost?: boolean;
+  /** By the name of a node: the lock that has kept it from giving or taking the state. */
+  locks?: Map<string, PgquorumError>;
+}
+
+/**
+ * States of the keys that a request wrote, by the name of the node that committed them. They are read together with the
+ * commit, if the change log is too slow to bring the writes.
+ */
+export type ReadBack = Map<string, ReadonlyMap<string, WriteChange>>;
+
+/** Notes a failure after which it is worth trying again. */
+function noteFailure(key: Spreading, node: Node, cause: unknown): void {
+  key.isLost ||= isNodeFailure(cause) || isTableBusy(cause);
+  if (isTableBusy(cause)) (key.locks ??= new Map()).set(node.name, cause);
+}
+
+export const keyOf = ({ table }: CollectionRow, id: string): KeyTexts =>
+  table.key.length === 1 ? [id] : (JSON.parse(id) as string[]);
+
+export class QuorumReplicator {
+  readonly #router: ReplicaRouter;
+  readonly #states: ReplicaStates;
+  readonly #fencing: Fencing;
+  readonly #logger: Logger;
+
+  constructor(parts: {
+    readonly router: ReplicaRouter;
+    readonly states: ReplicaStates;
+    readonly fencing: Fencing;
+    readonly logger: Logger;
+  }) {
+    this.#fencing = parts.fencing;
+    this.#router = parts.router;
+    this.#states = parts.states;
+    this.#logger = parts.logger;
+  }
+
+  /** Called before anything is written. Throws `fenced` if most nodes say that the lease of the request is over. */
+  async checkFence({ fence, level }: LevelContext): Promise<void> {
+    if (fence !== undefined && level !== 'one') await this.#fencing.before(fence);
+  }
+
+  /**
+   * Called before anything is written. Returns why the level cannot be reached, or null if enough replicas are up. If a
+   * node counts as down only since a moment ago, this waits until it is up again or has been down for longer.
+   */
+  async unreachable(
+    { collection, level, deadline }: LevelContext,
+    shard: ShardNumber,
+  ): Promise<PgquorumError | null> {
+    if (level === 'one') return null;
+    const { nodes } = this.#router;
+    const sets = (): ReplicaSets => replicaSets(collection, shard, nodes);
+    const replicas = (): Node[] => everyReplica(sets()).flatMap((name) => nodes.byName(name) ?? []);
+    const areUp = (): boolean =>
+      isMet(
+        level,
+        sets(),
+        new Set(replicas().flatMap(({ takesWrites, name }) => (takesWrites ? [name] : []))),
+      );
+    const isTold = (): boolean => areUp() || !replicas().some(({ isInDoubt }) => isInDoubt);
+    if (!isTold())
+      await until(isTold, {
+        everyMs: doubtPollMs,
+        withinMs: remainingMs(deadline),
+        signal: deadline.signal,
+      }).catch(() => undefined); // the caller is gone
+    if (areUp()) return null;
+    return new PgquorumError(
+      'replicas_unavailable',
+      `fewer replicas of the shard are available than the ${requiredOf(level, sets())} that consistency=${level} ` +
+        'needs; nothing was written',
+    );
+  }
+
+  /**
+   * Options for the transaction that commits a write first: the topology that the node must agree with and, beyond ONE,
+   * a function that reads the written states along with the commit, unless the change log will soon bring them.
+   */
+  committingOn(
+    node: Node,
+    { collection, level, deadline, fence }: LevelContext,
+    items: readonly { readonly shard: ShardNumber }[],
+    into: ReadBack | null = null,
+  ): CommitChecks {
+    const expected = expectWriting(collection, items, { level, fence, nodes: this.#router.nodes });
+    if (level === 'one' || into === null) return { expected };
+    const [first] = items;
+    if (first !== undefined) {
+      const { shard } = first;
+      const key = {
+        shard,
+        sets: replicaSets(collection, shard, this.#router.nodes),
+        holders: new Set([node.name]),
+      };
+      if (this.#broughtByLog(node, key, { collection, level }).length > 0) return { expected };
+    }
+    const readBack: ReadWritten = async (client, written) => {
+      const states = await this.#states.readOn(client, node, {
+        table: collection.table,
+        keys: written.map(({ id }) => keyOf(collection, id)),
+        durable: new Set(written.map((row) => dotText(dotOf(row)))),
+        deadline,
+        expected: null,
+      });
+      if (states !== null) into.set(node.name, new Map([...(into.get(node.name) ?? []), ...states]));
+    };
+    return { expected, readBack };
+  }
+
+  /**
+   * Called beyond ONE before a row is changed on a node. Brings the node what a majority of the replicas has of the
+   * row. Otherwise the change could merge into an old row, and undo writes that were acknowledged since.
+   *
+   * The first replica of a shard has all of its writes, unless another node has stood in for it, because it was down or
+   * its table was locked. So has the writer of a leased collection. Any other node may lack the last ones.
+   */
+  async catchUp(
+    { collection, level, deadline }: LevelContext,
+    node: Node,
+    item: { readonly id: string; readonly shard: ShardNumber; readonly isFirst: boolean },
+  ): Promise<void> {
+    const { nodes } = this.#router;
+    if (level === 'one' || collection.writers !== undefined) return;
+    if (item.isFirst && nodes.isSteady(node) && !node.holdsBack(collection.name)) return;
+    await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
+    const sets = replicaSets(collection, item.shard, nodes);
+    const told = new Set([node.name]);
+    let refusal: unknown;
+    const isEnough = (): boolean => isMet('quorum', sets, told);
+    if (isEnough()) return;
+    const wanted = {
+      table: collection.table,
+      keys: [keyOf(collection, item.id)],
+      durable: new Set<string>(),
+      deadline,
+      expected: expectHolders(collection, [item], nodes),
+    };
+    const others = everyReplica(sets).flatMap((name) => nodes.byName(name) ?? []);
+    const asked = others
+      .filter((other) => other !== node && other.isUp)
+      .map(async (other) => {
+        const states = await this.#states.read(other, wanted).catch((cause: unknown) => {
+          if (isStaleMap(cause) || isTableBusy(cause)) refusal = cause;
+          throw cause;
+        });
+        if (states.size > 0)
+          await this.#states
+            .send(node, collection, [...states.values()], deadline)
+            .catch((cause: unknown) => {
+              refusal = cause;
+              throw cause;
+            });
+        told.add(other.name);
+      });
+    await enough(asked, () => isEnough() || isStaleMap(refusal));
+    if (isEnough()) return;
+    throw (
+      refusal ??
+      new PgquorumError(
+        'replicas_unavailable',
+        'too few replicas answered which version of the vector they have, so the change was not made',
+      )
+    );
+  }
+
+  /**
+   * Returns the replicas that the change log soon brings what `source` has written, as many as the level needs. Returns
+   * none if the log is not fast enough. The first replica of the shard is always among them if it is up, because
+   * `catchUp` expects it to have all writes. The log may be fast to one node, and far behind to another.
+   */
+  #broughtByLog(
+    source: Node,
+    { shard, sets, holders }: Pick<Spreading, 'shard' | 'sets' | 'holders'>,
+    { collection, level }: Pick<LevelContext, 'collection' | 'level'>,
+  ): Node[] {
+    const { nodes, placement } = this.#router;
+    const lacking = everyReplica(sets)
+      .filter((name) => !holders.has(name))
+      .flatMap((name) => nodes.byName(name) ?? [])
+      .filter((node) => node.isUp);
+    const [preferred] = placement.replicasOf(collection, shard);
+    const first = lacking.find(({ name }) => name === preferred);
+    const coming = lacking.filter((node) => this.#states.comesByLog(source, node));
+    if (first !== undefined && !coming.includes(first)) return [];
+    const others = this.#states.bySpeed(
+      source,
+      coming.filter((node) => node !== first),
+    );
+    const chosen: Node[] = [];
+    const had = new Set(holders);
+    for (const node of first === undefined ? others : [first, ...others]) {
+      if (isMet(level, sets, had)) break;
+      chosen.push(node);
+      had.add(node.name);
+    }
+    return isMet(level, sets, had) ? chosen : [];
+  }
+
+  /** Waits while the change log brings writes to other replicas, and adds these to the holders. */
+  async #waitForLog(source: Node, keys: readonly Spreading[], context: LevelContext): Promise<void> {
+    const { collection, deadline } = context;
+    const waits = keys.flatMap((key) =>
+      this.#broughtByLog(source, key, context).map((node) => ({ node, key })),
+    );
+    if (waits.length === 0) return;
+    const confirmed = this.#states.confirmedNumber(source, deadline);
+    const arriving = waits.map(async ({ node, key }) => {
+      const { id, shard, dots } = key;
+      const write = { collection, key: keyOf(collection, id), shard, dots };
+      const [number, hasArrived] = await Promise.all([confirmed, this.#states.arrived(node, source, write)]);
+      if (hasArrived && dots.every(({ origin }) => origin === number)) key.holders.add(node.name);
+    });
+    await within(deadline, Promise.all(arriving)).catch(() => undefined); // the holders show what was reached
+  }
+
+  /** Brings writes from their coordinators to the other replicas. Resolves with the nodes that have each write. */
+  async replicate(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    readBack?: ReadBack,
+  ): Promise<Map<string, Acknowledgement>> {
+    const { collection, level } = context;
+    const spreading = new Map(
+      writes.map((write): [string, Spreading] => {
+        const { id, shard, dots, coordinator, fresh } = write;
+        // A repeated write: beyond ONE the nodes are asked who has it. At ONE it is enough that one node remembers it.
+        const holders = new Set(fresh || level === 'one' ? [coordinator] : []);
+        return [id, { id, shard, dots, holders, sets: replicaSets(collection, shard, this.#router.nodes) }];
+      }),
+    );
+    if (level !== 'one') {
+      // The shards of repeated writes may have moved since, each to different nodes. So they are handled by shard.
+      const together = Map.groupBy(writes, ({ coordinator, fresh, shard }) =>
+        fresh ? coordinator : `${coordinator} ${shard}`,
+      );
+      await Promise.all(
+        [...together.values()].map((group) =>
+          this.#spread(context, group, {
+            spreading: group.map(({ id }) => spreading.get(id)!),
+            readBack,
+          }),
+        ),
+      );
+    }
+    const acknowledged = new Map(
+      writes.map(({ id, coordinator }) => {
+        const key = spreading.get(id)!;
+        return [id, acknowledgedBy(key.holders, { level, sets: key.sets, coordinator, locks: key.locks })];
+      }),
+    );
+    if (level === 'one' || (context.fence === undefined && collection.writers === undefined))
+      return acknowledged;
+    const newer = (): Promise<CollectionRow> => this.#newerThan(collection, context.deadline);
+    const isOn = async (name: string, { id }: CommittedWrite): Promise<boolean> => {
+      const [node, key] = [this.#router.nodes.byName(name), spreading.get(id)!];
+      if (node?.isUp === true) await this.replicateFrom(node, [key], { ...context, committedHere: false });
+      return key.holders.has(name);
+    };
+    return confirmLeases({ ...context, fencing: this.#fencing, newer, isOn }, writes, acknowledged);
+  }
+
+  /** Brings writes of one coordinator to the other replicas. If one cannot be reached, tries until the deadline. */
+  async #spread(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    {
+      spreading,
+      readBack,
+    }: { readonly spreading: readonly Spreading[]; readonly readBack: ReadBack | undefined },
+  ): Promise<void> {
+    const { level, deadline } = context;
+    const { coordinator, fresh } = writes[0]!;
+    const source = this.#router.nodes.byName(coordinator);
+    let known = fresh ? readBack?.get(coordinator) : undefined;
+    if (source !== undefined && fresh && known === undefined)
+      await this.#waitForLog(source, spreading, context);
+    for (;;) {
+      const left = spreading.filter(({ sets, holders }) => !isMet(level, sets, holders));
+      if (left.length === 0 || isOver(deadline)) return;
+      for (const key of left) key.isLost = false;
+      await this.#fromAnySource(context, left, { coordinator, fresh, known });
+      known = undefined;
+      if (!left.some(({ isLost, sets, holders }) => isLost === true && !isMet(level, sets, holders))) return;
+      await pause(Math.min(lostPauseMs, remainingMs(deadline)), deadline.signal);
+    }
+  }
+
+  /** Reads the states from the coordinator. If that node is gone, reads them from another replica that has them. */
+  async #fromAnySource(
+    context: LevelContext,
+    spreading: readonly Spreading[],
+    {
+      coordinator,
+      fresh,
+      known,
+    }: Pick<CommittedWrite, 'coordinator' | 'fresh'> & {
+      readonly known: ReadonlyMap<string, WriteChange> | undefined;
+    },
+  ): Promise<void> {
+    const { nodes } = this.#router;
+    const first = nodes.byName(coordinator);
+    const others = everyReplica(spreading[0]!.sets).filter((name) => name !== coordinator);
+    let left = spreading;
+    for (const source of [...(first ? [first] : []), ...nodes.inOrder(others).filter((node) => node.isUp)]) {
+      const committedHere = fresh && source === first;
+      await this.replicateFrom(source, left, {
+        ...context,
+        committedHere,
+        known: committedHere ? known : undefined,
+      });
+      left = left.filter(({ sets, holders }) => !isMet(context.level, sets, holders));
+      if (left.length === 0 || isOver(context.deadline)) return;
+    }
+  }
+
+  /**
+   * Sends the states of keys from one node to the other replicas. Resolves when each key has reached its level, when no
+   * more replicas can be reached, or at the deadline. `holders` of each key then names the nodes that have it. Never
+   * rejects.
+   */
+  async replicateFrom(
+    source: Node,
+    keys: readonly Spreading[],
+    options: Omit<LevelContext, 'onTimeout'> & {
+      /** The source committed the writes of this request, and checked the topology when it did. */
+      readonly committedHere: boolean;
+      /** States that were read from the source after it committed the writes. */
+      readonly known?: ReadonlyMap<string, WriteChange> | undefined;
+    },
+  ): Promise<void> {
+    const { known, deadline } = options;
+    const textOf = ({ id }: Spreading): string => keyText(keyOf(options.collection, id));
+    const hasAll = known !== undefined && keys.every((key) => known.has(textOf(key)));
+    const states = hasAll ? known : await this.#read(source, keys, options);
+    const sent = keys.map(async (key) => {
+      const state = states.get(textOf(key));
+      const seen = state?.seen ?? state?.version.clock;
+      if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) return;
+      key.holders.add(source.name);
+      key.locks?.delete(source.name);
+      await this.#send(key, state!, options);
+    });
+    await within(deadline, Promise.all(sent)).catch(() => undefined); // the sets of holders show what was reached
+  }
+
+  /** Returns an empty map if the states cannot be read. */
+  async #read(
+    source: Node,
+    keys: readonly Spreading[],
+    { collection, deadline, committedHere }: Parameters<QuorumReplicator['replicateFrom']>[2],
+  ): Promise<ReadonlyMap<string, WriteChange>> {
+    for (let current = collection, refusals = 0; ; refusals += 1) {
+      try {
+        return await this.#states.read(source, {
+          table: current.table,
+          keys: keys.map(({ id }) => keyOf(current, id)),
+          // Only the node that committed the writes is known to have them on disk. Another node may have applied them
+          // without having flushed yet.
+          durable: new Set(committedHere ? keys.flatMap(({ dots }) => dots.map(dotText)) : []),
+          deadline,
+          expected: committedHere ? null : expectHolders(current, keys, this.#router.nodes),
+        });
+      } catch (cause) {
+        const newer =
+          isStaleMap(cause) && refusals < sourceRefusalsMax && !isOver(deadline)
+            ? await this.#newerThan(current, deadline)
+            : null;
+        if (newer === null) {
+          for (const key of keys) noteFailure(key, source, cause);
+          this.#logger.debug(
+            { err: cause, node: source.name },
+            'a write could not be read for its replication',
+          );
+          return new Map();
+        }
+        current = newer;
+      }
+    }
+  }
+
+  /**
+   * Sends one key's state to the replicas that lack it. Each key is sent separately, so one that is blocked does not
+   * delay others.
+   */
+  async #send(
+    key: Spreading,
+    state: WriteChange,
+    { collection, level, deadline }: Omit<LevelContext, 'onTimeout'>,
+  ): Promise<void> {
+    const { nodes } = this.#router;
+    const isDone = (): boolean => isMet(level, key.sets, key.holders);
+    let current = collection;
+    for (let refusals = 0; ; refusals += 1) {
+      key.sets = replicaSets(current, key.shard, nodes);
+      if (isDone()) return;
+      let isRefused = false;
+      const lacking = everyReplica(key.sets).filter((name) => !key.holders.has(name));
+      const up = lacking.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
+      key.isLost ||= up.length < lacking.length;
+      const sent = up.map(async (node) => {
+        try {
+          await this.#states.send(node, current, [state], deadline);
+          key.holders.add(node.name);
+          key.locks?.delete(node.name);
+        } catch (cause) {
+          isRefused ||= isStaleMap(cause);
+          noteFailure(key, node, cause);
+          const about = { err: cause, node: node.name, collection: current.name };
+          this.#logger.debug(about, 'a replica did not accept a write');
+        }
+      });
+      await enough(sent, isDone);
+      if (isDone() || !isRefused || refusals >= staleMapTries || isOver(deadline)) return;
+      current = await this.#newerThan(current, deadline);
+    }
+  }
+
+  /** If no node can be asked, returns the same row, and the caller tries again with it. */
+  #newerThan(collection: CollectionRow, deadline: Deadline): Promise<CollectionRow> {
+    return this.#router.directory.newerThan(collection, deadline).catch(() => collection);
+  }
+}
+
+const sourceRefusalsMax = 5;
+/** The pause before a write is sent again to a replica that could not be reached. */
+const lostPauseMs = 100;
+const doubtPollMs = 10;
+
+/** Resolves when enough of them have answered, or when all have. */
+function enough(asked: readonly Promise<unknown>[], isEnough: () => boolean): Promise<void> {
+  return new Promise((resolve) => {
+    const look = (): void => {
+      if (isEnough()) resolve();
+    };
+    for (const one of asked) one.then(look, look);
+    void Promise.allSettled(asked).then(() => resolve());
+  });
+}

@@ -1,0 +1,274 @@
+/**
+ * Brings other nodes what one node has of some keys, for writes and reads beyond ONE. Either it waits until the change
+ * log has done so (arrivals.pg.ts), or it copies the whole states of the keys: row, version and open conflicts.
+ *
+ * A state is read in one snapshot. It leaves its node only when it is on disk there, and when the node's identity has
+ * been confirmed. The reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
+ */
+import { pause } from '../../platform/turns.ts';
+import type pg from 'pg';
+import { isReadOutdated, OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
+import { readStates } from '../../changelog/wal/reread.pg.ts';
+import { waitFlushed } from '../../postgres/flush.pg.ts';
+import type { KeyTexts, WriteChange } from '../../model/changes/change.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { remainingMs } from '../../postgres/session.pg.ts';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { dotText, type NodeNumber } from '../../model/clocks/dot.ts';
+import { statement } from '../../collections/write-statements.ts';
+import { expectHolders, readExpecting, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
+import { ApplySessions } from './apply-sessions.pg.ts';
+import { Arrivals, type AwaitedWrite } from './arrivals.pg.ts';
+import { LogPace } from './log-pace.ts';
+import { StateDelivery } from './state-delivery.pg.ts';
+import { run } from './transaction.pg.ts';
+
+export interface StatesWanted {
+  readonly table: CollectionTable;
+  readonly keys: readonly KeyTexts[];
+  /**
+   * Names of versions that are known to be on disk. If a state still has one of them, there is no need to wait for a
+   * flush.
+   */
+  readonly durable: ReadonlySet<string>;
+  readonly deadline: Deadline;
+  readonly expected: ExpectedTopology | null;
+}
+
+const confirmedPollMs = 50;
+const confirmedPollMaxMs = 400;
+const definitionTries = 3;
+
+interface Confirmation {
+  readonly confirmed: boolean;
+  readonly number: NodeNumber;
+}
+const confirmedStatement = statement(`select ${confirmedSql} as confirmed, n.number from pgquorum.node n`);
+
+export interface ReplicaStatesOptions {
+  readonly nodes: Nodes;
+  /** Sessions to each node, for sending. */
+  readonly sessionsMax: number;
+  readonly logger: Logger;
+}
+
+/** The ways to bring one node something. */
+interface Link {
+  readonly sessions: ApplySessions;
+  readonly delivery: StateDelivery;
+  readonly arrivals: Arrivals;
+  /** How fast the change log of each other node is. */
+  readonly paces: Map<Node, LogPace>;
+}
+
+/** Closes the sessions first. That ends the work that waits for a server which does not answer. */
+async function closeLink({ sessions, delivery, arrivals }: Link): Promise<void> {
+  await sessions.close();
+  arrivals.close();
+  await delivery.close();
+  await sessions.close();
+}
+
+export class ReplicaStates {
+  readonly #options: ReplicaStatesOptions;
+  readonly #links = new Map<Node, Link>();
+  /** Questions that were not sent yet. */
+  readonly #confirming = new WeakMap<Node, Promise<NodeNumber | null>>();
+  readonly #known = new WeakMap<Node, Map<string, PublishedCollection>>();
+
+  constructor(options: ReplicaStatesOptions) {
+    this.#options = options;
+    options.nodes.onChange(() => this.#forgetRemoved());
+  }
+
+  /** Whether a write that `source` commits now should wait until the change log has brought it to `node`. */
+  comesByLog(source: Node, node: Node): boolean {
+    return this.#paceOf(source, node).isFast(performance.now());
+  }
+
+  /** Sorts nodes by how soon the change log brings them what `source` writes. */
+  bySpeed(source: Node, nodes: readonly Node[]): Node[] {
+    return nodes.toSorted((a, b) => this.#paceOf(source, a).usualMs - this.#paceOf(source, b).usualMs);
+  }
+
+  /**
+   * Resolves with true when the change log has brought the node a write of `source`, and the node has it on disk.
+   * Resolves with false if the write has to be sent. This proves something only if the identity of `source` is
+   * confirmed (`confirmedNumber`): otherwise the node may know another write by the same name.
+   */
+  arrived(node: Node, source: Node, write: AwaitedWrite): Promise<boolean> {
+    return this.#linkTo(node).arrivals.wait(write, this.#paceOf(source, node));
+  }
+
+  #paceOf(source: Node, node: Node): LogPace {
+    const { paces } = this.#linkTo(node);
+    let pace = paces.get(source);
+    if (pace === undefined) paces.set(source, (pace = new LogPace()));
+    return pace;
+  }
+
+  /** Resolves when the node has merged the states and has them on disk. Does not wait for a locked table. */
+  async send(
+    node: Node,
+    collection: CollectionRow,
+    states: readonly WriteChange[],
+    deadline: Deadline,
+  ): Promise<void> {
+    const use = { collection: collection.name, access: 'write' } as const;
+    await node.locks.checkKnown(use, deadline);
+    const expected = expectHolders(collection, states, this.#options.nodes);
+    const { delivery, paces } = this.#linkTo(node);
+    const beganMs = performance.now();
+    await delivery.send({
+      changes: states,
+      expected,
+      deadline,
+      onLock: () => node.locks.check(use, deadline),
+    });
+    for (const pace of paces.values()) pace.sent(performance.now() - beganMs);
+  }
+
+  #linkTo(node: Node): Link {
+    let link = this.#links.get(node);
+    if (link === undefined) {
+      const { nodes, sessionsMax, logger } = this.#options;
+      const target = node.address;
+      const sessions = new ApplySessions({
+        target,
+        sessionsMax,
+        application: 'pgquorum gateway replication',
+        whenLost: (cut) => node.whenLost(cut),
+      });
+      link = {
+        sessions,
+        delivery: new StateDelivery({
+          target,
+          sessions,
+          sessionsMax,
+          logger,
+          onLost: () => node.noticeLoss(),
+        }),
+        arrivals: new Arrivals({ sessions, nodes, logger }),
+        paces: new Map(),
+      };
+      this.#links.set(node, link);
+    }
+    return link;
+  }
+
+  #forgetRemoved(): void {
+    for (const [node, link] of this.#links)
+      if (!this.#options.nodes.all.includes(node)) {
+        this.#links.delete(node);
+        void closeLink(link);
+      }
+  }
+
+  async close(): Promise<void> {
+    await Promise.all([...this.#links.values()].map(closeLink));
+  }
+
+  /**
+   * Returns the states by the text of their key. Leaves out keys that never had a version on that node, and keys whose
+   * row was changed without the triggers.
+   */
+  async read(node: Node, wanted: StatesWanted): Promise<Map<string, WriteChange>> {
+    const { deadline, table } = wanted;
+    const use = { collection: table.collection, access: 'read' } as const;
+    for (let pauseMs = confirmedPollMs; ; pauseMs = Math.min(2 * pauseMs, confirmedPollMaxMs)) {
+      const read = await node.read(use, deadline, (client) => this.#readOn(client, node, wanted));
+      if (read !== null) return read;
+      // Releases the connection during the pause, for other requests.
+      if (remainingMs(deadline) < pauseMs) throw timeOver(deadline);
+      await pause(pauseMs, deadline.signal);
+    }
+  }
+
+  /**
+   * Reads on the connection that is writing the keys: the queries are sent together with the statements before them.
+   * Returns null if the states must be read again.
+   */
+  readOn(client: pg.PoolClient, node: Node, wanted: StatesWanted): Promise<Map<string, WriteChange> | null> {
+    return this.#readOn(client, node, wanted).catch(() => null); // the next read reports the cause
+  }
+
+  /**
+   * Returns the number of the node if its identity is confirmed, otherwise null. A write that it committed before under
+   * this number has a name that no other write has. Requests that ask at the same time share the question.
+   */
+  confirmedNumber(node: Node, { atMs, timeoutMs }: Deadline): Promise<NodeNumber | null> {
+    const waiting = this.#confirming.get(node);
+    if (waiting !== undefined) return waiting;
+    const isSent = (): boolean => this.#confirming.delete(node);
+    const asked = node.run({ atMs, timeoutMs }, async (client) => {
+      isSent();
+      const { rows } = await run<Confirmation>(client, confirmedStatement, []);
+      return rows[0]!.confirmed ? rows[0]!.number : null;
+    });
+    this.#confirming.set(node, asked);
+    // Without a connection, it was never sent.
+    asked.catch(isSent);
+    return asked;
+  }
+
+  /** Returns null until the node's identity is confirmed. */
+  async #readOn(
+    client: pg.PoolClient,
+    node: Node,
+    { table, keys, durable, expected }: StatesWanted,
+  ): Promise<Map<string, WriteChange> | null> {
+    for (let tries = 1; ; tries += 1) {
+      const source = await this.#sourceOf(client, node, table.collection);
+      try {
+        const [states, { rows }] = await readExpecting(client, expected, () => [
+          readStates(client, source, keys, { requests: 'none', nameOf: (text) => statement(text).name }),
+          run<Confirmation>(client, confirmedStatement, []),
+        ]);
+        if (!rows[0]!.confirmed) return null;
+        if (![...states.values()].every((state) => isDurable(state, durable))) await waitFlushed(client);
+        return withRows(states, source);
+      } catch (cause) {
+        if (!isReadOutdated(cause)) throw cause;
+        this.#known.get(node)?.delete(table.collection);
+        if (tries === definitionTries) throw cause;
+      }
+    }
+  }
+
+  async #sourceOf(client: pg.PoolClient, node: Node, collection: string): Promise<PublishedCollection> {
+    let ofNode = this.#known.get(node);
+    if (ofNode === undefined) this.#known.set(node, (ofNode = new Map()));
+    const known = ofNode.get(collection);
+    if (known !== undefined) return known;
+    const catalog = new OriginCatalog(client);
+    await catalog.reload();
+    const source = catalog.find(collection);
+    if (source === undefined) throw new PgquorumError('collection_not_found', `collection ${collection}`);
+    ofNode.set(collection, source);
+    return source;
+  }
+}
+
+/**
+ * An operation on CRDT fields keeps the dot of the version. So the state may contain a later operation of the same node
+ * that is not on disk yet; `seen` shows that. Writes of other nodes were on disk there before they were sent.
+ */
+function isDurable({ version: { dot, clock }, seen }: WriteChange, durable: ReadonlySet<string>): boolean {
+  return durable.has(dotText(dot)) && (seen ?? clock)[dot.origin as number] === dot.counter;
+}
+
+function withRows(
+  states: Map<string, WriteChange>,
+  { image }: PublishedCollection,
+): Map<string, WriteChange> {
+  for (const [key, { row }] of states)
+    if (row !== null && image.columns.some((column, at) => column.isKey && row.values[at] === null))
+      states.delete(key);
+  return states;
+}

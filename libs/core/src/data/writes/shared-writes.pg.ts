@@ -1,0 +1,199 @@
+/**
+ * Writes on one node. Those that wait for it at the same time share transactions (group-queue.ts),
+ * if they do the same in the same collection.
+ *
+ * Each collection has its own queue. It takes at most half of the node's sessions for groups, half for requests that
+ * run alone, and a quarter for those that wait for locked rows. If the whole table is locked, they fail with
+ * `table_busy`, and the router finds another node.
+ */
+import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { sentAs } from '../../collections/definition.ts';
+import type { ErrorCode } from '../../platform/errors/codes.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { isLaterModel, isTransient } from '../../postgres/request-error.ts';
+import { remainingMs } from '../../postgres/session.pg.ts';
+import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import type { CommitProgress } from '../../postgres/transaction.pg.ts';
+import { expectAll } from '../routing/expected-topology.pg.ts';
+import { GroupQueue, lastDeadline, type Failure, type Grouped } from './group-queue.ts';
+import type { KeyItem, WriteItem } from './item.ts';
+import {
+  deleteOn,
+  upsertOn,
+  type CommitChecks,
+  type NodeOutcome,
+  type WriteOptions,
+  type WritePart,
+} from './transaction.pg.ts';
+
+/** What a request does. Only requests with the same object share a transaction. */
+export interface Verb<T extends KeyItem, R = NodeOutcome> {
+  readonly writeOn: (
+    node: Node,
+    collection: CollectionRow,
+    options: Omit<WriteOptions<T>, 'table'>,
+  ) => Promise<R>;
+  readonly bytesOf: (item: T) => number;
+}
+
+export const upserting: Verb<WriteItem> = {
+  writeOn: async (node, { table, definition }, options) => {
+    const { vectorType, conflicts } = definition;
+    const vectorOid = await node.vectorOid(sentAs[vectorType]);
+    return upsertOn({ ...options, table, vectorOid, vectorType, models: conflicts.models });
+  },
+  bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
+};
+export const deleting: Verb<KeyItem> = {
+  writeOn: (_node, { table }, options) => deleteOn({ ...options, table }),
+  bytesOf: () => 0,
+};
+
+export interface NodeWrite<T extends KeyItem, R = NodeOutcome> {
+  readonly verb: Verb<T, R>;
+  readonly collection: CollectionRow;
+  readonly part: WritePart<T>;
+  readonly expected: CommitChecks['expected'];
+  readonly deadline: Deadline;
+  readonly progress: CommitProgress;
+}
+
+type Queued = NodeWrite<KeyItem, unknown> & Grouped;
+type Queue = GroupQueue<Queued, unknown>;
+
+/** A limit for groups, so that nobody waits long for the slow triggers of others. */
+const groupStatementMs = 1000;
+/** A node that begins a group later than this was frozen, or its clock was set. */
+const groupBeginsWithinMs = 1000;
+/**
+ * Without a vector index, a transaction costs more than its rows, and more sessions would only mean smaller groups. A
+ * second one helps only if a group takes long, because the node is far away or its disk is slow.
+ */
+export const cheapGroups = { groupsMax: 2, apartMs: 10 };
+
+const transientTries = 5;
+
+export class SharedWrites {
+  readonly #queues = new WeakMap<Node, Map<string, Queue>>();
+
+  /** Resolves with the outcome of the whole transaction, which may have keys of other requests too. */
+  async write<T extends KeyItem, R>(node: Node, write: NodeWrite<T, R>): Promise<R> {
+    let queues = this.#queues.get(node);
+    if (queues === undefined) this.#queues.set(node, (queues = new Map()));
+    const { name } = write.collection;
+    let queue = queues.get(name);
+    if (queue === undefined) queues.set(name, (queue = queueFor(node, write.collection)));
+    const { verb, part, progress } = write;
+    try {
+      return (await queue.run({
+        ...(write as unknown as NodeWrite<KeyItem, unknown>),
+        keys: part.items.map(({ id }) => id),
+        bytes: part.items.reduce((sum, item) => sum + verb.bytesOf(item), 0),
+        inDoubt: () => {
+          progress.commitSent = true;
+        },
+      })) as R;
+    } finally {
+      if (queue.isIdle && queues.get(name) === queue) queues.delete(name);
+    }
+  }
+}
+
+function queueFor(node: Node, { definition }: CollectionRow): Queue {
+  const half = Math.max(1, node.pool.options.max >> 1);
+  return new GroupQueue({
+    ...(definition.index.type === 'none' && half > 1 ? cheapGroups : { groupsMax: half, apartMs: 0 }),
+    aloneMax: half,
+    mayShare: (one, other) => one.verb === other.verb && one.collection === other.collection,
+    runGroup: (group, lockTimeoutMs) => runGroup(node, group, lockTimeoutMs),
+    runAlone: (one, lockTimeoutMs) =>
+      retryTransient(() => runOn(node, [one], { ...one, lockTimeoutMs, isGroup: false })),
+    judge: judgeFailure,
+    allBusy: () => node.allBusy(),
+  });
+}
+
+/** Errors of the session, not of a write. */
+const sessionCodes: readonly ErrorCode[] = ['node_unreachable', 'overloaded', 'timeout', 'table_busy'];
+
+const statementTimeout = '57014';
+/** Disk, memory or a configured limit did not suffice. One of the requests may have needed too much. */
+const outOfResources = ['53100', '53200', '53400'];
+
+/** For a GroupQueue whose groups run on a node. */
+export function judgeFailure(cause: unknown): Failure {
+  // Thrown before the commit, for what one request would have written.
+  if (isPgquorumError(cause) && !sessionCodes.includes(cause.code)) return 'own';
+  const sqlstate = sqlStateOf(cause);
+  if (sqlstate === null || (isNodeFailure(cause) && !outOfResources.includes(sqlstate))) return 'all';
+  if (sqlstate === lockNotAvailable) return 'locked';
+  return isTransient(cause) || isLaterModel(cause) || sqlstate === statementTimeout ? 'again' : 'own';
+}
+
+async function runGroup(node: Node, group: readonly Queued[], lockTimeoutMs: number): Promise<unknown> {
+  const limits = { lockTimeoutMs, isGroup: true };
+  const [first, ...others] = group;
+  if (others.length === 0) return runOn(node, group, { ...first!, ...limits });
+  const progress: CommitProgress = { ...first!.progress, commitSent: false };
+  try {
+    return await runOn(node, group, {
+      deadline: lastDeadline(group),
+      progress,
+      ...limits,
+    });
+  } catch (cause) {
+    for (const one of group) one.progress.commitSent = progress.commitSent;
+    throw cause;
+  }
+}
+
+interface RunOptions extends Pick<Queued, 'deadline' | 'progress'> {
+  readonly lockTimeoutMs: number;
+  /** It must be short, also if it has only one request. Only then may its commit leave with the writes. */
+  readonly isGroup: boolean;
+}
+
+async function runOn(
+  node: Node,
+  group: readonly Queued[],
+  { deadline, progress, lockTimeoutMs, isGroup }: RunOptions,
+): Promise<unknown> {
+  const { verb, collection } = group[0]!;
+  const use = { collection: collection.name, access: 'write' } as const;
+  await node.locks.checkKnown(use, deadline);
+  try {
+    return await node.run(deadline, (client) =>
+      verb.writeOn(node, collection, {
+        client,
+        parts: group.map(({ part }) => part),
+        expected: expectAll(group.flatMap(({ expected }) => expected)),
+        timeoutMs: Math.min(remainingMs(deadline), isGroup ? groupStatementMs : Infinity),
+        progress,
+        lockTimeoutMs,
+        ...(isGroup ? beginsSoon(node) : {}),
+      }),
+    );
+  } catch (cause) {
+    if (sqlStateOf(cause) === lockNotAvailable) await node.locks.check(use, deadline);
+    throw cause;
+  }
+}
+
+const beginsSoon = ({ clock }: Node): { readonly beginsBeforeMs?: number } =>
+  clock === null ? {} : { beginsBeforeMs: performance.now() + clock.offsetMs + groupBeginsWithinMs };
+
+/**
+ * Repeats a transaction after a deadlock with another writer, or after another transaction wrote a later model. The
+ * failed try was rolled back.
+ */
+export async function retryTransient<T>(work: () => Promise<T>): Promise<T> {
+  for (let tries = 1; ; tries++) {
+    try {
+      return await work();
+    } catch (cause) {
+      if (!(isTransient(cause) || isLaterModel(cause)) || tries === transientTries) throw cause;
+    }
+  }
+}

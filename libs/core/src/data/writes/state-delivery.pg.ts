@@ -1,0 +1,195 @@
+/**
+ * Sends whole states to one node, for requests that wait until the node has them.
+ *
+ * States that wait at the same time share a transaction. So under load, one transaction and one wait for the disk serve
+ * many requests. The transaction is the same as that of the change log's appliers: when the log brings these states
+ * later, the appliers see that the node has them.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { applyInParts } from '../../replication/apply/parking/apply-in-parts.pg.ts';
+import { classifyFailure, type Failure } from '../../replication/apply/parking/failure.ts';
+import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
+import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
+import { changeBytes, type DataChange } from '../../model/changes/change.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { isOver } from '../../postgres/session.pg.ts';
+import { lockNotAvailable } from '../../postgres/sqlstate.ts';
+import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
+import { notUsed, type ApplySessions } from './apply-sessions.pg.ts';
+
+export interface Parcel {
+  readonly changes: readonly DataChange[];
+  readonly expected: ExpectedTopology;
+  readonly deadline: Deadline;
+  /** Called after it has waited in vain for a lock. Rejects if it should not wait any longer. */
+  readonly onLock: () => Promise<void>;
+}
+
+export interface DeliveryOptions {
+  readonly target: NodeAddress;
+  readonly sessions: ApplySessions;
+  readonly sessionsMax: number;
+  readonly logger: Logger;
+  /** Called when the node cannot be reached. */
+  readonly onLost: () => void;
+}
+
+interface Waiting extends Parcel {
+  readonly done: () => void;
+  readonly failed: (cause: unknown) => void;
+  readonly bytes: number;
+  /** After the first failure the parcel has a transaction of its own, since it may block others. */
+  failures: number;
+}
+
+const lockTimeoutMs = 200;
+/** Limits of one transaction. */
+const together = { changes: 1000, bytes: 8 * 1024 * 1024 };
+/** Limit for what waits for the node. Beyond it the node is too slow, and new parcels are refused. */
+const queuedBytesMax = 128 * 1024 * 1024;
+
+export class StateDelivery {
+  readonly #options: DeliveryOptions;
+  readonly #queue: Waiting[] = [];
+  #queuedBytes = 0;
+  readonly #busy = new Set<Promise<void>>();
+
+  constructor(options: DeliveryOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Resolves when all changes are on the node's disk. If it rejects, the node may still have some of them, now or
+   * later.
+   */
+  send(parcel: Parcel): Promise<void> {
+    if (this.#options.sessions.closed) return Promise.reject(notUsed());
+    if (this.#queuedBytes > queuedBytesMax)
+      return Promise.reject(
+        new PgquorumError('overloaded', 'too many writes are waiting to be sent to the node'),
+      );
+    return new Promise((done, failed) => {
+      const bytes = parcel.changes.reduce((sum, change) => sum + changeBytes(change), 0);
+      this.#enqueue({ ...parcel, bytes, done, failed, failures: 0 });
+      this.#start();
+    });
+  }
+
+  #enqueue(one: Waiting): void {
+    this.#queuedBytes += one.bytes;
+    this.#queue.push(one);
+  }
+
+  #start(): void {
+    if (this.#queue.length === 0 || this.#busy.size >= this.#options.sessionsMax) return;
+    const working = this.#work().finally(() => {
+      this.#busy.delete(working);
+      this.#start();
+    });
+    this.#busy.add(working);
+  }
+
+  async #work(): Promise<void> {
+    for (let batch = this.#take(); batch.length > 0; batch = this.#take()) await this.#deliver(batch);
+  }
+
+  /** Takes the next parcels that fit into one transaction. */
+  #take(): Waiting[] {
+    const batch: Waiting[] = [];
+    let changes = 0;
+    let bytes = 0;
+    for (const next of this.#queue) {
+      changes += next.changes.length;
+      bytes += next.bytes;
+      const fits = changes <= together.changes && bytes <= together.bytes;
+      if (batch.length > 0 && (!fits || next.failures > 0 || batch[0]!.failures > 0)) break;
+      batch.push(next);
+      this.#queuedBytes -= next.bytes;
+    }
+    this.#queue.splice(0, batch.length);
+    return batch;
+  }
+
+  async #deliver(batch: readonly Waiting[]): Promise<void> {
+    const { target, sessions, logger, onLost } = this.#options;
+    const open = new Set(batch);
+    try {
+      await sessions.use((session) =>
+        applyInParts(batch, {
+          node: target,
+          logger,
+          redos: 0,
+          session: () => session,
+          choose: (some) => Promise.resolve(some.filter((one) => open.has(one) && isStillWaiting(one))),
+          apply: async (some) => {
+            await apply(session, some);
+            for (const one of some) {
+              open.delete(one);
+              one.done();
+            }
+          },
+          left: (some, obstacle, cause) => {
+            for (const one of some) open.delete(one);
+            return this.#left(some, obstacle, cause);
+          },
+        }),
+      );
+    } catch (cause) {
+      const failure = classifyFailure(cause);
+      if (failure.kind === 'connection' && !sessions.closed) onLost();
+      await this.#left([...open], failure, cause);
+    }
+  }
+
+  /** Tries again if the obstacle may pass before the deadline. */
+  async #left(batch: readonly Waiting[], obstacle: Failure, cause: unknown): Promise<void> {
+    // A row is to be deleted, and others still refer to it. The change log is bringing the changes of those rows.
+    const waits = obstacle.kind === 'wait-for-other' && obstacle.acts === true;
+    const passes = (obstacle.kind === 'retry' || waits) && !this.#options.sessions.closed;
+    if (passes) await sleep(2 ** Math.min(batch[0]!.failures, 5) * 4 * (0.5 + Math.random()));
+    for (const one of batch) {
+      if (passes && obstacle.sqlstate === lockNotAvailable && (await givesUp(one))) continue;
+      one.failures += 1;
+      // At the end of the queue, so that a blocked parcel delays only itself.
+      if (passes) this.#enqueue(one);
+      else one.failed(cause);
+    }
+  }
+
+  /** Fails everything that is still waiting. The sessions must be closed already. */
+  async close(): Promise<void> {
+    for (const one of this.#queue.splice(0)) one.failed(notUsed());
+    await Promise.all(this.#busy);
+  }
+}
+
+async function apply(session: ApplySession, batch: readonly Waiting[]): Promise<void> {
+  const topologies = new Map(batch.map(({ expected }) => [JSON.stringify(expected), expected]));
+  await applyTransaction(session, {
+    changes: batch.flatMap(({ changes }) => changes),
+    progress: null,
+    whole: true,
+    refusesDropped: true,
+    lockTimeoutMs,
+    also: ({ client }) => Promise.all([...topologies.values()].map((one) => assertTopology(client, one))),
+  });
+}
+
+const givesUp = ({ onLock, failed }: Waiting): Promise<boolean> =>
+  onLock().then(
+    () => false,
+    (cause: unknown) => {
+      failed(cause);
+      return true;
+    },
+  );
+
+/** Fails a parcel whose deadline is over. */
+function isStillWaiting({ deadline, failed }: Waiting): boolean {
+  if (!isOver(deadline)) return true;
+  failed(timeOver(deadline));
+  return false;
+}

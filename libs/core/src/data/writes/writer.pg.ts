@@ -1,0 +1,349 @@
+/**
+ * Upserts and deletes, from a checked request to its results:
+ *
+ * 1. Each key goes to a node that holds its shard (routing/replica-router.pg.ts). Each node gets one transaction
+ *    (transaction.pg.ts).
+ * 2. Beyond ONE, the change log brings the writes to the other replicas (quorum-replicator.pg.ts).
+ * 3. The caller is told which nodes have each key, and gets a token that names the writes.
+ *
+ * If a node fails, its keys go to the next node. That is safe even if the failed node has committed them: both writes
+ * have the same request id and merge as one.
+ *
+ * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
+ * against the next writer (lost-writes.pg.ts). Then it was never done, and is done now.
+ */
+import { randomUUID } from 'node:crypto';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { requestError } from '../../postgres/request-error.ts';
+import type { CommitProgress } from '../../postgres/transaction.pg.ts';
+import { lineOf } from '../../collections/writers.ts';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import {
+  clockView,
+  dotOf,
+  versionText,
+  versionView,
+  type VersionView,
+} from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Dot } from '../../model/clocks/dot.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { withAcks, type CommittedWrite, type LevelContext } from './acknowledgement.ts';
+import { explainStale } from './explain-stale.pg.ts';
+import { recallRequest } from './idempotency.pg.ts';
+import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
+import { fatesOf, type EarlierWrite } from './lost-writes.pg.ts';
+import { nameWrites } from './name-writes.pg.ts';
+import type { QuorumReplicator, ReadBack } from './quorum-replicator.pg.ts';
+import { bodyHash, requestIdOf } from './request-id.ts';
+import { deleting, upserting, type SharedWrites, type Verb } from './shared-writes.pg.ts';
+import type { Token } from './token.ts';
+import {
+  writeName,
+  type NodeOutcome,
+  type RecordedKey,
+  type RequestIdentity,
+  type WrittenKey,
+} from './transaction.pg.ts';
+import { homesOf, writeOrder, type WriteOrderOptions } from './write-order.pg.ts';
+
+export interface WriteContext extends LevelContext, WriteOrderOptions {
+  /** Set for a request with an idempotency key: the caller, and the body that was sent. */
+  readonly keyed: {
+    readonly principal: string;
+    readonly idempotencyKey: string;
+    readonly verb: string;
+    readonly body: string | Uint8Array;
+  } | null;
+  /** Set for a write without an idempotency key that is tried more than once. All tries then count as one write. */
+  readonly requestId?: string;
+}
+
+export type ItemResult =
+  | {
+      readonly id: string;
+      readonly shard: ShardNumber;
+      readonly version: VersionView;
+      /** The dot of a patch's operation on CRDT fields. It differs from the version of the row. */
+      readonly operation?: { readonly origin: string; readonly counter: string };
+      readonly coordinator: string;
+      readonly acks: readonly string[];
+      /** The level that was reached, if it is lower than the requested one. */
+      readonly reached?: Consistency;
+    }
+  | { readonly id: string | null; readonly error: PgquorumError };
+
+type Written = Exclude<ItemResult, { readonly error: PgquorumError }>;
+
+export interface WriteResults {
+  readonly results: ItemResult[];
+  /** Names all writes. Null if that is not possible. */
+  readonly token: Token | null;
+}
+
+export interface WriterParts {
+  readonly router: ReplicaRouter;
+  readonly replicator: QuorumReplicator;
+  /** The same for all kinds of writes, so that those of one key keep their order. */
+  readonly shared: SharedWrites;
+}
+
+/** What has happened to the items of a request so far. */
+interface Outcomes {
+  readonly results: Map<string, ItemResult>;
+  readonly committed: Map<string, CommittedWrite>;
+  readonly readBack: ReadBack;
+}
+
+export class Writer {
+  readonly #router: ReplicaRouter;
+  readonly #replicator: QuorumReplicator;
+  readonly #shared: SharedWrites;
+
+  constructor({ router, replicator, shared }: WriterParts) {
+    this.#router = router;
+    this.#replicator = replicator;
+    this.#shared = shared;
+  }
+
+  upsert(context: WriteContext, parsed: readonly ParsedItem<WriteItem>[]): Promise<WriteResults> {
+    return this.#write(context, parsed, upserting);
+  }
+
+  remove(context: WriteContext, parsed: readonly ParsedItem<KeyItem>[]): Promise<WriteResults> {
+    return this.#write(context, parsed, deleting);
+  }
+
+  async #write<T extends KeyItem>(
+    context: WriteContext,
+    parsed: readonly ParsedItem<T>[],
+    verb: Verb<T>,
+  ): Promise<WriteResults> {
+    const lost = new Set<string>();
+    const request = { ...identify(context), lost };
+    await this.#replicator.checkFence(context);
+    const outcomes: Outcomes = { results: new Map(), committed: new Map(), readBack: new Map() };
+    const items = parsed.flatMap((one) => (one.ok ? [one.item] : []));
+    for (const { id, shard } of items) {
+      const error = await this.#replicator.unreachable(context, shard);
+      if (error !== null) outcomes.results.set(id, { id, error });
+    }
+    if (request.bodyHash !== null) await this.#recall(context, request, { items, outcomes });
+    for (let current = context, open = items; ;) {
+      current = {
+        ...current,
+        collection: await this.#commit(current, request, { items: open, outcomes, verb }),
+      };
+      const writes = open.flatMap(({ id }) => outcomes.committed.get(id) ?? []);
+      const [beaten, token] = await Promise.all([
+        this.#replicate(current, outcomes, writes),
+        nameWrites(current, [...outcomes.committed.values()], this.#router.nodes),
+      ]);
+      if (beaten.length === 0) {
+        const { results } = outcomes;
+        return {
+          results: parsed.map((one) =>
+            one.ok ? results.get(one.item.id)! : { id: one.id, error: one.error },
+          ),
+          token,
+        };
+      }
+      for (const { id, dot } of beaten) {
+        lost.add(writeName(id, dot));
+        outcomes.results.delete(id);
+        outcomes.committed.delete(id);
+      }
+      open = open.filter(({ id }) => !outcomes.results.has(id));
+    }
+  }
+
+  /** Finds what an earlier request with the same idempotency key wrote. */
+  async #recall(
+    { collection, deadline }: WriteContext,
+    request: RequestIdentity,
+    { items, outcomes }: { readonly items: readonly KeyItem[]; readonly outcomes: Outcomes },
+  ): Promise<void> {
+    const open = items.filter(({ id }) => !outcomes.results.has(id));
+    if (open.length === 0) return;
+    const nodes = homesOf(this.#router, collection, request);
+    const keys = open.map(({ id }) => id);
+    const recorded = await recallRequest({ nodes, table: collection.table, request, keys, deadline });
+    for (const item of open)
+      if (recorded.has(item.id)) this.#noteRecorded(outcomes, item, recorded.get(item.id)!);
+  }
+
+  /** Commits the items that have no result yet, each on one node. Returns the collection with the newest shard map. */
+  async #commit<T extends KeyItem>(
+    context: WriteContext,
+    request: RequestIdentity,
+    parts: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: Verb<T> },
+  ): Promise<WriteContext['collection']> {
+    const { outcomes } = parts;
+    const { deadline } = context;
+    let { collection } = context;
+    /** Items whose commit was sent to a node that did not answer. */
+    const mayStand = new Set<KeyItem>();
+    await this.#router.run(
+      parts.items.filter(({ id }) => !outcomes.results.has(id)),
+      {
+        collection,
+        deadline,
+        writes: true,
+        order: (item, journey) => writeOrder(this.#router, journey.collection, item, context),
+        work: async (node, items, journey) => {
+          collection = journey.collection;
+          const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
+          const { expected, readBack } = this.#replicator.committingOn(
+            node,
+            { ...context, collection },
+            items,
+            outcomes.readBack,
+          );
+          try {
+            const outcome = await this.#shared.write(node, {
+              verb: parts.verb,
+              collection,
+              part: { request, items, readBack },
+              expected,
+              deadline,
+              progress,
+            });
+            for (const item of items)
+              this.#note(outcomes, item, {
+                node,
+                outcome,
+                mayStand: mayStand.has(item),
+                line: lineOf(journey.collection, item),
+              });
+            return [];
+          } catch (cause) {
+            if (progress.commitSent) for (const item of items) mayStand.add(item);
+            throw cause;
+          }
+        },
+        failed: async (items, cause, node) => {
+          const error = await writeError(cause, node, context);
+          for (const item of items)
+            outcomes.results.set(item.id, {
+              id: item.id,
+              error: mayStand.has(item) ? outcomeUnknown() : error,
+            });
+        },
+      },
+    );
+    return collection;
+  }
+
+  /** Puts the acknowledgements into the results. Returns the writes of earlier tries that have to be done again. */
+  async #replicate(
+    context: WriteContext,
+    { results, readBack }: Outcomes,
+    writes: readonly CommittedWrite[],
+  ): Promise<EarlierWrite[]> {
+    const acknowledged = await this.#replicator.replicate(context, writes, readBack);
+    for (const [id, one] of acknowledged) results.set(id, withAcks(context, results.get(id) as Written, one));
+    if (context.collection.writers === undefined) return [];
+    const earlier = writes.flatMap(({ id, shard, dots, fresh }) =>
+      fresh ? [] : { id, shard, dot: dots[0]! },
+    );
+    const fates = await fatesOf(this.#router.nodes, context, earlier);
+    for (const [at, { id }] of earlier.entries()) {
+      const fate = fates[at];
+      if (isPgquorumError(fate) && !('error' in results.get(id)!)) results.set(id, { id, error: fate });
+    }
+    return earlier.filter((_, at) => fates[at] === 'lost');
+  }
+
+  #note(
+    outcomes: Outcomes,
+    item: KeyItem,
+    {
+      node,
+      outcome,
+      mayStand,
+      line,
+    }: {
+      readonly node: Node;
+      readonly outcome: NodeOutcome;
+      readonly mayStand: boolean;
+      readonly line: number | undefined;
+    },
+  ): void {
+    const { id } = item;
+    const row = outcome.written.get(id);
+    if (row !== undefined) return this.#noteWritten(outcomes, item, { node, line }, row);
+    const before = outcome.recorded.get(id);
+    if (before !== undefined) return this.#noteRecorded(outcomes, item, before);
+    // Perhaps an earlier try on another node has deleted the row already.
+    const error =
+      outcome.refused?.get(id) ?? new PgquorumError('vector_not_found', 'there was nothing to delete');
+    outcomes.results.set(id, { id, error: mayStand ? outcomeUnknown() : error });
+  }
+
+  #noteWritten(
+    { results, committed }: Outcomes,
+    { id, shard }: KeyItem,
+    { node, line }: { readonly node: Node; readonly line: number | undefined },
+    row: WrittenKey,
+  ): void {
+    const version = versionView(row, (number) => this.#router.nodes.nameOf(number));
+    results.set(id, { id, shard, version, coordinator: node.name, acks: [node.name] });
+    committed.set(id, { id, shard, dots: dotsOf(row), coordinator: node.name, fresh: true, line });
+  }
+
+  #noteRecorded({ results, committed }: Outcomes, { id, shard }: KeyItem, row: RecordedKey): void {
+    const origin = this.#router.nodes.nameOf(row.origin);
+    const version = {
+      text: versionText(row.origin, row.counter),
+      origin,
+      counter: row.counter,
+      hlc: row.hlc,
+      clock: row.clock === null ? null : clockView(row.clock),
+    };
+    results.set(id, { id, shard, version, coordinator: origin, acks: [origin] });
+    committed.set(id, { id, shard, dots: dotsOf(row), coordinator: origin, fresh: false });
+  }
+}
+
+/** The dot of the row comes first. */
+const dotsOf = (row: WrittenKey | RecordedKey): Dot[] => [
+  dotOf(row),
+  ...(row.operation == null ? [] : [dotOf(row.operation)]),
+];
+
+export const outcomeUnknown = (cause?: unknown): PgquorumError =>
+  new PgquorumError(
+    'write_outcome_unknown',
+    'the connection was lost during the commit, and no other node could repeat the write',
+    { cause },
+  );
+
+/** The error for the caller when no node has done the write. `node` is the one that refused it. */
+export async function writeError(
+  cause: unknown,
+  node: Node | null,
+  { collection: { name }, deadline }: Pick<WriteContext, 'collection' | 'deadline'>,
+): Promise<PgquorumError> {
+  if (node === null)
+    return isPgquorumError(cause)
+      ? cause
+      : new PgquorumError('replicas_unavailable', 'no node with the shard accepts writes', { cause });
+  const known = (await explainStale(cause, { node, name, deadline })) ?? requestError(cause, name);
+  return isPgquorumError(known)
+    ? known
+    : new PgquorumError('internal', `the write failed on node ${node.name}`, { cause });
+}
+
+export function identify(context: WriteContext): RequestIdentity {
+  const { keyed, collection, requestId } = context;
+  if (keyed === null) return { id: requestId ?? randomUUID(), bodyHash: null };
+  return {
+    id: requestIdOf({
+      principal: keyed.principal,
+      collection: collection.name,
+      idempotencyKey: keyed.idempotencyKey,
+    }),
+    bodyHash: bodyHash(keyed.verb, keyed.body),
+  };
+}

@@ -1,0 +1,133 @@
+/**
+ * Reads the state of the control plane for callers that ask often. A reading is one small statement for each node and
+ * witness, and the topology itself only if it has changed. It is kept for a moment, and all callers share it. So the
+ * load on the databases does not grow with the number of calls, and there is none without calls.
+ */
+import type pg from 'pg';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { addReplicaJob, removeReplicaJob } from '../../cluster/topology/replica-request.ts';
+import { moveJob, takeShardsJob } from '../../shards/moves/move-request.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { rebalanceJob } from '../../shards/plan/state.ts';
+import { ControlConnections } from '../../cluster/control/connections.pg.ts';
+import { memberStatusSql, readTopology } from '../../cluster/control/tables.pg.ts';
+import { nodeNamed, noTopology, witnessesOf, type TopologyNode } from '../../cluster/topology/topology.ts';
+import type { ControlState, MemberReport } from './views.ts';
+import type { MemberStatus } from '../../cluster/topology/member-status.ts';
+
+const keptMs = 250;
+
+const reportQuery = {
+  name: 'control report',
+  text: `select ${memberStatusSql} as status, o.carried_out::float8 as "carriedOut",
+    (select coalesce(json_agg(json_build_object('id', j.id, 'kind', j.kind)), '[]') from pgquorum.job j
+     where j.state in ('waiting', 'running') and j.kind = any ($1)) as jobs
+  from pgquorum.topology o`,
+  values: [[addReplicaJob, removeReplicaJob, moveJob, takeShardsJob, rebalanceJob]],
+};
+
+type Client = Pick<pg.ClientBase, 'query'>;
+type Answer = MemberReport & Pick<MemberStatus, 'name'> & { readonly client: Client };
+
+export interface ControlReading extends ControlState {
+  /** By `performance.now()`. It shows everything that had happened before. */
+  readonly beganMs: number;
+}
+
+export class ControlBoard {
+  readonly #nodes: Nodes;
+  /** For witnesses only. Nodes are asked on their connections for status. */
+  readonly #connections: ControlConnections;
+  #witnesses: readonly TopologyNode[] = [];
+  /** Witnesses whose last look has failed, and whether another one is under way. Nobody waits for them. */
+  readonly #silent = new Map<string, boolean>();
+  #topology = noTopology;
+  #kept: { readonly reading: ControlReading; readonly untilMs: number } | null = null;
+  #reading: Promise<ControlReading> | null = null;
+
+  constructor(nodes: Nodes) {
+    this.#nodes = nodes;
+    this.#connections = new ControlConnections(nodes.all.map(({ address }) => address));
+  }
+
+  /** Throws `replicas_unavailable` if nobody answers. */
+  read(): Promise<ControlReading> {
+    if (this.#kept !== null && performance.now() < this.#kept.untilMs)
+      return Promise.resolve(this.#kept.reading);
+    this.#reading ??= this.#readAll().finally(() => (this.#reading = null));
+    return this.#reading;
+  }
+
+  async close(): Promise<void> {
+    await this.#reading?.catch(() => undefined); // its callers get the error
+    await this.#connections[Symbol.asyncDispose]();
+  }
+
+  async #readAll(): Promise<ControlReading> {
+    const beganMs = performance.now();
+    const up = this.#nodes.all.filter(({ isUp }) => isUp);
+    const ofNodes = await Promise.all(up.map(({ name, statusPool }) => ask(name, statusPool)));
+    await this.#follow(ofNodes);
+    const ofWitnesses = await Promise.all(this.#witnesses.map((witness) => this.#askWitness(witness)));
+    await this.#follow(ofWitnesses);
+    const topology = this.#topology;
+    const reports = [...ofNodes, ...ofWitnesses].flatMap((answer) =>
+      answer !== null && nodeNamed(topology, answer.name)?.member === answer.member ? [answer] : [],
+    );
+    if (reports.length === 0) throw new PgquorumError('replicas_unavailable', 'no node can be reached');
+    const reading = { topology, reports, beganMs };
+    this.#kept = { reading, untilMs: performance.now() + keptMs };
+    return reading;
+  }
+
+  /** Reads the topology from those who have a newer one. */
+  async #follow(answers: readonly (Answer | null)[]): Promise<void> {
+    for (const answer of answers) {
+      if (answer === null || answer.index <= this.#topology.index) continue;
+      const found = await readTopology(answer.client).catch(() => noTopology); // the next one is asked
+      if (found.index > this.#topology.index) this.#topology = found;
+    }
+    const gone = this.#witnesses.filter(
+      ({ name, member }) => nodeNamed(this.#topology, name)?.member !== member,
+    );
+    this.#witnesses = witnessesOf(this.#topology);
+    for (const { name } of gone) {
+      this.#silent.delete(name);
+      await this.#connections.close(name);
+    }
+  }
+
+  async #askWitness(witness: TopologyNode): Promise<Answer | null> {
+    const { name } = witness;
+    const look = async (): Promise<Answer | null> => {
+      const answer = await this.#connections.on(this.#connections.addressOf(witness)).then(
+        (client) => ask(name, client),
+        () => null,
+      );
+      if (answer === null) await this.#connections.close(name);
+      if (answer === null) this.#silent.set(name, false);
+      else this.#silent.delete(name);
+      return answer;
+    };
+    if (!this.#silent.has(name)) return look();
+    if (this.#silent.get(name) === false) {
+      this.#silent.set(name, true);
+      void look();
+    }
+    return null;
+  }
+}
+
+/** Returns null if the database does not answer as this member. Health says why. */
+async function ask(name: string, client: Client): Promise<Answer | null> {
+  try {
+    const { rows } = await client.query<Pick<MemberReport, 'carriedOut' | 'jobs'> & { status: MemberStatus }>(
+      reportQuery,
+    );
+    if (rows[0]?.status.name !== name) return null;
+    const { status, ...more } = rows[0];
+    return { ...status, ...more, client };
+  } catch {
+    return null;
+  }
+}

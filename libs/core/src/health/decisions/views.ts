@@ -1,0 +1,176 @@
+/**
+ * What callers are shown of the control plane: the leader, the topology, its history, and whether the cluster is
+ * stable. Views name their fields one by one, so that no address ever gets into them. Pure.
+ */
+import type { ReplicaView } from '../status/replica-status.ts';
+import {
+  livenessOf,
+  presentNodes,
+  type Decision,
+  type Liveness,
+  type Topology,
+  type TopologyNode,
+} from '../../cluster/topology/topology.ts';
+import { wantedVoters } from '../../cluster/topology/voters.ts';
+import { latestStatus, type MemberStatus } from '../../cluster/topology/member-status.ts';
+
+/** What a node or a witness has answered (board.pg.ts). */
+export interface MemberReport extends Omit<MemberStatus, 'cluster' | 'name' | 'learners'> {
+  /** The node has carried out the topology up to this index. */
+  readonly carriedOut: number;
+  /** Its unfinished jobs that change nodes or shards. */
+  readonly jobs: readonly { readonly id: string; readonly kind: string }[];
+}
+
+export interface ControlState {
+  /** The newest one that any member has. */
+  readonly topology: Topology;
+  /** Without the members that have not answered. */
+  readonly reports: readonly MemberReport[];
+}
+
+export interface LeaderView {
+  /** Null during an election, and while no majority of the voters runs. */
+  readonly leader: string | null;
+  readonly term: number;
+  readonly since: string | null;
+}
+
+export const reportOf = ({ reports }: ControlState, member: number): MemberReport | undefined =>
+  reports.find((report) => report.member === member);
+
+export const votersOf = ({ reports }: ControlState): readonly number[] => latestStatus(reports)?.voters ?? [];
+
+/**
+ * A member that does not run has only its last words in its tables. So the leader is the running member that says so in
+ * the newest term. If it cannot be asked, a majority of the voters must name it.
+ */
+export function leaderView(state: ControlState): LeaderView {
+  const term = Math.max(0, ...state.reports.map((report) => report.term));
+  const naming = state.reports.filter((one) => one.isRunning && one.term === term && one.leader !== null);
+  const own = naming.find(({ member, leader }) => member === leader);
+  const voters = votersOf(state);
+  const isMajority = naming.filter(({ member }) => voters.includes(member)).length * 2 > voters.length;
+  const source = own ?? naming.find(({ leader }) => isMajority && reportOf(state, leader!) === undefined);
+  const leader = state.topology.nodes.get(String(source?.leader))?.name ?? null;
+  const since = leader === null ? null : (source?.since ?? null);
+  return { leader, term, since: since === null ? null : new Date(since).toISOString() };
+}
+
+export interface TopologyNodeView {
+  readonly name: string;
+  readonly number: number;
+  readonly zone: string;
+  readonly weight: number;
+  readonly role: TopologyNode['role'];
+  /** Follows the role after a moment. At most seven vote. */
+  readonly votes: boolean;
+  readonly state: 'joining' | 'active' | 'leaving' | 'lost';
+  /** The leader decides this from the answers of the node. */
+  readonly liveness: Liveness['state'];
+  /** Whether its database answers this process. */
+  readonly reachable: boolean;
+  /** Whether a process runs its Raft member. */
+  readonly served: boolean;
+  /** The index of the topology that it has. */
+  readonly index: number | null;
+  /** How far it is behind its slowest peer. Null for a witness, and if it is not known. */
+  readonly lagMs: number | null;
+}
+
+export interface TopologyCollectionView {
+  readonly name: string;
+  readonly epoch: number;
+  readonly revision: number;
+  readonly shards: number;
+  /** Empty if every node holds every shard. */
+  readonly map: readonly {
+    readonly shard: number;
+    readonly epoch: number;
+    readonly replicas: readonly string[];
+    readonly next: readonly string[] | null;
+  }[];
+}
+
+export interface TopologyView extends LeaderView {
+  readonly index: number;
+  readonly nodes: readonly TopologyNodeView[];
+  readonly collections: readonly TopologyCollectionView[];
+}
+
+const stateOf = ({ change, joining }: TopologyNode): TopologyNodeView['state'] =>
+  change ?? (joining === null ? 'active' : 'joining');
+
+export function topologyView(state: ControlState, replicas: readonly ReplicaView[]): TopologyView {
+  const { topology } = state;
+  const voters = votersOf(state);
+  const nodes = presentNodes(topology).map((node): TopologyNodeView => {
+    const { name, number, zone, weight, role, member } = node;
+    const report = reportOf(state, member);
+    return {
+      name,
+      number,
+      zone,
+      weight,
+      role,
+      votes: voters.includes(member),
+      state: stateOf(node),
+      liveness: livenessOf(topology, node),
+      reachable: report !== undefined,
+      served: report?.isRunning === true,
+      index: report?.index ?? null,
+      lagMs: replicas.find(({ id }) => id === name)?.lagMs ?? null,
+    };
+  });
+  const collections = [...topology.collections.values()].flatMap(({ name, epoch, revision, live }) => {
+    if (live === null) return [];
+    const map = live.map.map(({ shard, epoch, replicas, next }) => ({ shard, epoch, replicas, next }));
+    return [{ name, epoch, revision, shards: live.definition.shards, map }];
+  });
+  collections.sort((a, b) => (a.name < b.name ? -1 : 1));
+  return { index: topology.index, ...leaderView(state), nodes, collections };
+}
+
+export interface DecisionView extends Omit<Decision, 'refusal'> {
+  /** Why the command changed nothing. */
+  readonly refusal: { readonly code: string; readonly detail: string } | null;
+}
+
+/** Newest first. */
+export const historyView = ({ history }: Topology): DecisionView[] =>
+  [...history.values()].toSorted((a, b) => b.index - a.index);
+
+/** Empty if the cluster is stable. A node that is down is no reason: the cluster may stay like that. */
+export function unstableReasons(state: ControlState): string[] {
+  const { topology, reports } = state;
+  const moving = [...topology.collections.values()].flatMap(({ name, live }) =>
+    (live?.map ?? []).flatMap(({ shard, next }) =>
+      next === null ? [] : `shard ${shard} of ${name} is moving`,
+    ),
+  );
+  return [
+    ...(leaderView(state).leader === null ? ['the cluster has no leader'] : []),
+    ...presentNodes(topology).flatMap((node) => unstableReason(state, node) ?? []),
+    ...moving,
+    ...reports.flatMap(({ jobs }) => jobs.map(({ id, kind }) => `job ${id} (${kind}) is not finished`)),
+  ];
+}
+
+function unstableReason(state: ControlState, node: TopologyNode): string | null {
+  const { topology } = state;
+  const { name, member, role } = node;
+  const who = `${role === 'witness' ? 'witness' : 'node'} ${name}`;
+  if (node.change !== null) return `${who} is being removed`;
+  if (node.joining !== null) return `${who} is joining`;
+  const report = reportOf(state, member);
+  const why = report?.isRunning === false ? ': no replicator serves it' : '';
+  const voters = votersOf(state);
+  const shouldVote = wantedVoters(topology, voters).includes(member);
+  if (shouldVote !== voters.includes(member) || shouldVote !== node.votes)
+    return shouldVote ? `${who} does not vote yet${why}` : `${who} still votes`;
+  if (report === undefined || role === 'witness') return null;
+  if (livenessOf(topology, node) === 'returning') return `${who} is catching up`;
+  return report.carriedOut < topology.index
+    ? `${who} has not carried out decision ${topology.index} yet${why}`
+    : null;
+}

@@ -1,0 +1,86 @@
+import { expect, test } from '@jest/globals';
+import type { NodeFacts } from '../status/status.ts';
+import { controlFindings, needsWitnesses } from './control-problems.ts';
+import type { ControlFacts, Evidence, ExaminedNode, NodeDetails } from './evidence.ts';
+
+const nowMs = 1_000_000_000;
+const limits = {
+  failureTimeoutMs: 5000,
+  electionTimeoutMaxMs: 2100,
+  lagReadyMaxMs: 1000,
+  clockDriftMaxMs: 500,
+  walBudgetBytes: 0,
+};
+const ago = (ms: number): string => new Date(nowMs - ms).toISOString();
+const hourMs = 3_600_000;
+
+const control = (member: number, facts: Partial<ControlFacts> = {}): ControlFacts => ({
+  name: `n${member}`,
+  member,
+  index: 9,
+  carriedOut: 9,
+  applied: 9,
+  isRunning: true,
+  leader: 1,
+  since: ago(hourMs),
+  voters: [1, 2, 3],
+  nowMs,
+  writable: true,
+  restartedMs: null,
+  nodes: [1, 2, 3].map((one) => ({
+    member: one,
+    name: `n${one}`,
+    liveness: null,
+  })) as unknown as ControlFacts['nodes'],
+  ...facts,
+});
+
+type Given = Partial<ControlFacts> & { readonly heartbeatMs?: number; readonly undoneSinceMs?: number };
+
+const evidenceOf = (...all: Given[]): Evidence => ({
+  limits,
+  edges: [],
+  nodes: all.map(({ heartbeatMs = nowMs, undoneSinceMs, ...facts }, at): ExaminedNode => ({
+    name: `n${at + 1}`,
+    number: at + 1,
+    zone: 'z',
+    problem: null,
+    clockOffsetMs: null,
+    undoneSinceMs,
+    facts: { nowMs, heartbeatMs, copying: false, writable: true } as NodeFacts,
+    details: { control: control(at + 1, facts), behind: [] } as unknown as NodeDetails,
+  })),
+});
+const codes = (evidence: Evidence): string[] => controlFindings(evidence, []).map(({ code }) => code);
+const ofThree = (given: Given): string[] => codes(evidenceOf(given, given, given));
+
+test('an election is a problem only when it lasts', () => {
+  expect(ofThree({ leader: null, since: ago(4000) })).toEqual([]);
+  expect(ofThree({ leader: null, since: ago(6000) })).toEqual(['no_leader']);
+});
+
+test('replicators that have just started are no problem, however long ago the servers started and decided', () => {
+  const behind = { restartedMs: nowMs - hourMs, undoneSinceMs: nowMs - hourMs };
+  expect(ofThree({ ...behind, leader: null, since: ago(100) })).toEqual([]);
+  expect(ofThree({ ...behind, isRunning: false })).toEqual([]);
+  expect(new Set(ofThree(behind))).toEqual(new Set(['member_waiting', 'topology_behind']));
+});
+
+test('the leader that frozen replicators have last reported does not count', () => {
+  const frozen = { heartbeatMs: nowMs - 60_000 };
+  expect(controlFindings(evidenceOf(frozen, frozen, frozen), [])).toMatchObject([
+    { code: 'no_leader', cause: 'no_replicator', sinceMs: frozen.heartbeatMs },
+  ]);
+});
+
+test('a leader counts if it agrees, or cannot be asked', () => {
+  expect(codes(evidenceOf({ leader: null }, {}, {}))).toEqual(['no_leader']);
+  expect(codes(evidenceOf({ leader: 3 }, { leader: 3 }))).toEqual([]);
+});
+
+test('a witness is asked only if the majority depends on it, and then it counts', () => {
+  expect(needsWitnesses(evidenceOf({}, {}))).toBe(false);
+  expect(needsWitnesses(evidenceOf({}))).toBe(true);
+  expect(codes({ ...evidenceOf({}), witnesses: [control(3)] })).toEqual([]);
+  expect(codes({ ...evidenceOf({}), witnesses: [] })).toEqual(['too_few_voters']);
+});

@@ -1,0 +1,303 @@
+/**
+ * The problems of the Raft group that decides about nodes, collections and shards. They stop no writes but those
+ * under leases. Elections
+ * and starts are normal, so most states count only after they have lasted. Pure.
+ */
+import { isSilent } from '../status/status.ts';
+import { catchingUp, otherwise } from './causes.ts';
+import { newestControl, type ControlFacts, type Evidence, type HealthLimits } from './evidence.ts';
+import { whyUnwritable } from './node-problems.ts';
+import type { Explanation, Finding } from './problem.ts';
+
+const writesGoOn = 'writes and reads go on, but';
+/** The problems of a node that keep it from taking part. */
+const absences: readonly Finding['code'][] = [
+  'node_unreachable',
+  'node_read_only',
+  'node_disk_full',
+  'node_commits_hang',
+  'node_silent',
+  'node_unfit',
+];
+
+/** The group as this process sees it. */
+interface Group {
+  readonly voters: readonly string[];
+  readonly witnesses: readonly string[];
+  /** The nodes and witnesses that have answered, and can store a vote. */
+  readonly able: readonly ControlFacts[];
+  /** Those of them whose member runs. A frozen process keeps its lock, but writes no heartbeat. */
+  readonly running: readonly ControlFacts[];
+}
+
+function groupOf({ nodes, witnesses = [], limits }: Evidence): Group {
+  const all = [...nodes.flatMap(({ details }) => details?.control ?? []), ...witnesses];
+  const present = newestControl(nodes)?.nodes ?? [];
+  const voters =
+    all.filter((one) => one.voters.length > 0).toSorted((a, b) => b.applied - a.applied)[0]?.voters ?? [];
+  const silent = nodes.filter(({ facts }) => isSilent(facts, limits)).map(({ name }) => name);
+  const able = all.filter(({ writable }) => writable);
+  return {
+    voters: voters.map((member) => present.find((one) => one.member === member)?.name ?? String(member)),
+    witnesses: present.filter(({ role }) => role === 'witness').map(({ name }) => name),
+    able,
+    running: able.filter(({ name, isRunning }) => isRunning && !silent.includes(name)),
+  };
+}
+
+const missingFrom = (some: readonly ControlFacts[], voters: readonly string[]): string[] =>
+  voters.filter((voter) => !some.some(({ name }) => name === voter));
+const areTooMany = (missing: readonly string[], { voters }: Group): boolean =>
+  missing.length > 0 && missing.length * 2 >= voters.length;
+
+/** If the leader has answered, it must agree. A member that is stuck goes on naming its last leader. */
+const hasLeader = ({ able, running }: Group): boolean =>
+  running.some(
+    ({ member, leader }) =>
+      leader === member || (leader !== null && !able.some((one) => one.member === leader)),
+  );
+
+/** Whether the answers of the witnesses can change the findings. */
+export function needsWitnesses(evidence: Evidence): boolean {
+  const group = groupOf(evidence);
+  return (
+    areTooMany(missingFrom(group.able, group.voters), group) ||
+    group.running.length === 0 ||
+    group.running.some(({ leader }) => leader === null)
+  );
+}
+
+/** Long enough for two elections. */
+const graceMs = ({ failureTimeoutMs, electionTimeoutMaxMs }: HealthLimits): number =>
+  Math.max(failureTimeoutMs, 2 * electionTimeoutMaxMs);
+
+/** When the member has started, or has last found or lost a leader. */
+const changedMs = ({ since, nowMs }: ControlFacts): number => (since === null ? nowMs : Date.parse(since));
+const isSettled = (member: ControlFacts, limits: HealthLimits): boolean =>
+  member.nowMs - changedMs(member) > graceMs(limits);
+
+/** `ofNodes`: the findings about single nodes, which explain why voters are missing. */
+export function controlFindings(evidence: Evidence, ofNodes: readonly Finding[]): Finding[] {
+  const group = groupOf(evidence);
+  const missing = missingFrom(group.able, group.voters);
+  return [
+    ...(areTooMany(missing, group) ? [tooFewVoters(missing, group, ofNodes)] : noLeader(evidence, group)),
+    ...waitingMembers(evidence, group),
+    ...newGeneration(evidence, group),
+    ...behind(evidence, group),
+    ...judgedByLeader(evidence, group, ofNodes),
+  ];
+}
+
+/** The advice for voters that will not come back. */
+const ifGone = (missing: readonly string[], { witnesses }: Pick<Group, 'witnesses'>): string =>
+  missing
+    .map((name) =>
+      witnesses.includes(name)
+        ? `if witness ${name} is gone for good, remove it with DELETE /v1/cluster/witness/${name}, and add another one`
+        : `if node ${name} is gone for good, declare it lost with DELETE /v1/replication/replicas/${name}?lost=true`,
+    )
+    .join('; ');
+
+function tooFewVoters(missing: readonly string[], group: Group, ofNodes: readonly Finding[]): Finding {
+  const { voters } = group;
+  const reasons = missing.map((name) =>
+    ofNodes.find(({ node, code }) => node === name && absences.includes(code)),
+  );
+  const times = reasons.flatMap((reason) => reason?.sinceMs ?? []).toSorted((a, b) => a - b);
+  return {
+    code: 'too_few_voters',
+    what:
+      `only ${voters.length - missing.length} of ${voters.length} voters can take part: ${writesGoOn} ` +
+      'there are no leases, and collections, nodes and shards cannot be changed',
+    // The majority was lost with this one.
+    sinceMs: times.length === missing.length ? times[Math.ceil(voters.length / 2) - 1] : undefined,
+    cause: reasons[0]?.cause ?? 'connection',
+    why:
+      'a decision needs a majority of the voters; ' +
+      missing.map((name, at) => reasons[at]?.why ?? `${name} does not answer`).join('; '),
+    next: `bring back ${missing.join(' or ')}; ${ifGone(missing, group)}`,
+  };
+}
+
+function withoutReplicator(names: readonly string[], needs: string): Explanation {
+  const list = names.join(', ');
+  const why = `${needs}, but no replicator takes part for ${list}`;
+  return { cause: 'no_replicator', why, next: `start the database and a replicator for ${list}` };
+}
+
+function noLeader({ nodes, limits }: Evidence, group: Group): Finding[] {
+  const { voters, running } = group;
+  if (voters.length === 0 || hasLeader(group)) return [];
+  // If no member runs, the heartbeats show when the last replicator has ended.
+  const times =
+    running.length > 0
+      ? running.map((member) => ({ atMs: changedMs(member), nowMs: member.nowMs }))
+      : nodes.flatMap(({ facts }) =>
+          facts ? { atMs: facts.heartbeatMs ?? Infinity, nowMs: facts.nowMs } : [],
+        );
+  if (times.some(({ atMs, nowMs }) => nowMs - atMs <= graceMs(limits))) return [];
+  const idle = missingFrom(running, voters);
+  const waiting = running.filter(({ restartedMs }) => restartedMs !== null).map(({ name }) => name);
+  // `member_waiting` says it.
+  if (
+    waitingMembers({ limits }, group).length > 0 &&
+    !areTooMany(idle, group) &&
+    areTooMany([...idle, ...waiting], group)
+  )
+    return [];
+  const usual = otherwise(
+    'the voters run, but do not receive the messages of each other in time',
+    "check the network between replicators and nodes, and the replicators' logs; on a slow network, raise " +
+      'PGQUORUM_ELECTION_TIMEOUT_MIN_MS',
+  );
+  return [
+    {
+      code: 'no_leader',
+      what: `the cluster has no leader: ${writesGoOn} it decides nothing by itself`,
+      sinceMs: Math.max(...times.map(({ atMs }) => atMs)),
+      ...(idle.length > 0 && areTooMany([...idle, ...waiting], group)
+        ? withoutReplicator(idle, 'an election needs a majority of the voters')
+        : usual),
+    },
+  ];
+}
+
+const resume = 'POST /v1/cluster/resume';
+
+/** See raft/core/recovery.ts. */
+function waitingMembers({ limits }: Pick<Evidence, 'limits'>, group: Group): Finding[] {
+  const idle = missingFrom(group.running, group.voters);
+  const stops = hasLeader(group) ? '' : ': until it does, the cluster decides nothing, and has no leases';
+  return group.running
+    .filter((member) => member.restartedMs !== null && isSettled(member, limits))
+    .map((member) => ({
+      code: 'member_waiting',
+      node: member.name,
+      what: `node ${member.name} takes no part in decisions since its server has started${stops}`,
+      sinceMs: member.restartedMs!,
+      ...whyWaiting(member, idle),
+    }));
+}
+
+function whyWaiting({ name, waitsFor }: ControlFacts, idle: readonly string[]): Explanation {
+  const needs = 'its last votes may be lost, so a majority of the other voters must answer it first';
+  const { cause, why, next } =
+    idle.length > 0
+      ? withoutReplicator(idle, needs)
+      : otherwise(needs, `check that the other replicators can reach node ${name}, and read their logs`);
+  switch (waitsFor ?? 'majority') {
+    case 'majority':
+      return { cause, why, next };
+    case 'time':
+      return {
+        cause,
+        why,
+        next: `wait: it resumes by itself after PGQUORUM_RESUME_AFTER_MS, or at once with ${resume}; or ${next}`,
+      };
+    case 'setting':
+      return {
+        cause,
+        why: `${why}, and PGQUORUM_RESUME_AFTER_MS is 0`,
+        next: `${next}; or, if the database of ${name} was not restored, go on now with ${resume}`,
+      };
+    case 'loss':
+      return {
+        cause,
+        why: `its database was restored, promoted or replaced; ${why}`,
+        next: `${next}; or go on now with ${resume}, which gives up decisions that only the missing voters have`,
+      };
+  }
+}
+
+function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
+  const generation = newestControl(nodes)?.generation;
+  if (generation?.isEverywhere !== false) return [];
+  // Witnesses are seldom asked.
+  const having = group.running.filter(({ index }) => index >= generation.index);
+  const down = newestControl(nodes)!.nodes.filter(({ liveness }) => (liveness?.state ?? 'up') !== 'up');
+  const lacking = missingFrom(having, group.voters);
+  const silent = lacking.filter(
+    (name) => !group.witnesses.includes(name) || down.some((one) => one.name === name),
+  );
+  const missing = silent.length > 0 ? silent : lacking;
+  const why =
+    'after a start of its server a node has resumed, although too few voters could confirm that it had lost ' +
+    'nothing. If it was restored, decisions may be lost, and a lease may have had two holders';
+  return [
+    {
+      code: 'new_generation',
+      what: `decisions go on in a new generation since index ${generation.index}, and all earlier leases have ended`,
+      ...otherwise(
+        why,
+        missing.length === 0
+          ? 'wait: all voters are back'
+          : `start the database and a replicator for ${missing.join(', ')}; ${ifGone(missing, group)}`,
+      ),
+    },
+  ];
+}
+
+/** A node without a replicator is behind too, but that is reported already. So is a collection with a problem. */
+function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
+  const newest = newestControl(nodes)?.index ?? 0;
+  return nodes.flatMap((node): Finding[] => {
+    const { name, facts, details, undoneSinceMs: sinceMs } = node;
+    const member = running.find((one) => one.name === name);
+    if (member === undefined || sinceMs === undefined || facts?.copying !== false || facts.goes) return [];
+    if (!isSettled(member, limits) || member.nowMs - sinceMs <= graceMs(limits)) return [];
+    if (details!.behind.length > 0) return [];
+    const usual =
+      member.index < newest
+        ? otherwise(
+            `the decisions do not reach node ${name}`,
+            `check that the other replicators can reach node ${name}, and read the log of its replicator`,
+          )
+        : otherwise(
+            `node ${name} knows the decisions, but is still busy with one, or fails to carry it out`,
+            'wait if a large table is being altered; otherwise read the log of its replicator',
+          );
+    return [
+      {
+        code: 'topology_behind',
+        node: name,
+        what: `node ${name} has carried out the decisions up to ${member.carriedOut}, but the newest is ${newest}`,
+        sinceMs,
+        mayWait: 'topology',
+        ...(whyUnwritable(node) ?? usual),
+      },
+    ];
+  });
+}
+
+const judgements = {
+  suspect: ['node_suspected', 'does not answer the leader, or has not answered for long enough'],
+  down: ['node_declared_down', 'was declared down by the leader'],
+  returning: ['node_returning', 'is back, but has not caught up yet'],
+} as const;
+
+function judgedByLeader({ nodes }: Evidence, group: Group, ofNodes: readonly Finding[]): Finding[] {
+  // Without the details of a node, there are no times and no witnesses.
+  const judged =
+    newestControl(nodes)?.nodes.map(({ name, liveness }) => ({ name, ...liveness })) ??
+    nodes.map(({ name, liveness }) => ({ name, state: liveness, since: undefined }));
+  return judged.flatMap(({ name, state = 'up', since }): Finding[] => {
+    if (state === 'up') return [];
+    const [code, text] = judgements[state];
+    const usual: Explanation =
+      state === 'returning'
+        ? catchingUp(name)
+        : {
+            cause: 'connection',
+            why: `the leader has had no steady answers from node ${name}`,
+            next:
+              `check that node ${name} and its replicator run, and that the replicator of the leader reaches it` +
+              (group.witnesses.includes(name) ? `; ${ifGone([name], group)}` : ''),
+          };
+    const { cause, why, next } =
+      ofNodes.find((own) => own.node === name && absences.includes(own.code)) ?? usual;
+    const sinceMs = since === undefined ? undefined : Date.parse(since);
+    const mayWait = state === 'returning' ? 'apply' : undefined;
+    return [{ code, node: name, what: `node ${name} ${text}`, sinceMs, mayWait, cause, why, next }];
+  });
+}

@@ -1,0 +1,146 @@
+/** The problems of replication between nodes that can be reached. Pure. */
+import { describeEdge, describePause, failingEdges, isSilent, type Edge } from '../status/status.ts';
+import { catchingUp, explain, explainState, noReplicator, otherwise } from './causes.ts';
+import type { Evidence, ExaminedNode, HealthLimits } from './evidence.ts';
+import { whyUnwritable } from './node-problems.ts';
+import type { Explanation, Finding } from './problem.ts';
+
+interface Ends {
+  readonly edge: Edge;
+  readonly from: ExaminedNode;
+  readonly to: ExaminedNode;
+  readonly limits: HealthLimits;
+}
+type OfEdge = Omit<Finding, 'node' | 'origin'>;
+
+export function edgeFindings({ nodes, edges, limits }: Evidence): Finding[] {
+  const failing = new Set(failingEdges(nodes, edges));
+  const byName = new Map(nodes.map((node) => [node.name, node]));
+  return edges.flatMap((edge) => {
+    const ends = { edge, from: byName.get(edge.from)!, to: byName.get(edge.to)!, limits };
+    const paused = failing.has(edge) || edge.state === 'paused' ? pauses(ends) : [];
+    // A table that was changed, or that is behind, is a problem of its own, and causes its pauses.
+    const causing = [...(ends.to.facts?.changedTables ?? []), ...(ends.to.details?.behind ?? [])];
+    const ownPauses = paused.filter(
+      (one) => !causing.some(({ collection }) => collection === one.collection),
+    );
+    const found = [
+      ...(failing.has(edge) ? [stuck(ends)] : []),
+      ...(paused.length > 0 ? ownPauses : parked(ends)),
+    ];
+    return found.map(({ code, ...rest }) => ({ code, node: edge.to, origin: edge.from, ...rest }));
+  });
+}
+
+/** A problem of one of the two nodes that is enough to stop the edge. */
+function ofItsNodes({ from, to, limits }: Ends): Explanation | undefined {
+  const silent = [to, from].find(({ facts }) => isSilent(facts, limits));
+  return whyUnwritable(to) ?? whyUnwritable(from) ?? (silent && noReplicator(silent.name));
+}
+
+function stuck(ends: Ends): OfEdge {
+  const { edge, from, to } = ends;
+  const what = describeEdge(edge);
+  const sinceMs =
+    to.details?.sources.find(({ origin }) => origin === from.number)?.sinceMs ??
+    to.details?.watched.find(
+      ({ origin, target, state }) => origin === from.number && target === to.number && state === edge.state,
+    )?.sinceMs;
+  // Reading the WAL needs rights on the origin. Everything else happens on the target.
+  const failedOn = /WAL[ _]?sender|replication (role|slots)/i.test(what) ? from.name : to.name;
+  const known = explain(edge.problem ?? '', failedOn) ?? ofItsNodes(ends);
+  switch (edge.state) {
+    case 'lagging':
+      return lagging(ends);
+    case 'resync': {
+      const why = `node ${to.name} has missed changes, so all rows are compared and copied`;
+      const usual = otherwise(why, 'wait: it ends by itself, unless a collection is paused');
+      return { code: 'edge_resync', what, sinceMs, ...(known ?? usual) };
+    }
+    case 'joining': {
+      const why = `the edge is new; its slot must wait for all transactions that were open on node ${from.name}`;
+      const usual = otherwise(
+        why,
+        "wait; if this lasts, end long transactions, and read the replicator's log",
+      );
+      return { code: 'edge_starting', what, sinceMs, ...(known ?? usual) };
+    }
+    case 'syncing': {
+      const why = `the edge is new, and node ${to.name} has applied nothing yet`;
+      const usual = otherwise(why, `wait; if this lasts, ${noReplicator(to.name).next}`);
+      return { code: 'edge_starting', what, sinceMs, mayWait: 'apply', ...(known ?? usual) };
+    }
+    default: {
+      const { name } = [from, to].find(({ facts }) => facts!.identity !== null) ?? to;
+      const next = `the edge is tried again all the time; read the log of the replicator of node ${name}`;
+      return { code: 'edge_down', what, sinceMs, ...(known ?? otherwise(edge.problem!, next)) };
+    }
+  }
+}
+
+function lagging(ends: Ends): OfEdge {
+  const { edge, from, to } = ends;
+  const slow = otherwise(
+    `node ${to.name} applies changes more slowly than they are written, or they do not arrive`,
+    `check the disk and processor of node ${to.name}, the network, and GET /v1/replication/throttle`,
+  );
+  return {
+    code: 'edge_lagging',
+    // A paused collection is a problem of its own.
+    what: describeEdge({ ...edge, problem: null }),
+    sinceMs: from.facts!.nowMs - edge.ms!,
+    mayWait: 'apply',
+    ...(ofItsNodes(ends) ?? (to.liveness === 'returning' ? catchingUp(to.name) : slow)),
+  };
+}
+
+function pauses({ edge, from, to }: Ends): OfEdge[] {
+  const here = (to.facts?.pauses ?? []).filter(({ origin }) => origin === from.number);
+  return here.map((pause) => {
+    const { collection, code, reason } = pause;
+    const details = to.details?.pauses.find(
+      (one) => one.origin === from.number && one.collection === collection && one.reason === reason,
+    );
+    const usual =
+      code === 'position_lost'
+        ? otherwise(
+            `node ${to.name} has missed changes of the collection, so its rows are copied again`,
+            'wait; if the reason names an obstacle, remove it',
+          )
+        : otherwise(
+            `node ${to.name} cannot apply changes of the collection, most often because its table differs`,
+            `remove the reason on node ${to.name}, and the parked changes are applied within a second`,
+          );
+    return {
+      code: 'collection_paused',
+      collection,
+      object: code,
+      what: describeEdge({ ...edge, problem: describePause(pause) }),
+      sinceMs: details?.sinceMs,
+      ...((to.facts!.writable ? undefined : whyUnwritable(to)) ??
+        explainState(details?.sqlstate, to.name) ??
+        explain(reason, to.name) ??
+        usual),
+    };
+  });
+}
+
+function parked({ edge: { parked: count, parkedMs }, from, to, limits }: Ends): OfEdge[] {
+  if (parkedMs === null || parkedMs <= limits.lagReadyMaxMs) return [];
+  return [
+    {
+      code: 'changes_parked',
+      what: `${from.name} to ${to.name}: ${count} changes are parked, the oldest for ${parkedMs} ms`,
+      sinceMs: to.facts!.parked.find(({ origin }) => origin === from.number)!.oldestMs,
+      mayWait: 'parked',
+      ...(whyUnwritable(to) ??
+        (isSilent(to.facts, limits)
+          ? noReplicator(to.name)
+          : otherwise(
+              `no lock was found on node ${to.name}, so they probably wait for rows that a foreign key or unique ` +
+                'index requires',
+              'solve the problems of other edges first; a change whose row never arrives becomes a dead letter',
+            ))),
+    },
+  ];
+}

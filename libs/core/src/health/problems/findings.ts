@@ -1,0 +1,80 @@
+/** Finds all problems of the cluster, and its status. Pure. */
+import { nodeStatus } from '../status/status.ts';
+import { controlFindings } from './control-problems.ts';
+import { edgeFindings } from './edge-problems.ts';
+import type { Evidence } from './evidence.ts';
+import { dataFindings, nodeFindings } from './node-problems.ts';
+import type { Finding, Health } from './problem.ts';
+import { writerFindings } from './writer-problems.ts';
+
+/** Problems that may cause others come first. */
+export function findProblems(evidence: Evidence): Finding[] {
+  const ofNodes = nodeFindings(evidence);
+  const all = [
+    ...ofNodes,
+    ...controlFindings(evidence, ofNodes),
+    ...edgeFindings(evidence),
+    ...dataFindings(evidence),
+    ...writerFindings(evidence),
+  ];
+  return oncePerCause(all.filter((one) => !isExplained(one, all)));
+}
+
+/**
+ * A node that the leader does not hear from falls behind. A node cannot catch up while an edge into it does not run, or
+ * while it does not carry out a decision. In both cases the other problem says what to do.
+ */
+function isExplained({ code, node, cause }: Finding, all: readonly Finding[]): boolean {
+  const has = (...codes: Finding['code'][]): boolean =>
+    all.some((other) => other.node === node && codes.includes(other.code));
+  if (code === 'edge_lagging' || code === 'topology_behind')
+    return cause === 'other' && has('node_suspected', 'node_declared_down');
+  return code === 'node_returning' && has('edge_resync', 'edge_down', 'topology_behind');
+}
+
+/** These may be mere effects of another problem. */
+const effects: ReadonlySet<Finding['code']> = new Set([
+  'node_silent',
+  'node_suspected',
+  'node_declared_down',
+  'node_returning',
+  'topology_behind',
+  'edge_down',
+  'edge_starting',
+  'edge_lagging',
+  'edge_resync',
+  'changes_parked',
+  'collection_paused',
+  'collection_behind',
+]);
+const effectsNamedMax = 3;
+
+/**
+ * A finding with the same `why` and `next` as an earlier one has the same cause. It only adds to the `what` of that
+ * one. So an explanation must name the node that it is about.
+ */
+export function oncePerCause(findings: readonly Finding[]): Finding[] {
+  const causes: { readonly first: Finding; readonly more: string[] }[] = [];
+  for (const one of findings) {
+    const same = causes.find(
+      ({ first: { why, next, collection = one.collection } }) =>
+        effects.has(one.code) && why === one.why && next === one.next && collection === one.collection,
+    );
+    if (same === undefined) causes.push({ first: one, more: [] });
+    else same.more.push(one.what);
+  }
+  return causes.map(({ first, more }) => {
+    const rest = more.length > effectsNamedMax ? [`and ${more.length - effectsNamedMax} more effects`] : [];
+    return { ...first, what: [first.what, ...more.slice(0, effectsNamedMax), ...rest].join('; ') };
+  });
+}
+
+export function healthOf({ nodes, limits }: Evidence, problems: Health['problems']): Health {
+  const isUnavailable = problems.some(({ code }) => code === 'no_writable_node');
+  return {
+    status: isUnavailable ? 'unavailable' : problems.length > 0 ? 'degraded' : 'healthy',
+    healthyNodes: nodes.filter((node) => nodeStatus(node, limits) === 'alive').length,
+    totalNodes: nodes.length,
+    problems,
+  };
+}

@@ -1,0 +1,294 @@
+/** The problems of single nodes, and of the collections on them. Pure. */
+import { changeAdvice } from '../../collections/changed-table.ts';
+import { drifts } from '../../model/clock-drift.ts';
+import { indexAdvice } from '../../collections/broken-index.ts';
+import { childAdvice, unversionedAdvice } from '../../collections/unversioned-writes.ts';
+import { lockNotAvailable } from '../../postgres/sqlstate.ts';
+import { isSilent, noWritableNode, type NodeFacts } from '../status/status.ts';
+import { commitsHang, diskFull, explain, explainState, noReplicator, otherwise, readOnly } from './causes.ts';
+import { newestControl, type Evidence, type ExaminedNode, type HealthLimits } from './evidence.ts';
+import type { Explanation, Finding } from './problem.ts';
+
+type Reached = ExaminedNode & { readonly facts: NodeFacts };
+type OfNode = Omit<Finding, 'node'>;
+
+const isReached = (node: ExaminedNode): node is Reached => node.facts !== null;
+
+const ofEach = <N extends ExaminedNode>(nodes: readonly N[], find: (node: N) => OfNode[]): Finding[] =>
+  nodes.flatMap((node) => find(node).map(({ code, ...found }) => ({ code, node: node.name, ...found })));
+
+export function nodeFindings({ nodes, limits, waiting = [] }: Evidence): Finding[] {
+  const ofNodes = ofEach(nodes, (node) =>
+    isReached(node)
+      ? [...unwritable(node), ...unfit(node), ...silent(node, limits), ...clockDrift(node, limits)]
+      : node.unfit === undefined
+        ? [unreachable(node, nodes)]
+        : unfit(node),
+  );
+  const notJoined = waiting.map(({ name, problem }): Finding => {
+    const explanation =
+      explain(problem, name) ??
+      otherwise(
+        problem,
+        'remove the cause, and the node joins by itself; pgquorum doctor checks its database',
+      );
+    const what = `node ${name} is listed but cannot join: ${problem}`;
+    return { code: 'node_cannot_join', node: name, what, ...explanation };
+  });
+  return [...noWrites(nodes, ofNodes), ...ofNodes, ...notJoined];
+}
+
+function noWrites(nodes: readonly ExaminedNode[], findings: readonly Finding[]): Finding[] {
+  if (nodes.some(({ facts }) => facts?.writable === true)) return [];
+  const reasons = findings.filter(({ code }) =>
+    ['node_unreachable', 'node_unfit', ...Object.values(unwritableCodes)].includes(code),
+  );
+  const times = reasons.flatMap(({ sinceMs }) => sinceMs ?? []);
+  return [
+    {
+      code: 'no_writable_node',
+      what: noWritableNode,
+      sinceMs: times.length > 0 && times.length === reasons.length ? Math.max(...times) : undefined,
+      cause: reasons[0]?.cause ?? 'other',
+      why: reasons.map(({ why }) => why).join('; '),
+      next: 'repair any one of the nodes, as its own problem says',
+    },
+  ];
+}
+
+function unreachable(node: ExaminedNode, all: readonly ExaminedNode[]): OfNode {
+  const { name, problem } = node;
+  const explanation: Explanation =
+    explain(problem ?? '', name) ??
+    (problem?.includes('its database') === true || problem?.includes('the database at') === true
+      ? otherwise(problem, 'correct the address, restore the database, or declare the node lost')
+      : {
+          cause: 'connection',
+          why: `the server of node ${name} does not answer, or the connection to it breaks`,
+          next:
+            'check the server and the network; if the node will not come back, declare it lost: ' +
+            `DELETE /v1/replication/replicas/${name}?lost=true`,
+        });
+  const what = `node ${name} cannot be reached${problem === null ? '' : `: ${problem}`}`;
+  return { code: 'node_unreachable', what, sinceMs: lostSinceMs(node, all), ...explanation };
+}
+
+/** The other nodes may have lost it before this process started. */
+function lostSinceMs({ name, number, lostAtMs }: ExaminedNode, all: readonly ExaminedNode[]) {
+  const liveness = newestControl(all)?.nodes.find((one) => one.name === name)?.liveness;
+  const watched = all.flatMap(({ details }) => details?.watched ?? []);
+  const edgesDownMs = watched.flatMap(({ origin, target, state, sinceMs }) =>
+    state === 'down' && (origin === number || target === number) ? sinceMs : [],
+  );
+  const times = [
+    ...(lostAtMs === undefined ? [] : [lostAtMs]),
+    ...(liveness?.state === 'suspect' || liveness?.state === 'down' ? [Date.parse(liveness.since)] : []),
+    ...(edgesDownMs.length === 0 ? [] : [Math.max(...edgesDownMs)]),
+  ];
+  return times.length === 0 ? undefined : Math.min(...times);
+}
+
+const unwritableCodes = {
+  read_only: 'node_read_only',
+  disk_full: 'node_disk_full',
+  commits_hang: 'node_commits_hang',
+} as const;
+
+function unwritable(node: Reached): OfNode[] {
+  const { name, facts, diskFullSinceMs: sinceMs } = node;
+  if (!facts.writable) {
+    const code = unwritableCodes[facts.unwritable ?? 'read_only'];
+    return [{ code, what: `node ${name} accepts no writes`, ...whyUnwritable(node)! }];
+  }
+  return sinceMs === undefined
+    ? []
+    : [{ code: 'node_disk_full', what: `writes to node ${name} fail`, sinceMs, ...diskFull(name) }];
+}
+
+function unfit({ name, unfit: problem }: ExaminedNode): OfNode[] {
+  if (problem === undefined) return [];
+  const explanation =
+    explain(problem, name) ?? otherwise(problem, 'run pgquorum doctor, which prints how to correct it');
+  return [{ code: 'node_unfit', what: `node ${name}: ${problem}`, ...explanation }];
+}
+
+/** What keeps a node from writing anything, if that is known. */
+export function whyUnwritable({ name, facts, details, diskFullSinceMs }: ExaminedNode) {
+  if (facts?.unwritable === 'commits_hang') return commitsHang(name, details?.awaitsStandby);
+  if (facts?.unwritable === 'disk_full') return diskFull(name);
+  if (facts?.writable === false) return readOnly(name, details?.isStandby);
+  return diskFullSinceMs === undefined ? undefined : diskFull(name);
+}
+
+function silent(node: Reached, limits: HealthLimits): OfNode[] {
+  if (!isSilent(node.facts, limits)) return [];
+  const { name, facts } = node;
+  const text = `node ${name} has had no heartbeat for ${limits.failureTimeoutMs} ms`;
+  const what = facts.copying ? `${text}: it is joining, but no replicator serves it` : text;
+  const found = { code: 'node_silent', what } as const;
+  if (facts.heartbeatMs! < facts.nowMs) {
+    const explanation = whyUnwritable(node) ?? noReplicator(name);
+    const orRemove = `; if its join was cancelled, remove it with DELETE /v1/replication/replicas/${name}`;
+    const next = explanation.next + (facts.copying ? orRemove : '');
+    return [{ ...found, sinceMs: facts.heartbeatMs!, mayWait: 'heartbeat', ...explanation, next }];
+  }
+  const why = `the last heartbeat lies in the future, so the clock of node ${name} was set back`;
+  return [{ ...found, cause: 'clock', why, next: `check that clock, and ${noReplicator(name).next}` }];
+}
+
+/**
+ * This is only a warning, and nothing is refused. A write always wins against the versions that it has seen, whatever
+ * the clocks say.
+ */
+function clockDrift({ name, clockOffsetMs }: Reached, { clockDriftMaxMs }: HealthLimits): OfNode[] {
+  if (clockOffsetMs === null || !drifts(clockOffsetMs, clockDriftMaxMs)) return [];
+  const [side, outcome] = clockOffsetMs > 0 ? ['ahead of', 'win'] : ['behind', 'lose'];
+  return [
+    {
+      code: 'clock_drift',
+      what:
+        `clock_drift: the clock of node ${name} is ${Math.abs(clockOffsetMs)} ms ${side} the median of the ` +
+        `nodes, more than ${clockDriftMaxMs} ms`,
+      cause: 'clock',
+      why: `the clock of node ${name} is not synchronized, so its writes ${outcome} conflicts too often`,
+      next: 'synchronize the clock of its server (NTP)',
+    },
+  ];
+}
+
+export const dataFindings = ({ nodes, limits }: Evidence): Finding[] => [
+  ...ofEach(nodes.filter(isReached), (node) => [
+    ...collectionsBehind(node),
+    ...overBudget(node, limits),
+    ...deadLetters(node),
+    ...tables(node),
+  ]),
+  ...differences(nodes),
+];
+
+/** Dead letters and rows without versions are differences too. While they exist, their advice comes first. */
+function differences(nodes: readonly ExaminedNode[]): Finding[] {
+  const explained = nodes.flatMap(({ facts, details }) => [
+    ...(facts?.unversioned ?? []),
+    ...(details?.withDeadLetters ?? []),
+  ]);
+  const found = nodes
+    .flatMap(({ details }) => details?.differences ?? [])
+    .filter(({ collection }) => !explained.includes(collection));
+  return [...Map.groupBy(found, ({ collection }) => collection)].map(([collection, reports]) => {
+    const repair = (how: string): string =>
+      `POST /v1/verify {"collection": "${collection}", "repair": "${how}"}`;
+    const keys = Math.max(...reports.map((report) => report.keys));
+    return {
+      code: 'nodes_differ',
+      collection,
+      what: `collection ${collection}: a verification has found that the nodes differ in ${keys} of its keys`,
+      sinceMs: Math.min(...reports.map(({ sinceMs }) => sinceMs)),
+      ...(reports.some(({ inRows }) => inRows)
+        ? otherwise(
+            'rows were written without the triggers, so their versions cannot decide which row is right',
+            `choose the node whose rows are right, then ${repair('prefer:<node>')}; the result of the ` +
+              'verification in GET /v1/jobs lists the keys',
+          )
+        : otherwise(
+            'a node has lost or refused changes, and the verification has not repaired that',
+            `${repair('merge')} repairs them; its result says why if a node refuses a row`,
+          )),
+    };
+  });
+}
+
+const collectionsBehind = ({ name, details }: Reached): OfNode[] =>
+  (details?.behind ?? []).map(({ collection, problem, sinceMs }) => {
+    const isLocked = problem.includes(lockNotAvailable);
+    const explanation: Explanation = isLocked
+      ? {
+          cause: 'lock',
+          why: `other sessions keep the table locked on node ${name}`,
+          next: 'wait: it is tried again',
+        }
+      : (explain(problem, name) ??
+        otherwise(problem, `remove the cause on node ${name}, and the change is made by itself`));
+    return {
+      code: 'collection_behind',
+      collection,
+      what: `collection ${collection} cannot be brought up to date on node ${name}: ${problem}`,
+      sinceMs,
+      mayWait: isLocked ? 'topology' : undefined,
+      ...explanation,
+    };
+  });
+
+/** Includes the slots of peers that are down, because these are the ones for which WAL piles up. */
+const overBudget = ({ name, facts }: Reached, { walBudgetBytes: budget }: HealthLimits): OfNode[] =>
+  facts.slots
+    .filter(({ kept }) => budget > 0 && kept !== null && kept > budget)
+    .map(({ name: slot, kept, active }) => ({
+      code: 'wal_over_budget',
+      object: slot,
+      what: `node ${name} keeps ${kept} bytes of WAL for slot ${slot}, more than the budget of ${budget}`,
+      ...(active
+        ? otherwise(
+            'the reader of the slot is slower than the writers, or a long transaction holds the slot back',
+            `look at GET /v1/replication/lag, and for long transactions on node ${name}`,
+          )
+        : otherwise(
+            'nobody reads the slot',
+            `bring its reader back, or free the disk with select pg_drop_replication_slot('${slot}'); a node ` +
+              'whose slot was dropped is resynced when it returns',
+          )),
+    }));
+
+/** The message of a dead letter may contain values of its row, so only the SQLSTATE is shown. */
+function deadLetters({ name, facts, details }: Reached): OfNode[] {
+  if (facts.deadLetters === 0) return [];
+  const { sqlstate = null, sinceMs } = details?.oldestDeadLetter ?? {};
+  const why =
+    `node ${name} has refused these changes${sqlstate === null ? '' : `, the oldest with SQLSTATE ${sqlstate}`}` +
+    ', so it differs from the other nodes in their rows';
+  return [
+    {
+      code: 'dead_letters',
+      what: `node ${name} has ${facts.deadLetters} dead letters: changes that it cannot apply`,
+      sinceMs,
+      cause: explainState(sqlstate, name)?.cause ?? 'other',
+      why,
+      next: 'read the reasons in GET /v1/dead-letters, remove them, then POST /v1/dead-letters/{id}/replay',
+    },
+  ];
+}
+
+const tables = ({ name, facts, details }: Reached): OfNode[] => [
+  ...facts.changedTables.map((changed): OfNode => ({
+    code: 'table_changed',
+    collection: changed.collection,
+    cause: 'other',
+    why: `a statement has changed the table directly on node ${name}, so writes to the collection are refused`,
+    ...changeAdvice(name, changed),
+  })),
+  ...facts.brokenIndexes.map((broken): OfNode => ({
+    code: 'index_broken',
+    collection: broken.collection,
+    object: broken.index,
+    mayWait: broken.state === 'rebuilding' ? 'index' : undefined,
+    cause: 'other',
+    why: 'parts of the graph of the index are not connected, which can happen after a vacuum',
+    ...indexAdvice(name, broken),
+  })),
+  ...facts.unversioned.map((collection): OfNode => ({
+    code: 'rows_unversioned',
+    collection,
+    sinceMs: details?.unversionedMs[collection],
+    cause: 'other',
+    why: 'only the triggers give rows their versions, and bulk loaders often disable triggers',
+    ...unversionedAdvice(name, collection),
+  })),
+  ...facts.children.map((child): OfNode => ({
+    code: 'table_inherited',
+    collection: child.collection,
+    object: child.table,
+    cause: 'other',
+    why: 'queries on the collection return the rows of child tables, but these tables lack its triggers',
+    ...childAdvice(name, child),
+  })),
+];

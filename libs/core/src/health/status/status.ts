@@ -1,0 +1,410 @@
+/** Computes the states of nodes and edges, and whether replication works, from what the databases report. Pure. */
+import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
+import type { ChangedTable } from '../../collections/changed-table.ts';
+import type { ChildTable } from '../../collections/unversioned-writes.ts';
+import type { BrokenIndex } from '../../collections/broken-index.ts';
+import type { Liveness } from '../../cluster/topology/topology.ts';
+import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
+import type { Unwritable } from '../../postgres/cluster-node.ts';
+import { unconfirmed } from '../../membership/identity/identity.ts';
+
+/**
+ * What a node reports about itself. Times are in ms since 1970 by the clock of the database. Positions are in bytes.
+ */
+export interface NodeFacts {
+  readonly number: number;
+  /** All numbers that were ever given out. */
+  readonly members: readonly { readonly number: number; readonly name: string }[];
+  /** Why it is not confirmed that this is the database that the others remember. Null if it is confirmed. */
+  readonly identity: string | null;
+  readonly nowMs: number;
+  /** The node is joining: it is still copying its data, and serves no requests yet. */
+  readonly copying: boolean;
+  /** The node is being removed from the cluster. */
+  readonly goes?: boolean;
+  readonly writable: boolean;
+  /** Why not. */
+  readonly unwritable?: Unwritable | null;
+  readonly flushPosition: string | null;
+  readonly heartbeatMs: number | null;
+  /**
+   * `dot` is the number of dots that the node has given out. `pulses` contains past heartbeats, oldest first: [ms, dots
+   * given out, position in its WAL].
+   */
+  readonly dot: number;
+  readonly pulses: readonly (readonly [number, number, number])[];
+  readonly sources: readonly {
+    readonly origin: number;
+    readonly log: string;
+    readonly state: string;
+    readonly slot: string | null;
+    readonly problem: string | null;
+  }[];
+  /** For each origin and log: how far the slowest lane has applied the WAL of the origin, and the commit time there. */
+  readonly progress: readonly {
+    readonly origin: number;
+    readonly log: string;
+    readonly reached: number;
+    readonly commitTimeMs: number | null;
+    readonly changes: string;
+  }[];
+  readonly slots: readonly {
+    readonly name: string;
+    readonly active: boolean;
+    /** Bytes of WAL that the server keeps because of the slot. */
+    readonly kept: number | null;
+  }[];
+  readonly pauses: readonly {
+    readonly origin: number;
+    readonly collection: string;
+    readonly code: string;
+    readonly reason: string;
+  }[];
+  /** Parked changes by origin: how many (counted up to a limit), and the time of the oldest. */
+  readonly parked: readonly { readonly origin: number; readonly count: number; readonly oldestMs: number }[];
+  /** Collections whose table was dropped, renamed or replaced on this node. */
+  readonly changedTables: readonly ChangedTable[];
+  /** Vector indexes that find only some of their rows. */
+  readonly brokenIndexes: readonly BrokenIndex[];
+  /** Collections with rows that were written while the triggers were off. */
+  readonly unversioned: readonly string[];
+  readonly children: readonly ChildTable[];
+  readonly shards: number;
+  /** Shards that the node is receiving, and shards that it is giving up. */
+  readonly joining: number;
+  readonly leaving: number;
+  /** Counted up to a limit. */
+  readonly openConflicts: number;
+  readonly deadLetters: number;
+  /** The limits on what edges read, as this node knows them. Null if they were never set. */
+  readonly limits: StoredLimits | null;
+  /**
+   * The clocks of all nodes as measured by the replicator of this node, and when: node number -> [offset, round trip].
+   * Null if they were never measured.
+   */
+  readonly clocks: {
+    readonly atMs: number;
+    readonly found: Readonly<Record<string, readonly [number, number]>>;
+  } | null;
+}
+
+export interface NodeReport {
+  readonly name: string;
+  readonly number: number;
+  readonly zone: string;
+  /** Null if the node cannot be reached. */
+  readonly facts: NodeFacts | null;
+  /** Why the node cannot be reached, if that is known. */
+  readonly problem: string | null;
+  /** Offset of its clock from the median of the nodes. Positive if the clock is ahead, null if unknown. */
+  readonly clockOffsetMs: number | null;
+  /** The leader decides this, and the newest topology has it. Undefined if the node is up. */
+  readonly liveness?: Liveness['state'] | undefined;
+}
+
+export interface StatusLimits {
+  readonly failureTimeoutMs: number;
+  readonly lagReadyMaxMs: number;
+  readonly clockDriftMaxMs: number;
+  /** 0 = no budget. */
+  readonly walBudgetBytes: number;
+}
+
+/**
+ * - `degraded`: alive, but its clock is too far off.
+ * - `joining`: the node is still copying its data, and serves no requests yet.
+ * - `leaving`: the node hands over its data, and serves no requests any more.
+ * - `returning`: the node was suspect or down, and has not caught up yet.
+ */
+export type NodeStatus = 'alive' | 'degraded' | 'suspect' | 'down' | 'returning' | 'joining' | 'leaving';
+/**
+ * - `joining`: the change log is being prepared.
+ * - `syncing`: nothing has been applied yet.
+ * - `lagging`: the last applied change is too old.
+ * - `paused`: one collection is paused, the others continue.
+ * - `resync`: changes were missed.
+ * - `down`: one of the two nodes cannot be reached, or another problem stops the edge.
+ */
+export type EdgeState = 'joining' | 'syncing' | 'active' | 'lagging' | 'paused' | 'resync' | 'down';
+
+export interface Edge {
+  readonly from: string;
+  readonly to: string;
+  /** How long the oldest change that is not applied has waited. 0 if none waits, null if nothing was applied yet. */
+  readonly ms: number | null;
+  /** WAL of the origin that has not been applied yet. Null if unknown. */
+  readonly bytes: number | null;
+  /**
+   * WAL that the origin keeps because of the slot of this edge, whatever it contains. Null with Kafka, or if unknown.
+   */
+  readonly kept: number | null;
+  /**
+   * Changes of the origin that may be missing here, including parked changes. Counted from the last heartbeat before
+   * the last applied change, so the number is slightly too high while writes continue.
+   */
+  readonly changes: number | null;
+  /** Parked changes (counted up to a limit), and the age of the oldest. `ms` does not include them. */
+  readonly parked: number | null;
+  readonly parkedMs: number | null;
+  /** Number of changes that were applied on this edge so far. */
+  readonly applied: string | null;
+  readonly state: EdgeState;
+  readonly problem: string | null;
+}
+
+/**
+ * A node is alive if it can be reached and its replicator writes heartbeats. A heartbeat may be in the future if the
+ * clock was set back after it. The leader must agree. Its decision only makes a status worse, because it is out of
+ * date while there is no leader.
+ */
+export function nodeStatus(report: NodeReport, limits: StatusLimits): NodeStatus {
+  const { facts, clockOffsetMs, liveness = 'up' } = report;
+  if (facts === null) return 'down';
+  if (isSilent(facts, limits)) return 'suspect';
+  if (facts.goes === true) return 'leaving';
+  if (facts.copying) return 'joining';
+  if (liveness !== 'up') return liveness === 'returning' ? 'returning' : 'suspect';
+  return drifts(clockOffsetMs, limits.clockDriftMaxMs) ? 'degraded' : 'alive';
+}
+
+export const isSilent = (facts: NodeFacts | null, { failureTimeoutMs }: StatusLimits): boolean =>
+  facts?.heartbeatMs != null && Math.abs(facts.nowMs - facts.heartbeatMs) > failureTimeoutMs;
+
+/** Clock measurements older than this many failure timeouts are ignored. */
+const clocksKeptTimes = 3;
+
+/** Adds the clock offset to each report. Nodes that cannot be reached have none. */
+export function withClockOffsets(
+  reports: readonly Omit<NodeReport, 'clockOffsetMs'>[],
+  limits: Pick<StatusLimits, 'failureTimeoutMs'>,
+): NodeReport[] {
+  const views = reports.flatMap(({ facts }): ClockView[] => {
+    const clocks = facts?.clocks ?? null;
+    // Both times come from the same clock, but it may have been set in between.
+    if (clocks === null || Math.abs(facts!.nowMs - clocks.atMs) > clocksKeptTimes * limits.failureTimeoutMs)
+      return [];
+    return [
+      new Map(
+        Object.entries(clocks.found).map(([node, [offsetMs, roundTripMs]]) => [
+          Number(node),
+          { offsetMs, roundTripMs },
+        ]),
+      ),
+    ];
+  });
+  const offsets = offsetsAgainstMedian(views);
+  return reports.map((report) => ({
+    ...report,
+    clockOffsetMs: report.facts === null ? null : (offsets.get(report.number) ?? null),
+  }));
+}
+
+/** Returns one edge for each pair of nodes and each direction. */
+export function edges(reports: readonly NodeReport[], limits: StatusLimits, gatewayNowMs: number): Edge[] {
+  return reports.flatMap((to) =>
+    reports.filter((from) => from !== to).map((from) => edge(from, to, limits, gatewayNowMs)),
+  );
+}
+
+function edge(from: NodeReport, to: NodeReport, limits: StatusLimits, gatewayNowMs: number): Edge {
+  const pair = { from: from.name, to: to.name };
+  if (to.facts === null)
+    return {
+      ...pair,
+      ms: null,
+      bytes: null,
+      kept: null,
+      changes: null,
+      parked: null,
+      parkedMs: null,
+      applied: null,
+      state: 'down',
+      problem: `${to.name} cannot be reached`,
+    };
+  const source = sourceOf(from, to);
+  const progress = to.facts.progress.find((one) => one.origin === from.number && one.log === source?.log);
+  const ms = lagMs(from.facts, progress, limits, gatewayNowMs);
+  const aside = to.facts.parked.find((one) => one.origin === from.number);
+  const behind = changesBehind(from.facts, progress);
+  const measured = {
+    ms,
+    bytes: bytesBehind(from.facts, progress),
+    kept: source?.log === 'wal' ? (slotOf(from, source.slot)?.kept ?? null) : null,
+    changes: behind === null ? null : behind + (aside?.count ?? 0),
+    parked: aside?.count ?? 0,
+    parkedMs: aside === undefined ? null : Math.max(0, Math.round(to.facts.nowMs - aside.oldestMs)),
+    applied: progress?.changes ?? null,
+  };
+  const problem = edgeProblem(from, to, source);
+  return { ...pair, ...measured, state: edgeState({ from, to, source, ms, limits }), problem };
+}
+
+type Progress = NodeFacts['progress'][number] | undefined;
+
+/** A heartbeat that is not applied after this time shows that the edge is stuck, even if nobody writes. */
+const heartbeatOverdueMs = 2000;
+
+/**
+ * Heartbeats show whether something waits: they pass through the same log, in the order of the commits. A write after
+ * the last heartbeat counts only from the next one on, so the result may be too low by one interval.
+ *
+ * If heartbeats are overdue or missing, the result is the age of the last applied commit. That uses the clock of the
+ * origin, because it stamped the commits. If that clock was set back, the commit times are too late. Then the oldest
+ * heartbeat that was not applied yet shows the lag.
+ */
+function lagMs(
+  from: NodeFacts | null,
+  progress: Progress,
+  limits: StatusLimits,
+  gatewayNowMs: number,
+): number | null {
+  if (progress?.commitTimeMs == null) return null;
+  const ageOf = (atMs: number): number => Math.max(0, Math.round((from?.nowMs ?? gatewayNowMs) - atMs));
+  const pulses = from?.pulses ?? [];
+  const applied = pulses.findLast(([, , position]) => position <= progress.reached);
+  const missingSinceMs = Math.min(
+    ...pulses.flatMap(([atMs, , position]) => (position > progress.reached ? atMs : [])),
+  );
+  const waitedMs = ageOf(missingSinceMs);
+  if (applied !== undefined && waitedMs <= heartbeatOverdueMs) {
+    const [, dot] = applied;
+    if (from!.dot === dot) return 0;
+    if (!isSilent(from, limits)) return waitedMs;
+  }
+  return ageOf(Math.min(progress.commitTimeMs, missingSinceMs));
+}
+
+/**
+ * If a heartbeat was applied, everything that was committed before it was applied too. If the position is older than
+ * all kept heartbeats, the result is the minimum.
+ */
+function changesBehind(from: NodeFacts | null, progress: Progress): number | null {
+  if (from === null || progress?.commitTimeMs == null) return null;
+  const pulse = from.pulses.findLast(([, , position]) => position <= progress.reached) ?? from.pulses[0];
+  return pulse === undefined ? null : Math.max(0, from.dot - pulse[1]);
+}
+
+const bytesBehind = (from: NodeFacts | null, progress: Progress): number | null =>
+  from?.flushPosition == null || progress === undefined
+    ? null
+    : Math.max(0, Number(from.flushPosition) - progress.reached);
+
+type Source = NodeFacts['sources'][number] | undefined;
+
+/**
+ * Returns how `to` follows `from`. With Kafka there are two parts: the capture at the origin sends its changes to the
+ * topic, and `to` reads the topic.
+ */
+function sourceOf(from: NodeReport, to: NodeReport): Source {
+  const source = to.facts?.sources.find((one) => one.origin === from.number && one.log !== 'capture');
+  const feed = from.facts?.sources.find((one) => one.log === 'capture');
+  if (source === undefined || feed === undefined) return source;
+  const state = feed.state === 'ready' ? source.state : feed.state;
+  return { ...source, state, slot: source.slot ?? feed.slot, problem: source.problem ?? feed.problem };
+}
+
+function edgeProblem(from: NodeReport, to: NodeReport, source: Source): string | null {
+  if (from.facts === null) return `${from.name} cannot be reached`;
+  if (source === undefined) return `${to.name} does not receive the changes of ${from.name}`;
+  const doubted = [from, to].find(({ facts }) => facts !== null && facts.identity !== null);
+  if (doubted !== undefined) return `${doubted.name}: ${doubted.facts!.identity}`;
+  const pause = to.facts?.pauses.find((one) => one.origin === from.number);
+  const paused = pause === undefined ? null : describePause(pause);
+  // A resync cannot end while a collection is paused, so report both.
+  if (source.problem !== null)
+    return source.state === 'resync' && paused !== null ? `${source.problem}; ${paused}` : source.problem;
+  if (slotIsGone(from, source)) return `position_lost: slot ${source.slot} is missing on ${from.name}`;
+  if (source.state !== 'ready') return `the change log of ${from.name} is being prepared`;
+  return paused;
+}
+
+function edgeState({
+  from,
+  to,
+  source,
+  ms,
+  limits,
+}: {
+  from: NodeReport;
+  to: NodeReport;
+  source: Source;
+  ms: number | null;
+  limits: StatusLimits;
+}): EdgeState {
+  if (from.facts === null || source === undefined) return 'down';
+  if (from.facts.identity !== null || (to.facts?.identity ?? null) !== null) return 'down';
+  if (source.problem !== null) return saysMissed(source.problem) ? 'resync' : 'down';
+  if (hasMissed(from, source)) return 'resync';
+  if (source.state !== 'ready') return 'joining';
+  if (ms === null) return 'syncing';
+  // Check the lag first. A paused collection must not hide that the others lag too.
+  if (ms > limits.lagReadyMaxMs) return 'lagging';
+  return to.facts?.pauses.some((one) => one.origin === from.number) === true ? 'paused' : 'active';
+}
+
+const saysMissed = (problem: string): boolean => /position_lost|resync/i.test(problem);
+
+const hasMissed = (from: NodeReport, source: Source): boolean =>
+  source !== undefined &&
+  (source.state === 'resync' || saysMissed(source.problem ?? '') || slotIsGone(from, source));
+
+const slotOf = (from: NodeReport, name: string | null) =>
+  from.facts?.slots.find((slot) => slot.name === name);
+
+/**
+ * Somebody has dropped the slot, so changes that were committed since then do not arrive. The reader of the slot also
+ * reports this, if it is running.
+ */
+const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
+  source.log === 'wal' &&
+  source.state === 'ready' &&
+  from.facts !== null &&
+  slotOf(from, source.slot) === undefined;
+
+/**
+ * Returns why a gateway that sees these reports cannot serve. Empty if it can: some node accepts its writes and has no
+ * gap. The state of the other nodes does not count, because to take every gateway out of service would not repair them.
+ */
+export function notReadyReasons(reports: readonly NodeReport[]): string[] {
+  const usable = reports.filter(
+    ({ facts }) => facts?.writable === true && !facts.copying && facts.goes !== true,
+  );
+  if (usable.length === 0) return [noWritableNode];
+  const gaps = usable.flatMap((node) => gapOf(node, reports) ?? []);
+  return gaps.length === usable.length ? gaps : [];
+}
+
+/** A node that only lags has no gap: its change logs will bring what it lacks. */
+function gapOf(node: NodeReport, all: readonly NodeReport[]): string | undefined {
+  const { identity } = node.facts!;
+  if (identity !== null && !Object.values(unconfirmed).includes(identity))
+    return `node ${node.name}: ${identity}`;
+  const origin = all.find((from) => from !== node && hasMissed(from, sourceOf(from, node)));
+  return origin && `node ${node.name} has missed changes of node ${origin.name}`;
+}
+
+export const noWritableNode = 'no node accepts writes';
+
+/**
+ * Returns the edges between running nodes that do not work. Edges of joining and leaving nodes do not count, because
+ * these nodes serve no requests.
+ */
+export function failingEdges(reports: readonly NodeReport[], allEdges: readonly Edge[]): Edge[] {
+  const left = new Set(
+    reports
+      .filter(({ facts }) => facts === null || facts.copying || facts.goes === true)
+      .map(({ name }) => name),
+  );
+  return allEdges.filter(
+    ({ from, to, state }) => !left.has(from) && !left.has(to) && state !== 'active' && state !== 'paused',
+  );
+}
+
+export const stuckEdges = (reports: readonly NodeReport[], allEdges: readonly Edge[]): string[] =>
+  failingEdges(reports, allEdges).map(describeEdge);
+
+export const describeEdge = ({ from, to, problem, ms }: Edge): string =>
+  `${from} to ${to}: ${problem ?? (ms === null ? 'nothing has been applied yet' : `lags ${ms} ms`)}`;
+
+export const describePause = ({ collection, code, reason }: NodeFacts['pauses'][number]): string =>
+  `collection ${collection} is paused: ${code}: ${reason}`;

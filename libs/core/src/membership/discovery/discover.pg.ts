@@ -1,0 +1,49 @@
+/**
+ * The nodes with which a process begins: those of PGQUORUM_NODES, or those that DNS names. It is called once, at the
+ * start. The topology has the addresses of all other nodes (founding/survey.pg.ts). This changes no database.
+ */
+import type pg from 'pg';
+import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts';
+import { readTopology } from '../../cluster/control/tables.pg.ts';
+import { noTopology } from '../../cluster/topology/topology.ts';
+import { readIdentity } from '../founding/survey.pg.ts';
+import { type Database, type DnsRecord, namedNodes, placeOf, type Unusable } from './named-nodes.ts';
+import { findRecords } from './records.ts';
+
+const connection = { application: 'pgquorum discovery', answerWithinMs: 10_000 };
+
+/** All records have the same name of the database, so it is enough to tell the servers apart. */
+const serverSql = `select pg_is_in_recovery() as "isStandby",
+  concat_ws(' ', pg_postmaster_start_time(), (select system_identifier from pg_control_system())) as key`;
+
+export const namesNodes = ({ nodes, discovery }: Settings): boolean => (nodes ?? discovery) !== undefined;
+
+/** `say` gets one line for each record that is left out. */
+export async function listedNodes(
+  settings: Settings,
+  say: (line: string) => void,
+): Promise<readonly NodeAddress[]> {
+  const { nodes, discovery, dnsServers, cluster, discoveryFounders: founders } = settings;
+  if (nodes !== undefined) return nodes;
+  if (discovery === undefined)
+    throw new PgquorumError('settings_invalid', 'PGQUORUM_NODES or PGQUORUM_DISCOVERY: one is required');
+  const records = await findRecords(discovery, dnsServers);
+  const found = namedNodes(await Promise.all(records.map(lookAt)), { cluster, founders });
+  for (const one of found.ignored) say(`DNS names ${placeOf(one)}, which is left out: ${one.problem}`);
+  return found.nodes;
+}
+
+const lookAt = (record: DnsRecord): Promise<Database | Unusable> =>
+  withConnection({ url: record.url }, connection, (client) => read(client, record)).catch((cause: Error) => ({
+    ...record,
+    problem: connectionProblem(cause.cause ?? cause),
+  }));
+
+async function read(client: pg.Client, record: DnsRecord): Promise<Database | Unusable> {
+  const { isStandby, key } = (await client.query<{ isStandby: boolean; key: string }>(serverSql)).rows[0]!;
+  if (isStandby) return { ...record, problem: 'it is a standby' };
+  const identity = await readIdentity(client);
+  return { ...record, key, identity, topology: identity === null ? noTopology : await readTopology(client) };
+}

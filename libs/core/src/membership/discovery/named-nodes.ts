@@ -1,0 +1,149 @@
+/**
+ * Turns the databases that DNS names into the list of nodes that PGQUORUM_NODES would give. Pure.
+ *
+ * Invariant: DNS only gives addresses. If one of the databases is a node of a cluster, the list has nothing but its
+ * nodes, with the name, zone and weight that they have. New databases are listed only to found a cluster, and only if
+ * all records answer and there are exactly as many as were announced. An answer of DNS may be incomplete.
+ */
+import { type NodeAddress, nodeNamePattern } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { isRemovedNumber } from '../../cluster/topology/members.ts';
+import { memberRows, nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
+
+export interface DnsRecord {
+  /** The target of an SRV record, or the address of an A or AAAA record. */
+  readonly host: string;
+  readonly port: number;
+  readonly url: string;
+}
+
+export interface Database extends DnsRecord {
+  /** The same at all addresses of one database. */
+  readonly key: string;
+  /** Null if it is no node. */
+  readonly identity: { readonly cluster: string; readonly name: string; readonly number: number } | null;
+  readonly topology: Topology;
+}
+
+/** A record whose database cannot be used now, and why. */
+export interface Unusable extends DnsRecord {
+  readonly problem: string;
+}
+
+export interface Discovered {
+  readonly nodes: readonly NodeAddress[];
+  readonly ignored: readonly Unusable[];
+}
+
+export interface Expected {
+  readonly cluster: string;
+  /** The number of databases with which a new cluster is founded. Undefined if none may be founded. */
+  readonly founders: number | undefined;
+}
+
+export const placeOf = ({ host, port }: DnsRecord): string => `${host} port ${port}`;
+
+export function namedNodes(answers: readonly (Database | Unusable)[], expected: Expected): Discovered {
+  const unusable = answers.filter((answer) => 'problem' in answer);
+  const reached = answers.filter((answer) => 'key' in answer);
+  const databases = reached.filter((one) => one === reached.find(({ key }) => key === one.key));
+  const [newest] = databases.toSorted((a, b) => b.topology.index - a.topology.index);
+  if (newest === undefined) throw failed('no database that DNS names can be used', unusable);
+  for (const database of databases) checkCluster(database, newest, expected.cluster);
+  const { topology } = newest;
+  if (topology.index === 0) return { nodes: founders(databases, unusable, expected), ignored: [] };
+  const nodes = new Map<string, Database & NodeAddress>();
+  const ignored = [...unusable];
+  for (const database of databases) {
+    const { identity } = database;
+    const isRemoved = identity !== null && isRemovedNumber(identity.number, memberRows(topology));
+    const node = identity === null || isRemoved ? undefined : nodeNamed(topology, identity.name);
+    if (node === undefined) {
+      const problem = isRemoved ? 'its node was removed' : 'it holds no data of the cluster';
+      ignored.push({ ...database, problem });
+      continue;
+    }
+    const { name, zone, weight } = node;
+    const twin = nodes.get(name);
+    if (twin !== undefined)
+      throw misfit(
+        `the databases at ${placeOf(twin)} and at ${placeOf(database)} both say they are node ${name}`,
+      );
+    nodes.set(name, { ...database, name, zone, weight });
+  }
+  if (nodes.size === 0) throw failed('no database that DNS names is a node that can be used', ignored);
+  return {
+    nodes: [...nodes.values()].map(({ name, url, zone, weight }) => ({ name, url, zone, weight })),
+    ignored,
+  };
+}
+
+function failed(what: string, unusable: readonly Unusable[]): PgquorumError {
+  const reasons = unusable.map((one) => `${placeOf(one)}: ${one.problem}`).join('; ');
+  return new PgquorumError('discovery_failed', reasons === '' ? what : `${what} (${reasons})`);
+}
+
+const misfit = (what: string): PgquorumError =>
+  new PgquorumError('node_misfit', `${what}: remove the wrong record from DNS`);
+
+/** Two clusters may have the same id. But then their topologies differ in a node that both have. */
+function checkCluster(database: Database, newest: Database, cluster: string): void {
+  const { identity, topology } = database;
+  if (identity !== null && identity.cluster !== cluster)
+    throw misfit(
+      `the database at ${placeOf(database)} belongs to cluster ${identity.cluster}, but PGQUORUM_CLUSTER is ${cluster}`,
+    );
+  const differs = [...topology.nodes].some(([member, { name, url }]) => {
+    const other = newest.topology.nodes.get(member);
+    return other?.name !== name || (url !== null && other.url !== null && url !== other.url);
+  });
+  if (differs)
+    throw misfit(
+      `the databases at ${placeOf(newest)} and at ${placeOf(database)} belong to two clusters with the id ${cluster}`,
+    );
+}
+
+function founders(
+  databases: readonly Database[],
+  unusable: readonly Unusable[],
+  { founders: wanted }: Expected,
+): NodeAddress[] {
+  const { length } = databases;
+  // A database that does not answer may be a node of a cluster that exists.
+  if (unusable.length > 0)
+    throw failed('no node of a cluster was found, and to found one, all databases must be usable', unusable);
+  if (wanted === undefined)
+    throw failed(
+      `none of the ${length} databases that DNS names is a node: to found a cluster, set PGQUORUM_DISCOVERY_FOUNDERS`,
+      [],
+    );
+  if (length !== wanted)
+    throw failed(`DNS names ${length} databases, but PGQUORUM_DISCOVERY_FOUNDERS is ${wanted}`, []);
+  return foundersNames(databases).map((name, at) => ({
+    // An attempt that was interrupted may have named it.
+    name: databases[at]!.identity?.name ?? name,
+    url: databases[at]!.url,
+    zone: 'default',
+    weight: 1,
+  }));
+}
+
+/** The shortest of these that tells all founders apart: the first labels of the host, or they and the port. */
+function foundersNames(databases: readonly Database[]): string[] {
+  const nameOf = ({ host, port }: Database, labels: number, withPort: boolean): string => {
+    const isAddress = /^[\d.]+$|:/.test(host);
+    const parts = isAddress ? host.split(/[.:]+/).slice(-4) : host.split('.').slice(0, labels);
+    const name = [...parts.filter((part) => part !== ''), ...(withPort ? [port] : [])].join('-');
+    return /^[a-z]/.test(name) && !isAddress ? name : `n-${name}`;
+  };
+  const names = [false, true]
+    .flatMap((withPort) => [1, 2, 3].map((labels) => databases.map((one) => nameOf(one, labels, withPort))))
+    .find((all) => new Set(all).size === all.length && all.every((name) => nodeNamePattern.test(name)));
+  if (names === undefined)
+    throw failed(
+      `the hosts ${databases.map(({ host }) => host).join(', ')} give no distinct node names of at most 32 ` +
+        'characters: found the cluster with PGQUORUM_NODES',
+      [],
+    );
+  return names;
+}

@@ -1,0 +1,118 @@
+/**
+ * Opens the cluster for a process. Setting up nodes needs all of them. But a process must be able to start while a node
+ * is down, and any node that it reaches has the topology with all others.
+ *
+ * A problem at one listed address affects only that address:
+ * - A member counts as down, with the reason, if its database is gone, new, or belongs to another node. Each connection
+ *   to it is checked until the right database is back.
+ * - A listed node that is not a member yet and cannot join now is left out (`waiting`). admitWaiting tries again.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { connectionProblem } from '../../postgres/connect.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { isRemovedNumber } from '../../cluster/topology/members.ts';
+import type { ClusterNode, UnreachableNode, WaitingNode } from '../../postgres/cluster-node.ts';
+import { type Topology, nodeNamed, memberRows } from '../../cluster/topology/topology.ts';
+import { type FoundOptions, setUp } from './found.pg.ts';
+import { type FoundNode } from '../../model/node-numbers.ts';
+import { survey, type Survey, type Look } from './survey.pg.ts';
+import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
+
+export interface OpenedCluster {
+  readonly topology: Topology;
+  /** All members, without the waiting nodes. */
+  readonly nodes: readonly ClusterNode[];
+  readonly unreachable: readonly UnreachableNode[];
+  readonly waiting: readonly WaitingNode[];
+  /** Listed nodes that were removed from the cluster. They are not used. */
+  readonly removed: readonly NodeAddress[];
+}
+
+/** How long to retry if a node answers when it is asked, but is lost when the work begins. */
+const flappingMaxMs = 30_000;
+const flappingPauseMs = 100;
+
+export async function openCluster(options: FoundOptions): Promise<OpenedCluster> {
+  const until = performance.now() + flappingMaxMs;
+  for (let failure: unknown = null; ;) {
+    const found = await survey(options);
+    const problem = found.looks.find((look) => look.problem !== null)?.problem ?? failure;
+    if (problem !== null) return openWithout(found, problem, options);
+    try {
+      const nodes = await setUp(options, found);
+      if (nodes === null) continue;
+      return {
+        topology: found.topology,
+        nodes,
+        unreachable: [],
+        waiting: [],
+        removed: removedOf(found, options),
+      };
+    } catch (cause) {
+      if (options.signal?.aborted === true) throw cause;
+      // A node that was lost meanwhile may be back. The next survey tells.
+      if (!isUnreachable(cause) || performance.now() > until) failure = cause;
+      await sleep(flappingPauseMs);
+    }
+  }
+}
+
+const removedOf = ({ looks, topology }: Survey, { nodes }: FoundOptions): NodeAddress[] =>
+  nodes.filter(
+    ({ name }) =>
+      !looks.some(({ address }) => address.name === name) && nodeNamed(topology, name)?.role !== 'witness',
+  );
+
+function openWithout(found: Survey, failure: unknown, options: FoundOptions): OpenedCluster {
+  const { topology, looks } = found;
+  const problems = looks.flatMap(({ address: { name }, problem }) =>
+    problem === null ? [] : [{ name, problem: connectionProblem(problem) }],
+  );
+  if (!looks.some(({ problem, isSetUp }) => problem === null && isSetUp)) throw notFounded(problems, failure);
+  // A node that has begun to join and cannot continue is left out too. It must not block the others.
+  const waits = ({ address, problem, isSetUp }: Look): boolean =>
+    nodeNamed(topology, address.name) === undefined || (problem === null && !isSetUp);
+  const waiting = looks.filter(waits).map(({ address, problem }) => ({
+    name: address.name,
+    address,
+    problem: connectionProblem(problem ?? failure),
+  }));
+  // A node that cannot write is used like any other. The probes find that out.
+  if (problems.length === 0 && waiting.length === 0 && !isWriteRefused(failure)) throw failure;
+  const nodes = looks.filter((look) => !waits(look)).map((look) => nodeOf(look, topology, options.cluster));
+  const unreachable = problems.filter(({ name }) => nodes.some((node) => node.name === name));
+  return { topology, nodes, unreachable, waiting, removed: removedOf(found, options) };
+}
+
+/** Founding a cluster needs all its nodes. */
+function notFounded(down: readonly UnreachableNode[], failure: unknown): unknown {
+  if (!isUnreachable(failure)) return failure;
+  const why = down.map(({ name, problem }) => `${name} (${problem})`).join(', ');
+  return new PgquorumError(
+    'node_unreachable',
+    'to set up a new cluster, all nodes must be reachable; to use an existing one, at least one node; not ' +
+      `reached: ${why}`,
+    { cause: failure },
+  );
+}
+
+function nodeOf({ address, problem, identity }: Look, topology: Topology, cluster: string): ClusterNode {
+  const { name } = address;
+  // The node knows its number first.
+  if (problem === null)
+    return { name, number: identity!.number, spare: identity!.spare, address, joining: identity!.joining };
+  const { number, spare } = nodeNamed(topology, name) as FoundNode;
+  const members = memberRows(topology);
+  const removed = members.flatMap((one) =>
+    one.name === name && isRemovedNumber(one.number, members) ? [one.number] : [],
+  );
+  return {
+    name,
+    number,
+    spare,
+    address: { ...address, expected: { cluster, name, removed } },
+    joining: false,
+  };
+}

@@ -1,0 +1,158 @@
+/**
+ * Finds out what is at the addresses of a process, and at the further addresses that the topology has. It brings the
+ * schema of the cluster's nodes up to date, and changes nothing else. A database of another cluster or of a removed
+ * node is not touched.
+ */
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import type { LogKind } from '../../model/names.ts';
+import type { FoundNode } from '../../model/node-numbers.ts';
+import { withConnection, describeOther } from '../../postgres/connect.pg.ts';
+import { answered } from '../../postgres/answered.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { migrate } from '../../postgres/migrate.pg.ts';
+import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
+import { type Topology, noTopology, memberRows, nodeNamed } from '../../cluster/topology/topology.ts';
+import { resolveNodes, isRemovedNumber } from '../../cluster/topology/members.ts';
+import { hasTopologyTables, readTopology } from '../../cluster/control/tables.pg.ts';
+import { takesCollections } from '../../schema/create/carry-out.pg.ts';
+import { checkServer } from '../preflight/check-server.pg.ts';
+
+export interface SurveyOptions {
+  readonly nodes: readonly NodeAddress[];
+  readonly cluster: string;
+  readonly log: LogKind;
+  /** Name of a node that is added while the cluster runs. A removed node may have had this name. */
+  readonly adding?: string;
+}
+
+export interface Identity extends FoundNode {
+  readonly cluster: string;
+  readonly zone: string;
+  readonly log: string;
+  readonly joining: boolean;
+}
+
+export interface Look {
+  readonly address: NodeAddress;
+  /** Why the database at the address cannot be the node now. */
+  readonly problem: unknown;
+  /** Null for a database that was never a node. */
+  readonly identity: Identity | null;
+  /** It has its topology and receives the changes of the others. */
+  readonly isSetUp: boolean;
+  readonly topology: Topology;
+}
+
+export interface Survey {
+  /** The newest one. It has no nodes if the cluster is not founded yet. */
+  readonly topology: Topology;
+  /** The listed nodes without those that were removed, and the other nodes of the topology. */
+  readonly looks: readonly Look[];
+}
+
+const connection = { application: 'pgquorum opening', patience: 'brief' } as const;
+
+export async function survey(options: SurveyOptions): Promise<Survey> {
+  const found = new Map<string, Look>();
+  let topology = noTopology;
+  for (let addresses = options.nodes; ;) {
+    const fresh = addresses.filter(({ name }) => !found.has(name));
+    if (fresh.length === 0) {
+      const looks = addresses.map(({ name }) => judged(found.get(name)!, topology, options));
+      return { topology, looks: await Promise.all(looks.map(migrated)) };
+    }
+    for (const look of await Promise.all(fresh.map((address) => lookAt(address, options)))) {
+      found.set(look.address.name, look);
+      if (look.topology.index > topology.index) topology = look.topology;
+    }
+    addresses = addressesIn(topology, options);
+  }
+}
+
+/** A witness never becomes a node, even if it is listed. */
+export const addressesIn = (topology: Topology, { nodes, adding }: SurveyOptions): readonly NodeAddress[] =>
+  resolveNodes(nodes, memberRows(topology), adding).nodes.filter(
+    ({ name }) => nodeNamed(topology, name)?.role !== 'witness',
+  );
+
+const reaching = <T>(address: NodeAddress, work: (client: pg.Client) => Promise<T>): Promise<T> =>
+  withConnection(address, connection, (client) => answered([{ node: address, client }], () => work(client)));
+
+const unknown = { identity: null, isSetUp: false, topology: noTopology };
+
+const lookAt = (address: NodeAddress, { cluster }: SurveyOptions): Promise<Look> =>
+  reaching(address, (client) => readLook(client, address, cluster)).catch((problem: unknown) => ({
+    ...unknown,
+    address,
+    problem,
+  }));
+
+/** Null for a database that is no node. */
+export async function readIdentity(client: pg.Client): Promise<Identity | null> {
+  if (!(await hasTopologyTables(client))) return null;
+  const { rows } = await client.query<Identity>(
+    'select cluster, name, number, spare, zone, log, joining_since is not null as joining from pgquorum.node',
+  );
+  return rows[0] ?? null;
+}
+
+/** A node gets its identity before its topology. */
+const isWitness = async (client: pg.Client): Promise<boolean> =>
+  (await hasTopologyTables(client)) &&
+  (await client.query('select from pgquorum.topology where not exists (select from pgquorum.node)'))
+    .rowCount === 1;
+
+/** Throws `node_misfit` if the database belongs to another node. */
+export async function readLook(client: pg.Client, address: NodeAddress, cluster: string): Promise<Look> {
+  const { name } = address;
+  const identity = await readIdentity(client);
+  if (identity === null && (await isWitness(client)))
+    throw new PgquorumError('node_misfit', `node ${name}: the database at its address belongs to a witness`);
+  if (identity === null) return { ...unknown, address, problem: null };
+  if (identity.cluster !== cluster || identity.name !== name)
+    throw new PgquorumError('node_misfit', `node ${name}: ${describeOther(identity, { cluster, name })}`);
+  const topology = await readTopology(client);
+  return {
+    address,
+    problem: null,
+    identity,
+    topology,
+    isSetUp: topology.index > 0 && (await takesCollections(client)),
+  };
+}
+
+/** Adds what only the topology shows. Throws if the settings do not fit the cluster. */
+export function judged(look: Look, topology: Topology, { cluster, log }: SurveyOptions): Look {
+  const { address, identity } = look;
+  const { name } = address;
+  if (look.problem !== null) return look;
+  if (identity !== null && identity.log !== log)
+    throw new PgquorumError(
+      'node_misfit',
+      `node ${name} was set up with change log ${identity.log}, but the settings say ${log}`,
+    );
+  // Nobody would send the changes that only the old database had. Without collections there never were any.
+  const isReplaced =
+    identity === null && nodeNamed(topology, name)?.joining === null && topology.collections.size > 0;
+  const isRemoved = identity !== null && isRemovedNumber(identity.number, memberRows(topology));
+  if (!isReplaced && !isRemoved) return look;
+  const problem = `node ${name}: ${describeOther(identity, { cluster, name })}`;
+  return { ...look, problem: new PgquorumError(isRemoved ? 'node_removed' : 'node_misfit', problem) };
+}
+
+async function migrated(look: Look): Promise<Look> {
+  if (look.problem !== null || look.identity === null) return look;
+  try {
+    await reaching(look.address, (client) => updateSchema(client, look.address));
+    return look;
+  } catch (problem) {
+    return { ...look, problem };
+  }
+}
+
+export async function updateSchema(client: pg.Client, node: NodeAddress): Promise<void> {
+  await checkServer(client, node);
+  await migrate(client);
+  await renewTriggers(client);
+}

@@ -1,0 +1,448 @@
+/**
+ * Checks regularly that the database of a node is the one that its peers remember. Each round asks the node and all
+ * peers that can be reached, and judges the answers (identity.ts). If it is the same database, the round confirms the
+ * start of its server and sends a new token to the peers. Otherwise the node changes its number (renumber.pg.ts).
+ */
+import { randomUUID } from 'node:crypto';
+import type pg from 'pg';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { pauseTogether, type Turns } from '../../platform/turns.ts';
+import { closeReturned } from './returned.pg.ts';
+import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { dropPurged } from '../../replication/purging/drop-purged.pg.ts';
+import { TopologyStore, newestTopology } from '../../cluster/control/store.pg.ts';
+import { nextNumber } from '../../cluster/topology/topology.ts';
+import { carryOutAll } from '../../schema/upkeep/upkeep.pg.ts';
+import { adoptNumber, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { judge, type LocalIdentity, type Memory, unconfirmed } from './identity.ts';
+import { finishRenumbering, startRenumbering } from './renumber.pg.ts';
+import { cannotWrite, isWriteRefused, readUnwritable, unwritableSql } from '../../postgres/unwritable.pg.ts';
+
+export interface IdentityOptions {
+  readonly node: ClusterNode;
+  readonly peers: readonly ClusterNode[];
+  /** A database that sent a token to the peers within this time counts as alive. */
+  readonly aliveMs: number;
+  readonly logger: Logger;
+  /**
+   * Called if a node has another number than this process knows. The loops that use that number must
+   * start again.
+   */
+  readonly onRenumbered: () => void;
+}
+
+interface OwnFacts extends PeerIdentity {
+  readonly former: number | null;
+  readonly confirmed: boolean;
+  readonly timeline: string;
+  readonly timeline_now: string;
+  readonly since: string;
+  /** Whether the cached number, which writes use, is up to date. */
+  readonly noted: boolean;
+  /** The numbers of the members that the node knows, and the retired numbers. */
+  readonly known: readonly number[];
+  readonly left: readonly number[];
+}
+
+interface PeerFacts extends PeerIdentity {
+  readonly remembered_number: number | null;
+  readonly token: string;
+  readonly lsn: string;
+  readonly ago_ms: number;
+  readonly read_lsn: string | null;
+  readonly retired: boolean;
+  readonly spare_used: boolean;
+  readonly numbers: readonly number[];
+  readonly removed: boolean;
+}
+
+const answerWithinMs = 10_000;
+/**
+ * For statements on the node itself. No peer reads from the node until it is confirmed, so a dead connection must not
+ * delay the confirmation.
+ */
+const ownAnswerWithinMs = 5000;
+/**
+ * Two steps take longer: changing the number of the node touches every collection, and adopting the new number of a
+ * peer touches all its parked changes.
+ */
+const renumberedWithinMs = 60_000;
+const application = 'pgquorum identity';
+const peerConnection = { application, patience: 'brief', answerWithinMs } as const;
+const forgetEveryMs = 10_000;
+/** The pause after the connection to the node or to a peer was lost. */
+const againMs = 200;
+
+const isNotedSql =
+  `pg_sequence_last_value('pgquorum.number_cache') is not distinct from ` +
+  'pgquorum.number_cache_value(n.number, n.started)';
+
+const ownSql = `select n.name, n.number, n.spare, n.zone, n.former,
+  coalesce(n.started = pg_postmaster_start_time(), false) as confirmed, n.timeline,
+    substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) as timeline_now,
+    case when u.last_value in (0, coalesce((extract(epoch from n.started) * 1000000)::bigint, 0)) then
+    (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint else l.last_value end::text as since,
+    ${isNotedSql} as noted, array(select m.number from pgquorum.member m where not m.spare) as known,
+    array(select m.number from pgquorum.member m where m.retired) as left
+  from pgquorum.node n, pgquorum.unconfirmed_us u, pgquorum.unconfirmed_lsn l`;
+
+/** Reads what a peer knows about the node with this name, number and spare number, and the identity of the peer. */
+const memorySql = `select n.name, n.number, n.spare, n.zone, r.number as remembered_number, r.token::text, r.lsn::text,
+    (extract(epoch from clock_timestamp() - r.at) * 1000)::float8 as ago_ms,
+    (select max(p.position)::text from pgquorum.progress p where p.origin = $2 and p.log = 'wal') as read_lsn,
+    exists (select from pgquorum.member m where m.number = $2 and m.retired) as retired,
+    exists (select from pgquorum.member m where m.number = $3 and not m.spare) as spare_used,
+    array(select m.number from pgquorum.member m where m.name = $1 and not m.spare) as numbers,
+    coalesce((select bool_and(m.retired) or bool_or(m.number = $2 and m.retired and m.change is not null)
+    from pgquorum.member m where m.name = $1), false) as removed
+  from pgquorum.node n left join pgquorum.remembered r on r.name = $1`;
+
+/**
+ * A statement that was given up may still arrive late. Its token must not replace a newer one. A smaller LSN is older,
+ * because the WAL of a node never goes back under one number.
+ */
+export const rememberSql = `insert into pgquorum.remembered as r (name, number, token, lsn)
+    select $1, $2::smallint, $3::uuid, $4::bigint
+    where not exists (select from pgquorum.member m where m.number = $2::smallint and m.retired)
+      and ${unwritableSql} is distinct from 'commits_hang'
+  on conflict (name) do update set number = excluded.number, token = excluded.token, lsn = excluded.lsn,
+  at = clock_timestamp()
+    where r.number <> excluded.number or r.lsn <= excluded.lsn`;
+
+/**
+ * Runs until the signal aborts or an error occurs that is not a lost connection. Reports itself as healthy whenever the
+ * identity of the node is confirmed.
+ */
+export async function watchIdentity(options: IdentityOptions, turns: Turns): Promise<void> {
+  const { everyMs, signal } = turns;
+  const watch = new IdentityWatch(options, turns);
+  try {
+    while (!signal.aborted) {
+      let waitMs = everyMs;
+      try {
+        await watch.round(signal);
+      } catch (cause) {
+        if (signal.aborted) return;
+        if (!isUnreachable(cause)) throw cause;
+        await watch.close();
+        waitMs = Math.min(againMs, everyMs);
+      }
+      await pauseTogether(waitMs, AbortSignal.any([signal, watch.lost]));
+    }
+  } finally {
+    await watch.close();
+  }
+}
+
+class IdentityWatch {
+  readonly #options: IdentityOptions;
+  readonly #turns: Turns;
+  #own: pg.Client | null = null;
+  #lost = new AbortController();
+  readonly #peers: Sessions<ClusterNode>;
+  /** The peers that answered last time and have not been lost since. */
+  readonly #reached = new Map<string, pg.Client>();
+  #problem: string | null = null;
+  #forgotMs = -Infinity;
+
+  constructor(options: IdentityOptions, turns: Turns) {
+    this.#options = options;
+    this.#turns = turns;
+    this.#peers = new Sessions(options.peers, peerConnection);
+  }
+
+  /** Aborts when the connection to the node is lost. The server may be back in a moment, and must be confirmed then. */
+  get lost(): AbortSignal {
+    return this.#lost.signal;
+  }
+
+  async round(signal: AbortSignal): Promise<void> {
+    const { node, peers, aliveMs } = this.#options;
+    const client = await this.#client();
+    const own = (await client.query<OwnFacts>({ name: 'own', text: ownSql })).rows[0];
+    if (own === undefined) throw new PgquorumError('not_ready', `node ${node.name} is not set up yet`);
+    const known = await this.#ask(own);
+    await this.#adopt([...known.values()].filter(({ number }) => !own.known.includes(number)));
+    if (own.former !== null) return this.#finish(client, own, signal);
+    const removers = [...known.values()].filter(({ removed }) => removed);
+    if (removers.length > 0) return this.#removed(client, own, removers);
+    const memories = [...known].map(([peer, facts]) => memoryOf(peer, facts));
+    const local = await localOf(client, own, memories);
+    const verdict = judge(local, memories, { peers: peers.length, aliveMs });
+    switch (verdict.kind) {
+      case 'same':
+        return this.#same(client, own);
+      case 'unknown':
+        return this.#trouble(client, unconfirmed.alone);
+      case 'other-alive':
+        return this.#trouble(client, verdict.reason);
+      case 'changed': {
+        this.#options.logger.error(
+          { reason: verdict.reason },
+          'this is not the database that the other nodes know under its number: the node takes a new number',
+        );
+        const peerFacts = [...known.values()];
+        const isUsed = own.spare === null || peerFacts.some((peer) => peer.spare_used);
+        const number = isUsed ? await this.#drawNumber() : own.spare!;
+        const former = peerFacts.flatMap(({ numbers }) => numbers);
+        await this.#patiently((patient) =>
+          startRenumbering(patient, own, { number, former, reason: verdict.reason }),
+        );
+        const now = (await client.query<OwnFacts>(ownSql)).rows[0]!;
+        return this.#finish(client, now, signal);
+      }
+    }
+  }
+
+  /** For a node whose spare number was used. This needs a majority of the voters. */
+  async #drawNumber(): Promise<number> {
+    const { node, peers } = this.#options;
+    await using store = new TopologyStore([node, ...peers]);
+    const number = nextNumber(await store.read());
+    await store.propose({ kind: 'draw-number', name: node.name, number });
+    return number;
+  }
+
+  /**
+   * The other nodes have removed this node. Another number would not make it a member again, whether or not a new node
+   * has its name now.
+   */
+  async #removed(client: pg.Client, own: PeerIdentity, peers: readonly PeerFacts[]): Promise<void> {
+    const { node, onRenumbered } = this.#options;
+    const problem = 'the other nodes have removed this node from the cluster';
+    const isNode = own.number === (node.number as number);
+    // If no peer has retired this number, the database may be a new node of which these peers have not heard yet.
+    const isOld = peers.some(({ retired }) => retired);
+    // A new node has the name of this one, so only this loop still reaches the old database.
+    if (!isNode && isOld && this.#problem !== problem)
+      await this.#patiently((patient) => closeReturned(patient, node.name));
+    await this.#trouble(client, problem);
+    if (isNode) onRenumbered();
+  }
+
+  async #same(client: pg.Client, own: OwnFacts): Promise<void> {
+    if (!own.confirmed) {
+      await client.query(
+        `update pgquorum.node set started = pg_postmaster_start_time(), identity_problem = null
+         where number = $1 and setval('pgquorum.unconfirmed_us', pgquorum.server_start_us()) > 0`,
+        [own.number],
+      );
+      this.#options.logger.info(
+        'the other nodes have confirmed that the server still has the same database after its start',
+      );
+    } else if (this.#problem !== null) await client.query('update pgquorum.node set identity_problem = null');
+    this.#problem = null;
+    await this.#tell(client, own);
+    this.#turns.healthy?.();
+    if (!own.confirmed || !own.noted) await noteOwn(client);
+    const { node, peers } = this.#options;
+    // Restart also if this process knows a peer by a number that is retired.
+    if (own.number !== (node.number as number) || peers.some(({ number }) => own.left.includes(number)))
+      this.#options.onRenumbered();
+  }
+
+  async #trouble(client: pg.Client, problem: string): Promise<void> {
+    if (problem !== this.#problem) {
+      this.#options.logger.warn(
+        { problem },
+        'the other nodes have not yet confirmed that the server still has the same database after its start',
+      );
+      await client.query('update pgquorum.node set identity_problem = $1', [problem]);
+    }
+    this.#problem = problem;
+  }
+
+  async #finish(client: pg.Client, own: OwnFacts, signal: AbortSignal): Promise<void> {
+    await this.#patiently((patient) =>
+      finishRenumbering(patient, signal, () => this.#adoptFromPeers(signal)),
+    );
+    this.#options.logger.warn({ number: own.number, former: own.former }, 'the node has a new number');
+    await this.#tell(client, own);
+    this.#options.onRenumbered();
+  }
+
+  #patiently<T>(work: (client: pg.Client) => Promise<T>): Promise<T> {
+    const options = { application, patience: 'brief', answerWithinMs: renumberedWithinMs } as const;
+    return withConnection(this.#options.node.address, options, work);
+  }
+
+  /**
+   * Learns from the peers which collections were dropped and which rows were deleted and purged. Asks only peers that
+   * are confirmed. If all nodes were restored, there is no such peer, and nothing can be learned.
+   */
+  async #adoptFromPeers(signal: AbortSignal): Promise<void> {
+    const { node, logger } = this.#options;
+    const peers: pg.Client[] = [];
+    for (const [name, peer] of this.#reached) {
+      const { rows } = await peer.query<{ able: boolean; starting: boolean }>(
+        `select n.former is null and n.joining_since is null and ${confirmedSql} as able, n.former is null
+          and n.identity_problem is null and not ${confirmedSql} as starting from pgquorum.node n`,
+      );
+      if (rows[0]?.starting === true)
+        throw new PgquorumError(
+          'not_ready',
+          `node ${name} has just started and must first find out what was deleted in the meantime`,
+        );
+      if (rows[0]?.able === true) peers.push(peer);
+    }
+    if (peers.length === 0)
+      return logger.warn(
+        'no other node can say which rows were deleted after the backup: this node keeps them',
+      );
+    const others = this.#options.peers.map(({ address }) => address);
+    const topology = await newestTopology(others);
+    // There is no deadline for answers, because a collection may be large.
+    await withConnection(node.address, { application: 'pgquorum collections' }, async (client) => {
+      await carryOutAll(client, topology, { peers: others, logger });
+      await dropPurged({ client, peers, logger, signal });
+    });
+  }
+
+  /**
+   * Sends a new token to the peers. The node stores it first, because it must never lack a token that a peer remembers.
+   */
+  async #tell(client: pg.Client, own: PeerIdentity): Promise<void> {
+    const token = randomUUID();
+    const { rows } = await client.query<{ lsn: string }>({
+      name: 'tell',
+      // The insert position is the end of a record, and is durable together with the token. The flush position may be
+      // in the middle of a record, and a crash would lose that record.
+      text: `with told as (insert into pgquorum.token (token) values ($1))
+        select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn`,
+      values: [token],
+    });
+    let told = 0;
+    for (const [name, peer] of this.#reached) {
+      try {
+        const remembered = await peer.query({
+          name: 'remember',
+          text: rememberSql,
+          values: [own.name, own.number, token, rows[0]!.lsn],
+        });
+        told += remembered.rowCount ?? 0;
+      } catch (cause) {
+        // A peer that cannot write, such as a standby, gets a token later. It must not prevent the others from getting
+        // theirs. Its session is replaced, because that may stay read-only.
+        if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
+        await this.#drop(name);
+      }
+    }
+    // Delete old tokens only after all peers have received the new one, because a peer that cannot be reached may
+    // remember any old token. Keep the tokens of the last minute, because another replicator may be about to send its
+    // own.
+    if (told === this.#options.peers.length && performance.now() - this.#forgotMs > forgetEveryMs) {
+      this.#forgotMs = performance.now();
+      await client.query(
+        `delete from pgquorum.token t using pgquorum.token last where last.token = $1
+          and t.at < last.at - interval '1 minute'`,
+        [token],
+      );
+    }
+  }
+
+  async #ask(own: PeerIdentity): Promise<Map<string, PeerFacts>> {
+    const found = new Map<string, PeerFacts>();
+    await Promise.all(
+      this.#options.peers.map(async (peer) => {
+        try {
+          const client = await this.#peers.on(peer.name);
+          this.#reached.set(peer.name, client);
+          const { rows } = await client.query<PeerFacts>({
+            name: 'memory',
+            text: memorySql,
+            values: [own.name, own.number, own.spare ?? 0],
+          });
+          if (rows[0] !== undefined) found.set(peer.name, rows[0]);
+        } catch (cause) {
+          if (!isUnreachable(cause)) throw cause;
+          await this.#drop(peer.name);
+        }
+      }),
+    );
+    return found;
+  }
+
+  async #adopt(peers: readonly PeerIdentity[]): Promise<void> {
+    for (const peer of peers)
+      if (await this.#patiently((patient) => adoptNumber(patient, peer)))
+        this.#options.logger.warn({ peer: peer.name, number: peer.number }, 'another node has a new number');
+  }
+
+  async #client(): Promise<pg.Client> {
+    if (this.#own !== null) return this.#own;
+    const client = await connect(this.#options.node.address, {
+      application,
+      patience: 'brief',
+      answerWithinMs: ownAnswerWithinMs,
+    });
+    const lost = new AbortController();
+    client.once('end', () => lost.abort());
+    [this.#own, this.#lost] = [client, lost];
+    // Each round would leave one more session hanging on the server.
+    if ((await readUnwritable(client)) === 'commits_hang')
+      throw cannotWrite(this.#options.node.name, 'commits_hang');
+    return client;
+  }
+
+  async #drop(name: string): Promise<void> {
+    this.#reached.delete(name);
+    await this.#peers.close(name);
+  }
+
+  async close(): Promise<void> {
+    const own = this.#own;
+    [this.#own, this.#lost] = [null, new AbortController()];
+    if (own !== null) await closeClient(own);
+    this.#reached.clear();
+    await this.#peers.close();
+  }
+}
+
+const memoryOf = (peer: string, facts: PeerFacts): Memory => ({
+  peer,
+  remembered:
+    facts.remembered_number === null
+      ? null
+      : { number: facts.remembered_number, token: facts.token, lsn: BigInt(facts.lsn), agoMs: facts.ago_ms },
+  readLsn: facts.read_lsn === null ? null : BigInt(facts.read_lsn),
+  retired: facts.retired,
+});
+
+async function localOf(
+  client: pg.Client,
+  own: OwnFacts,
+  memories: readonly Memory[],
+): Promise<LocalIdentity> {
+  const asked = memories.flatMap(({ remembered }) => remembered?.token ?? []);
+  const { rows } = await client.query<{ tokens: string[]; kept_for_ms: number | null }>({
+    name: 'tokens',
+    text: `select coalesce(array_agg(t.token::text) filter (where t.token = any($1::uuid[])), '{}') as tokens,
+       (extract(epoch from clock_timestamp() - min(t.at)) * 1000)::float8 as kept_for_ms from pgquorum.token t`,
+    values: [asked],
+  });
+  const { tokens, kept_for_ms: keptForMs } = rows[0]!;
+  return {
+    number: own.number,
+    confirmed: own.confirmed,
+    timeline: own.timeline,
+    timelineNow: own.timeline_now,
+    sinceLsn: BigInt(own.since),
+    tokens: new Set(tokens),
+    keptForMs,
+  };
+}
+
+/**
+ * Caches the number of the node, so that writes know it without a query. Until then, and after each change of the
+ * number, writes query it.
+ */
+export const noteOwn = (client: pg.Client): Promise<unknown> =>
+  client.query(
+    `select pgquorum.fill_number_cache() from pgquorum.node n
+     where n.started = pg_postmaster_start_time() and not ${isNotedSql}`,
+  );

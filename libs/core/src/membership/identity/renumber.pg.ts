@@ -1,0 +1,189 @@
+/**
+ * Gives a node another number, because its history is not the one that the other nodes remember.
+ *
+ * Invariants and their reasons:
+ * - Only one history uses a number. The spare number was never used for writes. A number that any node has seen in use
+ *   is not taken. If there is no unused spare number, the cluster decides on a new one.
+ * - Edges wait for the confirmation of the server. So its unconfirmed writes under the old number have not left the
+ *   node, and can get dots of the new number. Before that, this waits for transactions that drew the old number. All
+ *   other writes keep their dots, because other nodes have them: writes of a confirmed server, and writes that reached
+ *   a standby before its promotion. The counters tell which writes are unconfirmed.
+ * - The clocks of the unconfirmed writes also contain the old number. What it referred to is not known any more, so it
+ *   is removed. Then a version that such a write replaced becomes a conflict record and is not lost.
+ * - All edges into the node begin with a resync, so that the node gets back from the others what it has lost.
+ *
+ * Each step may be repeated. `former` is set until all steps are done.
+ */
+import type pg from 'pg';
+import { listCollections } from '../../collections/catalog.pg.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { quoteName } from '../../postgres/identifier.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
+import { tellEvent } from '../../jobs/events/tell.pg.ts';
+import { runningEnded, withWaitSql } from '../../replication/resync/recreate-slot.pg.ts';
+import { beginResync } from '../../changelog/resync-state.pg.ts';
+import { keepMember, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+
+export interface RenumberingOptions {
+  /** A number that was never used for writes. */
+  readonly number: number;
+  /** All numbers of this node that its peers know. */
+  readonly former: readonly number[];
+  readonly reason: string;
+}
+
+/** Switches to the new number. All later writes use it. */
+export async function startRenumbering(
+  client: pg.Client,
+  own: PeerIdentity,
+  { number, former, reason }: RenumberingOptions,
+): Promise<void> {
+  await transaction(client, async () => {
+    const { rows } = await client.query<{ confirmed: boolean }>(
+      `select ${confirmedSql} as confirmed from pgquorum.node n where n.number = $1 and n.former is null for update`,
+      [own.number],
+    );
+    if (rows.length === 0) throw new PgquorumError('not_ready', 'the node is already taking a new number');
+    // A write may already have stored where the unconfirmed writes begin. If not, they begin here. A confirmed server
+    // has none.
+    await client.query(
+      rows[0]!.confirmed
+        ? `select setval('pgquorum.unconfirmed_dot', 9223372036854775807),
+          setval('pgquorum.unconfirmed_us', pgquorum.server_start_us())`
+        : 'select pgquorum.unconfirmed_number(n.number, n.number, n.timeline, n.started) from pgquorum.node n',
+    );
+    await client.query(
+      `update pgquorum.node set former = number, number = $1, spare = null, started = null, identity_problem = $2,
+         timeline = substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8),
+         system_identifier = coalesce((select system_identifier::text from pg_control_system()), system_identifier)`,
+      [number, reason],
+    );
+    await client.query(
+      'insert into pgquorum.heartbeat (number, at) values ($1, clock_timestamp()) on conflict do nothing',
+      [number],
+    );
+    // Mark the numbers that the peers know as retired numbers of this node. The writes that it has lost come back under
+    // them, and must count as its own.
+    await client.query(
+      `insert into pgquorum.member (number, name, zone, spare, retired) select distinct u.number, $2, $3, false, true
+        from unnest($1::smallint[]) u(number)
+       on conflict (number) do update set spare = false, retired = true`,
+      [former, own.name, own.zone],
+    );
+    await keepMember(client, { ...own, number, spare: null });
+    await tellEvent(client, 'resync', {
+      replica: number,
+      former: own.number,
+      happened: 'renumbered',
+      reason,
+    });
+  });
+}
+
+/** Gives unconfirmed writes dots of the new number. Then starts a resync from all peers. */
+export async function finishRenumbering(
+  client: pg.Client,
+  signal: AbortSignal,
+  adoptFromPeers: () => Promise<void>,
+): Promise<void> {
+  // Transactions with an older snapshot still see the former number in the table, and `runningEnded` does not wait for
+  // transactions that have not written yet. So fill the cache first: writes read the new number from there.
+  await client.query('select pgquorum.fill_number_cache()');
+  await waitForTransactions(client, signal);
+  const { rows } = await client.query<{
+    log: string;
+    problem: string | null;
+    since_ms: string | null;
+    dot: string;
+    numbers: number[];
+  }>(
+    `select n.log, n.identity_problem as problem, (nullif(u.last_value, 0) / 1000)::text as since_ms,
+      d.last_value::text as dot,
+       array(select m.number from pgquorum.member m where m.name = n.name and m.number <> n.number) as numbers
+     from pgquorum.node n, pgquorum.unconfirmed_us u, pgquorum.unconfirmed_dot d`,
+  );
+  const { log, problem, since_ms: sinceMs, dot, numbers } = rows[0]!;
+  for (const { table } of await listCollections(client))
+    await client.query(restampSql(table), [numbers, sinceMs, dot]);
+  // Only now, because the unconfirmed writes have new dots, which no purge horizon covers.
+  await adoptFromPeers();
+  const reason = problem ?? 'the node has a new number';
+  const sources = await client.query<{ origin: number; log: string }>(
+    `select origin, log from pgquorum.source where log <> 'capture' and state <> 'creating'`,
+  );
+  for (const { origin } of sources.rows)
+    await beginResync(client, {
+      origin,
+      log,
+      reason,
+      // Positions in a topic stay valid, even if the node was restored.
+      phase: log === 'wal' ? 'noting' : 'copying',
+      synced: null,
+      again: true,
+      wentBack: true,
+    });
+  await transaction(client, async () => {
+    // A process that started in the meantime may have created a source for the new number.
+    for (const table of ['progress', 'source'])
+      await client.query(
+        `delete from pgquorum.${table} t using pgquorum.node n where t.log = 'capture' and t.origin = n.number
+           and exists (select from pgquorum.source s where s.log = 'capture' and s.origin = n.former)`,
+      );
+    for (const table of ['source', 'progress'])
+      await client.query(
+        `update pgquorum.${table} t set origin = n.number from pgquorum.node n where t.log = 'capture'
+          and t.origin = n.former`,
+      );
+    await client.query(`update pgquorum.source set state = 'creating' where log = 'capture'`);
+    await client.query(`select setval('pgquorum.unconfirmed_us', pgquorum.server_start_us())`);
+    await client.query(
+      'update pgquorum.node set former = null, identity_problem = null, started = pg_postmaster_start_time()',
+    );
+  });
+}
+
+/** Waits for the transactions that are running now. Meanwhile health says which ones these are. */
+async function waitForTransactions(client: pg.Client, signal: AbortSignal): Promise<void> {
+  const [node] = (await client.query<{ name: string }>('select name from pgquorum.node')).rows;
+  const onWaiting = async (what: string | null): Promise<void> => {
+    await client.query(
+      `update pgquorum.node set identity_problem = ${withWaitSql('identity_problem', '$1')}`,
+      [what],
+    );
+  };
+  await runningEnded(client, signal, { node: node!, onWaiting });
+  await onWaiting(null);
+}
+
+/**
+ * Parameters:
+ * - $1: all other numbers of the node. A promoted standby has written under its spare number, which may have been used
+ *   before.
+ * - $2: the start time of the server that made the unconfirmed writes, in ms.
+ * - $3: the last counter before these writes.
+ *
+ * Gateways may have sent writes of the lost history to this node in the meantime. These also have later counters, but
+ * they are older than the start of the server.
+ */
+function restampSql(table: CollectionTable): string {
+  const version = versionTable(table);
+  const keys = table.key.map((column) => `v.${quoteName(column.name)}`).join(', ');
+  const same = table.key.map(({ name }) => `v.${quoteName(name)} = d.${quoteName(name)}`).join(' and ');
+  const known = (clock: string): string =>
+    `(v.${clock} - array(select e.key from jsonb_each_text(v.${clock}) e where e.key = any($1::smallint[]::text[])
+      and e.value::bigint > $3::bigint))`;
+  const life = `v.origin || '.' || v.counter`;
+  return `with locked as materialized (
+      select ${keys} from ${version} v where v.origin = any($1::smallint[]) and v.counter > $3::bigint
+      and (v.hlc >> 16) >= $2::bigint order by ${keys} for update
+    ), d as materialized (select l.*, nextval('pgquorum.dot') as drawn from locked l)
+    update ${version} v set origin = n.number, counter = d.drawn, applied = false,
+      clock = ${known('clock')} || jsonb_build_object(n.number, d.drawn),
+      seen = ${known('seen')} || jsonb_build_object(n.number, d.drawn),
+      crdt = case when v.crdt ? (${life}) then (v.crdt - (${life})) ||
+      jsonb_build_object(n.number || '.' || d.drawn, v.crdt -> (${life})) else v.crdt end
+    from d, pgquorum.node n where ${same}`;
+}

@@ -1,0 +1,103 @@
+/**
+ * Handles a node that was declared lost, was removed, and now answers again. This code tells the node that it was
+ * removed. From then on, the node accepts no writes of users, because nobody would replicate them. Processes that reach
+ * only this node learn that it is not a member. A node that left normally has no schema any more, and is not touched.
+ *
+ * This looks at the address in the settings, and at the address that the members used when the node was declared lost.
+ *
+ * A new node may have the name and the address of one that has left, and this process may not have heard of it yet. So
+ * the number in the database decides. Only the name of a lost node is never used again.
+ */
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { every, type Turns } from '../../platform/turns.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { isConnectionError } from '../../postgres/sqlstate.ts';
+import { decideOn } from '../../cluster/control/store.pg.ts';
+import { closeNode } from './close.pg.ts';
+import { isLost, isRemovedNumber, type MemberRow } from '../../cluster/topology/members.ts';
+import { openAddress } from '../../cluster/topology/sealed-address.ts';
+
+const connection = { application: 'pgquorum membership', patience: 'brief', answerWithinMs: 10_000 } as const;
+const problem =
+  'this node was removed from the cluster or declared lost, and the other nodes no longer replicate with it';
+
+type Place = Pick<NodeAddress, 'name' | 'url'>;
+
+export interface ReturnedOptions {
+  /** Nodes that are still in the settings although they were removed. */
+  readonly listed: readonly Place[];
+  readonly members: readonly NodeAddress[];
+  /** Returns everything that the members currently know about nodes. */
+  readonly known: () => Promise<readonly MemberRow[]> | readonly MemberRow[];
+  readonly cluster: string;
+  readonly logger: Logger;
+}
+
+/** Runs until the signal aborts or an error occurs that is not a lost connection. */
+export async function watchReturned(options: ReturnedOptions, turns: Turns): Promise<void> {
+  const { listed, members, cluster, logger } = options;
+  const told = new Set<string>();
+  await every(turns, async () => {
+    const known = await options.known();
+    const lost = lostPlaces(known, members);
+    const places = [...listed, ...lost].filter(({ name }) => !told.has(name));
+    for (const place of places)
+      if (!told.has(place.name) && (await tellReturned(place, cluster, known))) {
+        told.add(place.name);
+
+        logger.error(
+          { node: place.name },
+          'a node that was declared lost is running again: it is not part of the cluster and now refuses writes ' +
+            '(docs/operating/nodes.md)',
+        );
+      }
+    // Only for lost nodes. The removal of a leaving node still needs the address.
+    for (const { name } of lost)
+      if (told.has(name)) await decideOn(members, { kind: 'forget-address', name });
+  });
+}
+
+const lostPlaces = (known: readonly MemberRow[], members: readonly Place[]): Place[] =>
+  known.flatMap(({ name, url, retired, change }) =>
+    retired && change === 'lost' && url !== null ? [{ name, url: openAddress(url, members) }] : [],
+  );
+
+/**
+ * After the first statement nobody reads from the node any more. A long transaction may delay the rest. The reason is
+ * stored in the transaction that closes the node, so whoever reads it can rely on it that no write is accepted. May be
+ * repeated.
+ */
+export async function closeReturned(client: pg.Client, name: string): Promise<void> {
+  await client.query('update pgquorum.node set started = null where started is not null');
+  await closeNode(client, name, problem, async () => {
+    await client.query('update pgquorum.node set identity_problem = $1', [problem]);
+  });
+  await client.query('update pgquorum.member set retired = true where name = $1', [name]);
+}
+
+/** Returns false if the node does not answer, or if the database is not that of the removed node. */
+async function tellReturned(node: Place, cluster: string, known: readonly MemberRow[]): Promise<boolean> {
+  try {
+    return await withConnection(node, connection, async (client) => {
+      const { rows } = await client.query<{ can: boolean }>(
+        `select to_regclass('pgquorum.node') is not null as can`,
+      );
+      if (!rows[0]!.can) return false;
+      const found = await client.query<{ number: number }>(
+        'select number from pgquorum.node where name = $1 and cluster = $2',
+        [node.name, cluster],
+      );
+      const number = found.rows[0]?.number;
+      if (number === undefined || !(isRemovedNumber(number, known) || isLost(node.name, known))) return false;
+      await closeReturned(client, node.name);
+      return true;
+    });
+  } catch (cause) {
+    if (isConnectionError(cause)) return false;
+    if (isPgquorumError(cause) && cause.entry.retry) return false; // unreachable or in use: tried again later
+    throw cause;
+  }
+}

@@ -1,0 +1,111 @@
+/**
+ * The job `add-replica` makes a database a node while the cluster runs. It first checks the database. Then the founding
+ * of all nodes (membership/founding/found.pg.ts) registers the node and creates its slots, collections and edges. From
+ * then on, every process finds its address in pgquorum.member and uses the node, and the replicator that serves the
+ * node copies the data.
+ *
+ * Each step may be repeated. Until the checkpoint is stored, the registration runs again and finds what already exists.
+ * A cancelled job registers no node any more. One that it has registered stays, until an operator removes it.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
+import { readJob } from '../../jobs/job-store.pg.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import type { PreflightNeeds } from '../preflight/preflight-facts.ts';
+import { foundCluster } from '../founding/found.pg.ts';
+import { nodeNamed } from '../../cluster/topology/topology.ts';
+import { newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
+import { checkJoinable } from './joinable.pg.ts';
+import { readMembers } from '../../cluster/control/members.pg.ts';
+import type { AddArguments, AddSecret } from '../../cluster/topology/replica-request.ts';
+import { openAddress } from '../../cluster/topology/sealed-address.ts';
+
+interface Checkpoint {
+  readonly number: number;
+}
+
+const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
+const lookEveryMs = 500;
+/** Processes look for new members about once a second. After that, a replicator begins to serve the node. */
+const servedWithinMs = 30_000;
+
+export const addReplicaWork =
+  (needs: PreflightNeeds): JobWork =>
+  async (job, { home, nodes }) => {
+    const { name, zone, weight, allow, ...added } = job.arguments as AddArguments;
+    const known = nodes.filter((node) => node.name !== name);
+    const others = known.map(({ address }) => address);
+    if (job.takesBack) {
+      // A proposal of an earlier run may still be on its way, or its runner may be frozen.
+      await using store = new TopologyStore(known);
+      await store.propose({ kind: 'cancel-join', name, attempt: job.id }, added.by);
+      return null;
+    }
+    const url = openAddress((job.secret as AddSecret).url, others);
+    const joiner: NodeAddress = { name, zone, weight, url };
+    let checkpoint = job.checkpoint as Checkpoint | null;
+    if (checkpoint === null) {
+      const there = nodeNamed(await newestTopology(known), name);
+      // Unless this job has already registered the node, and was interrupted.
+      if (there !== undefined && (there.role === 'witness' || openAddress(there.url!, others) !== url))
+        throw new PgquorumError('node_exists', `node ${name}`);
+      await checkJoinable({ joiner, nodes: known, needs, allow });
+      const found = await foundCluster({
+        ...needs,
+        nodes: [...others, joiner],
+        adding: name,
+        added: { ...added, attempt: job.id, check: () => refuseCancelled(home, job) },
+      });
+      checkpoint = { number: found.find((node) => node.name === name)!.number };
+      await job.report({ done: 0, unit: 'keys' }, checkpoint);
+    }
+    const { number } = checkpoint;
+    await withConnection(joiner, connection, (client) => joined(client, { name, number }, job));
+    return { node: name, number };
+  };
+
+/** The signal of the job tells of a cancellation only a moment later. */
+async function refuseCancelled({ address }: JobNode, { id }: JobHandle): Promise<void> {
+  const found = await withConnection(address, connection, (client) => readJob(client, id));
+  if (found?.cancelRequested !== false) throw new PgquorumError('job_cancelled', `job ${id}`);
+}
+
+async function joined(
+  client: pg.Client,
+  node: { readonly name: string; readonly number: number },
+  job: JobHandle,
+): Promise<void> {
+  const until = performance.now() + servedWithinMs;
+  const most = { done: 0, total: 0 };
+  for (let served = false; ;) {
+    const { rows } = await client.query<{ joining: boolean; done: number; total: number; beat: boolean }>(
+      `select n.joining_since is not null as joining, coalesce(r.done, 0)::float8 as done,
+        coalesce(r.total, 0)::float8 as total,
+         exists (select from pgquorum.heartbeat h where h.number = n.number
+         and h.at > n.joining_since + interval '1 second' and h.at > clock_timestamp() - interval '30 seconds') as beat
+       from pgquorum.node n left join (select sum(copied) as done, sum(total) as total from pgquorum.resync) r on true`,
+    );
+    if (
+      rows[0] === undefined ||
+      (await readMembers(client)).some((one) => one.number === node.number && one.retired)
+    )
+      throw new PgquorumError('node_removed', `node ${node.name} was removed while it was joining`);
+    const { joining, done, total, beat } = rows[0];
+    if (!joining) return;
+    served ||= beat;
+    if (!served && performance.now() > until)
+      throw new PgquorumError(
+        'not_ready',
+        `no replicator serves node ${node.name}: start one with PGQUORUM_REPLICATOR_NODES=${node.name}, or one ` +
+          'that serves all nodes',
+      );
+    // Edges that are finished are no longer in the sums.
+    most.done = Math.max(most.done, done);
+    most.total = Math.max(most.total, total, most.done);
+    await job.report({ ...most, unit: 'keys' });
+    await sleep(lookEveryMs, undefined, { signal: job.signal });
+  }
+}

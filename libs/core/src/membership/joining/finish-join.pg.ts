@@ -1,0 +1,238 @@
+/**
+ * Watches a node that joins, and finishes the join. When all edges into the node are complete, its ANN indexes are
+ * built, which is much faster than adding row by row to an index. When the node also has what was written in the
+ * meantime, it becomes a node like the others. After a kill, this continues with what is missing. If there are several
+ * processes, only one builds.
+ *
+ * The indexes are built concurrently, although that takes longer. A plain build locks the table, so the node could not
+ * apply changes for all that time, and the other nodes would have to keep them.
+ *
+ * The purge horizons are copied last. Below a horizon, an absent key counts as purged. That would be wrong while the
+ * node is still copying its data.
+ */
+import type pg from 'pg';
+import { buildIndex } from '../../collections/build-index.pg.ts';
+import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { createIndex } from '../../collections/indexes.ts';
+import { indexesHere } from '../../collections/indexes-here.pg.ts';
+import { isPutOff } from '../../schema/tables/later-indexes.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { tellEvent } from '../../jobs/events/tell.pg.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import { startJob } from '../../jobs/job-store.pg.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { until, type Turns } from '../../platform/turns.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { isConnectionError, isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
+import { takeShardsJob, type TakeArguments } from '../../shards/moves/move-request.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { storeTopology } from '../../cluster/control/tables.pg.ts';
+import { newestTopology } from '../../cluster/control/store.pg.ts';
+import { hasApplied } from '../../replication/resync/hand-over.pg.ts';
+import {
+  addConstraint,
+  additionsOf,
+  vectorIndexesOf,
+  type Addition,
+} from '../../schema/tables/own-tables.pg.ts';
+
+export interface FinishJoinOptions {
+  readonly node: ClusterNode;
+  readonly others: readonly ClusterNode[];
+  readonly logger: Logger;
+}
+
+/** Runs until the signal aborts or an error occurs. */
+export async function runFinishJoin(
+  options: FinishJoinOptions,
+  { everyMs, signal, healthy }: Turns,
+): Promise<void> {
+  // There is no deadline for answers, because building an index may take hours.
+  const connection = { application: 'pgquorum joining', signal };
+  try {
+    await withConnection(options.node.address, connection, async (client) => {
+      healthy?.();
+      const isJoined = async (): Promise<boolean> => {
+        const place = await readPlace(client);
+        if (place === 'copied') await finishAlone(options, client, signal);
+        return place === 'joined';
+      };
+      await until(isJoined, { everyMs, signal });
+    });
+    await untilAborted(signal);
+  } catch (cause) {
+    if (!signal.aborted) throw cause;
+  }
+}
+
+/** After the join there is nothing left to do: an active node does not join again while a process serves it. */
+const untilAborted = (signal: AbortSignal): Promise<void> =>
+  new Promise((resolve) => {
+    if (signal.aborted) resolve();
+    else signal.addEventListener('abort', () => resolve(), { once: true });
+  });
+
+/**
+ * A condition on pgquorum.node n: the node is still copying data. While another node is being removed as lost, this
+ * node must still copy what is left of it.
+ */
+const copyingSql = `(exists (select from pgquorum.source s where s.log = n.log and s.state <> 'ready')
+  or exists (select from pgquorum.member m where not m.spare and not m.retired and m.number <> n.number
+    and (m.change = 'lost' or not exists (
+      select from pgquorum.source s where s.origin = m.number and s.log = n.log))))`;
+
+async function readPlace(client: pg.Client): Promise<'joined' | 'copying' | 'copied'> {
+  const { rows } = await client.query<{ joining: boolean; copying: boolean }>(
+    `select n.joining_since is not null as joining, ${copyingSql} as copying from pgquorum.node n`,
+  );
+  if (!rows[0]!.joining) return 'joined';
+  return rows[0]!.copying ? 'copying' : 'copied';
+}
+
+async function finishAlone(
+  { node, others, logger }: FinishJoinOptions,
+  client: pg.Client,
+  signal: AbortSignal,
+): Promise<void> {
+  const lock = await NodeLock.take(node.address, 'finish join', signal);
+  if (lock === null) return;
+  try {
+    failpoint('join-copied');
+    for (const collection of await listCollections(client))
+      for (const index of await indexesHere(client, collection)) {
+        const { schema } = collection.table;
+        const table = quoteTable({ schema, name: collection.table.table });
+        const statement = createIndex(collection.table, index);
+        if (!(await buildIndex(client, { table, schema, name: index.name, statement }))) continue;
+        logger.info({ index: index.name }, 'created an index');
+        failpoint('join-index-built');
+      }
+    await makeAdditions({ others, logger }, client);
+    // If another node is down, this node gets the rest of its changes when it is back, as all others do.
+    await Promise.all(
+      others.map((other) =>
+        hasApplied(other, [node], signal).catch((cause: unknown) => {
+          if (!isUnreachable(cause)) throw cause;
+        }),
+      ),
+    );
+    await takeHorizons(client, [node, ...others]);
+    failpoint('join-horizons-taken');
+    await lock.check();
+    const done = await endJoining(client, node.name);
+    if (done.rowCount === 0) return;
+    await tellEvent(client, 'replica-status', {
+      replica: done.rows[0]!.number,
+      status: 'active',
+      before: 'joining',
+    });
+    logger.info('the node has joined');
+  } finally {
+    await lock.release();
+  }
+}
+
+/**
+ * Ends the join. The same transaction starts the job that moves shards to the node, for collections that are not
+ * complete on every node. So a crash cannot come between the two.
+ */
+async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResult<{ number: number }>> {
+  return transaction(client, async () => {
+    // Lock the row first. A transaction that starts a new copy (retire.pg.ts) also locks it, so the next statement sees
+    // the new copy.
+    await client.query('select from pgquorum.node for update');
+    const done = await client.query<{ number: number }>(
+      `update pgquorum.node n set joining_since = null where n.joining_since is not null and not ${copyingSql}
+        returning n.number`,
+    );
+    const parts = await client.query('select from pgquorum.shard_map limit 1');
+    if (done.rowCount === 1 && parts.rowCount === 1)
+      await startJob(client, {
+        kind: takeShardsJob,
+        arguments: { node: name } satisfies TakeArguments,
+        unit: 'shards',
+      });
+    return done;
+  });
+}
+
+/**
+ * A horizon is stored on every member before it is decided, and nothing below it is purged before that. This node is a
+ * member, so it already has the horizons that were raised since its registration. The topology has the older ones.
+ */
+async function takeHorizons(client: pg.Client, nodes: readonly ClusterNode[]): Promise<void> {
+  await storeTopology(client, await newestTopology(nodes));
+  await client.query(
+    `insert into pgquorum.horizon as h (collection, shard, hlc, clock)
+     select t.collection, t.shard, t.hlc, t.clock from pgquorum.topology_horizon t
+     on conflict (collection, shard) do update set clock = pgquorum.clock_join(h.clock, excluded.clock),
+     hlc = greatest(h.hlc, excluded.hlc)`,
+  );
+}
+
+async function fromAny<T>(others: readonly ClusterNode[], read: (peer: pg.Client) => Promise<T>): Promise<T> {
+  let failure: unknown = new PgquorumError('not_ready', 'no other node can be reached');
+  for (const { address } of others) {
+    try {
+      return await withConnection(address, { application: 'pgquorum joining', answerWithinMs: 30_000 }, read);
+    } catch (cause) {
+      failure = cause;
+    }
+  }
+  throw failure;
+}
+
+/**
+ * Returns the vector indexes of attached tables. For each table it takes the indexes of the first node that has any,
+ * because the owner may have left them out on some nodes.
+ */
+async function vectorIndexes(
+  others: readonly ClusterNode[],
+  attached: readonly CollectionRow[],
+): Promise<Addition[]> {
+  if (attached.length === 0) return [];
+  const asked = await Promise.allSettled(
+    others.map((other) =>
+      fromAny([other], (peer) => transaction(peer, () => vectorIndexesOf(peer, attached))),
+    ),
+  );
+  const told = asked.flatMap((one) =>
+    one.status === 'fulfilled' ? [Map.groupBy(one.value, ({ table }) => table)] : [],
+  );
+  if (told.length === 0) throw asked.find((one) => one.status === 'rejected')!.reason;
+  const tables = new Set(told.flatMap((one) => [...one.keys()]));
+  return [...tables].flatMap((table) => told.find((one) => one.has(table))!.get(table)!);
+}
+
+/**
+ * Creates what users have added on other nodes to the tables of pgquorum, and the vector indexes of attached tables. If
+ * something cannot be created here, this is logged, and the join continues.
+ */
+async function makeAdditions(
+  { others, logger }: Pick<FinishJoinOptions, 'others' | 'logger'>,
+  client: pg.Client,
+): Promise<void> {
+  const collections = await listCollections(client);
+  const own = collections.filter(({ definition }) => definition.attached === undefined);
+  const attached = collections.filter(({ definition }) => definition.attached !== undefined);
+  const additions = await fromAny(others, (peer) => transaction(peer, () => additionsOf(peer, own)));
+  additions.push(...(await vectorIndexes(others, attached)));
+  for (const addition of additions) {
+    // If the table is being attached at the moment, the attach job builds the index.
+    if (await isPutOff(client, addition)) continue;
+    const { kind, table, statement } = addition;
+    try {
+      if (kind !== 'index') await addConstraint(client, addition);
+      else if (await buildIndex(client, addition)) failpoint('join-index-built');
+    } catch (cause) {
+      if (sqlStateOf(cause) === null || isConnectionError(cause)) throw cause;
+      logger.error(
+        { err: cause, table, statement },
+        'this statement failed here, although the other nodes have the object: run it by hand',
+      );
+    }
+  }
+}

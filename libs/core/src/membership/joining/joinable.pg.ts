@@ -1,0 +1,215 @@
+/**
+ * Checks whether a database can join, before any node knows of it: its server, whether it belongs to another node, and
+ * the tables of the collections. Finds all problems at once, each with the statement that fixes it. Changes nothing.
+ */
+import type pg from 'pg';
+import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { inspectTable, missingHere } from '../../schema/tables/inspect-table.pg.ts';
+import { keySequences } from '../../schema/tables/key-sequences.ts';
+import { createLikeStatements, notCreatable } from '../../schema/tables/table-ddl.ts';
+import { tableDifferences } from '../../schema/tables/table-differences.ts';
+import type { ExistingTable, NodeTable } from '../../schema/tables/existing-table.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import type { PreflightNeeds } from '../preflight/preflight-facts.ts';
+import { preflight } from '../preflight/preflight.pg.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { tryTables } from '../../schema/tables/own-tables.pg.ts';
+
+export interface JoinableOptions {
+  readonly joiner: NodeAddress;
+  readonly nodes: readonly ClusterNode[];
+  readonly needs: PreflightNeeds;
+  readonly allow: { readonly sequences: boolean };
+}
+
+/** Throws `preflight_failed` with all problems. */
+export async function checkJoinable(options: JoinableOptions): Promise<void> {
+  const found = [...(await serverProblems(options)), ...(await databaseProblems(options))];
+  if (found.length > 0)
+    throw new PgquorumError('preflight_failed', found.join('; and '), { extra: { found } });
+}
+
+/** Ignores problems that all nodes have, because the cluster runs with them. */
+async function serverProblems({ joiner, nodes, needs }: JoinableOptions): Promise<string[]> {
+  const report = await preflight({ ...needs, nodes: [...nodes.map(({ address }) => address), joiner] });
+  const errors = report.findings.filter(({ severity }) => severity === 'error');
+  const everywhere = (check: string): boolean =>
+    nodes.every(({ name }) => errors.some((one) => one.node === name && one.check === check));
+  return errors
+    .filter(({ node, check }) => node === joiner.name && !everywhere(check))
+    .map(({ seen, why, fix }) => {
+      if (fix === null) return `${seen}: ${why}`;
+      const who = { superuser: 'as a superuser: ', owner: 'as the owner of the database: ', role: '' }[
+        fix.as
+      ];
+      const restart = fix.restart ? ', then restart the server' : '';
+      return `${seen}: ${why} (${who}${fix.statements.join('; ')}${restart})`;
+    });
+}
+
+/** Returns nothing if the server cannot be reached, because serverProblems reports that. */
+async function databaseProblems(options: JoinableOptions): Promise<string[]> {
+  const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
+  await using joiner = new Sessions([options.joiner], connection);
+  const client = await joiner.on(options.joiner.name).catch(() => null); // the preflight has reported the reason
+  if (client === null) return [];
+  const other = await otherNode(client, options);
+  if (other !== null) return [other];
+  await using sessions = new Sessions(options.nodes, connection);
+  const members = await sessions.onAll();
+  const here = { name: options.joiner.name, client };
+  const found: string[] = [];
+  const own: CollectionRow[] = [];
+  for (const collection of await listCollections(members[0]!.client)) {
+    const problems = await tableProblems(options, collection, [...members, here]);
+    found.push(...problems);
+    if (collection.definition.attached === undefined && problems.length === 0) own.push(collection);
+  }
+  return [...found, ...(await trialProblems(here, members[0]!.client, own))];
+}
+
+/** Tries to create the tables of pgquorum's own collections on the new node, and rolls back. */
+async function trialProblems(
+  { name, client }: Place,
+  like: pg.Client,
+  collections: readonly CollectionRow[],
+): Promise<string[]> {
+  await client.query('begin');
+  await like.query('begin');
+  try {
+    try {
+      await client.query('create extension if not exists vector schema public');
+    } catch {
+      return []; // the preflight has reported this
+    }
+    const missing: CollectionRow[] = [];
+    for (const collection of collections) {
+      const { schema, table } = collection.table;
+      const { rows } = await client.query('select where to_regclass($1) is null', [
+        quoteTable({ schema, name: table }),
+      ]);
+      if (rows.length === 1) missing.push(collection);
+    }
+    return (await tryTables(client, like, missing)).map((problem) => `on ${name}, ${problem}`);
+  } finally {
+    await client.query('rollback');
+    await like.query('rollback');
+  }
+}
+
+/**
+ * Returns a problem if the database belongs to another node. If a registration was interrupted, it already belongs to
+ * the joining node, which is no problem.
+ */
+async function otherNode(client: pg.Client, { joiner, needs }: JoinableOptions): Promise<string | null> {
+  const known = await client.query<{ known: boolean }>(
+    `select to_regclass('pgquorum.node') is not null as known`,
+  );
+  if (!known.rows[0]!.known) return null;
+  const { rows } = await client.query<{ cluster: string; name: string; retired: boolean }>(
+    'select n.cluster, n.name, coalesce(m.retired, false) as retired from pgquorum.node n left join ' +
+      'pgquorum.member m on m.number = n.number',
+  );
+  const node = rows[0];
+  if (node === undefined || (node.cluster === needs.cluster && node.name === joiner.name && !node.retired))
+    return null;
+  return (
+    `the database belongs to node ${node.name} of cluster ${node.cluster}: create another database, or remove ` +
+    'pgquorum from this one (drop publication if exists pgquorum; drop schema pgquorum cascade)'
+  );
+}
+
+interface Place {
+  readonly name: string;
+  readonly client: pg.Client;
+}
+
+/** The last place is the joining node. */
+async function tableProblems(
+  { allow }: JoinableOptions,
+  { table, definition }: CollectionRow,
+  places: readonly Place[],
+): Promise<string[]> {
+  const inspected: NodeTable[] = [];
+  for (const { name, client } of places) {
+    await client.query('begin');
+    inspected.push(await inspectTable(client, name, { schema: table.schema, name: table.table }));
+    await client.query('rollback');
+  }
+  const here = inspected.at(-1)!;
+  const target = quoteTable({ schema: table.schema, name: table.table });
+  const isOwn = definition.attached === undefined;
+  if (isOwn && here.table !== null && here.table.collection !== table.collection)
+    return [
+      `${here.node} has a relation ${target}, but the cluster has a collection with this table: rename or drop ` +
+        'the relation',
+    ];
+  if (isOwn) return [];
+  const like = inspected[0]!.table;
+  if (like === null) return [`${target} is missing on ${inspected[0]!.node}`];
+  if (here.table === null) {
+    const { schema, others } = await missingFor(places.at(-1)!.client, like);
+    const first = others.map(
+      (one) => `${here.node} has no ${one}, which ${target} needs: create it on ${here.node}`,
+    );
+    const statements = `${schema ? `create schema ${quoteName(like.schema)}; ` : ''}${creation(like, inspected)}`;
+    return [...first, `${here.node} does not have the attached table ${target}: ${statements}`];
+  }
+  if (here.table.collection === table.collection) return []; // its registration was interrupted
+  return [
+    ...tableDifferences(like, here.table).map(
+      (one) => `${target} on ${here.node} differs from the table on ${inspected[0]!.node}: ${one}`,
+    ),
+    ...(here.table.hasRows
+      ? [`${target} on ${here.node} has rows, but a joining node must have none (truncate ${target})`]
+      : []),
+    ...(allow.sequences ? [] : sequenceProblems(target, inspected)),
+  ];
+}
+
+/**
+ * Finds what must exist before the table can be created. The types of pgvector are left out, because the first start of
+ * a node installs them.
+ */
+async function missingFor(
+  client: pg.Client,
+  like: ExistingTable,
+): Promise<{ readonly schema: boolean; readonly others: readonly string[] }> {
+  const { rows } = await client.query('select from pg_namespace where nspname = $1', [like.schema]);
+  const types = like.columns.map(({ type }) => type);
+  const sequences = like.columns.flatMap(({ sequence }) => (sequence?.tie === 'used' ? [sequence] : []));
+  const tables = like.foreignKeys.map(({ to }) => to);
+  return {
+    schema: rows.length === 0,
+    others: await missingHere(client, {
+      types: types.filter((type) => !/^public\.(vector|halfvec|sparsevec)\b/.test(type)),
+      tables: [...sequences, ...tables.filter((to) => to.schema !== like.schema || to.name !== like.name)],
+    }),
+  };
+}
+
+function creation(like: ExistingTable, inspected: readonly NodeTable[]): string {
+  const why = notCreatable(like);
+  if (why.length > 0)
+    return `create it as it is elsewhere, without rows, with pg_dump --schema-only (${why.join('; ')})`;
+  const starts = keySequences(inspected).created;
+  const sequences = new Map(
+    [...starts].flatMap(([column, places]) => {
+      const start = places.get(inspected.at(-1)!.node);
+      return start === undefined ? [] : [[column, start] as const];
+    }),
+  );
+  return createLikeStatements({ table: like, sequences, roles: [] }).join('; ');
+}
+
+function sequenceProblems(target: string, inspected: readonly NodeTable[]): string[] {
+  const { statements } = keySequences(inspected);
+  return (statements ?? []).map(
+    ({ node, statement }) =>
+      `the sequences of several nodes would generate the same keys for ${target}: on ${node} ${statement}, or ` +
+      'allow it with {"allow": {"sequences": true}}',
+  );
+}

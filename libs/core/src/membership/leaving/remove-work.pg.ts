@@ -1,0 +1,418 @@
+/**
+ * The job `remove-replica` removes a node. Either the node leaves and hands over its data, or an operator has declared
+ * it lost. Each step may be repeated. The checkpoint contains the next step.
+ *
+ * A node leaves. Invariant: its numbers are retired only when every other node has applied everything that was ever
+ * written there, and the replicas of each shard have all that the node had of it. The steps are:
+ * - Its shards move to other nodes.
+ * - Its removal is decided. Gateways stop using it, and it gives up its vote.
+ * - The others apply its log while it still accepts writes.
+ * - It is closed to writes, and every other node applies its log to the end.
+ * - What it still has of shards that other nodes hold is deleted there. A key is deleted only when all replicas have
+ *   it.
+ * - Everything is compared, and differences are repaired.
+ *
+ * A node is lost. Changes that only some nodes had received from it will never be sent again. So the others compare
+ * their data and merge whole states in both directions, as soon as no changes of the lost node are parked any more.
+ * With Kafka, they first read its topic to the end. The edges of the lost node end before the comparison, so that it
+ * cannot come back halfway. Other nodes get copies of the shards that it held.
+ *
+ * A node that joins or leaves may wait for the lost node. So a lost node is removed even while another node joins or
+ * leaves. Invariant: the members that count for a majority change by one node at a time, and the lost node goes first
+ * (model/consistency.ts). A leaving node keeps its numbers while another node is marked as lost. A joining node
+ * cannot finish joining during that time. It copies again from all remaining nodes, because only together they have all
+ * that is left of the lost node. It does so twice: when the numbers are retired, and after the remaining nodes have
+ * compared their data.
+ *
+ * Until the numbers are retired, a cancelled job undoes what it did. After that, the job cannot be cancelled. If
+ * there are several jobs for one node, the last one that marked the node continues, and the others end.
+ *
+ * In both cases the numbers are then retired on all nodes. After that, the slots and rows that concern the node are
+ * deleted, and on a node that left also the schema. The address of the node stays in the topology until the end. That
+ * of a lost node stays until that node was told of its removal.
+ */
+import type pg from 'pg';
+import type { Paces } from '../../platform/bandwidth/pace.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import type { JobHandle, JobWork } from '../../jobs/job.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { withConnection, type Server } from '../../postgres/connect.pg.ts';
+import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
+import { emptyNode } from '../../shards/moves/empty.pg.ts';
+import { giveShards, takeBackMoves, type SpreadOptions } from '../../shards/moves/spread.pg.ts';
+import type { PlacementSettings } from '../../cluster/topology/shard-placement.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { TopologyStore, newestTopology, decideOn, isUndecided } from '../../cluster/control/store.pg.ts';
+import { tellNews } from '../../schema/upkeep/upkeep.pg.ts';
+import { decideOrRegroup } from '../founding/found.pg.ts';
+import { nodeNamed, type TopologyNode } from '../../cluster/topology/topology.ts';
+import { carryOutPlacement } from '../../cluster/control/carry-out.pg.ts';
+import { storeTopology, readTopology } from '../../cluster/control/tables.pg.ts';
+import { checkRemovedBy } from '../../cluster/topology/node-commands.ts';
+import { closeNode, openNode } from '../identity/close.pg.ts';
+import {
+  compareAll,
+  hasApplied,
+  nothingAside,
+  type HandOverOptions,
+} from '../../replication/resync/hand-over.pg.ts';
+import { leaveTables } from './left.pg.ts';
+import { isRemoved, joinMembers, type MemberRow } from '../../cluster/topology/members.ts';
+import { readMembers } from '../../cluster/control/members.pg.ts';
+import { refuseAnswering } from './removable.pg.ts';
+import { removeReplicaJob, type RemoveArguments } from '../../cluster/topology/replica-request.ts';
+import { copyAnew, forgetNode } from '../../cluster/control/retire.pg.ts';
+import { openAddress } from '../../cluster/topology/sealed-address.ts';
+
+export interface RemoveWorkOptions {
+  readonly cluster: string;
+  readonly logger: Logger;
+  readonly placement: PlacementSettings;
+  readonly keysPerSecond: number;
+  readonly paces: Paces;
+  /**
+   * With Kafka: resolves when all of these nodes have applied the topic of the removed node to its end. Rejects with
+   * `not_ready` if that takes too long.
+   */
+  readonly readToEnd?: (
+    node: ClusterNode,
+    survivors: readonly ClusterNode[],
+    signal: AbortSignal,
+  ) => Promise<void>;
+  readonly deleteTopics?: (node: string) => Promise<readonly string[]>;
+}
+
+const steps = ['move shards', 'mark', 'hand over', 'close', 'retire', 'clean', 'done'] as const;
+type Step = (typeof steps)[number];
+
+interface Checkpoint {
+  readonly next: Step;
+  /** Number of shards that were moved so far. It shows progress, and a job that makes progress is not given up. */
+  readonly moved?: number;
+}
+
+export const removeReplicaWork =
+  (options: RemoveWorkOptions): JobWork =>
+  async (job, { nodes }) => {
+    const removal = new Removal(options, job, nodes);
+    if (job.takesBack) return removal.takeBack();
+    let next: Step = (job.checkpoint as Checkpoint | null)?.next ?? 'move shards';
+    while (next !== 'done') {
+      await removal.run(next);
+      next = steps[steps.indexOf(next) + 1]!;
+      const progress = { done: steps.indexOf(next), total: steps.length - 1, unit: 'steps' };
+      const checkpoint: Checkpoint = { next };
+      await (next === 'retire' ? job.reportLast(progress, checkpoint) : job.report(progress, checkpoint));
+    }
+    return removal.result;
+  };
+
+class Removal {
+  readonly #options: RemoveWorkOptions;
+  readonly #job: JobHandle;
+  readonly #given: RemoveArguments;
+
+  readonly #nodes: readonly ClusterNode[];
+  #topics: readonly string[] = [];
+  #step: Step = 'move shards';
+  #moved: number;
+
+  constructor(options: RemoveWorkOptions, job: JobHandle, nodes: readonly ClusterNode[]) {
+    this.#options = options;
+    this.#job = job;
+    this.#given = job.arguments as RemoveArguments;
+
+    this.#nodes = nodes;
+    this.#moved = (job.checkpoint as Checkpoint | null)?.moved ?? 0;
+  }
+
+  get result(): object {
+    const { node, lost } = this.#given;
+    return { node, lost, ...(this.#topics.length === 0 ? {} : { deletedTopics: this.#topics }) };
+  }
+
+  async run(step: Exclude<Step, 'done'>): Promise<void> {
+    try {
+      await this.#run(step);
+    } catch (cause) {
+      if (hasLeft(cause))
+        throw new PgquorumError('not_ready', 'another node has just left the cluster', { cause });
+      throw cause;
+    }
+  }
+
+  #run(step: Exclude<Step, 'done'>): Promise<void> {
+    const { lost } = this.#given;
+    this.#step = step;
+    switch (step) {
+      case 'move shards':
+        return lost ? Promise.resolve() : this.#moveShards();
+      case 'mark':
+        return this.#mark();
+      case 'hand over':
+        return lost ? this.#readToEnd() : this.#handOver();
+      case 'close':
+        return lost ? Promise.resolve() : this.#closed();
+      case 'retire':
+        return this.#retire();
+      case 'clean':
+        return this.#clean();
+    }
+  }
+
+  /** Undefined if the node is not a member any more. */
+  get #leaver(): ClusterNode | undefined {
+    return this.#nodes.find(({ name }) => name === this.#given.node);
+  }
+
+  #known(): ClusterNode {
+    const leaver = this.#leaver;
+    if (leaver === undefined) throw new PgquorumError('node_not_found', `node ${this.#given.node}`);
+    return leaver;
+  }
+
+  /**
+   * Returns the nodes that stay: all others except those that are declared lost too. These are marked as lost, or they
+   * cannot be reached and their removal as lost was requested. Otherwise two lost nodes would wait for each other,
+   * because each must be marked on all nodes that stay.
+   */
+  async #survivors(): Promise<ClusterNode[]> {
+    return (await this.#staying()).map(({ node }) => node);
+  }
+
+  async #staying(): Promise<Seen[]> {
+    const others = this.#nodes.filter(({ name }) => name !== this.#given.node);
+    const looks = await Promise.all(others.map(lookAt));
+    const seen = looks.filter((look) => look.kind === 'seen');
+    const members = joinMembers(seen.map((look) => look.members));
+    // This process may still know a node that has just left.
+    const isGone = (name: string): boolean =>
+      isRemoved(name, members) ||
+      members.some((one) => one.name === name && !one.retired && one.change === 'lost');
+    const stay: Seen[] = [];
+    for (const look of looks) {
+      const { name } = look.node;
+      if (isGone(name)) continue;
+      if (look.kind === 'seen') stay.push(look);
+      else if (!seen.some(({ declared }) => declared.includes(name))) throw look.cause;
+    }
+    if (stay.length === 0) throw new PgquorumError('last_node', `node ${this.#given.node}`);
+    return stay;
+  }
+
+  /**
+   * Runs while the node is still a member like the others. If it is the only one that holds a shard, it must accept
+   * writes during the move.
+   */
+  async #moveShards(): Promise<void> {
+    const leaver = this.#known();
+    await this.#survivors(); // throws if this is the last node
+    await giveShards(this.#spreading(this.#nodes), leaver.name);
+  }
+
+  #spreading(nodes: readonly ClusterNode[]): SpreadOptions {
+    const { signal } = this.#job;
+    const progress = { done: steps.indexOf(this.#step), total: steps.length - 1, unit: 'steps' };
+    const onSwitched = (): Promise<void> => {
+      this.#moved += 1;
+      return this.#job.report(progress, { next: this.#step, moved: this.#moved } satisfies Checkpoint);
+    };
+    return { ...this.#options, nodes, signal, onSwitched };
+  }
+
+  async #mark(): Promise<void> {
+    const { lost, despite, node } = this.#given;
+    const leaver = this.#known();
+    if (lost) await refuseAnswering(leaver, despite);
+    // Collections may have been created in the meantime, so move their shards too.
+    else await this.#moveShards();
+    const survivors = await this.#survivors();
+    await using store = new TopologyStore(lost ? survivors : [...survivors, leaver]);
+    const command = { kind: 'begin-removal', name: node, lost, job: this.#job.id } as const;
+    try {
+      // A node may have finished joining a moment ago.
+      for (const one of survivors)
+        await on(one, async (client) => tellNews(store, client, await store.read()));
+      await store.decide(command, this.#given.by);
+    } catch (cause) {
+      if (!lost || !isUndecided(cause)) throw cause;
+      await decideOrRegroup(addressesOf(survivors), command, {
+        by: this.#given.by,
+        onRegroup: (err) =>
+          this.#options.logger.warn({ node, err }, 'the remaining nodes begin a new Raft group'),
+      });
+    }
+    failpoint('removal-marked');
+  }
+
+  /** The node may not be marked yet, neither by this job nor by another one. */
+  async takeBack(): Promise<void> {
+    const { lost, node: name } = this.#given;
+    const leaver = this.#leaver;
+    if (leaver === undefined) return; // another job has removed it
+    // Shards that have already moved stay where they are.
+    if (!lost) await takeBackMoves(this.#spreading(this.#nodes), name);
+    await using store = new TopologyStore(this.#nodes);
+    const known = nodeNamed(await store.read(), name);
+    // A lost node is not closed before its numbers are retired. If it was never marked, there may be no majority.
+    if (known === undefined || (lost && known.change === null)) return;
+    const topology = await store.decide({ kind: 'cancel-removal', name, job: this.#job.id });
+    if (lost) return;
+    await on(leaver, async (client) => {
+      await carryOutPlacement(client, topology, known.member);
+      await openNode(client, name, async () => (await lockOwnEntry(client, name)).change === null);
+    });
+  }
+
+  async #handOver(): Promise<void> {
+    const leaver = this.#known();
+    // The others apply its log while it still accepts writes, so that it is closed only for a short time.
+    await hasApplied(leaver, await this.#survivors(), this.#job.signal);
+    await this.#close(leaver);
+  }
+
+  async #closed(): Promise<void> {
+    const leaver = this.#known();
+    const survivors = await this.#survivors();
+    const options = this.#handing([...survivors, leaver]);
+    // Close it again, for collections that were created in the meantime by a process that did not know of the removal
+    // yet.
+    await this.#close(leaver);
+    await hasApplied(leaver, survivors, options.signal);
+    await emptyNode(leaver, survivors, options.signal);
+    await compareAll(options);
+  }
+
+  async #close({ name, address }: ClusterNode): Promise<void> {
+    const topology = await newestTopology(this.#nodes);
+    await on({ name, address }, async (client) => {
+      await storeTopology(client, topology);
+      const check = async (): Promise<void> => checkRemovedBy(await lockOwnEntry(client, name), this.#job.id);
+      await closeNode(client, name, 'the node is being removed', check);
+    });
+  }
+
+  /** A joining node is left out, because it copies everything again from the others. */
+  async #readToEnd(): Promise<void> {
+    const nodes = (await this.#staying()).filter(({ joins }) => !joins).map(({ node }) => node);
+    await this.#options.readToEnd?.(this.#known(), nodes, this.#job.signal);
+  }
+
+  async #retire(): Promise<void> {
+    const { node: name } = this.#given;
+    const survivors = await this.#survivors();
+    await using store = new TopologyStore(survivors);
+    const leaver = nodeNamed(await store.read(), name);
+    // Nobody runs the member of a removed node. Of two voters, the other one could never decide again.
+    if (leaver !== undefined) await store.untilNoVoter(leaver.member);
+    const topology = await store.propose({ kind: 'remove-node', name, job: this.#job.id }, this.#given.by);
+    for (const node of survivors) {
+      await on(node, (client) => carryOutPlacement(client, topology, nodeNamed(topology, node.name)!.member));
+      failpoint('removal-retired');
+    }
+    for (const node of survivors) {
+      await on(node, (client) => forgetNode(client, this.#options.cluster, name));
+      failpoint('removal-forgotten');
+    }
+  }
+
+  async #clean(): Promise<void> {
+    const { node: name, lost, topics } = this.#given;
+    const { cluster } = this.#options;
+    const staying = await this.#staying();
+    const survivors = staying.map(({ node }) => node);
+    if (lost) {
+      if (survivors.length > 1) {
+        await nothingAside(name, survivors, this.#job.signal);
+        await compareAll(this.#handing(survivors));
+      }
+      // Copy the shards that it held to other nodes, from the remaining replicas.
+      await giveShards(this.#spreading(survivors), name);
+      // A joining node was not compared, so it copies again.
+      for (const { node, joins } of staying)
+        if (joins) await on(node, (client) => transaction(client, () => copyAnew(client, name)));
+    } else {
+      const url = await urlOf(name, survivors);
+      if (url !== null) await on({ name, address: { url } }, (client) => leaveTables(client, cluster, name));
+      failpoint('removal-left');
+    }
+    if (topics === 'delete') this.#topics = (await this.#options.deleteTopics?.(name)) ?? [];
+    // A process that still knew the node may have written something in the meantime.
+    for (const node of survivors) await on(node, (client) => forgetNode(client, cluster, name));
+    // Keep the address of a lost node. If the node comes back, it must be told (returned.pg.ts).
+    if (!lost) await decideOn(survivors, { kind: 'forget-address', name });
+  }
+
+  #handing(nodes: readonly ClusterNode[]): HandOverOptions {
+    const { cluster, paces, logger } = this.#options;
+    return { cluster, paces, logger, nodes, signal: this.#job.signal };
+  }
+}
+
+/**
+ * The node as its own database knows it. Whoever closes or opens a node has this lock, so a runner that was frozen
+ * cannot close a node after its removal was cancelled.
+ */
+async function lockOwnEntry(client: pg.Client, name: string): Promise<TopologyNode> {
+  await client.query('lock table pgquorum.member_lock in exclusive mode');
+  const node = nodeNamed(await readTopology(client), name);
+  if (node === undefined) throw new PgquorumError('node_removed', `node ${name}`);
+  return node;
+}
+
+const addressesOf = (nodes: readonly ClusterNode[]): NodeAddress[] => nodes.map(({ address }) => address);
+
+const on = <T>(
+  node: { readonly name: string; readonly address: Server },
+  work: (client: pg.Client) => Promise<T>,
+): Promise<T> =>
+  withConnection(
+    { ...node.address, name: node.name },
+    { application: 'pgquorum membership', answerWithinMs: 120_000 },
+    work,
+  );
+
+const membersOf = (node: ClusterNode): Promise<MemberRow[]> => on(node, readMembers);
+
+interface Seen {
+  readonly kind: 'seen';
+  readonly node: ClusterNode;
+  readonly members: readonly MemberRow[];
+  readonly joins: boolean;
+  /** Names of nodes whose removal as lost was requested on this node. */
+  readonly declared: readonly string[];
+}
+
+type Look = Seen | { readonly kind: 'unreachable'; readonly node: ClusterNode; readonly cause: unknown };
+
+async function lookAt(node: ClusterNode): Promise<Look> {
+  try {
+    return await on(node, async (client) => {
+      const members = await readMembers(client);
+      const { rows } = await client.query<{ name: string }>(
+        `select j.arguments ->> 'node' as name from pgquorum.job j where j.kind = $1
+          and j.state in ('waiting', 'running') and not j.cancel_requested and (j.arguments ->> 'lost')::boolean`,
+        [removeReplicaJob],
+      );
+      const joining = await client.query('select from pgquorum.node where joining_since is not null');
+      const joins = joining.rows.length > 0;
+      return { kind: 'seen', node, members, joins, declared: rows.map(({ name }) => name) };
+    });
+  } catch (cause) {
+    if (isUnreachable(cause) || hasLeft(cause)) return { kind: 'unreachable', node, cause };
+    throw cause;
+  }
+}
+
+/** A database without the schema is not a node any more. */
+const hasLeft = (cause: unknown): boolean => ['42P01', '3F000'].includes(sqlStateOf(cause) ?? '');
+
+/** Returns null after the cleanup. */
+async function urlOf(name: string, survivors: readonly ClusterNode[]): Promise<string | null> {
+  const members = joinMembers(await Promise.all(survivors.map(membersOf)));
+  const url = members.find((one) => one.name === name && one.url !== null)?.url ?? null;
+  return url === null ? null : openAddress(url, addressesOf(survivors));
+}

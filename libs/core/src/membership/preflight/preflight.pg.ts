@@ -1,0 +1,253 @@
+/**
+ * Reads the facts that preflight.ts judges from each database, as the role of pgquorum. Changes nothing: what it tries
+ * is rolled back. The database may already be a node or not.
+ */
+import { performance } from 'node:perf_hooks';
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
+import { othersSql } from './preflight-rights.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { JobWork } from '../../jobs/job.ts';
+import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
+import { loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
+import { freeDisk } from '../../postgres/free-disk.ts';
+import {
+  lookedAtSettings,
+  type CollectionFact,
+  type NodeLook,
+  type PreflightNeeds,
+  type ServerFacts,
+} from './preflight-facts.ts';
+import { preflightReport, type PreflightReport } from './preflight.ts';
+import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
+import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
+import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { poolerBetween } from '../../postgres/pooler.pg.ts';
+
+const answerWithinMs = 5000;
+const clockSamples = 5;
+
+export interface PreflightOptions extends PreflightNeeds {
+  readonly nodes: readonly NodeAddress[];
+  readonly onLooked?: (looked: number) => void;
+}
+
+export async function preflight(options: PreflightOptions): Promise<PreflightReport> {
+  let looked = 0;
+  const looks = await Promise.all(
+    options.nodes.map(async (node) => {
+      const look = await lookAt(node, options);
+      options.onLooked?.(++looked);
+      return look;
+    }),
+  );
+  return preflightReport(looks, options);
+}
+
+/** The job `preflight` checks the nodes of the cluster. */
+export const preflightWork =
+  (needs: PreflightNeeds): JobWork =>
+  async (job, { nodes }) => {
+    const unit = 'nodes';
+    await job.report({ done: 0, total: nodes.length, unit });
+    const report = await preflight({ ...needs, nodes: nodes.map(({ address }) => address) });
+    await job.report({ done: nodes.length, total: nodes.length, unit }, { looked: nodes.length });
+    return report;
+  };
+
+const connection: ConnectOptions = { application: 'pgquorum preflight', answerWithinMs, plain: true };
+
+async function lookAt(node: NodeAddress, needs: PreflightNeeds): Promise<NodeLook> {
+  try {
+    return await withConnection(node, connection, async (client) => {
+      const replication = await tryReplication(node, connection);
+      const facts = await readFacts(client, node, needs);
+      const replicate = facts.may.replicate && replication?.lacksRight !== true;
+      return {
+        name: node.name,
+        reached: true,
+        facts: { ...facts, may: { ...facts.may, replicate } },
+        pooler: await poolerBetween(client, node),
+        replicationRefused: replication && messageOf(replication.cause),
+        clock: await measureClock(client),
+      };
+    });
+  } catch (cause) {
+    const failure = driverError(cause);
+    if (!isConnectionError(failure) && sqlStateOf(failure) === null) throw cause;
+    return {
+      name: node.name,
+      reached: false,
+      login: loginOf(node),
+      sqlstate: sqlStateOf(failure),
+      message: messageOf(failure),
+    };
+  }
+}
+
+const driverError = (cause: unknown): unknown =>
+  cause instanceof PgquorumError && cause.cause !== undefined ? cause.cause : cause;
+
+/** For network errors this returns only the code, because their text may contain addresses. */
+const messageOf = (failure: unknown): string =>
+  sqlStateOf(failure) === null
+    ? `no connection (${(failure as { code?: string }).code ?? 'no answer in time'})`
+    : (failure as Error).message;
+
+const catalogSql = `
+  select current_setting('server_version_num')::integer as version, pg_is_in_recovery() as "inRecovery",
+    pg_encoding_to_char(d.encoding) as encoding, d.datname as database, d.oid::text as "databaseOid",
+    (select c.system_identifier::text from pg_control_system() c) as "systemIdentifier",
+    jsonb_build_object('name', r.rolname, 'superuser', r.rolsuper, 'connectionLimit', r.rolconnlimit) as role,
+    pg_get_userbyid(d.datdba) as "databaseOwner", to_regrole('rds_replication') is not null as "hasRdsReplication",
+    (select case when n.nspowner in (d.datdba, to_regrole('pg_database_owner')) then 'owner' else 'other' end
+      from pg_namespace n where n.nspname = 'public') as "publicOwner",
+    (select count(*) = 2 from pg_class c where c.relnamespace = to_regnamespace('pgquorum')
+      and c.relname in ('node', 'collection')) as "hasSchema",
+    jsonb_build_object(
+      'installed', (select e.extversion from pg_extension e where e.extname = 'vector'),
+      'available', (select a.default_version from pg_available_extensions a where a.name = 'vector')) as vector,
+    (select jsonb_build_object('used', count(*), 'ours', count(*) filter (where starts_with(s.slot_name, $1)))
+      from pg_replication_slots s) as slots,
+    (select jsonb_build_object('used', count(*), 'ours', count(*) filter (where exists (
+        select from pg_replication_slots s where s.active_pid = w.pid and starts_with(s.slot_name, $1)
+      ))) from pg_stat_replication w) as "walSenders",
+    (select count(*)::integer from pg_stat_activity a where a.backend_type = 'client backend'
+      and (a.usename = current_user and a.application_name like 'pgquorum%') is not true) as connections,
+    (select jsonb_object_agg(s.name, jsonb_build_object('value', s.setting, 'source', s.source))
+      from pg_settings s where s.name = any($2::text[])) as settings
+  from pg_database d, pg_roles r where d.datname = current_database() and r.rolname = current_user`;
+
+/**
+ * Objects of pgquorum that other roles own. Sequences of identity columns are left out, because they always belong to
+ * the owner of their table.
+ */
+const foreignSql = `
+  select o.kind, o.name from (
+    select case c.relkind when 'S' then 'sequence' when 'v' then 'view' else 'table' end, c.oid::regclass::text,
+      c.relowner
+    from pg_class c where c.relnamespace = to_regnamespace('pgquorum') and c.relkind in ('r', 'p', 'S', 'v')
+      and not exists (select from pg_depend d where d.objid = c.oid and d.deptype = 'i')
+    union all select 'function', p.oid::regprocedure::text, p.proowner from pg_proc p
+      where p.pronamespace = to_regnamespace('pgquorum')
+    union all select 'schema', quote_ident(n.nspname), n.nspowner from pg_namespace n where n.nspname = 'pgquorum'
+    union all select 'publication', quote_ident(p.pubname), p.pubowner from pg_publication p
+      where p.pubname = 'pgquorum'
+  ) o(kind, name, owner) where pg_get_userbyid(o.owner) <> current_user order by 1, 2`;
+
+/** Tables of other roles with a vector column. $1: the quoted names of the tables of collections. */
+const foreignTablesSql = `
+  select format('%I.%I', n.nspname, c.relname) as name, r.rolname as owner, r.rolsuper as "isOwnerSuperuser"
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace join pg_roles r on r.oid = c.relowner
+  where c.relkind = 'r' and c.relpersistence = 'p' and not c.relispartition and n.nspname <> 'pgquorum'
+    and r.rolname <> current_user
+    and not exists (select from unnest($1::text[]) t where parse_ident(t) = array[n.nspname, c.relname]::text[])
+    and exists (select from pg_attribute a join pg_type t on t.oid = a.atttypid
+      where a.attrelid = c.oid and t.typname in ('vector', 'halfvec', 'sparsevec'))
+  order by 1`;
+
+const collectionsSql = `
+  select s.name, s.table_schema as schema, s.table_name as "table", t.relreplident as identity,
+    pg_get_userbyid(t.relowner) = current_user as owned, greatest(0, t.reltuples)::float8 as rows,
+    pg_stat_get_numscans(t.oid)::float8 as scans, m.name as metadata, s.definition ? 'attached' as "isAttached",
+    exists (
+      select from pg_index i join pg_attribute a on a.attrelid = t.oid and a.attnum = any(i.indkey::int2[])
+        join pg_opclass o on o.oid = any(i.indclass::oid[])
+      where i.indrelid = t.oid and i.indisvalid and a.attname = m.name
+        and o.opcname in ('jsonb_ops', 'jsonb_path_ops')
+    ) as "isMetadataIndexed"
+  from pgquorum.collection s join pg_namespace n on n.nspname = s.table_schema
+    join pg_class t on t.relnamespace = n.oid and t.relname = s.table_name
+    cross join lateral (
+      select case when s.definition ? 'attached' then s.definition #>> '{attached,metadata}' else 'metadata' end as name
+    ) m
+  order by 1`;
+
+type Tried = Pick<ServerFacts, 'may' | 'foreignObjects' | 'foreignTables' | 'founded' | 'collections'>;
+type Catalog = Omit<ServerFacts, keyof Tried | 'others' | 'disk'> & { readonly hasSchema: boolean };
+
+const tableOf = ({ schema, table }: CollectionFact): string => quoteTable({ schema, name: table });
+
+async function readFacts(client: pg.Client, node: NodeAddress, needs: PreflightNeeds): Promise<ServerFacts> {
+  const ours = `pgquorum_${needs.cluster.replaceAll('-', '_')}_`;
+  const facts = (await client.query<Catalog>(catalogSql, [ours, lookedAtSettings])).rows[0]!;
+  // In a read-only transaction the server would not check the rights.
+  const begin = facts.inRecovery ? 'begin' : 'begin read write';
+  const tried = await transactionBegunBy(client, begin, async () => ({
+    may: await tryRights(client, facts),
+    ...(await readObjects(client, facts)),
+  }));
+  const others = await client.query<ServerFacts['others']>(othersSql, [tried.collections.map(tableOf)]);
+  return {
+    ...facts,
+    ...tried,
+    others: others.rows[0]!,
+    disk: await freeDisk(node.url, facts.settings['data_directory']?.value),
+  };
+}
+
+async function tryRights(client: pg.Client, { settings }: Catalog): Promise<ServerFacts['may']> {
+  const origins = await refused(client, Object.entries(originTrials), ([, trial]) => trial);
+  return {
+    replicate: await mayRun(client, trials.useSlots),
+    createInDatabase: await mayRun(client, trials.createSchema),
+    createInPublic: await mayRun(client, trials.createInPublic),
+    createTemporary: await mayRun(client, trials.createTemporary),
+    replicaRole: await mayBeReplica(client),
+    // The server shows this setting only to roles that may read all settings.
+    readSettings: settings['data_directory'] !== undefined,
+    originsRefused: origins.map(([signature]) => signature),
+  };
+}
+
+async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<Omit<Tried, 'may'>> {
+  const rowsOf = async <R extends pg.QueryResultRow>(sql: string, ...values: unknown[]): Promise<R[]> =>
+    (await client.query<R>(sql, values)).rows;
+  const isReadable =
+    hasSchema && (await mayRun(client, 'select from pgquorum.node, pgquorum.collection limit 0'));
+  const [founded = null] = isReadable
+    ? await rowsOf<NonNullable<ServerFacts['founded']>>('select cluster, name, log from pgquorum.node')
+    : [];
+  const collections = isReadable ? await rowsOf<CollectionFact>(collectionsSql) : [];
+  const ofOthers = collections.filter(({ owned }) => !owned);
+  const notOwned = await refused(client, ofOthers, (one) => trials.ownRelation(tableOf(one)));
+  const objects = await rowsOf<ServerFacts['foreignObjects'][number]>(foreignSql);
+  const tables = await rowsOf<ServerFacts['foreignTables'][number]>(
+    foreignTablesSql,
+    collections.map(tableOf),
+  );
+  return {
+    founded,
+    collections: collections.map((one) => ({ ...one, owned: !notOwned.includes(one) })),
+    foreignObjects: await refused(client, objects, ({ kind, name }) =>
+      ['table', 'view', 'sequence'].includes(kind)
+        ? trials.ownRelation(name)
+        : `comment on ${kind} ${name} is null`,
+    ),
+    foreignTables: await refused(client, tables, ({ name }) => trials.ownRelation(name)),
+  };
+}
+
+/** Returns the items whose statement the role may not run. */
+async function refused<T>(
+  client: pg.Client,
+  items: readonly T[],
+  trialOf: (item: T) => string,
+): Promise<T[]> {
+  const permitted = await mayRunEach(client, items.map(trialOf));
+  return items.filter((_, at) => !permitted[at]);
+}
+
+async function measureClock(client: pg.Client): Promise<ClockSample | null> {
+  const samples: ClockSample[] = [];
+  for (let at = 0; at < clockSamples; at++) {
+    const sentMs = performance.now();
+    const { rows } = await client.query<{ ms: number }>(
+      'select (extract(epoch from clock_timestamp()) * 1000)::float8 as ms',
+    );
+    samples.push(takeSample(rows[0]!.ms, sentMs, performance.now()));
+  }
+  return bestSample(samples);
+}

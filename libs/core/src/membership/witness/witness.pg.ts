@@ -1,0 +1,224 @@
+/**
+ * Adds, serves and removes witnesses. A witness is a database that votes and holds no rows, so that two nodes can
+ * decide while one of them is down. It gets the same schema as a node, but uses only the tables of the control plane.
+ * So it needs no pgvector, no logical WAL and no REPLICATION. Every step may be repeated.
+ */
+import { randomUUID } from 'node:crypto';
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/turns.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { migrate } from '../../postgres/migrate.pg.ts';
+import { mayRun, trials } from '../../postgres/rights.pg.ts';
+import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { decideOrRegroup } from '../founding/found.pg.ts';
+import { leaveTables } from '../leaving/left.pg.ts';
+import { sealAddress } from '../../cluster/control/seal-address.ts';
+import { openAddress } from '../../cluster/topology/sealed-address.ts';
+import { decideOn, isUndecided, newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
+import { beginTopology, hasTopologyTables, readMemberStatus } from '../../cluster/control/tables.pg.ts';
+import {
+  nodeNamed,
+  presentNodes,
+  type Topology,
+  type TopologyNode,
+} from '../../cluster/topology/topology.ts';
+import { wantedVoters } from '../../cluster/topology/voters.ts';
+import { latestStatus, type MemberStatus } from '../../cluster/topology/member-status.ts';
+
+export interface WitnessOptions {
+  readonly cluster: string;
+  /** The nodes with data. */
+  readonly nodes: readonly NodeAddress[];
+  /** Who asks for it, for the history. */
+  readonly by?: string;
+}
+
+const connection = { application: 'pgquorum witness', patience: 'brief', answerWithinMs: 30_000 } as const;
+/** Replicators notice within this time that a witness was removed. */
+const servedAfterwardsMs = 5000;
+
+/**
+ * Resolves when the witness votes, unless the cluster has enough voters without it. If a new witness cannot be added,
+ * it is taken out of the topology again, and its schema is dropped.
+ */
+export async function addWitness(witness: NodeAddress, options: WitnessOptions): Promise<Topology> {
+  const { cluster, nodes, by } = options;
+  const { name, url } = witness;
+  await using store = new TopologyStore(nodes);
+  let topology = await store.read();
+  const there = nodeNamed(topology, name);
+  if (there !== undefined && (there.role !== 'witness' || openAddress(there.url!, nodes) !== url))
+    throw new PgquorumError('node_exists', `${there.role === 'witness' ? 'witness' : 'node'} ${name}`);
+  if (there !== undefined && there.change !== null)
+    throw new PgquorumError('membership_busy', `witness ${name} is being removed`);
+  if (there === undefined) await store.requireMajority();
+  const attempt = randomUUID();
+  let isPrepared = false;
+  try {
+    const member = await withConnection(witness, connection, async (client) => {
+      await prepare(client, name, { cluster, topology });
+      isPrepared = true;
+      if (there === undefined)
+        topology = await store.propose(
+          { ...witness, kind: 'add-node', url: sealAddress(url, nodes), role: 'witness', attempt },
+          by,
+        );
+      const { member } = nodeNamed(topology, name)!;
+      await beginTopology(client, topology, { cluster, name, member });
+      return member;
+    });
+    const { voters } = latestStatus(await store.members())!;
+    if (wantedVoters(topology, voters).includes(member)) await store.untilVoter(member);
+    return topology;
+  } catch (cause) {
+    // With `node_exists`, another request has added it meanwhile.
+    if (there !== undefined || !isPrepared || (isPgquorumError(cause) && cause.code === 'node_exists'))
+      throw cause;
+    await store.release();
+    await takeBack(witness, attempt, options).catch((undoing: unknown) => {
+      if (!isUndecided(undoing)) throw undoing;
+      throw new PgquorumError(
+        'replicas_unavailable',
+        `witness ${name} could not be added, and the cluster cannot decide now to take it back: repeat the ` +
+          `request, or remove the witness with DELETE /v1/cluster/witness/${name}`,
+        { cause },
+      );
+    });
+    throw cause;
+  }
+}
+
+async function takeBack(witness: NodeAddress, attempt: string, options: WitnessOptions): Promise<void> {
+  const { name } = witness;
+  const topology = await decideOn(options.nodes, { kind: 'cancel-join', name, attempt }, options.by);
+  if (nodeNamed(topology, name)?.role === 'witness') await removeWitness(name, options);
+  // Without a topology, the schema belongs to nobody.
+  await dropSchema(witness, options, (status) => status === null);
+}
+
+/**
+ * For the replicator that serves a witness: brings its schema up to date, and sets it up again if its database is new.
+ * That is safe, because the member then asks the others what it may have promised. Returns its address.
+ */
+export async function openWitness(
+  { member, name }: Pick<TopologyNode, 'member' | 'name'>,
+  { cluster, nodes }: WitnessOptions,
+): Promise<NodeAddress> {
+  const topology = await newestTopology(nodes);
+  const witness = nodeNamed(topology, name);
+  if (witness?.member !== member) throw new PgquorumError('not_ready', `witness ${name} was removed`);
+  const address = addressOf(witness, nodes);
+  await withConnection(address, connection, async (client) => {
+    await prepare(client, name, { cluster, topology });
+    await beginTopology(client, topology, { cluster, name, member });
+  });
+  return address;
+}
+
+const addressOf = (
+  { name, zone, weight, url }: TopologyNode,
+  nodes: readonly NodeAddress[],
+): NodeAddress => ({
+  name,
+  zone,
+  weight,
+  url: openAddress(url!, nodes),
+});
+
+/** Throws `preflight_failed` if the database cannot be this witness. */
+async function prepare(
+  client: pg.Client,
+  name: string,
+  { cluster, topology }: { readonly cluster: string; readonly topology: Topology },
+): Promise<void> {
+  const unfit = (what: string): PgquorumError =>
+    new PgquorumError('preflight_failed', `witness ${name}: ${what}`);
+  const { rows } = await client.query<{ version: number; standby: boolean }>(
+    `select current_setting('server_version_num')::int as version, pg_is_in_recovery() as standby`,
+  );
+  const { version, standby } = rows[0]!;
+  if (version < 150000) throw unfit(`Postgres 15 or newer is needed, but this server has ${version}`);
+  if (standby) throw unfit('the server is a standby, but a witness must be able to write');
+  if (!(await mayRun(client, trials.createSchema)))
+    throw unfit('the role may not create a schema: grant create on database <database> to <role>');
+  const status = (await hasTopologyTables(client)) ? await readMemberStatus(client) : null;
+  if (status !== null) {
+    const owner = status.cluster === cluster ? topology.nodes.get(String(status.member)) : undefined;
+    const isOurs = owner?.role === 'witness' && owner.name === status.name;
+    if (isOurs && owner.removed) await leaveTables(client, cluster, name);
+    else if (!isOurs || owner.name !== name)
+      throw unfit(`the database belongs to ${status.name} of cluster ${status.cluster}: create another one`);
+  }
+  await migrate(client);
+}
+
+/** The witness does not have to be reachable. If it is, the schema pgquorum is dropped from its database. */
+export async function removeWitness(name: string, options: WitnessOptions): Promise<void> {
+  const witness = await retire(name, options);
+  const isOwn = (status: MemberStatus | null): boolean =>
+    status?.member === witness.member && status.name === name;
+  await dropSchema(addressOf(witness, options.nodes), options, isOwn);
+}
+
+async function dropSchema(
+  witness: NodeAddress,
+  { cluster }: WitnessOptions,
+  isMeant: (status: MemberStatus | null) => boolean,
+): Promise<void> {
+  try {
+    await withConnection(witness, connection, async (client) => {
+      if (!isMeant(await readMemberStatus(client))) return;
+      const isIdle = async (): Promise<boolean> => (await readMemberStatus(client))?.isRunning !== true;
+      await until(isIdle, { everyMs: 100, withinMs: servedAfterwardsMs });
+      await leaveTables(client, cluster, witness.name);
+    });
+  } catch (cause) {
+    // The schema does no harm, and is replaced if the database becomes a witness again.
+    const isBusy = isPgquorumError(cause) && cause.code === 'table_busy';
+    if (!isBusy && !isUnreachable(cause) && sqlStateOf(cause) === null) throw cause;
+  }
+}
+
+async function retire(name: string, { nodes, by }: WitnessOptions): Promise<TopologyNode> {
+  await using store = new TopologyStore(nodes);
+  const reached = await store.members();
+  const topology = await store.read();
+  const witness = nodeNamed(topology, name);
+  if (witness?.role !== 'witness') throw new PgquorumError('node_not_found', `witness ${name}`);
+  const answers = (member: number): boolean => reached.some((one) => one.member === member);
+  // No row depends on a witness. So if only witnesses are missing, the nodes may go on without a majority.
+  const holders = presentNodes(topology).filter(
+    ({ role, change }) => role !== 'witness' && change !== 'lost',
+  );
+  const mayRegroup = !answers(witness.member) && holders.every(({ member }) => answers(member));
+  const others = latestStatus(reached)!.voters.filter((member) => member !== witness.member);
+  const answering = others.filter(answers);
+  if (answering.length * 2 <= others.length && !mayRegroup)
+    throw new PgquorumError(
+      'replicas_unavailable',
+      `only ${answering.length} of the other ${others.length} voters can be reached, so the cluster needs the vote ` +
+        `of witness ${name}`,
+    );
+  const job = randomUUID();
+  const begin = { kind: 'begin-removal', name, lost: false, job } as const;
+  try {
+    // A node that has restarted may wait for the answer of this very witness.
+    if (mayRegroup) await store.resume(by);
+    await store.propose(begin, by);
+  } catch (cause) {
+    if (!mayRegroup || !isUndecided(cause)) throw cause;
+    await store.release();
+    const remaining = reached.filter(({ member }) => holders.some((node) => node.member === member));
+    await decideOrRegroup(
+      remaining.map(({ address }) => address),
+      begin,
+      { by },
+    );
+  }
+  await store.untilNoVoter(witness.member);
+  await store.propose({ kind: 'remove-node', name, job }, by);
+  await store.propose({ kind: 'forget-address', name }, by);
+  return witness;
+}

@@ -1,0 +1,39 @@
+/**
+ * Dots that keep something alive (an element of a set, an executed request). There is at most one for each origin:
+ * origin -> counter. Pure.
+ *
+ * If an origin does the same thing again, the new dot replaces its earlier one, so the greatest counter is enough.
+ * There are no tombstones. If one side of a merge has seen a dot but does not have it, the dot was removed. A dot that
+ * the other side has not seen survives. So if an addition and a removal are concurrent, the addition wins.
+ */
+import type { Clock } from '../clocks/clock.ts';
+import { unlessEmpty } from './unless-empty.ts';
+
+export type Dots = { readonly [origin: string]: number };
+
+/** What each side of a merge has seen of the key. */
+export interface SeenBy {
+  readonly a: Clock;
+  readonly b: Clock;
+}
+
+/** Returns undefined if no dot is left, and `a` itself if the merge does not change it. */
+export function mergeDots(a: Dots | undefined, b: Dots | undefined, seen: SeenBy): Dots | undefined {
+  if (a === b || sameDots(a, b)) return a;
+  const merged: Record<string, number> = {};
+  for (const origin in a) {
+    const counter = a[origin]!;
+    if (b?.[origin] === counter || (seen.b[origin] ?? 0) < counter) merged[origin] = counter;
+  }
+  for (const origin in b) {
+    const counter = b[origin]!;
+    if ((seen.a[origin] ?? 0) < counter && (merged[origin] ?? 0) < counter) merged[origin] = counter;
+  }
+  return sameDots(a, merged) ? a : unlessEmpty(merged);
+}
+
+function sameDots(a: Dots | undefined, b: Dots | undefined): boolean {
+  for (const origin in a) if (b?.[origin] !== a[origin]) return false;
+  for (const origin in b) if (a?.[origin] === undefined) return false;
+  return true;
+}

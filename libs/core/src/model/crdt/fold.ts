@@ -1,0 +1,103 @@
+/**
+ * Folding: when nobody can repeat a request any more, its increments move from the map of requests into the cell of one
+ * node. Pure.
+ *
+ * Other nodes learn of this through a normal merge. They still have an entry whose dots the folded state has seen but
+ * no longer has. So the entry is gone, and the cell is greater. Only the node with the lowest number among those that
+ * executed the request folds it, so that this happens once.
+ */
+import type { NodeNumber } from '../clocks/dot.ts';
+import { addToOwn } from './apply-operations.ts';
+import type { Dots } from './dots.ts';
+import type { CrdtFields } from './field.ts';
+import type { Amounts, Incarnation } from './incarnation.ts';
+import { livesOf, stateOf, type CrdtState, type Lives } from './state.ts';
+
+export interface Fold {
+  readonly state: CrdtState;
+  /**
+   * The type decides which cell counts. Amounts for fields that are not declared are kept, in case the fields are
+   * declared later.
+   */
+  readonly fields: CrdtFields;
+  readonly me: NodeNumber;
+  /**
+   * Returns true if every replica has seen these dots, and will refuse the request if it comes again (pgquorum.request
+   * remembers it, or it is too old to be accepted). If a request is folded earlier, it may count twice.
+   */
+  readonly stable: (request: string, at: Dots) => boolean;
+}
+
+/** Returns the state itself if there is nothing to fold. */
+export function fold({ state, fields, me, stable }: Fold): CrdtState {
+  let lives = livesOf(state);
+  const folded = new Map<string, Set<string>>();
+  for (const { request, life, at, d } of foldable(lives)) {
+    if (lowestOrigin(at) !== me || !stable(request, at)) continue;
+    const counted = count(lives, { life, d, fields, me });
+    if (counted === null) continue;
+    lives = counted;
+    let ofLife = folded.get(life);
+    if (ofLife === undefined) folded.set(life, (ofLife = new Set()));
+    ofLife.add(request);
+  }
+  return folded.size === 0 ? state : stateOf(without(lives, folded));
+}
+
+/** The number of the node that must fold a request. */
+export const lowestOrigin = (at: Dots): NodeNumber => Math.min(...Object.keys(at).map(Number)) as NodeNumber;
+
+export interface PendingRequest {
+  readonly request: string;
+  readonly life: string;
+  readonly at: Dots;
+  readonly d: Amounts;
+}
+
+/**
+ * Requests that are still stored by id. A request that nodes executed in different lives is left out. It is not known
+ * yet which of these lives will survive. If the request were folded into one of them, it could be lost with that life.
+ */
+export function foldable(lives: Lives): PendingRequest[] {
+  const pending = new Map<string, PendingRequest | null>();
+  for (const life in lives) {
+    const { k } = lives[life]!;
+    for (const request in k)
+      pending.set(request, pending.has(request) ? null : { request, life, ...k[request]! });
+  }
+  return [...pending.values()].filter((one) => one !== null);
+}
+
+interface Counted {
+  readonly life: string;
+  readonly d: Amounts;
+  readonly fields: CrdtFields;
+  readonly me: NodeNumber;
+}
+
+/** Returns null if not all amounts can be added: a field is not a counter now, or a cell would exceed 2^53 - 1. */
+function count(lives: Lives, { life, d, fields, me }: Counted): Lives | null {
+  let next: Lives | null = lives;
+  for (const [field, amount] of Object.entries(d)) {
+    const type = fields[field];
+    if (type !== 'g-counter' && type !== 'pn-counter') return null;
+    if (type === 'g-counter' && amount < 0) return null;
+    next = addToOwn(next, { life, field, type, node: me, amount });
+    if (next === null) return null;
+  }
+  return next;
+}
+
+/**
+ * Removes all requests at once. Removing a thousand requests one by one would copy the map a thousand times while the
+ * key is locked.
+ */
+function without(lives: Lives, folded: ReadonlyMap<string, ReadonlySet<string>>): Lives {
+  const next: Record<string, Incarnation> = { ...lives };
+  for (const [life, requests] of folded) {
+    const { k, ...rest } = next[life]!;
+    const left = Object.entries(k!).filter(([request]) => !requests.has(request));
+    next[life] = left.length === 0 ? rest : { ...rest, k: Object.fromEntries(left) };
+  }
+  return next;
+}

@@ -1,0 +1,66 @@
+/**
+ * One life of a row: the operations on its CRDT fields since the row was inserted. Pure.
+ *
+ * A life is removed as a whole. If somebody inserts a deleted row again, the row starts with an empty life, which
+ * replaces the lives that the inserting node has seen.
+ */
+import { join, type Clock } from '../clocks/clock.ts';
+import { mergeDots, type Dots, type SeenBy } from './dots.ts';
+import { mergeEntries } from './entries.ts';
+import { mergeFields, type FieldStates } from './field.ts';
+
+export interface Incarnation {
+  /** Origin -> counter of its last operation in this life. */
+  readonly ops?: Clock;
+  readonly f?: FieldStates;
+  readonly k?: KeyedRequests;
+}
+
+/** Increments of requests that have an id, stored by that id. So a request that two nodes executed counts once. */
+export type KeyedRequests = { readonly [request: string]: Keyed };
+
+export interface Keyed {
+  /** The operations that executed the request. */
+  readonly at: Dots;
+  /** Field -> the amount to add, negative for a decrement. It is the same on every node that executed the request. */
+  readonly d: Amounts;
+}
+
+export type Amounts = { readonly [field: string]: number };
+
+export const emptyIncarnation: Incarnation = Object.freeze({});
+
+/** Returns `a` itself if `b` adds nothing. */
+export function mergeIncarnations(a: Incarnation, b: Incarnation, seen: SeenBy): Incarnation {
+  if (a === b) return a;
+  const merged: { -readonly [P in keyof Incarnation]: Incarnation[P] } = {};
+  const ops = a.ops === undefined ? b.ops : b.ops === undefined ? a.ops : join(a.ops, b.ops);
+  const f = mergeFields(a.f, b.f, seen);
+  const k = mergeEntries<Keyed>(a.k, b.k, (ours, theirs) => mergeKeyed(ours, theirs, seen));
+  if (ops === a.ops && f === a.f && k === a.k) return a;
+  if (ops !== undefined) merged.ops = ops;
+  if (f !== undefined) merged.f = f;
+  if (k !== undefined) merged.k = k;
+  return merged;
+}
+
+/** If one side has seen an entry but does not have it any more, the entry was folded into a cell. */
+function mergeKeyed(a: Keyed | undefined, b: Keyed | undefined, seen: SeenBy): Keyed | undefined {
+  const at = mergeDots(a?.at, b?.at, seen);
+  if (at === undefined) return undefined;
+  const d = a === undefined ? b!.d : b === undefined ? a.d : mergeAmounts(a.d, b.d);
+  return at === a?.at && d === a.d ? a : { at, d };
+}
+
+/**
+ * Normally both are equal. They only differ if two requests have the same id. Even then, all nodes get the same result.
+ */
+export function mergeAmounts(a: Amounts, b: Amounts): Amounts {
+  let merged: Record<string, number> | undefined;
+  for (const field in b) {
+    if (b[field]! <= (a[field] ?? -Infinity)) continue;
+    merged ??= { ...a };
+    merged[field] = b[field]!;
+  }
+  return merged ?? a;
+}

@@ -1,0 +1,71 @@
+/**
+ * Points at which a test can kill a process. Each is directly before or after a step that makes something durable. The
+ * next start must be able to continue from what it finds there. No point is active unless `arm.ts` activates
+ * it. An inactive point costs one comparison.
+ */
+import { writeSync } from 'node:fs';
+
+export const failpoints = [
+  'source-announced', // a source is recorded on the target, its slot does not exist yet
+  'source-slot-made', // its slot exists, its position is not stored yet
+  'feed-appended', // the log has the changes, the feed's position is still the old one
+  'feed-position-saved', // the feed's position is stored, its slot is not advanced yet
+  'apply-rows-written', // in the apply transaction: rows are written, versions are not
+  'apply-versions-written', // … versions are written, conflicts and progress are not
+  'apply-commit-sent', // … the commit was sent, its answer is unknown
+  'apply-committed', // the transaction is committed, the log was not told yet
+  'apply-kept-aside', // a change was parked or became a dead letter, its batch continues
+  'resync-slot-noted', // a slot was recreated, its position is not stored yet
+  'resync-position-kept', // its position is stored, nothing is copied yet
+  'resync-chunk-merged', // some keys are copied, the cursor is still the old one
+  'resync-cursor-saved', // the cursor is stored too
+  'resync-copied', // all keys are copied, the edge is not ready yet
+  'join-collections-made', // a joining node has its tables, in an open transaction
+  'join-copied', // a joining node has all rows and no index
+  'join-index-built', // it has an index
+  'join-horizons-taken', // it has all rows, but does not accept requests yet
+  'removal-marked', // a leaving node is marked on one node
+  'removal-retired', // its numbers are retired on one node
+  'removal-forgotten', // … on all nodes, and one node has deleted everything about it
+  'removal-left', // it has plain tables, the other nodes still have its address
+  'shard-planned', // the map says that a shard moves, the job does not
+  'shard-chunk-copied', // some keys of a shard are copied, the job's checkpoint is older
+  'shard-verified', // everything is copied and compared, the map is unchanged
+  'shard-switched', // the map names the new replicas, the job does not know yet
+  'shard-keys-cleaned', // some keys are deleted from the old replica
+  'backfill-agreed', // attached table: other nodes have the versions of equal rows, this node has not committed them
+  'backfill-committed', // a batch has its versions, the job's checkpoint is older
+  'job-checkpointed', // a job's checkpoint is stored
+  'job-worked', // a job's work is done, its row does not say so yet
+  'purge-horizon-raised', // a horizon is raised on one node
+  'purge-horizons-raised', // … on all nodes, nothing is deleted yet
+  'purge-tombstones-deleted', // tombstones are deleted on one node
+  'collections-committed', // a change of the collections is committed on one node
+  'ddl-committed', // a statement for all nodes is committed on one node
+] as const;
+export type Failpoint = (typeof failpoints)[number];
+
+/** Gives servers time to receive and execute what was sent before. */
+const settleMs = 50;
+
+let armed: Failpoint | null = null;
+let passesLeft = 0;
+
+/** The process dies when it reaches the point for the nth time, where n is `time`. */
+export function armFailpoint(name: Failpoint, time = 1): void {
+  armed = name;
+  passesLeft = time;
+}
+
+export function failpoint(name: Failpoint): void {
+  if (armed === name) reach(name);
+}
+
+function reach(name: Failpoint): void {
+  passesLeft -= 1;
+  if (passesLeft > 0) return;
+  writeSync(2, `reached failpoint ${name}\n`);
+  // Blocks the thread, so that nothing else in this process runs meanwhile.
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, settleMs);
+  process.kill(process.pid, 'SIGKILL');
+}

@@ -1,0 +1,529 @@
+/**
+ * A node of a Raft group: gives the core (core/raft.ts) time, chance, storage, transport and a state machine.
+ *
+ * A single loop does everything in order. What happens meanwhile (messages, ticks, calls) waits, and then goes into one
+ * write together. If the storage or the state machine fails, the node stops: nobody knows what is written then.
+ */
+import { randomBytes, randomUUID } from 'node:crypto';
+import { PgquorumError } from '../platform/errors/error.ts';
+import { pause } from '../platform/turns.ts';
+import { membersOf, noMembers, type Membership, type MembershipStep } from './core/membership.ts';
+import { generationOf, placeOf, type Entry, type LogPosition, type Snapshot } from './core/message.ts';
+import type { NodeId } from './core/quorum.ts';
+import type { Outcome, Ready } from './core/program.ts';
+import { Raft } from './core/raft.ts';
+import { Letters, type Starts } from './core/recovery.ts';
+import {
+  coreSettings,
+  electionTicks,
+  raftNodeDefaults,
+  type RaftNodeSettings,
+  tickMs,
+} from './raft-node-settings.ts';
+import type { StateMachine } from './state-machine.ts';
+import { nothingStored, type RaftStorage, type StoredRaft } from './storage.ts';
+import type { RaftTransport } from './transport.ts';
+import { Waiters } from './waiters.ts';
+import { Ticker } from './ticker.ts';
+
+export interface RaftNodeOptions<S extends StateMachine> {
+  /** Above 0. A number must not be used again by a node that has lost its storage. */
+  readonly id: NodeId;
+  readonly stateMachine: S;
+  readonly storage: RaftStorage;
+  readonly transport: RaftTransport;
+  /**
+   * The first voters of a new group, the same on each of them. A node that is added later has none, and neither has one
+   * that starts again: both learn of the others.
+   */
+  readonly voters?: readonly NodeId[];
+  readonly settings?: Partial<RaftNodeSettings>;
+  /** Called when the node learns of another leader or other members. */
+  readonly onChange?: () => void;
+  /** Called when a node has answered a heartbeat of this one. */
+  readonly onAnswer?: (node: NodeId) => void;
+  /** Called once if the node stops because of an error. */
+  readonly onFailure?: (cause: Error) => void;
+}
+
+/** A node that may have lost its last writes, while too few of the others have answered it (core/recovery.ts). */
+export interface Waiting {
+  /** Another node knows of a promise that this one has lost. */
+  readonly isContradicted: boolean;
+  /** Null unless this node and those who have answered are a majority. Otherwise it can `resume`. */
+  readonly majority: {
+    /** By `performance.now()`. */
+    readonly sinceMs: number;
+    /** The last entry that one of them has. */
+    readonly index: number;
+  } | null;
+}
+
+const keyBytes = 16;
+const termBytes = 8;
+/** From 0 up to 1. */
+const chance = (): number => randomBytes(6).readUIntLE(0, 6) / 2 ** 48;
+const refused = Symbol('refused');
+const unknown = Symbol('unknown');
+
+/** A call that waits for its proposal. */
+interface Pending {
+  /** The term for which it was proposed last. Undefined if nobody has taken it yet. */
+  term: number | undefined;
+  readonly propose: () => void;
+}
+
+/**
+ * A command counts only in the term for which it was proposed. So when an entry of a later term is applied, an earlier
+ * proposal that was not applied is lost for certain, and can be proposed again. If it still arrives somewhere, it is
+ * ignored.
+ */
+function wrap(key: Buffer, term: number, command: Uint8Array): Buffer {
+  const terms = Buffer.alloc(termBytes);
+  terms.writeDoubleLE(term);
+  return Buffer.concat([key, terms, command]);
+}
+const termOf = (data: Uint8Array): number =>
+  new DataView(data.buffer, data.byteOffset).getFloat64(keyBytes, true);
+
+export class RaftNode<S extends StateMachine> implements AsyncDisposable {
+  readonly id: NodeId;
+  readonly stateMachine: S;
+  readonly #options: RaftNodeOptions<S>;
+  readonly #settings: RaftNodeSettings;
+  readonly #waiters = new Waiters();
+  readonly #stopping = new AbortController();
+  /** What happened since the core was asked last. */
+  #inputs: ((raft: Raft) => void)[] = [];
+  #wake: () => void = () => undefined;
+  #raft: Raft | undefined;
+  #letters: Letters;
+  #writtenStarts: Starts = {};
+  #running: Promise<void> | undefined;
+  readonly #ticker: Ticker;
+  /** What the state machine contains. */
+  #applied: LogPosition & { readonly membership: Membership } = { index: 0, term: 0, membership: noMembers };
+  #snapshot: Snapshot | undefined;
+  #needsSnapshot = false;
+  readonly #pending = new Map<string, Pending>();
+  #reads: { readonly request: string; readonly index: number }[] = [];
+  /** How many ticks each follower has been waiting for a snapshot. */
+  readonly #snapshotTicks = new Map<NodeId, number>();
+  readonly #heardAt = new Map<NodeId, number>();
+  #toldLeader: NodeId | undefined;
+  #majority: Waiting['majority'] = null;
+  #resumes = false;
+
+  constructor(options: RaftNodeOptions<S>) {
+    this.#options = options;
+    this.#settings = { ...raftNodeDefaults, ...options.settings };
+    this.#ticker = new Ticker(
+      this.#settings,
+      (input) => this.#do(input),
+      (raft) => this.#tick(raft),
+    );
+    this.id = options.id;
+    this.#letters = this.#lettersOf(nothingStored);
+    this.stateMachine = options.stateMachine;
+  }
+
+  get isLeader(): boolean {
+    return this.#raft?.standing.role === 'leader';
+  }
+
+  get leaderId(): NodeId | undefined {
+    return this.#raft?.standing.leader;
+  }
+
+  get term(): number {
+    return this.#raft?.hardState.term ?? 0;
+  }
+
+  /** The last entry that the state machine has. */
+  get appliedIndex(): number {
+    return placeOf(this.#applied);
+  }
+
+  /** Null while the node takes part. */
+  get waiting(): Waiting | null {
+    const { isWaiting, isContradicted } = this.#letters;
+    return isWaiting ? { isContradicted, majority: this.#majority } : null;
+  }
+
+  /**
+   * Lets a waiting node take part without further answers, as soon as it and those who have answered are a majority.
+   * The group begins a new generation. Lost entries that only the missing voters have do not come back.
+   */
+  resume(): void {
+    this.#do(() => (this.#resumes = true));
+  }
+
+  /** On the leader: whether it has lately heard of this node, and the node has all entries that are applied. */
+  isCaughtUp(node: NodeId): boolean {
+    const heardMs = performance.now() - (this.#heardAt.get(node) ?? -Infinity);
+    const matched = this.#raft?.followers.get(node)?.matched ?? -1;
+    return (
+      node === this.id || (heardMs < this.#settings.electionTimeoutMinMs && matched >= this.#applied.index)
+    );
+  }
+
+  /** Asks for votes now instead of after the election timeout, unless this node knows a leader. */
+  campaign(): void {
+    this.#do((raft) => {
+      if (this.#letters.isWaiting) this.#letters.ask(raft);
+      else if (raft.standing.leader === undefined) raft.campaign();
+    });
+  }
+
+  /** As far as this node knows. */
+  get membership(): Membership {
+    return this.#applied.membership;
+  }
+
+  /**
+   * Resolves when the state machine has the last snapshot. It may lack later entries until there is a leader. If the
+   * storage may have lost something, the node takes no part before the others have told what (core/recovery.ts).
+   */
+  async start(): Promise<void> {
+    const { storage, transport, stateMachine } = this.#options;
+    const stored = await this.#founded((await storage.open()) ?? nothingStored);
+    if (stored.snapshot.index > 0) await stateMachine.restore(stored.snapshot.data);
+    this.#snapshot = stored.snapshot;
+    this.#applied = stored.snapshot;
+    this.#letters = this.#lettersOf(stored);
+    this.#writtenStarts = stored.starts;
+    await transport.start((letter) => {
+      this.#heardAt.set(letter.from, performance.now());
+      if (letter.kind === 'message' && letter.message.kind === 'heartbeat-answer')
+        this.#options.onAnswer?.(letter.from);
+      this.#do((raft) => {
+        this.#ticker.beforeLetter(raft, letter.from);
+        this.#letters.receive(letter, raft);
+      });
+    });
+    this.#ticker.start();
+    this.#running = this.#run(stored);
+  }
+
+  /** Calls that wait are rejected with `shutting_down`. */
+  async stop(): Promise<void> {
+    this.#end(new PgquorumError('shutting_down', `Raft node ${this.id} has stopped`));
+    await this.#running;
+    await this.#options.transport.stop();
+    await this.#options.storage.close();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.stop();
+  }
+
+  /**
+   * Resolves with what `apply` returned on this node. If it rejects with `write_outcome_unknown`, the command may still
+   * be applied later.
+   */
+  async propose(command: Uint8Array): Promise<Awaited<ReturnType<S['apply']>>> {
+    const key = Buffer.from(randomUUID().replaceAll('-', ''), 'hex'); // drawn from a cache, unlike randomBytes
+    const result = await this.#proposed(key, (raft) => raft.propose(wrap(key, raft.hardState.term, command)));
+    return result as Awaited<ReturnType<S['apply']>>;
+  }
+
+  /**
+   * Resolves when the state machine of this node has everything that was committed before this call. Then a read of it
+   * is as good as on the leader.
+   */
+  async readIndex(): Promise<number> {
+    const request = randomBytes(keyBytes).toString('hex');
+    const ask = (): void => this.#do((raft) => raft.readIndex(request));
+    ask();
+    // The request can get lost with a message or a leader.
+    const asking = setInterval(ask, this.#settings.electionTimeoutMinMs);
+    try {
+      return await this.#wait<number>(request, 'no leader has confirmed the read');
+    } finally {
+      clearInterval(asking);
+    }
+  }
+
+  async waitForLeader(): Promise<NodeId> {
+    return this.leaderId ?? this.#wait<NodeId>('leader', 'the Raft group has no leader');
+  }
+
+  /** Resolves when this node follows the new leader, or is the new leader. */
+  async transferLeadership(to: NodeId): Promise<void> {
+    if (this.leaderId === to) return;
+    this.#do((raft) => raft.transferLeader(to));
+    await this.#wait(`leader ${to}`, `Raft node ${to} has not taken over the leadership`);
+  }
+
+  /** A learner receives everything and has no vote. Add it again without `isLearner` when it has caught up. */
+  async addNode(node: NodeId, { isLearner = false } = {}): Promise<void> {
+    await this.#change({ kind: isLearner ? 'learner' : 'voter', node });
+  }
+
+  /** A leader hands over first: the others could need its vote before they know that it is no longer a member. */
+  async removeNode(node: NodeId): Promise<void> {
+    if ((await this.waitForLeader()) === node) {
+      const successor = this.membership.voters.find((voter) => voter !== node);
+      if (successor === undefined)
+        throw new PgquorumError('last_node', `node ${node} is the only voter of its Raft group`);
+      await this.transferLeadership(successor);
+    }
+    await this.#change({ kind: 'remove', node });
+  }
+
+  async #change(step: MembershipStep): Promise<void> {
+    const deadline = performance.now() + this.#settings.requestTimeoutMs;
+    for (;;) {
+      const context = randomBytes(keyBytes);
+      const change = { way: 'single', steps: [step], context } as const;
+      const result = await this.#proposed(context, (raft) => raft.proposeMembership(change));
+      if (result !== refused) return;
+      if (performance.now() > deadline)
+        throw new PgquorumError('membership_busy', 'another change of the Raft group is not finished');
+      await pause(this.#settings.heartbeatIntervalMs, this.#stopping.signal);
+    }
+  }
+
+  /** Proposes again whenever it is certain that the proposal before has no effect. */
+  async #proposed(key: Buffer, propose: (raft: Raft) => Outcome): Promise<unknown> {
+    const name = key.toString('hex');
+    const attempt = (): void =>
+      this.#do((raft) => {
+        if (!this.#pending.has(name)) return;
+        const { term } = raft.hardState;
+        pending.term = propose(raft) === 'done' ? term : undefined;
+        if (pending.term === undefined) setTimeout(attempt, tickMs(this.#settings));
+      });
+    const pending: Pending = { term: undefined, propose: attempt };
+    const late = (): PgquorumError =>
+      pending.term === undefined
+        ? new PgquorumError('timeout', 'the Raft group has no leader that takes proposals')
+        : new PgquorumError('write_outcome_unknown', 'the Raft group has not confirmed the proposal in time');
+    this.#pending.set(name, pending);
+    try {
+      attempt();
+      const result = await this.#waiters.wait(name, this.#settings.requestTimeoutMs, late);
+      if (result === unknown) throw late();
+      return result;
+    } finally {
+      this.#pending.delete(name);
+    }
+  }
+
+  #proposeLostAgain(term: number): void {
+    for (const pending of this.#pending.values())
+      if (pending.term !== undefined && pending.term < term) pending.propose();
+  }
+
+  #wait<T>(name: string, problem: string): Promise<T> {
+    return this.#waiters.wait(
+      name,
+      this.#settings.requestTimeoutMs,
+      () => new PgquorumError('timeout', problem),
+    );
+  }
+
+  #do(input: (raft: Raft) => void): void {
+    this.#inputs.push(input);
+    this.#wake();
+  }
+
+  #end(cause: Error): void {
+    this.#ticker.stop();
+    this.#stopping.abort();
+    this.#waiters.fail(cause);
+    this.#wake();
+  }
+
+  /** The first voters begin with the same snapshot, so that nobody has to send it. */
+  async #founded(stored: StoredRaft): Promise<StoredRaft> {
+    const { voters, storage, stateMachine } = this.#options;
+    if (voters === undefined || stored.hardState !== undefined) return stored;
+    const position = { index: 1, term: 1 };
+    const membership = { ...noMembers, voters: voters.toSorted((a, b) => a - b) };
+    const snapshot = { ...position, membership, data: await stateMachine.snapshot() };
+    const hardState = { term: 1, vote: undefined, commit: 1 };
+    await storage.write({ hardState, snapshot, base: position });
+    return { ...stored, hardState, snapshot, base: position };
+  }
+
+  #lettersOf({ starts, mayHaveLost }: StoredRaft): Letters {
+    return new Letters({ id: this.id, starts, mayHaveLost, chance });
+  }
+
+  #core(stored: StoredRaft): Raft {
+    const settings = this.#settings;
+    return new Raft({
+      id: this.id,
+      settings: coreSettings(settings),
+      stored: {
+        ...stored,
+        committed: Math.max(stored.hardState?.commit ?? 0, stored.snapshot.index),
+        applied: stored.snapshot.index,
+        membership: stored.snapshot.membership,
+      },
+      latestSnapshot: () => this.#snapshotForAll(),
+      chooseElectionTicks: () => electionTicks(settings, chance()),
+    });
+  }
+
+  /** A node that is not in the snapshot ignores it. Then a newer one is made, and the leader asks again. */
+  #snapshotForAll(): Snapshot | undefined {
+    const known = membersOf(this.#snapshot?.membership ?? noMembers);
+    const hasAll = membersOf(this.membership).every((node) => known.includes(node));
+    this.#needsSnapshot ||= !hasAll;
+    return hasAll ? this.#snapshot : undefined;
+  }
+
+  #tick(raft: Raft): void {
+    if (this.#letters.isWaiting) return this.#letters.ask(raft);
+    raft.tick();
+    for (const [node, { mode }] of raft.followers) {
+      const ticks = mode === 'snapshot' ? (this.#snapshotTicks.get(node) ?? 0) + 1 : 0;
+      this.#snapshotTicks.set(node, ticks);
+      // It was lost, or it takes long. A second one does no harm.
+      if (ticks > 0 && ticks % (2 * coreSettings(this.#settings).electionTicks) === 0)
+        raft.reportSnapshot(node, false);
+    }
+  }
+
+  async #run(stored: StoredRaft): Promise<void> {
+    try {
+      const raft = this.#core(stored.mayHaveLost ? await this.#recovered(stored) : stored);
+      this.#raft = raft;
+      while (!this.#stopping.signal.aborted) {
+        const next = this.#takeInputs(raft);
+        if (raft.hasReady() || this.#letters.hasOutgoing()) await this.#carryOut(raft);
+        else await next;
+      }
+    } catch (cause) {
+      const failure = cause instanceof Error ? cause : new Error(String(cause));
+      this.#end(failure);
+      this.#options.onFailure?.(failure);
+    }
+  }
+
+  /** Resolves when there are new ones. */
+  #takeInputs(raft: Raft): Promise<void> {
+    const next = new Promise<void>((resolve) => (this.#wake = resolve));
+    const inputs = this.#inputs;
+    this.#inputs = [];
+    for (const input of inputs) input(raft);
+    return next;
+  }
+
+  /** Answers others, and waits for the answers that this node needs. */
+  async #recovered(stored: StoredRaft): Promise<StoredRaft> {
+    const { storage, transport } = this.#options;
+    const raft = this.#core(stored);
+    while (!this.#stopping.signal.aborted) {
+      const next = this.#takeInputs(raft);
+      const letters = this.#letters;
+      const resumed = letters.resumed(raft);
+      const { sinceMs = performance.now() } = this.#majority ?? {};
+      this.#majority = resumed === undefined ? null : { sinceMs, index: placeOf(resumed.floor) };
+      const recovered = letters.recovered(raft) ?? (this.#resumes ? resumed : undefined);
+      if (recovered !== undefined || letters.hasOutgoing())
+        await storage.write({ starts: letters.starts, ...recovered });
+      transport.send(letters.take([]));
+      if (recovered !== undefined) {
+        const complete = { ...stored, ...recovered, starts: letters.starts, mayHaveLost: false };
+        this.#letters = this.#lettersOf(complete);
+        return complete;
+      }
+      await next;
+    }
+    return stored;
+  }
+
+  async #carryOut(raft: Raft): Promise<void> {
+    const ready = raft.ready();
+    const { membership } = this;
+    await this.#write(raft, ready);
+    this.#options.transport.send(this.#letters.take(ready.messages));
+    if (ready.snapshot !== undefined) {
+      await this.stateMachine.restore(ready.snapshot.data);
+      this.#snapshot = ready.snapshot;
+      this.#applied = ready.snapshot;
+      // Nobody can see in a snapshot which commands are in it.
+      for (const [name, { term }] of this.#pending) if (term !== undefined) this.#waiters.tell(name, unknown);
+    }
+    for (const entry of ready.committed) await this.#apply(raft, entry);
+    this.#reads.push(...ready.reads);
+    this.#answerReads();
+    raft.advance();
+    const { leader } = raft.standing;
+    if (leader !== undefined) {
+      this.#waiters.tell('leader', leader);
+      this.#waiters.tell(`leader ${leader}`, leader);
+    }
+    if (leader !== this.#toldLeader || membership !== this.membership) this.#options.onChange?.();
+    this.#toldLeader = leader;
+    await this.#compactIfDue(raft);
+  }
+
+  /**
+   * A commit index alone is not written: a node learns it again. A read is confirmed by a write, even if there is
+   * nothing to write, and so is an answer to a node that has started again. If another process has taken over this
+   * node, the write fails, and the read with it.
+   */
+  async #write(raft: Raft, { mustSync, entries, snapshot, reads, messages }: Ready): Promise<void> {
+    const { starts } = this.#letters;
+    const confirms =
+      reads.length > 0 || this.#letters.hasOutgoing() || messages.some(({ kind }) => kind === 'read-answer');
+    if (!mustSync && snapshot === undefined && !confirms) return;
+    const [first] = entries;
+    await this.#options.storage.write({
+      hardState: raft.hardState,
+      entries,
+      ...(starts === this.#writtenStarts ? {} : { starts }),
+      ...(first === undefined ? {} : { replaceFrom: first.index }),
+      ...(snapshot === undefined ? {} : { snapshot, base: snapshot, replaceFrom: snapshot.index + 1 }),
+    });
+    this.#writtenStarts = starts;
+  }
+
+  async #apply(raft: Raft, entry: Entry): Promise<void> {
+    const { index, term } = entry;
+    if (term > this.#applied.term) this.#proposeLostAgain(term);
+    const leaps = generationOf(term) - generationOf(this.#applied.term);
+    if (leaps > 0) await this.stateMachine.beginGeneration?.(placeOf(entry), leaps);
+    let { membership } = this.#applied;
+    if (entry.kind === 'membership') {
+      membership = raft.applyMembership(entry.change);
+      this.#answer(entry.change.context, undefined);
+    } else if (entry.kind === 'refused') this.#answer(entry.context, refused);
+    else if (entry.data.length > 0 && termOf(entry.data) === term) {
+      const command = entry.data.subarray(keyBytes + termBytes);
+      this.#answer(entry.data, await this.stateMachine.apply(command, placeOf(entry)));
+    }
+    this.#applied = { index, term, membership };
+  }
+
+  /** The proposal begins with its key. Only the node that has proposed it waits for the answer. */
+  #answer(proposal: Uint8Array, result: unknown): void {
+    this.#waiters.tell(Buffer.from(proposal.subarray(0, keyBytes)).toString('hex'), result);
+  }
+
+  #answerReads(): void {
+    const { index: applied, term } = this.#applied;
+    for (const { request, index } of this.#reads)
+      if (index <= applied) this.#waiters.tell(request, placeOf({ index, term }));
+    this.#reads = this.#reads.filter(({ index }) => index > applied);
+  }
+
+  /** Followers that are a little behind still find their entries in the log. */
+  async #compactIfDue(raft: Raft): Promise<void> {
+    const { snapshotThreshold } = this.#settings;
+    const { index } = this.#applied;
+    const old = this.#snapshot?.index ?? 0;
+    // A node that returns from an earlier generation may need a snapshot of this one.
+    const isDue =
+      this.#needsSnapshot || generationOf(this.#applied.term) > generationOf(this.#snapshot?.term ?? 0);
+    if (index === old || (index - old < snapshotThreshold && !isDue)) return;
+    const snapshot = { ...this.#applied, data: await this.stateMachine.snapshot() };
+    await this.#options.storage.write({ snapshot, base: raft.compact(index - snapshotThreshold) });
+    this.#snapshot = snapshot;
+    this.#needsSnapshot = false;
+  }
+}

@@ -1,0 +1,92 @@
+/**
+ * Gives the Raft core its ticks. A timer for each tick would be most of the work of an idle node. So while nothing is
+ * about to happen, the timer fires once per heartbeat, together with the other regular work of the process. The ticks
+ * that have passed are then given at once.
+ */
+import { toCommonMoment } from '../platform/common-moment.ts';
+import { type RaftNodeSettings, tickMs, coreSettings } from './raft-node-settings.ts';
+import type { Raft } from './core/raft.ts';
+import type { NodeId } from './core/quorum.ts';
+
+export class Ticker {
+  readonly #settings: RaftNodeSettings;
+  readonly #run: (input: (raft: Raft) => void) => void;
+  readonly #tick: (raft: Raft) => void;
+  /** The time up to which ticks were given. */
+  #givenMs = performance.now();
+  #leaderHeardMs = -Infinity;
+  #candidateTicks = 0;
+  #timer: NodeJS.Timeout | undefined;
+  #isStopped = false;
+
+  /** `run` hands an input to the loop of the node, and `tick` is what one tick does there. */
+  constructor(
+    settings: RaftNodeSettings,
+    run: (input: (raft: Raft) => void) => void,
+    tick: (raft: Raft) => void,
+  ) {
+    this.#settings = settings;
+    this.#run = run;
+    this.#tick = tick;
+  }
+
+  start(): void {
+    this.#givenMs = performance.now();
+    this.#wakeIn(tickMs(this.#settings));
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    clearTimeout(this.#timer);
+  }
+
+  /** Call this before a letter is received, so that the time before it does not count as silence after it. */
+  beforeLetter(raft: Raft, from: NodeId): void {
+    if (raft.standing.role === 'leader') return;
+    this.#giveDue(raft);
+    if (from === raft.standing.leader) this.#leaderHeardMs = performance.now();
+  }
+
+  #wakeIn(ms: number): void {
+    if (!this.#isStopped) this.#timer = setTimeout(() => this.#run((raft) => this.#wake(raft)), ms);
+  }
+
+  #wake(raft: Raft): void {
+    const { heartbeatIntervalMs, electionTimeoutMinMs } = this.#settings;
+    const isLeader = raft.standing.role === 'leader';
+    // A leader sends one heartbeat each time, however early or late the timer is.
+    if (isLeader) this.#givenMs = -Infinity;
+    this.#giveDue(raft);
+    const silentMs = performance.now() - this.#leaderHeardMs;
+    const isCalm = isLeader || silentMs + heartbeatIntervalMs < electionTimeoutMinMs;
+    const nextTickMs = this.#givenMs + tickMs(this.#settings) - performance.now();
+    this.#wakeIn(
+      isCalm ? toCommonMoment(heartbeatIntervalMs, Date.now()) : Math.max(0, Math.ceil(nextTickMs)),
+    );
+  }
+
+  /** At most those of one heartbeat: a process that was frozen has not listened, so nobody was silent. */
+  #giveDue(raft: Raft): void {
+    const { heartbeatTicks, electionTicks } = coreSettings(this.#settings);
+    const eachMs = tickMs(this.#settings);
+    const due = Math.floor((performance.now() - this.#givenMs) / eachMs);
+    this.#givenMs = due > heartbeatTicks + 1 ? performance.now() : this.#givenMs + due * eachMs;
+    for (let tick = 0; tick < Math.min(due, heartbeatTicks); tick += 1) {
+      this.#tick(raft);
+      this.#retryElection(raft, electionTicks);
+    }
+  }
+
+  /**
+   * An election fails if two nodes split the votes, or if a voter heard the old leader later than this node did. The
+   * core would wait another whole timeout. So soon after the loss of a leader, this asks again earlier.
+   */
+  #retryElection(raft: Raft, electionTicks: number): void {
+    const { role } = raft.standing;
+    this.#candidateTicks = role === 'candidate' || role === 'pre-candidate' ? this.#candidateTicks + 1 : 0;
+    const isRecent = performance.now() - this.#leaderHeardMs < 2 * this.#settings.electionTimeoutMaxMs;
+    if (!isRecent || this.#candidateTicks < electionTicks / 8 || Math.random() < 0.5) return;
+    this.#candidateTicks = 0;
+    raft.campaign();
+  }
+}

@@ -1,0 +1,90 @@
+/**
+ * Makes the rows of one node the valid ones. Each key gets a new version that has seen everything that the node has. An
+ * operator asks for this if rows were changed without firing the triggers, and no version tells which row is right. The
+ * row itself is not written, so users' triggers do not run. The new versions must be published as writes of this node,
+ * so this uses a plain session.
+ */
+import type pg from 'pg';
+import { keepsSiblingsSql, supersedeOpenSql } from '../../../model/changes/conflict-record.ts';
+import type { TargetTable } from '../target/target-table.ts';
+import type { KeyTexts } from '../../../model/changes/change.ts';
+import { keyTextSql, versionTable } from '../../../collections/trigger.ts';
+import { quoteName, quoteTable } from '../../../postgres/identifier.ts';
+import { transactionBegunBy } from '../../../postgres/transaction.pg.ts';
+
+export interface PreferredKey {
+  readonly key: KeyTexts;
+  /** The dot of the version that was compared. A key that was written since is not changed. */
+  readonly dot: string;
+}
+
+const begin = `begin isolation level read committed; set local lock_timeout = '5s'`;
+
+/** Returns the texts of the keys that got a new version. */
+export async function preferRows(
+  client: pg.Client,
+  table: TargetTable,
+  keys: readonly PreferredKey[],
+): Promise<string[]> {
+  return transactionBegunBy(client, begin, () =>
+    versionRows(
+      client,
+      table,
+      keys.map(({ key }) => key),
+      keys.map(({ dot }) => dot),
+    ),
+  );
+}
+
+/** Like preferRows, in a transaction of the caller. Without `dots` the current version of a key does not matter. */
+export async function versionRows(
+  client: pg.Client,
+  table: TargetTable,
+  keys: readonly KeyTexts[],
+  dots: readonly string[] | null = null,
+): Promise<string[]> {
+  const match = (alias: string) =>
+    table.key.map((key, at) => `${alias}.${quoteName(key.name)} = u.k${at}::${key.type}`).join(' and ');
+  const from =
+    `unnest(${table.key.map((_, at) => `$${at + 1}::text[]`).join(', ')}, ` +
+    `$${table.key.length + 1}::text[]) u(${table.key.map((_, at) => `k${at}`).join(', ')}, dot)`;
+  const order = (alias: string) => table.key.map((key) => `${alias}.${quoteName(key.name)}`).join(', ');
+  const rows = quoteTable({ schema: table.schema, name: table.table });
+  const values = [...table.key.map((_, at) => keys.map((key) => key[at])), dots ?? keys.map(() => null)];
+  const changed = versionTable(table);
+  // Lock like users' statements: rows, then versions, in key order.
+  await client.query(
+    `select from ${rows} t join ${from} on ${match('t')} order by ${order('t')} for no key update of t`,
+    values,
+  );
+  await client.query(
+    `select from ${changed} v join ${from} on ${match('v')} order by ${order('v')} for update of v`,
+    values,
+  );
+  await client.query(
+    `select pgquorum.advance_dot(max((coalesce(v.seen, v.clock) ->> n.number::text)::bigint)) from ${changed} v
+      join ${from} on ${match('v')} cross join pgquorum.identity n`,
+    values,
+  );
+  const written = await client.query<{ key: string }>(
+    `with drawn as (select v.*, nextval('pgquorum.dot') as drawn from ${changed} v join ${from} on ${match('v')}
+      where u.dot is null or v.origin || '.' || v.counter = u.dot)
+     update ${changed} v set hlc =
+     greatest(pgquorum.now_hlc(), v.hlc + 1, (n.floors ->> $${table.key.length + 2})::bigint), origin = n.number,
+     counter = d.drawn,
+       clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.drawn), seen = null,
+       deleted = not exists (select from ${rows} t where ${table.key
+         .map((key) => `t.${quoteName(key.name)} = ` + `v.${quoteName(key.name)}`)
+         .join(' and ')}), applied = false, request = null
+     from drawn d, pgquorum.identity n where ${table.key
+       .map((key) => `v.${quoteName(key.name)} = ` + `d.${quoteName(key.name)}`)
+       .join(' and ')} returning ${keyTextSql(table, 'v.')} as key`,
+    [...values, table.collection],
+  );
+  // As after any write, siblings stay open until a call resolves them.
+  await client.query(
+    supersedeOpenSql(`c.key = any($2::text[]) and not ${keepsSiblingsSql('c.collection')}`),
+    [table.collection, written.rows.map((row) => row.key)],
+  );
+  return written.rows.map((row) => row.key);
+}

@@ -1,0 +1,178 @@
+/**
+ * Makes sure that the remaining nodes have everything before a node is removed. It checks the positions of the logs,
+ * and compares the versions of all nodes, which also repairs differences.
+ */
+import type pg from 'pg';
+import type { Paces } from '../../platform/bandwidth/pace.ts';
+import { beforeAll, offsetOf } from '../../changelog/kafka/offset-position.ts';
+import { listCollections } from '../../collections/catalog.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { until } from '../../platform/turns.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { caughtUp, markNow, parkedPair } from '../verify/catch-up.pg.ts';
+import { CollectionPass } from '../verify/collection-pass.pg.ts';
+import { emptyReport, kindsText } from '../verify/report.ts';
+
+export interface HandOverOptions {
+  readonly cluster: string;
+  readonly paces: Paces;
+  readonly logger: Logger;
+  readonly nodes: readonly ClusterNode[];
+  readonly signal: AbortSignal;
+}
+
+const withinMs = 30_000;
+
+const connection = { application: 'pgquorum membership', answerWithinMs: 60_000 };
+
+const namesOf = async (client: pg.Client): Promise<string[]> =>
+  (await listCollections(client)).map(({ name }) => name);
+
+/**
+ * Resolves when the others have applied everything that is committed on the node now. If that takes too long, it throws
+ * `not_ready`, which names the nodes that are behind.
+ */
+export async function hasApplied(
+  node: ClusterNode,
+  others: readonly ClusterNode[],
+  signal: AbortSignal,
+): Promise<void> {
+  await using sessions = new Sessions([node, ...others], connection);
+  const [origin, ...targets] = await sessions.onAll();
+  const collections = await namesOf(origin!.client);
+  const marks = await markNow([origin!]);
+  // Without collections, only the log itself has to be applied.
+  for (const collection of collections.length === 0 ? [''] : collections) {
+    const missing = await caughtUp(marks, targets, { collection, withinMs, signal });
+    if (missing.length > 0)
+      throw new PgquorumError(
+        'not_ready',
+        missing
+          .map(([from, to]) =>
+            from === parkedPair
+              ? `changes of ${collection} are parked on ${to}`
+              : `${to} has not yet applied all changes of ${from}`,
+          )
+          .join(', '),
+      );
+  }
+}
+
+const everyMs = 100;
+
+/**
+ * Resolves when these nodes have no parked changes of `node` any more. Parked changes may be all that is left of a
+ * node. Each node retries them automatically (replication/unparking/parked-drain.pg.ts). Throws `not_ready` if that
+ * takes too long.
+ */
+export async function nothingAside(
+  node: string,
+  others: readonly ClusterNode[],
+  signal: AbortSignal,
+): Promise<void> {
+  await using sessions = new Sessions(others, connection);
+  const patience = { everyMs, withinMs, signal };
+  await settled(
+    (await sessions.onAll()).map(async ({ name, client }) => {
+      let left: string | undefined;
+      const isDone = async (): Promise<boolean> => {
+        const { rows } = await client.query<{ collection: string }>(
+          'select p.collection from pgquorum.parked p join pgquorum.member m on m.number = p.origin where m.name = ' +
+            '$1 limit 1',
+          [node],
+        );
+        left = rows[0]?.collection;
+        return left === undefined;
+      };
+      if (!(await until(isDone, patience)))
+        throw new PgquorumError('not_ready', `changes of ${node} in ${left} are parked on ${name}`);
+    }),
+  );
+}
+
+export interface TopicApplied {
+  /** The end of the topic, for each stream. */
+  readonly positions: ReadonlyMap<number, bigint>;
+  readonly signal: AbortSignal;
+  /** Default: 30 s. */
+  readonly withinMs?: number;
+  /** Called once for each node that is behind, before this waits for the node. */
+  readonly onBehind?: (node: string) => void;
+}
+
+/**
+ * Resolves when these nodes have applied the topic of a removed node up to these positions. If a node has lost its
+ * position in the topic, nobody can say what it lacks. Then this does not wait for the node, and the later comparison
+ * copies what it lacks.
+ */
+export async function hasAppliedTopic(
+  node: Pick<ClusterNode, 'name' | 'number'>,
+  others: readonly ClusterNode[],
+  { positions, signal, withinMs: limitMs = withinMs, onBehind }: TopicApplied,
+): Promise<void> {
+  await using sessions = new Sessions(others, connection);
+  await settled(
+    (await sessions.onAll()).map(async ({ name, client }) => {
+      let isTold = false;
+      const isApplied = async (): Promise<boolean> => {
+        const { rows } = await client.query<{ stream: number; position: string; lost: boolean }>(
+          `select p.stream, min(p.position)::text as position,
+            exists (select from pgquorum.resync r where r.origin = $1 and r.phase = 'noting') as lost
+           from pgquorum.progress p where p.origin = $1 and p.log = 'kafka' group by p.stream`,
+          [node.number],
+        );
+        const at = new Map(rows.map(({ stream, position }) => [stream, BigInt(position)]));
+        const behind = [...positions].some(
+          ([stream, end]) => offsetOf(end) > offsetOf(at.get(stream) ?? beforeAll),
+        );
+        if (!behind || rows.some(({ lost }) => lost)) return true;
+        if (!isTold) onBehind?.(name);
+        isTold = true;
+        return false;
+      };
+      if (!(await until(isApplied, { everyMs, withinMs: limitMs, signal })))
+        throw new PgquorumError(
+          'not_ready',
+          `${name} has not yet applied all changes in the topic of ${node.name}`,
+        );
+    }),
+  );
+}
+
+/**
+ * Compares all collections and merges differences, as whole states in both directions. Throws `not_ready` if a node
+ * cannot be asked, or does not accept what it lacks. Keys that are written all the time are merged in their current
+ * state, and their last changes arrive through the logs.
+ */
+export async function compareAll(options: HandOverOptions): Promise<void> {
+  const { nodes, logger } = options;
+  for (const collection of await withConnection(nodes[0]!.address, connection, namesOf)) {
+    const report = emptyReport();
+    await using pass = await CollectionPass.open(
+      { ...options, collection, deep: false, repair: { kind: 'merge' } },
+      report,
+    );
+    await pass.compare();
+    const left = report.differences - report.byOutcome.repaired;
+    if (report.differences > 0)
+      logger.warn(
+        { collection, differences: report.differences, left, kinds: kindsText(report) },
+        'found differences between the nodes before one of them leaves',
+      );
+    if (report.unreachable.length > 0)
+      throw new PgquorumError(
+        'not_ready',
+        `${report.unreachable.join(', ')} cannot be reached to compare rows`,
+      );
+    if (left > 0)
+      throw new PgquorumError(
+        'not_ready',
+        `${left} keys of ${collection} still differ between nodes after a repair: see dead letters, paused ` +
+          'collections and POST /v1/verify',
+      );
+  }
+}

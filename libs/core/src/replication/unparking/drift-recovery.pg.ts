@@ -1,0 +1,177 @@
+/**
+ * Recovers parked changes after schema drift. When origin and target have the same columns again, the parked rows still
+ * have the old columns and can never be applied as they are. So the current states of their keys are copied from the
+ * origin. These have usually seen the parked changes, which are then deleted. If the origin's table was replaced, it
+ * may not know some of the writes: those are applied without the dropped columns.
+ */
+import { keyText } from '../../model/changes/change.ts';
+import { baseTypeNameSql } from '../../collections/type-name.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import { covers } from '../../model/clocks/clock.ts';
+import { NodeCopy } from '../copy/copy.pg.ts';
+import { CollectionStatements } from '../apply/target/collection-statements.pg.ts';
+import { removeParked, type Flow, type ParkedChange } from '../apply/parking/parking.pg.ts';
+import type { ApplySession } from '../apply/target/session.pg.ts';
+import { readVersionsSql } from '../apply/transaction/statements.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { LogKind } from '../../model/names.ts';
+
+/** How often the two tables are compared while a collection waits. */
+const compareEveryMs = 2000;
+/**
+ * The pause after an error, for example if the origin is unreachable or the target refuses states. Each attempt may
+ * take long, and other collections wait meanwhile.
+ */
+const laterMs = 10_000;
+const passing: readonly string[] = ['not_ready', 'schema_drift', 'timeout'];
+const answerWithinMs = 5000;
+
+const shapeSql = `select coalesce(jsonb_object_agg(a.attname, ${baseTypeNameSql('t')} || a.attgenerated::text),
+  '{}')::text as shape
+  from pgquorum.collection c
+  join pg_attribute a on a.attrelid = to_regclass(format('%I.%I', c.table_schema, c.table_name))
+  join pg_type t on t.oid = a.atttypid
+  where c.name = $1 and a.attnum > 0 and not a.attisdropped`;
+
+export class DriftRecovery {
+  readonly #options: ParkedDrainOptions;
+  /** Flow -> the earliest time of the next attempt. */
+  readonly #nextMs = new Map<string, number>();
+
+  constructor(options: ParkedDrainOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the changes of one flow that must still be applied, with the columns that the tables have now. Null: not
+   * known yet.
+   */
+  async recover(
+    session: ApplySession,
+    { flow, parked }: { readonly flow: Flow; readonly parked: readonly ParkedChange[] },
+    signal: AbortSignal,
+  ): Promise<readonly ParkedChange[] | null> {
+    const origin = this.#options.nodes.find(({ number }) => (number as number) === flow.origin);
+    const name = `${flow.origin} ${flow.collection}`;
+    if (origin === undefined || performance.now() < (this.#nextMs.get(name) ?? 0)) return null;
+    this.#nextMs.set(name, performance.now() + compareEveryMs);
+    try {
+      if (!(await this.#sameShape(origin, flow.collection))) return null;
+      this.#nextMs.delete(name);
+      return await this.#replace(session, { origin, parked }, signal);
+    } catch (cause) {
+      signal.throwIfAborted();
+      // After any error, continue with the changes of other collections.
+      if (!isUnreachable(cause) && !(isPgquorumError(cause) && passing.includes(cause.code)))
+        this.#options.logger.error(
+          { err: cause, collection: flow.collection },
+          'the rows of parked changes cannot be copied',
+        );
+      this.#nextMs.set(name, performance.now() + laterMs);
+      return null;
+    }
+  }
+
+  async #replace(
+    session: ApplySession,
+    { origin, parked }: { readonly origin: ClusterNode; readonly parked: readonly ParkedChange[] },
+    signal: AbortSignal,
+  ): Promise<ParkedChange[]> {
+    const { collection } = parked[0]!.change;
+    const keys = new Map(parked.map(({ change }) => [keyText(change.key), change.key]));
+    const { cluster, target, logger } = this.#options;
+    await using copy = await NodeCopy.open({ cluster, source: origin, target, logger, signal });
+    for await (const step of copy.keys(collection, [...keys.values()]))
+      if (step.refused.length > 0)
+        logger.warn(
+          { collection, reason: step.refused[0]!.reason },
+          'a row that was copied in place of parked changes was refused',
+        );
+    const seen = await this.#seen(session, collection, [...keys.values()]);
+    const isDone = ({ change }: ParkedChange): boolean =>
+      change.kind === 'write' && covers(seen.get(keyText(change.key)) ?? {}, change.version.dot);
+    const done = parked.filter(isDone);
+    if (done.length > 0) {
+      await removeParked(
+        session,
+        done.map(({ id }) => id),
+      );
+      logger.info(
+        { collection, changes: done.length },
+        'replaced parked changes of an older table definition by the current rows of their origin',
+      );
+    }
+    const { columns } = await session.catalog.table(collection);
+    const names = new Set(columns.map(({ name }) => name));
+    return parked.filter((one) => !isDone(one)).map((one) => withColumns(one, names));
+  }
+
+  async #sameShape(origin: ClusterNode, collection: string): Promise<boolean> {
+    const [there, here] = await Promise.all([
+      this.#shape(origin.address, collection),
+      this.#shape(this.#options.target.address, collection),
+    ]);
+    return there === here;
+  }
+
+  async #shape(node: NodeAddress, collection: string): Promise<string> {
+    return withConnection(node, { application: 'pgquorum drift', answerWithinMs }, async (client) => {
+      return (await client.query<{ shape: string }>(shapeSql, [collection])).rows[0]!.shape;
+    });
+  }
+
+  async #seen(
+    session: ApplySession,
+    collection: string,
+    keys: readonly (readonly string[])[],
+  ): Promise<Map<string, Clock>> {
+    session.catalog.forget(collection);
+    const table = await session.catalog.table(collection);
+    const { rows } = await session.client.query<unknown[]>({
+      text: readVersionsSql(table),
+      values: new CollectionStatements(session, table).keyArrays(keys),
+      rowMode: 'array',
+    });
+    const width = table.key.length;
+    return new Map(
+      rows.map((row) => [
+        keyText(row.slice(0, width) as string[]),
+        JSON.parse((row[width + 6] ?? row[width + 5]) as string) as Clock,
+      ]),
+    );
+  }
+}
+
+function withColumns(parked: ParkedChange, names: ReadonlySet<string>): ParkedChange {
+  const { change } = parked;
+  if (change.kind !== 'write' || change.row === null) return parked;
+  const { table, values } = change.row;
+  const has = (at: number): boolean => names.has(table.columns[at]!.name);
+  const row = {
+    table: { ...table, columns: table.columns.filter((_, at) => has(at)) },
+    values: values.filter((_, at) => has(at)),
+  };
+  return { ...parked, change: { ...change, row } };
+}
+
+export interface ParkedDrainOptions {
+  readonly cluster: string;
+  readonly log: LogKind;
+  readonly target: ClusterNode;
+  readonly nodes: readonly ClusterNode[];
+  readonly logger: Logger;
+  /**
+   * How long a row may wait for another row that a unique index or foreign key requires. The time counts only while
+   * nothing is known to be late that could bring that row. Default: one minute.
+   */
+  readonly otherWithinMs?: number;
+  /** How often parked changes are retried. Default: half a second. */
+  readonly roundMs?: number;
+  /** Called once this process, or another one, retries parked changes. */
+  readonly onHealthy?: () => void;
+}

@@ -1,0 +1,336 @@
+/**
+ * Retries the parked changes of a node: changes of paused collections, of rows that were locked for long, and of rows
+ * that waited for another row. When a change of a paused collection can be applied again, the pause ends. Parked
+ * changes are stored on the node itself, so their origin need not be reachable.
+ *
+ * A lock ensures that only one process does this.
+ */
+import { pauseTogether } from '../../platform/turns.ts';
+import type pg from 'pg';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { applyTogether, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
+import { DriftRecovery, type ParkedDrainOptions } from './drift-recovery.pg.ts';
+import { classifyFailure } from '../apply/parking/failure.ts';
+import {
+  deadLetter,
+  parkedLimit,
+  pauseCollection,
+  readFlows,
+  readParked,
+  removeParked,
+  togetherLimit,
+  type Flow,
+  type ParkedChange,
+} from '../apply/parking/parking.pg.ts';
+import { removalsLast } from '../apply/parking/parts.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
+import { reachedSql } from '../apply/reached.ts';
+import { ApplySession } from '../apply/target/session.pg.ts';
+import { namingBoth } from '../apply/transaction/standing-row.pg.ts';
+import { applyTransaction, type ApplyRequest } from '../apply/transaction/transaction.pg.ts';
+
+const roundMsDefault = 500;
+/**
+ * The longest pause for a flow in which all remaining changes wait for missing rows. Each attempt writes these changes
+ * and rolls them back.
+ */
+const patienceMaxMs = 60_000;
+const otherWithinMsDefault = 60_000;
+/**
+ * After this part of `otherWithinMs`, the actions of foreign keys run here. This must happen before other nodes give up
+ * changes that wait, on their side, for the rows that are deleted here.
+ */
+const actingPart = 0.5;
+const lockTimeoutMs = 1000;
+/**
+ * After this part of `otherWithinMs`, the actions of foreign keys run here. It must be less than 1: other nodes may
+ * have changes that wait for the deletes made here, and must not give them up first.
+ */
+const lateMs = 120_000;
+/**
+ * Whether changes may still be missing here: a collection is paused, or a log is not read up to the present. A commit
+ * time in the future proves nothing, because a clock was set back.
+ */
+const lateSql = `select exists (select from pgquorum.pause)
+  or exists (select from pgquorum.source s where s.log = $1 and (s.state <> 'ready' or not exists (
+    select from pgquorum.progress p where p.origin = s.origin and p.log = s.log
+    having min(coalesce(p.commit_time, '-infinity')) > clock_timestamp() - interval '${lateMs} milliseconds'
+      and max(p.commit_time) < clock_timestamp() + interval '${lateMs} milliseconds'))) as late`;
+const anyParkedSql = '(exists (select from pgquorum.parked) or exists (select from pgquorum.pause))';
+/** Finds a lane that has not reached this commit. */
+const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log = $2
+  and ${reachedSql('p')} < $3::bigint limit 1`;
+
+/** Runs until the signal aborts or something breaks. The caller starts it again. */
+export async function drainParked(options: ParkedDrainOptions, signal: AbortSignal): Promise<void> {
+  const standby = options.onHealthy === undefined ? {} : { onStandby: options.onHealthy };
+  const lock = await NodeLock.take(options.target.address, 'parked', signal, standby);
+  if (lock === null) return;
+  try {
+    await new ParkedDrain(options, (client) => lock.join(client)).run(signal);
+  } finally {
+    await lock.release();
+  }
+}
+
+type Actions = NonNullable<ApplyRequest['actions']>;
+
+class ParkedDrain {
+  private readonly options: ParkedDrainOptions;
+  private readonly join: (client: pg.Client) => Promise<void>;
+  private readonly recovery: DriftRecovery;
+  private session: ApplySession | null = null;
+  /** Since when nothing has happened that could bring a row that others wait for. Infinity while something is late. */
+  private quietSinceMs = Infinity;
+  /** Whether one round since then has tried each waiting change on its own. */
+  private triedAll = false;
+  private triesEach = true;
+  private stirs = 0;
+  /** Flow -> the time of its next attempt, and the pause before that. */
+  private readonly patience = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
+  /** For the flow being tried: whether a change was applied, and whether one waits for another row. */
+  private moved = false;
+  private waits = false;
+
+  constructor(options: ParkedDrainOptions, join: ParkedDrain['join']) {
+    this.options = options;
+    this.join = join;
+    this.recovery = new DriftRecovery(options);
+  }
+
+  async run(signal: AbortSignal): Promise<void> {
+    await using checks = WorkChecks.on(this.options.target.address);
+    try {
+      while (!signal.aborted) {
+        await this.round(checks, signal);
+        await pauseTogether(this.roundMs, signal);
+      }
+    } finally {
+      await this.session?.close();
+    }
+  }
+
+  private async round(checks: WorkChecks, signal: AbortSignal): Promise<void> {
+    const { cluster, target, logger, onHealthy } = this.options;
+    try {
+      const isAny = await checks.isAny(anyParkedSql);
+      onHealthy?.();
+      if (!isAny) return;
+      this.session ??= await ApplySession.open({
+        node: target.address,
+        application: `pgquorum parked ${target.name}`,
+        originName: `pgquorum_${cluster}_parked_${target.number}`,
+        join: this.join,
+      });
+      const flows = await readFlows(this.session);
+      if (flows.length > 0) await this.lookForLate(this.session);
+      await this.tryFlows(flows, signal);
+    } catch (error) {
+      if (classifyFailure(error).kind === 'fatal') throw error;
+      logger.debug({ err: error }, 'the retry of parked changes was interrupted and will be repeated');
+      await this.session?.close();
+      this.session = null;
+    }
+  }
+
+  private async lookForLate(session: ApplySession): Promise<void> {
+    const { rows } = await session.run<{ late: boolean }>('late', lateSql, [this.options.log]);
+    if (rows[0]!.late) this.quietSinceMs = Infinity;
+    else if (this.quietSinceMs === Infinity) this.quietSinceMs = performance.now();
+  }
+
+  /**
+   * Restarts the waiting time: a change that was applied, or that waits for a lock, may be the row that others wait
+   * for, or may make room for it.
+   */
+  private stir(): void {
+    this.stirs += 1;
+    this.triedAll = false;
+    if (this.quietSinceMs !== Infinity) this.quietSinceMs = performance.now();
+  }
+
+  /**
+   * Whether a change has waited for another row for this part of the allowed time, and that row can no longer arrive.
+   * Everything that the origin wrote earlier has then been applied, or is parked here.
+   */
+  private async isOverdue(flow: Flow, one: ParkedChange, part = 1): Promise<boolean> {
+    if (!this.triedAll || !this.isQuietFor(part)) return false;
+    if (Date.now() - one.parkedAt.getTime() < part * this.otherWithinMs) return false;
+    const values = [flow.origin, this.options.log, String(one.commit.commitLsn)];
+    return (await this.session!.run('behind', behindSql, values)).rows.length === 0;
+  }
+
+  private isQuietFor(part: number): boolean {
+    return performance.now() - this.quietSinceMs >= part * this.otherWithinMs;
+  }
+
+  private get roundMs(): number {
+    return this.options.roundMs ?? roundMsDefault;
+  }
+
+  private get otherWithinMs(): number {
+    return this.options.otherWithinMs ?? otherWithinMsDefault;
+  }
+
+  /** Tries one page of each flow in turn, because rows of one collection may wait for rows of another. */
+  private async tryFlows(flows: readonly Flow[], signal: AbortSignal): Promise<void> {
+    // Before any change is given up, also try the flows that are paused for long: they may hold the missing rows.
+    if (this.isQuietFor(actingPart) && !this.triedAll)
+      for (const [name, { pauseMs }] of this.patience) this.patience.set(name, { untilMs: 0, pauseMs });
+    const before = this.stirs;
+    this.triesEach = true;
+    const tried = flows.filter(
+      (flow) => performance.now() >= (this.patience.get(nameOf(flow))?.untilMs ?? 0),
+    );
+    let open = tried.map((flow) => ({ flow, after: '0' }));
+    while (open.length > 0 && !signal.aborted) {
+      const further: typeof open = [];
+      for (const { flow, after } of open) {
+        const parked = await readParked(this.session!, flow, after, parkedLimit);
+        [this.moved, this.waits] = [false, false];
+        if (parked.length === 0) await this.endPause(flow);
+        else if (await this.tryAll(flow, parked, signal)) further.push({ flow, after: parked.at(-1)!.id });
+        this.bePatient(flow);
+      }
+      open = further;
+    }
+    if (!signal.aborted && tried.length === flows.length && this.triesEach && this.stirs === before)
+      this.triedAll = true;
+  }
+
+  /** Doubles the pause each time that all changes of the flow only waited. */
+  private bePatient(flow: Flow): void {
+    const name = nameOf(flow);
+    if (this.moved) this.patience.delete(name);
+    else if (this.waits) {
+      const pauseMs = Math.min(patienceMaxMs, 2 * (this.patience.get(name)?.pauseMs ?? this.roundMs / 2));
+      this.patience.set(name, { untilMs: performance.now() + pauseMs, pauseMs });
+    }
+  }
+
+  private async endPause({ collection, origin, paused }: Flow): Promise<void> {
+    if (!paused) return;
+    const ended = await this.session!.client.query(
+      'delete from pgquorum.pause where collection = $1 and origin = $2 and not missed',
+      [collection, origin],
+    );
+    if (ended.rowCount === 0) return;
+    this.options.logger.info({ collection, origin }, 'collection resumed');
+  }
+
+  /** Tries one page. Returns false if the whole flow must wait. */
+  private async tryAll(flow: Flow, page: readonly ParkedChange[], signal: AbortSignal): Promise<boolean> {
+    const obstacle = await this.apply(page);
+    if (obstacle === null) {
+      // End the pause now, although parked changes remain. The lanes may apply new changes meanwhile: the order does
+      // not matter, and under load some changes would always remain.
+      await this.endPause(flow);
+      return true;
+    }
+    if (obstacle.kind === 'wait-for-other') return this.tryParts(flow, page);
+    const left =
+      obstacle.kind === 'operator'
+        ? await this.recovery.recover(this.session!, { flow, parked: page }, signal)
+        : null;
+    return this.tryEach(flow, left ?? page);
+  }
+
+  /**
+   * Rows that wait for one another are tried together. They are tried one by one only if the flow has waited before,
+   * because other sessions may be writing the missing rows right now.
+   */
+  private async tryParts(flow: Flow, parked: readonly ParkedChange[]): Promise<boolean> {
+    if (await this.tryTogether(flow, parked)) return true;
+    const parts = removalsLast(parked);
+    for (const part of parts) {
+      if (parts.length > 1 && (await this.apply(part)) === null) continue;
+      if (this.patience.has(nameOf(flow))) {
+        if (!(await this.tryEach(flow, part))) return false;
+      } else {
+        this.waits = true;
+        this.triesEach = false;
+      }
+    }
+    return true;
+  }
+
+  /** A page may contain only some of the changes that must be applied together. */
+  private async tryTogether(flow: Flow, page: readonly ParkedChange[]): Promise<boolean> {
+    const all = await readParked(this.session!, flow, '0', togetherLimit);
+    return all.length > page.length && (await this.apply(all)) === null;
+  }
+
+  /** Applies all of these changes or none. Returns the reason if that fails. */
+  private async apply(parked: readonly ParkedChange[], actions: Actions = 'wait'): Promise<Obstacle | null> {
+    const { target, logger } = this.options;
+    const obstacle = await applyTogether(parked, {
+      node: target.address,
+      logger,
+      redos: 0,
+      session: () => this.session,
+      apply: () =>
+        applyTransaction(this.session!, {
+          changes: parked.map((one) => one.change),
+          progress: null,
+          lockTimeoutMs,
+          actions,
+          also: (session) =>
+            removeParked(
+              session,
+              parked.map((one) => one.id),
+            ),
+        }),
+    });
+    this.moved ||= obstacle === null;
+    if (obstacle === null) this.stir();
+    return obstacle;
+  }
+
+  private async tryEach(flow: Flow, parked: readonly ParkedChange[]): Promise<boolean> {
+    for (const one of parked) if (!(await this.tryOne(flow, one))) return false;
+    return true;
+  }
+
+  private async tryOne(flow: Flow, one: ParkedChange, actions: Actions = 'wait'): Promise<boolean> {
+    const obstacle = await this.apply([one], actions);
+    if (obstacle === null) return true;
+    switch (obstacle.kind) {
+      case 'retry':
+        this.stir();
+        return true;
+      case 'operator':
+        // Other changes wait until everything from a removed node is dealt with. The dead letter can be replayed once
+        // the cause is repaired.
+        if (flow.ended) return this.bury(one, obstacle);
+        await pauseCollection(this.session!, flow.collection, flow.origin, obstacle);
+        return false;
+      case 'wait-for-other':
+        if (actions === 'wait' && obstacle.acts && (await this.isOverdue(flow, one, actingPart)))
+          return this.tryOne(flow, one, 'version');
+        if (await this.isOverdue(flow, one)) return this.bury(one, obstacle);
+        this.waits = true;
+        return true;
+      case 'poison':
+        return this.bury(one, obstacle);
+    }
+  }
+
+  private async bury(one: ParkedChange, failure: Obstacle): Promise<boolean> {
+    const session = this.session!;
+    const message = await namingBoth(session, one.change, {
+      ...failure,
+      constraint: failure.constraint ?? null,
+    });
+    await session.client.query('begin');
+    await deadLetter(session, this.options.log, one, { ...failure, message });
+    await removeParked(session, [one.id]);
+    await session.client.query('commit');
+    this.options.logger.error(
+      { collection: one.change.collection, sqlstate: failure.sqlstate, reason: failure.message },
+      'a parked change cannot be applied here and was stored as a dead letter',
+    );
+    return true;
+  }
+}
+
+const nameOf = ({ origin, collection }: Flow): string => `${origin} ${collection}`;

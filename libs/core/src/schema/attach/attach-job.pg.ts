@@ -1,0 +1,318 @@
+/**
+ * The long part of an attach, as a job. Every row that already existed gets a version, all rows reach all nodes, and
+ * this is verified. Then tables that attach has created get their vector indexes. The job can be repeated from any
+ * checkpoint: it skips rows that have a version, and what was verified stays verified.
+ *
+ * Nodes on which the table was attached again get the rows of the other nodes instead (refill.pg.ts).
+ */
+import type pg from 'pg';
+import type { Paces } from '../../platform/bandwidth/pace.ts';
+import { beAlone } from '../ddl/defined-index.pg.ts';
+import { indexFailure } from '../ddl/index.pg.ts';
+import { withNodes, type OpenNode } from '../ddl/nodes.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { until } from '../../platform/turns.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { AttachProgress } from './attach-progress.ts';
+import { backfill } from './backfill.pg.ts';
+import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { findChange } from '../../collections/changed-table.pg.ts';
+import { buildLaterIndexes, laterIndexes } from '../tables/later-indexes.pg.ts';
+import { countOpen } from '../tables/losers-table.pg.ts';
+import { hasRows, refill } from './refill.pg.ts';
+import type { StampedTable } from '../../collections/unversioned-rows.ts';
+import { verifyAttached } from './verify-attached.pg.ts';
+
+export const attachJob = 'attach';
+
+export interface AttachJobOptions {
+  readonly cluster: string;
+  readonly logger: Logger;
+  /** How fast rows are copied into a table that was attached again. */
+  readonly paces?: Paces | undefined;
+  readonly batchRows?: number;
+  /** The job gives up if nothing arrives on any node for this time. */
+  readonly stillMs?: number;
+}
+
+const countedMax = 1_000_000;
+const undefinedColumn = '42703';
+/**
+ * How many times columns may be renamed or dropped while the job runs. If it still fails after that, there is another
+ * cause.
+ */
+const renamesMax = 20;
+const columnsEveryMs = 500;
+
+/**
+ * A batch with large keys and hashes takes a few seconds at most. If there is no answer for this time, the node is
+ * gone.
+ */
+const answerWithinMs = 120_000;
+
+export const attachWork =
+  ({ batchRows = 1000, stillMs = 120_000, ...options }: AttachJobOptions): JobWork =>
+  async (job, { nodes }) => {
+    const { collection } = job.arguments as { readonly collection: string };
+    const connection = { application: `pgquorum attach ${collection}`, answerWithinMs };
+    await using sessions = new Sessions(nodes, connection);
+    const clients = (await sessions.onAll()).map(({ client }) => client);
+    // JIT does not help these short statements, but the planner would use it for some of them. The other two settings
+    // make each statement look up only the keys of its batch. Otherwise every batch could read the whole table.
+    for (const client of clients)
+      await client.query('set jit = off; set enable_mergejoin = off; set random_page_cost = 0.1');
+    return await new Attaching({ ...options, job, nodes, clients, batchRows, stillMs }, collection).run();
+  };
+
+interface Place extends AttachJobOptions {
+  readonly batchRows: number;
+  readonly stillMs: number;
+  readonly job: JobHandle;
+  readonly nodes: readonly JobNode[];
+  readonly clients: readonly pg.Client[];
+}
+
+class Attaching {
+  readonly #place: Place;
+  readonly #collection: string;
+  readonly #progress: AttachProgress;
+
+  constructor(place: Place, collection: string) {
+    this.#place = place;
+    this.#collection = collection;
+    this.#progress = new AttachProgress(place.job);
+  }
+
+  async run(): Promise<unknown> {
+    for (let renames = 0; ;) {
+      const of = await this.#versionTables();
+      if (this.#progress.at.of !== of) this.#progress.begin(of);
+      try {
+        const result = await this.#attach();
+        if ((await this.#versionTables()) === of) return result;
+      } catch (cause) {
+        if (isConnectionError(cause)) throw cause;
+        const change = await this.#change();
+        if (change !== null) throw change;
+        renames += 1;
+        if (sqlStateOf(cause) !== undefinedColumn || renames > renamesMax) throw cause;
+        await this.#awaitColumns(cause as Error);
+      }
+    }
+  }
+
+  /**
+   * Somebody is renaming or dropping a column, on one node after the other. This waits until all nodes have the same
+   * columns.
+   */
+  async #awaitColumns(cause: Error): Promise<void> {
+    const { job, stillMs } = this.#place;
+    const patience = { everyMs: columnsEveryMs, withinMs: stillMs, signal: job.signal };
+    if (!(await until(() => this.#haveSameColumns(), patience)))
+      throw new PgquorumError(
+        'attach_incomplete',
+        `the table of ${this.#collection} does not have the same columns on all nodes: ${cause.message}`,
+        { cause },
+      );
+  }
+
+  async #haveSameColumns(): Promise<boolean> {
+    const { clients } = this.#place;
+    const { table } = await this.#read(clients[0]!);
+    const columns = await Promise.all(clients.map((client) => writableColumns(client, table)));
+    return new Set(columns.map((names) => JSON.stringify(names.toSorted()))).size === 1;
+  }
+
+  /** Returns an error if the table was replaced in the meantime. That explains any other error. */
+  async #change(): Promise<PgquorumError | null> {
+    const changes = await Promise.all(
+      this.#place.clients.map((client) => findChange(client, this.#collection)),
+    );
+    return changes.find((change) => change !== null) ?? null;
+  }
+
+  async #versionTables(): Promise<string> {
+    const oids = await Promise.all(
+      this.#place.clients.map((client) =>
+        client.query<{ oid: string | null }>(
+          `select to_regclass(format('pgquorum.%I', 'version_' || $1::text))::oid::text as oid`,
+          [this.#collection],
+        ),
+      ),
+    );
+    return oids.map(({ rows }) => rows[0]!.oid ?? 'none').join(' ');
+  }
+
+  async #attach(): Promise<unknown> {
+    const { clients } = this.#place;
+    const { table, definition } = await this.#read(clients[0]!);
+    const stamped: StampedTable = { ...table, updatedAt: definition.attached?.updatedAt ?? null };
+    const columns = await writableColumns(clients[0]!, table);
+    if (this.#progress.at.conflicts === null)
+      await this.#progress.note({ conflicts: await countOpen(clients[0]!, this.#collection) });
+    const refilled = await Promise.all(clients.map((client) => isRefilled(client, this.#collection)));
+    if (refilled.includes(true)) {
+      await refill({
+        ...this.#place,
+        progress: this.#progress,
+        table: stamped,
+        columns,
+        refilled,
+        definition,
+      });
+      await this.#index(table);
+      return this.#result();
+    }
+    if (definition.attached === undefined)
+      return {
+        collection: this.#collection,
+        stamped: this.#progress.at.stamped,
+        same: this.#progress.at.agreed,
+      };
+    const withRows = await Promise.all(clients.map((client) => hasRows(client, table)));
+    const counts = await Promise.all(clients.map((client) => rowsEstimated(client, table)));
+    // In the end every node has the rows of all nodes, and each row is read twice: to give it a version, and to verify
+    // it.
+    const most = Math.max(...counts);
+    this.#progress.total = Number.isNaN(most) ? null : most * clients.length * 2;
+    if (this.#progress.at.phase === 'adopt') await this.#progress.note({ phase: 'stamp' });
+    if (this.#progress.at.phase === 'stamp') {
+      await this.#stamp(stamped, columns, withRows);
+      await this.#progress.note({ phase: 'verify', node: 0, after: null });
+    }
+    if (this.#progress.at.phase === 'verify') {
+      await this.#verify(stamped, columns);
+      await this.#progress.note({ phase: 'index', node: 0, after: null });
+    }
+    await this.#index(table);
+    return this.#result();
+  }
+
+  async #result(): Promise<unknown> {
+    const { conflicts, stamped, agreed } = this.#progress.at;
+    const open = await countOpen(this.#place.clients[0]!, this.#collection);
+    return {
+      collection: this.#collection,
+      stamped,
+      same: agreed,
+      // Conflicts that users have resolved in the meantime make this number smaller.
+      conflicts: Math.max(0, open - (conflicts ?? 0)),
+    };
+  }
+
+  async #read(client: pg.Client): Promise<CollectionRow> {
+    const found = await readCollection(client, this.#collection);
+    if (found === null)
+      throw new PgquorumError(
+        'collection_not_found',
+        `collection ${this.#collection} is not attached, or no longer attached`,
+      );
+    return found;
+  }
+
+  async #stamp(table: StampedTable, columns: readonly string[], withRows: readonly boolean[]): Promise<void> {
+    const { clients, job, batchRows } = this.#place;
+    const log = await clients[0]!.query<{ log: string }>('select log from pgquorum.node');
+    for (let node = this.#progress.at.node; node < clients.length; node += 1) {
+      const others = clients.filter((_, at) => at !== node && withRows[at]);
+      await backfill({
+        client: clients[node]!,
+        table,
+        others,
+        columns,
+        mayKeep: log.rows[0]!.log === 'wal' && others.length === clients.length - 1,
+        from:
+          this.#progress.at.node === node
+            ? { after: this.#progress.at.after, left: this.#progress.at.left }
+            : { after: null, left: 0 },
+        batchRows,
+        signal: job.signal,
+        onBatch: ({ scanned, stamped, agreed, at }) =>
+          this.#progress.note({
+            node,
+            ...at,
+            done: this.#progress.at.done + scanned,
+            stamped: this.#progress.at.stamped + stamped,
+            agreed: this.#progress.at.agreed + agreed,
+          }),
+      });
+    }
+  }
+
+  async #verify(table: StampedTable, columns: readonly string[]): Promise<void> {
+    const { clients, nodes, job, batchRows, stillMs } = this.#place;
+    const named = clients.map((client, at) => ({ client, name: nodes[at]!.name }));
+    for (let node = this.#progress.at.node; node < named.length; node += 1)
+      await verifyAttached({
+        from: named[node]!,
+        others: named.filter((_, at) => at !== node),
+        table,
+        columns,
+        after: this.#progress.at.node === node ? this.#progress.at.after : null,
+        batchRows,
+        stillMs,
+        signal: job.signal,
+        onBatch: ({ checked, after }) =>
+          this.#progress.note({ node, after, done: this.#progress.at.done + checked }),
+      });
+  }
+
+  /** Uses separate connections without a deadline for answers, because building an index may take long. */
+  async #index({ schema, table }: CollectionRow['table']): Promise<void> {
+    const { nodes, clients, job } = this.#place;
+    const name = { schema, name: table };
+    const lacking: JobNode[] = [];
+    for (const [at, client] of clients.entries())
+      if ((await laterIndexes(client, name)).length > 0) lacking.push(nodes[at]!);
+    const build = async ({ name: node, client }: OpenNode): Promise<void> => {
+      try {
+        await beAlone(client, { node, name: this.#collection });
+        await buildLaterIndexes(client, name);
+      } catch (cause) {
+        throw indexFailure(node, cause, '');
+      }
+    };
+    await withNodes(lacking, job.signal, ({ open }) => settled(open.map(build)));
+  }
+}
+
+async function isRefilled(client: pg.Client, collection: string): Promise<boolean> {
+  const { rows } = await client.query('select from pgquorum.collection c where c.name = $1 and c.refill', [
+    collection,
+  ]);
+  return rows.length > 0;
+}
+
+async function writableColumns(
+  client: pg.Client,
+  table: StampedTable | CollectionRow['table'],
+): Promise<string[]> {
+  const rows = await client.query<{ name: string }>(
+    `select a.attname as name from pg_attribute a where a.attrelid = $1::regclass and a.attnum > 0
+      and not a.attisdropped and a.attgenerated = ''`,
+    [quoteTable({ schema: table.schema, name: table.table })],
+  );
+  return rows.rows.map(({ name }) => name);
+}
+
+/**
+ * Returns the estimate of the planner. If there is none, the rows are counted. If there are too many to count, returns
+ * NaN.
+ */
+async function rowsEstimated(client: pg.Client, table: CollectionRow['table']): Promise<number> {
+  const target = quoteTable({ schema: table.schema, name: table.table });
+  const guess = await client.query<{ rows: number }>(
+    'select reltuples::float8 as rows from pg_class where oid = $1::regclass',
+    [target],
+  );
+  if (guess.rows[0]!.rows >= 0) return Math.round(guess.rows[0]!.rows);
+  const counted = await client.query<{ rows: number }>(
+    `select count(*)::int as rows from (select from ${target} limit ${countedMax}) counted`,
+  );
+  return counted.rows[0]!.rows < countedMax ? counted.rows[0]!.rows : NaN;
+}

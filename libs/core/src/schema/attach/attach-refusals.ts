@@ -1,0 +1,359 @@
+/**
+ * Finds the reasons why a table cannot be attached, each with a way out, and what its owner should know. All reasons
+ * are found at once. Pure.
+ */
+import type { AttachRequest } from './attach-request.ts';
+import type { ExistingTable, NodeTable } from '../tables/existing-table.ts';
+import { keySequences } from '../tables/key-sequences.ts';
+import { isVectorIndex } from '../tables/table-ddl.ts';
+import { tableDifferences } from '../tables/table-differences.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+
+export interface Refusal {
+  /** Null if the reason concerns all nodes. */
+  readonly node: string | null;
+  readonly reason: string;
+  readonly wayOut: string;
+}
+
+export interface Judgement {
+  readonly refusals: readonly Refusal[];
+  readonly warnings: readonly string[];
+}
+
+/** The key types that have exactly one canonical text, with the names that the replication protocol uses. */
+const keyTypes = new Set(['int2', 'int4', 'int8', 'uuid', 'text', 'varchar', 'bool', 'date', 'bytea']);
+
+/** The columns of the version table besides the key. A key column cannot have one of these names. */
+const versionColumns = new Set([
+  'rank',
+  'epoch',
+  'hlc',
+  'origin',
+  'counter',
+  'clock',
+  'seen',
+  'deleted',
+  'applied',
+  'shard',
+  'request',
+  'crdt',
+]);
+
+/** The tables in which common tools record the migrations that a database has run. */
+const migrationTables = new Set([
+  'alembic_version',
+  'django_migrations',
+  'schema_migrations',
+  'flyway_schema_history',
+  'databasechangelog',
+  'knex_migrations',
+  '_prisma_migrations',
+]);
+
+const migrationRecords = (table: string): string[] =>
+  migrationTables.has(table)
+    ? [
+        `${table} records migrations, and should not be attached: schema changes are not replicated, so other ` +
+          'nodes would skip migrations that they have not run (docs/guides/migrations.md)',
+      ]
+    : [];
+
+type Note = Omit<Refusal, 'node'>;
+
+export function judge(name: string, request: AttachRequest, nodes: readonly NodeTable[]): Judgement {
+  const { schema, name: table } = request.table;
+  const target = quoteTable(request.table);
+  const holders = nodes.flatMap((node) => (node.table === null ? [] : [{ ...node, table: node.table }]));
+  if (holders.length === 0)
+    return refused(`there is no table ${target} on any node`, 'create the table on one node');
+  if (schema === 'pgquorum' || schema === 'information_schema' || schema.startsWith('pg_'))
+    return refused(`${target} is a system table`, 'attach a table of your own');
+  const notes = holders.flatMap((node) =>
+    [
+      ...kindNotes(node.table),
+      ...rightNotes(node.table, node.role),
+      ...keyNotes(node.table),
+      ...columnNotes(node.table, request),
+      ...uniqueNotes(node.table, request),
+      ...triggerNotes(node, request),
+      ...feedNotes(node.table, name),
+    ].map((note): Refusal => ({ node: node.node, ...note })),
+  );
+  const first = holders[0]!;
+  const differences = holders.slice(1).flatMap((node) =>
+    tableDifferences(first.table, node.table).map((difference): Refusal => ({
+      node: node.node,
+      reason: `${target} differs from the table on node ${first.node}: ${difference}`,
+      wayOut: 'make the tables equal, or drop the wrong one: attach then creates it from the other',
+    })),
+  );
+  return {
+    refusals: [...notes, ...differences, ...sequenceRefusals(nodes, request)],
+    warnings: [
+      ...new Set(holders.flatMap((node) => warningsOf(node))),
+      ...slowIndexes(holders),
+      ...migrationRecords(table),
+    ],
+  };
+
+  function refused(reason: string, wayOut: string): Judgement {
+    return { refusals: [{ node: null, reason, wayOut: `${wayOut} (${schema}.${table})` }], warnings: [] };
+  }
+}
+
+const kinds: Readonly<Record<string, string>> = {
+  p: 'a partitioned table',
+  v: 'a view',
+  m: 'a materialized view',
+  f: 'a foreign table',
+  S: 'a sequence',
+  i: 'an index',
+  c: 'a composite type',
+};
+
+function kindNotes(table: ExistingTable): Note[] {
+  const target = quoteTable(table);
+  const notes: Note[] = [];
+  if (table.kind === 'p')
+    notes.push({
+      reason: `${target} is a partitioned table: writes to a partition do not fire the triggers of its parent`,
+      wayOut: `copy the rows into a plain table; pgquorum divides it into shards itself`,
+    });
+  else if (table.kind !== 'r')
+    notes.push({
+      reason: `${target} is ${kinds[table.kind] ?? 'not a table'}`,
+      wayOut: 'attach the underlying table',
+    });
+  else if (table.isPartition || table.isInherited)
+    notes.push({
+      reason:
+        `${target} is a partition, or belongs to an inheritance tree: queries on one table also return rows of ` +
+        'the others',
+      wayOut: `alter table … detach partition, or alter table … no inherit`,
+    });
+  if (table.persistence !== 'p')
+    notes.push({
+      reason:
+        `${target} is ${table.persistence === 'u' ? 'unlogged' : 'temporary'}: Postgres does not write its rows ` +
+        'to the WAL',
+      wayOut: table.persistence === 'u' ? `alter table ${target} set logged` : 'attach a permanent table',
+    });
+  return notes;
+}
+
+function rightNotes(table: ExistingTable, role: string): Note[] {
+  const target = quoteTable(table);
+  const notes: Note[] = [];
+  if (!table.isOwned)
+    notes.push({
+      reason: `role ${role} does not own ${target}: only the owner may add triggers and publish it`,
+      wayOut:
+        `grant ${quoteName(table.owner)} to ${quoteName(role)}, or alter table ${target} owner to ` +
+        `${quoteName(role)}`,
+    });
+  if (table.hidesRows)
+    notes.push({
+      reason:
+        `row-level security hides rows of ${target} from role ${role}: pgquorum would treat the hidden rows as ` +
+        'deleted',
+      wayOut: `alter table ${target} no force row level security, with role ${quoteName(role)} as owner`,
+    });
+  return notes;
+}
+
+function keyNotes(table: ExistingTable): Note[] {
+  const target = quoteTable(table);
+  if (table.kind !== 'r') return [];
+  if (table.key === null)
+    return [
+      {
+        reason: `${target} has no primary key: pgquorum needs one to identify a row on all nodes`,
+        wayOut:
+          `alter table ${target} add primary key (…), for example with a new column: alter table ${target} add id ` +
+          'uuid not null default gen_random_uuid() primary key',
+      },
+    ];
+  const notes: Note[] = [];
+  if (table.key.deferrable)
+    notes.push({
+      reason: `the primary key of ${target} is deferrable: insert … on conflict does not support deferrable keys`,
+      wayOut:
+        `alter table ${target} drop constraint ${quoteName(table.key.name)}, add primary key ` +
+        `(${table.key.columns.map(quoteName).join(', ')})`,
+    });
+  if (table.replicaIdentity === 'n')
+    notes.push({
+      reason: `the replica identity of ${target} is nothing: Postgres refuses its updates once the table is published`,
+      wayOut: `alter table ${target} replica identity default`,
+    });
+  for (const name of table.key.columns) {
+    const column = table.columns.find((one) => one.name === name)!;
+    if (column.isDomain || !keyTypes.has(column.baseType))
+      notes.push({
+        reason: `key column ${quoteName(name)} has type ${column.type}, whose values have no unique text form`,
+        wayOut:
+          'a key column must be smallint, integer, bigint, uuid, text, varchar, boolean, date or bytea: alter ' +
+          'table … alter column … type …',
+      });
+    if (column.collation?.deterministic === false)
+      notes.push({
+        reason: `key column ${quoteName(name)} has a nondeterministic collation: it treats different strings as equal`,
+        wayOut: `alter table ${target} alter column ${quoteName(name)} type ${column.type} collate "C"`,
+      });
+    if (versionColumns.has(name))
+      notes.push({
+        reason: `key column ${quoteName(name)} has a reserved name: the version table has a column of this name`,
+        wayOut: `alter table ${target} rename column ${quoteName(name)} to …`,
+      });
+    if (name.startsWith('__'))
+      notes.push({
+        reason: `key column ${quoteName(name)} begins with "__", like the variables of pgquorum's triggers`,
+        wayOut: `alter table ${target} rename column ${quoteName(name)} to …`,
+      });
+    if (column.generated !== '')
+      notes.push({
+        reason: `key column ${quoteName(name)} is generated, so replication cannot write it`,
+        wayOut: `alter table ${target} alter column ${quoteName(name)} drop expression`,
+      });
+  }
+  return notes;
+}
+
+function columnNotes(table: ExistingTable, { updatedAtColumn }: AttachRequest): Note[] {
+  const target = quoteTable(table);
+  const notes: Note[] = [];
+  for (const column of table.columns) {
+    const isKey = table.key?.columns.includes(column.name) ?? false;
+    if (column.send === null)
+      notes.push({
+        reason: `column ${quoteName(column.name)} has type ${column.type}, which Postgres cannot send in binary format`,
+        wayOut: `alter table ${target} alter column ${quoteName(column.name)} type text`,
+      });
+    if (column.identity === 'a' && !isKey)
+      notes.push({
+        reason:
+          `column ${quoteName(column.name)} is generated always as identity: Postgres does not allow updates of ` +
+          'it, so replication cannot write it',
+        wayOut: `alter table ${target} alter column ${quoteName(column.name)} set generated by default`,
+      });
+  }
+  if (updatedAtColumn !== null) {
+    const column = table.columns.find(({ name }) => name === updatedAtColumn);
+    if (!['timestamptz', 'timestamp', 'date'].includes(column?.baseType ?? ''))
+      notes.push({
+        reason:
+          column === undefined
+            ? `${target} has no column ${quoteName(updatedAtColumn)}`
+            : `column ${quoteName(updatedAtColumn)} has type ${column.type}, which is not a time`,
+        wayOut: 'name a column of type timestamptz, timestamp (read as UTC) or date, or none',
+      });
+  }
+  return notes;
+}
+
+const uniqueNotes = (table: ExistingTable, { allow }: AttachRequest): Note[] =>
+  allow.uniqueConstraints
+    ? []
+    : table.uniques.map(({ name, definition }) => ({
+        reason:
+          `${quoteTable(table)} has the constraint ${quoteName(name)} besides its primary key: two nodes can ` +
+          `accept rows at the same time that together violate it (${definition})`,
+        wayOut:
+          'drop the constraint, or send allow.uniqueConstraints: true; a replicated row that violates it then ' +
+          'becomes a dead letter, which names both rows',
+      }));
+
+function triggerNotes(
+  { table, replicaRole, role }: NodeTable & { table: ExistingTable },
+  { allow }: AttachRequest,
+): Note[] {
+  const grant =
+    `grant set on parameter session_replication_role to ${quoteName(role)} (Postgres 15 or later, by a ` +
+    'superuser)';
+  return table.triggers
+    .filter((name) => !allow.triggers.includes(name))
+    .map((name) => ({
+      reason:
+        `trigger ${quoteName(name)} of ${quoteTable(table)} would run again for every row that replication ` +
+        'writes',
+      wayOut:
+        `${replicaRole ? `alter table ${quoteTable(table)} enable trigger ${quoteName(name)}` : grant}, or ` +
+        `declare the trigger harmless: allow.triggers: [${JSON.stringify(name)}]`,
+    }));
+}
+
+function feedNotes(table: ExistingTable, name: string): Note[] {
+  const notes: Note[] = table.subscriptions.map((subscription) => ({
+    reason:
+      `subscription ${quoteName(subscription)} writes to ${quoteTable(table)}: native logical replication does ` +
+      'not fire statement triggers, so its writes would have no versions',
+    wayOut: `drop subscription ${quoteName(subscription)}, or take the table out of its publication and refresh it`,
+  }));
+  if (table.collection !== null && table.collection !== name)
+    notes.push({
+      reason: `${quoteTable(table)} already is the table of collection ${table.collection}`,
+      wayOut: `use that collection, or detach it first`,
+    });
+  return notes;
+}
+
+function sequenceRefusals(nodes: readonly NodeTable[], { allow }: AttachRequest): Refusal[] {
+  const { statements } = keySequences(nodes);
+  if (statements === null || allow.sequences) return [];
+  return statements.map(({ node, statement }) => ({
+    node,
+    reason: 'the sequences of several nodes would generate the same keys',
+    wayOut: `${statement} (on this node), or send allow.sequences: true if applications set the keys themselves`,
+  }));
+}
+
+/** An empty table gets the rows of other nodes. If attach makes the table, it builds these indexes afterwards. */
+function slowIndexes(holders: readonly { readonly node: string; readonly table: ExistingTable }[]): string[] {
+  if (!holders.some(({ table }) => table.hasRows)) return [];
+  return holders.flatMap(({ node, table }) => {
+    const names = table.indexes.filter(isVectorIndex).map(({ name }) => quoteName(name));
+    return table.hasRows || names.length === 0
+      ? []
+      : [
+          `${node} has no rows yet, but ${names.join(', ')}: the rows come faster if you drop that now, ` +
+            'and create it again when the job is done',
+        ];
+  });
+}
+
+function warningsOf({ table, replicaRole }: NodeTable & { table: ExistingTable }): string[] {
+  const left = table.referencedBy
+    .filter(({ bothReplicated }) => !bothReplicated)
+    .map(({ name, from }) => {
+      const about =
+        `foreign key ${quoteName(name)} of ${quoteTable(from)}, which is not replicated, refers to ` +
+        `${quoteTable(table)}`;
+      return replicaRole
+        ? `${about}: replicated deletes do not check or follow this foreign key, so its rows can lose their ` +
+            'parents; attach that table too'
+        : `${about}: each node checks this foreign key and runs its actions separately; attach that table too if ` +
+            'its rows must be the same on all nodes';
+    });
+  const parents = table.foreignKeys.map((key) => {
+    const parent = quoteTable(key.to);
+    const about = `foreign key ${quoteName(key.name)} refers to ${parent}`;
+    const own = parent === quoteTable(table);
+    if (!key.bothReplicated && !own) {
+      const effect = replicaRole
+        ? 'replication does not check this foreign key'
+        : 'a row without its parent is parked until the parent exists';
+      return (
+        `${about}, which is not replicated: attach that table too, or make sure that every node has its rows; ` +
+        effect
+      );
+    }
+    if (replicaRole)
+      return `${about}: replication does not check this foreign key; a row can exist for a moment before its parent`;
+    const parked = `${about}: a row that arrives before its parent is parked until the parent exists`;
+    return key.acts
+      ? `${parked}; the deletion of a parent is parked until its effects on the referring rows have arrived`
+      : parked;
+  });
+  return [...parents, ...left];
+}

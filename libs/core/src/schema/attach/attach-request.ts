@@ -1,0 +1,152 @@
+/** The request to attach a table. Pure. */
+import { z } from 'zod';
+import { invalid, isObject, notSupported, parseWith } from '../../platform/requests/fields.ts';
+import {
+  conflictRules,
+  conflictRulesSchema,
+  type ConflictRules,
+  type Strategy,
+} from '../../collections/conflict-rules.ts';
+import { metricSchema, type Metric } from '../../collections/definition.ts';
+import type { TableName } from '../tables/existing-table.ts';
+
+export interface AttachRequest {
+  readonly table: TableName;
+  readonly updatedAtColumn: string | null;
+  /** Undefined: the first column with vectors. */
+  readonly embedding: string | undefined;
+  readonly metadata: string | undefined;
+  readonly metric: Metric | undefined;
+  readonly shards: number;
+  readonly conflicts: ConflictRules;
+  readonly allow: Allowed;
+  /** Which rows stay if nodes have different ones. Null: refuse to attach the table in that case. */
+  readonly merge: Merge | null;
+  readonly dryRun: boolean;
+}
+
+/**
+ * - `all`: keep all rows. If several nodes have a row for one key, the later row wins.
+ * - `only`: keep the rows of one node, and make the tables of all other nodes the same.
+ */
+export type Merge = { readonly kind: 'all' } | { readonly kind: 'only'; readonly node: string };
+
+/** These are refused unless the caller allows them. */
+export interface Allowed {
+  readonly uniqueConstraints: boolean;
+  readonly sequences: boolean;
+  /** Names of triggers, and of foreign keys with actions, that may run while replication applies changes. */
+  readonly triggers: readonly string[];
+}
+
+export const attachRequest = z.strictObject({
+  table: z.string(),
+  updatedAtColumn: z.string().min(1).optional(),
+  embedding: z.string().min(1).optional(),
+  metadata: z.string().min(1).optional(),
+  metric: metricSchema.optional(),
+  shards: z.number().int().min(1).max(4096).optional(),
+  conflicts: conflictRulesSchema.optional(),
+  merge: z
+    .string()
+    .regex(/^(all|only:[a-z][a-z0-9_-]{0,31})$/, 'must be all or only:<node>')
+    .optional()
+    .describe(
+      'What to do with rows that several nodes have. `all` merges them. `only:<node>` deletes the rows of all ' +
+        'other nodes.',
+    ),
+  dryRun: z.boolean().optional().describe('Reports what the request would do, and changes nothing.'),
+  allow: z
+    .strictObject({
+      uniqueConstraints: z.boolean().default(false),
+      sequences: z.boolean().default(false),
+      triggers: z.array(z.string()).default([]),
+    })
+    .optional(),
+});
+
+export function parseAttach(
+  body: unknown,
+  defaults: { readonly shards: number; readonly strategy: Strategy },
+): AttachRequest {
+  if (!isObject(body)) throw invalid('the body must be an object that names the table');
+  const value = parseWith(attachRequest, body);
+  const conflicts = conflictRules(
+    value.conflicts,
+    defaults.strategy === 'vector-clock' ? 'vector-clock' : 'lww',
+  );
+  checkAttachedRules(conflicts);
+  return {
+    table: parseTableName(value.table),
+    updatedAtColumn: value.updatedAtColumn ?? null,
+    embedding: value.embedding,
+    metadata: value.metadata,
+    metric: value.metric,
+    shards: value.shards ?? defaults.shards,
+    conflicts,
+    merge: mergeOf(value.merge),
+    dryRun: value.dryRun ?? false,
+    allow: value.allow ?? { uniqueConstraints: false, sequences: false, triggers: [] },
+  };
+}
+
+function mergeOf(given: string | undefined): Merge | null {
+  if (given === undefined) return null;
+  return given === 'all' ? { kind: 'all' } : { kind: 'only', node: given.slice('only:'.length) };
+}
+
+export const detachWaitMsDefault = 20_000;
+
+export const detachRequest = z.strictObject({
+  losers: z
+    .string()
+    .optional()
+    .describe('schema.table: a table that each node creates for the losing rows of open conflicts.'),
+  waitMs: z
+    .int()
+    .min(0)
+    .max(600_000)
+    .optional()
+    .describe(`How long to wait for changes that are on their way. Default: ${detachWaitMsDefault}.`),
+  force: z
+    .boolean()
+    .optional()
+    .describe('Detaches after that wait even if the nodes differ. Each node keeps the rows that it has.'),
+});
+
+export interface DetachRequest {
+  /** A table that is created on each node for the losing rows of open conflicts. */
+  readonly losers: TableName | null;
+  readonly waitMs: number;
+  readonly force: boolean;
+}
+
+export function parseDetach(body: unknown): DetachRequest {
+  const { losers, waitMs = detachWaitMsDefault, force = false } = parseWith(detachRequest, body ?? {});
+  return { losers: losers === undefined ? null : parseTableName(losers, 'losers'), waitMs, force };
+}
+
+/**
+ * In an attached table, whole rows win or lose. Single fields are merged only in collections that pgquorum has created.
+ */
+export function checkAttachedRules({ strategy }: ConflictRules): void {
+  if (strategy !== 'lww' && strategy !== 'vector-clock')
+    throw notSupported(
+      'conflicts.strategy',
+      `an attached table needs the strategy lww or vector-clock, not ${strategy}`,
+    );
+}
+
+/** Parses `schema.table`. As in SQL, each part becomes lower case unless it is in double quotes. */
+export function parseTableName(text: string, field = 'table'): TableName {
+  const part = String.raw`"(?:[^"\0]|"")+"|[^\s".\0]+`;
+  const [, schema, name] = new RegExp(`^(?:(${part})\\.)(${part})$`).exec(text) ?? [];
+  if (schema === undefined || name === undefined)
+    throw invalid(
+      `${field}: must be "schema.table"; put names that are not plain lower case in double quotes`,
+    );
+  return { schema: unquoted(schema), name: unquoted(name) };
+}
+
+const unquoted = (part: string): string =>
+  part.startsWith('"') ? part.slice(1, -1).replaceAll('""', '"') : part.toLowerCase();

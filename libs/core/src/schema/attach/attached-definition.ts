@@ -1,0 +1,128 @@
+/**
+ * Makes the definition of a collection from an existing table: from its columns, and from what the caller has chosen.
+ * Pure.
+ */
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { AttachRequest } from './attach-request.ts';
+import {
+  definedInTable,
+  metricOperators,
+  metricsOf,
+  type AttachedColumns,
+  type CollectionDefinition,
+  type CollectionTable,
+  type IndexDefinition,
+  type Metric,
+  type VectorType,
+} from '../../collections/definition.ts';
+import type { ExistingColumn, ExistingTable } from '../tables/existing-table.ts';
+import { quoteName } from '../../postgres/identifier.ts';
+
+const vectorTypes: readonly string[] = ['vector', 'halfvec', 'sparsevec', 'bit'] satisfies VectorType[];
+const isVector = (column: ExistingColumn): boolean =>
+  vectorTypes.includes(column.baseType) && !column.isDomain && column.generated === '';
+
+/**
+ * `known` is the definition with which the table was attached before, if it was. The owner may have changed the indexes
+ * since then, but it is still the same collection.
+ */
+export function attachedDefinition(
+  table: ExistingTable,
+  request: AttachRequest,
+  known?: CollectionDefinition,
+): CollectionDefinition {
+  const embedding = embeddingColumn(table, request.embedding);
+  const vectorType = (embedding?.baseType ?? 'vector') as VectorType;
+  const isKnown = known?.attached?.embedding === embedding?.name && known?.vectorType === vectorType;
+  const index = isKnown ? known : embedding === null ? null : indexOf(table, embedding);
+  const metric = request.metric ?? index?.metric ?? metricsOf[vectorType][0];
+  if (!metricsOf[vectorType].includes(metric))
+    throw new PgquorumError('invalid_request', `metric: ${metric} cannot be used with ${vectorType}`);
+  return {
+    dimension: Math.max(0, embedding?.modifier ?? 0),
+    metric,
+    vectorType,
+    shards: request.shards,
+    writes: 'any',
+    conflicts: request.conflicts,
+    index: index?.metric === metric ? index.index : { type: 'none' },
+    attached: {
+      embedding: embedding?.name ?? null,
+      metadata: metadataColumn(table, request.metadata),
+      updatedAt: request.updatedAtColumn,
+    } satisfies AttachedColumns,
+  };
+}
+
+/** Bits may be flags. So a column of type bit is used for vectors only if the caller names it. */
+function embeddingColumn(table: ExistingTable, named: string | undefined): ExistingColumn | null {
+  if (named === undefined)
+    return table.columns.find((column) => isVector(column) && column.baseType !== 'bit') ?? null;
+  const found = table.columns.find(({ name }) => name === named);
+  if (found === undefined || !isVector(found))
+    throw new PgquorumError(
+      'invalid_request',
+      `embedding: ${quoteName(named)} must be a writable column of type vector, halfvec, sparsevec or bit`,
+    );
+  return found;
+}
+
+function metadataColumn(table: ExistingTable, named: string | undefined): string | null {
+  const candidates = table.columns.filter((column) => column.baseType === 'jsonb' && column.generated === '');
+  if (named === undefined)
+    return (
+      candidates.find(({ name }) => name === 'metadata')?.name ??
+      (candidates.length === 1 ? candidates[0]!.name : null)
+    );
+  if (!candidates.some(({ name }) => name === named))
+    throw new PgquorumError(
+      'invalid_request',
+      `metadata: ${quoteName(named)} must be a writable column of type jsonb`,
+    );
+  return named;
+}
+
+/** Returns the HNSW index on this column alone, and the metric that it supports. */
+function indexOf(
+  table: ExistingTable,
+  column: ExistingColumn,
+): { readonly index: IndexDefinition; readonly metric: Metric } | null {
+  for (const { definition } of table.indexes) {
+    const [, operators] =
+      new RegExp(
+        String.raw` USING hnsw \((?:${escaped(column.name)}|${escaped(quoteName(column.name))}) ` +
+          String.raw`(?:\w+\.)?\w+?_(\w+_ops)\)(?: WITH|$)`,
+      ).exec(definition) ?? [];
+    const metric = (Object.keys(metricOperators) as Metric[]).find(
+      (one) => metricOperators[one].opclass === operators,
+    );
+    if (metric === undefined) continue;
+    const option = (name: string, otherwise: number): number =>
+      Number(new RegExp(String.raw`\b${name}='?(\d+)'?`).exec(definition)?.[1] ?? otherwise);
+    return {
+      metric,
+      index: { type: 'hnsw', m: option('m', 16), efConstruction: option('ef_construction', 64) },
+    };
+  }
+  return null;
+}
+
+const escaped = (text: string): string => text.replaceAll(/[.*+?^${}()|[\]\\]/g, String.raw`\$&`);
+
+/** Returns the table in the form that generated SQL needs. */
+export function attachedTable(
+  collection: string,
+  table: ExistingTable,
+  definition: CollectionDefinition,
+): CollectionTable {
+  return {
+    ...definedInTable(definition),
+    collection,
+    schema: table.schema,
+    table: table.name,
+    key: table.key!.columns.map((name) => {
+      const { type, collation } = table.columns.find((column) => column.name === name)!;
+      return { name, type, ...(collation === null ? {} : { collation: collation.name }) };
+    }),
+  };
+}

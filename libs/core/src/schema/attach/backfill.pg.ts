@@ -1,0 +1,156 @@
+/**
+ * Gives versions to the rows that a table had before it was attached, in batches in key order. If a transaction writes
+ * a version without its row, capture reads both again and sends them. So existing rows reach the other nodes, in order
+ * with all other writes.
+ *
+ * If several nodes have the same row (because they were restored from one dump), it gets one version on all of them. So
+ * it is not sent, and there is no conflict. The other nodes commit the version before it is committed here. If the
+ * commit here fails, the key gets a later dot here, and its clock covers the version that the other nodes have.
+ *
+ * Memory: the keys of one batch. After a crash, at most one batch is repeated, and no row gets a second version. This
+ * job and users do not block each other: if a row is in use, the batch is made smaller, and at last the row is left for
+ * the next round.
+ */
+import type pg from 'pg';
+import { setTimeout as delay } from 'node:timers/promises';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import {
+  agreeSql,
+  keepHereSql,
+  nextKeySql,
+  stampNextSql,
+  type StampedTable,
+} from '../../collections/unversioned-rows.ts';
+
+export type KeyPlace = readonly string[] | null;
+
+/** The position in a round, which goes from the first key to the last. */
+export interface RoundPlace {
+  readonly after: KeyPlace;
+  /** Number of rows that were in use and are left for the next round. */
+  readonly left: number;
+}
+
+export interface BackfillOptions {
+  readonly client: pg.Client;
+  readonly table: StampedTable;
+  /** Nodes that may have the same rows. */
+  readonly others: readonly pg.Client[];
+  /** The columns that are compared. */
+  readonly columns: readonly string[];
+  /**
+   * True if rows that all other nodes have may be left out of the change log. False if others than the nodes read the
+   * change log.
+   */
+  readonly mayKeep: boolean;
+  readonly from: RoundPlace;
+  readonly batchRows: number;
+  readonly signal: AbortSignal;
+  /** Called after each batch is committed. */
+  readonly onBatch: (batch: {
+    readonly scanned: number;
+    readonly stamped: number;
+    readonly agreed: number;
+    readonly at: RoundPlace;
+  }) => Promise<void>;
+}
+
+interface Stamped {
+  readonly scanned: number;
+  readonly stamped: number;
+  readonly last: string[] | null;
+  readonly versions: readonly { readonly key: readonly string[] }[] | null;
+}
+
+const lockTimeoutMs = 200;
+const roundPauseMs = 500;
+/** SQLSTATEs of short conflicts with other sessions: a lock timeout, a deadlock, a serialization failure. */
+const passing = new Set(['55P03', '40P01', '40001']);
+
+/** Ends after a round that left no row. Rows that are written in the meantime get their versions from the triggers. */
+export async function backfill(options: BackfillOptions): Promise<void> {
+  let from = options.from;
+  while ((await round(options, from)) > 0) {
+    await delay(roundPauseMs, undefined, { signal: options.signal });
+    from = { after: null, left: 0 };
+  }
+}
+
+/** Runs from one position to the last key. Returns how many rows were left for the next round. */
+async function round(options: BackfillOptions, from: RoundPlace): Promise<number> {
+  let { after, left } = from;
+  let rows = options.batchRows;
+  for (;;) {
+    options.signal.throwIfAborted();
+    try {
+      const { scanned, stamped, agreed, last } = await batch(options, after, rows);
+      if (last === null) return left;
+      after = last;
+      await options.onBatch({ scanned, stamped, agreed, at: { after, left } });
+      rows = Math.min(options.batchRows, rows * 2);
+    } catch (cause) {
+      await options.client.query('rollback');
+      if (!passing.has(sqlStateOf(cause) ?? '')) throw cause;
+      if (rows > 1) {
+        rows = Math.max(1, rows >> 3);
+        continue;
+      }
+      const next = await options.client.query<{ key: string[] }>(nextKeySql(options.table, after !== null), [
+        ...(after ?? []),
+        1,
+      ]);
+      if (next.rows[0] === undefined) return left;
+      after = next.rows[0].key;
+      left += 1;
+    }
+  }
+}
+
+async function batch(options: BackfillOptions, after: KeyPlace, rows: number) {
+  const { client, table, others, columns } = options;
+  await client.query(`begin isolation level read committed; set local lock_timeout = ${lockTimeoutMs}`);
+  const found = await client.query<Stamped>(
+    stampNextSql(table, after !== null, others.length > 0 ? columns : null),
+    [...(after ?? []), rows],
+  );
+  const { scanned, stamped, last, versions } = found.rows[0]!;
+  const agreed = versions === null ? [] : await agree(options, versions);
+  if (agreed.length > 0) failpoint('backfill-agreed');
+  if (agreed.length > 0 && options.mayKeep)
+    await client.query(
+      keepHereSql(table),
+      table.key.map((_, at) => agreed.map((key) => key[at])),
+    );
+  await client.query('commit');
+  if (stamped > 0) failpoint('backfill-committed');
+  return { scanned, stamped, agreed: agreed.length, last };
+}
+
+/** Gives the versions to equal rows on the other nodes. Returns the keys whose rows are the same on all of them. */
+async function agree(
+  { table, others, columns }: BackfillOptions,
+  versions: NonNullable<Stamped['versions']>,
+): Promise<(readonly string[])[]> {
+  let agreed: (readonly string[])[] = versions.map(({ key }) => key);
+  const sent = JSON.stringify(versions);
+  for (const other of others) {
+    const taken = await takeThere(other, agreeSql(table, columns), sent);
+    const texts = new Set(taken.map((key) => JSON.stringify(key)));
+    agreed = agreed.filter((key) => texts.has(JSON.stringify(key)));
+  }
+  return agreed;
+}
+
+async function takeThere(other: pg.Client, text: string, versions: string): Promise<string[][]> {
+  await other.query(`begin isolation level read committed; set local lock_timeout = ${lockTimeoutMs}`);
+  try {
+    const taken = await other.query<{ key: string[] }>(text, [versions]);
+    await other.query('commit');
+    return taken.rows.map(({ key }) => key);
+  } catch (cause) {
+    await other.query('rollback');
+    if (!passing.has(sqlStateOf(cause) ?? '')) throw cause;
+    return []; // they get no version there, and are merged when ours arrive
+  }
+}

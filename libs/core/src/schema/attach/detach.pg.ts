@@ -1,0 +1,174 @@
+/**
+ * Detaches a table on every node, and leaves it as it was before. The triggers, the version table and the entry in the
+ * publication are removed. The rows stay, also on nodes where attach has created the table.
+ *
+ * Invariant: every write that commits while the table is attached is on all nodes afterwards, unless the caller forces
+ * the detach. So the changes are drained and the rows compared while writes go on (drain.pg.ts). Then the table is
+ * closed, the last changes are drained, and it is detached. Only locks close it, and they end with their sessions: an
+ * interrupted detach leaves nothing behind. Once it is decided, nodes that have not committed catch up by themselves.
+ *
+ * The losing rows of open conflicts exist only in the conflict records, which are deleted too. So a detach is refused
+ * while there are open conflicts, unless the request names a table in which to keep them.
+ */
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
+import { isConnectionError, lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
+import { dropEarlier } from '../create/carry-out.pg.ts';
+import { lockAlone, type LockMode } from './attach.pg.ts';
+import { detachWaitMsDefault, type DetachRequest } from './attach-request.ts';
+import { detachRefused, Drain } from './drain.pg.ts';
+import { indexIfEmpty } from '../tables/later-indexes.pg.ts';
+import { countOpen } from '../tables/losers-table.pg.ts';
+
+export type DetachOptions = CollectionRequest & Partial<DetachRequest>;
+
+const needsAll =
+  'a table can be detached only while all nodes can be reached, because each may have rows that the others lack';
+
+/**
+ * How the table is closed in each attempt. The weaker lock admits readers, and the change log has to read rows whose
+ * large values are not in the WAL. But it can become the strongest lock only at a moment without readers.
+ */
+const attempts: readonly LockMode[] = [
+  'share row exclusive',
+  'access exclusive',
+  'share row exclusive',
+  'access exclusive',
+];
+/** Writers wait while the last changes are drained. That may take `factor` times as long as the drain before it. */
+const closed = { leastMs: 2000, mostMs: 10_000, factor: 3 };
+
+export async function detachCollection(options: DetachOptions): Promise<void> {
+  const { name, nodes, force = false, waitMs = detachWaitMsDefault } = options;
+  const { table, epoch } = await changing({ ...options, needsAll }, async (change) => {
+    if (change.live.definition.attached === undefined)
+      throw new PgquorumError('not_attached', `collection ${name}`);
+    change.discard();
+    return { table: change.live.table, epoch: change.decided.epoch };
+  });
+  await using sessions = new Sessions(nodes, { application: `pgquorum detach ${name}` });
+  try {
+    const open = await sessions.onAll(needsAll);
+    const drain = await Drain.on(open, table);
+    if (force) {
+      await drain.wait(waitMs, { parked: true });
+      return void (await detachIf(options, epoch, () => Promise.resolve(true)));
+    }
+    await drain.requireApplied(waitMs);
+    await refuseOpen(open, options);
+    await drain.requireSameRows(waitMs);
+    for (const mode of attempts) {
+      const writer = await drain.lastWriter();
+      const beganMs = performance.now();
+      await drain.requireApplied(waitMs);
+      const tookMs = performance.now() - beganMs;
+      const withinMs = Math.min(closed.mostMs, Math.max(closed.leastMs, closed.factor * tookMs));
+      if (await detachIf(options, epoch, (change) => close(change, { drain, writer, mode, withinMs })))
+        return;
+    }
+  } catch (cause) {
+    throw isConnectionError(cause) ? new PgquorumError('replicas_unavailable', needsAll, { cause }) : cause;
+  }
+  throw detachRefused(
+    'writes',
+    `${name} is written all the time, and the last changes did not reach all nodes while the table was closed: ` +
+      'stop the writers, and repeat the request',
+  );
+}
+
+/** Detaches the table if `isReady` returns true. Otherwise its locks are released, and nothing is changed. */
+function detachIf(
+  options: DetachOptions,
+  epoch: number,
+  isReady: (change: OpenChange) => Promise<boolean>,
+): Promise<boolean> {
+  const { name, losers = null } = options;
+  return changing({ ...options, needsAll }, async (change) => {
+    const { table } = change.live;
+    if (change.decided.epoch !== epoch)
+      throw new PgquorumError('not_ready', `another request has just attached ${name} again: try again`);
+    for (const { client } of change.open) await dropEarlier(client, change.decided, 'late');
+    if (!(await isReady(change))) {
+      change.discard();
+      return false;
+    }
+    // Dropping triggers needs the strongest lock.
+    for (const one of change.open) await lockAttached(one, name, 'access exclusive');
+    await refuseOpen(change.open, options);
+    await change.make({ kind: 'drop-collection', epoch: change.nextEpoch, losers });
+    for (const { client } of change.open)
+      await indexIfEmpty(client, { schema: table.schema, name: table.table });
+    return true;
+  });
+}
+
+interface Closing {
+  readonly drain: Drain;
+  /** The name of the node that is closed first. */
+  readonly writer: string;
+  readonly mode: LockMode;
+  readonly withinMs: number;
+}
+
+/**
+ * Returns true if the table is closed on all nodes, and each has applied all changes. A closed table takes no
+ * replicated changes either. So the node that is being written is closed first, and the others when they have its
+ * changes.
+ */
+async function close(change: OpenChange, { drain, writer, mode, withinMs }: Closing): Promise<boolean> {
+  const { name } = change.decided;
+  const first = change.open.find((one) => one.name === writer)!;
+  await lockAttached(first, name, mode);
+  if ((await drain.wait(withinMs, { parked: false, origin: writer })).length > 0) return false;
+  for (const one of change.open) await lockAttached(one, name, mode);
+  if ((await drain.wait(withinMs, { parked: true })).length > 0) return false;
+  await drain.requireNoDeadLetters();
+  // Waiting for a reader would cause a deadlock if it is about to write, and its transaction could be the one to fail.
+  try {
+    for (const { client } of change.open) {
+      const target = await attachedHere(client, name);
+      if (target !== null) await client.query(`lock table ${target} in access exclusive mode nowait`);
+    }
+  } catch (cause) {
+    if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+    return false;
+  }
+  return true;
+}
+
+async function lockAttached(one: Session<NodeAddress>, name: string, mode: LockMode): Promise<void> {
+  const target = await attachedHere(one.client, name);
+  if (target !== null) await lockAlone(one.client, target, one.name, mode);
+}
+
+/** The table that has the triggers, by its present name. Null if it was dropped, or the node has no such collection. */
+async function attachedHere(client: pg.Client, collection: string): Promise<string | null> {
+  const { rows } = await client.query<{ schema: string; name: string }>(
+    `select n.nspname as schema, r.relname as name from pgquorum.collection c
+      join pg_class r on r.oid = c.relation join pg_namespace n on n.oid = r.relnamespace where c.name = $1`,
+    [collection],
+  );
+  return rows[0] === undefined ? null : quoteTable(rows[0]);
+}
+
+async function refuseOpen(
+  sessions: readonly Session[],
+  { name, losers = null }: DetachOptions,
+): Promise<void> {
+  if (losers !== null) return;
+  // Each node has all open conflicts, except those that have not arrived yet. So take the highest number.
+  const open = Math.max(0, ...(await Promise.all(sessions.map(({ client }) => countOpen(client, name)))));
+  if (open === 0) return;
+  throw new PgquorumError(
+    'conflicts_open',
+    `collection ${name} has ${open} open ` +
+      `${open === 1 ? 'conflict, whose losing row' : 'conflicts, whose losing rows'} would be lost: resolve them ` +
+      `(POST /v1/conflicts/resolve {"collection": "${name}"}), restore the losing rows (POST ` +
+      '/v1/conflicts/restore), or keep them in a table of your own ({"losers": "schema.table"})',
+    { extra: { open } },
+  );
+}

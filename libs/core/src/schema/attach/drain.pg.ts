@@ -1,0 +1,181 @@
+/**
+ * Finds out for a detach whether every node has all rows of a collection. Each check throws `detach_refused` with what
+ * is in the way. The sessions are in no transaction, because a mark needs a heartbeat that commits.
+ */
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { createLogger } from '../../platform/observability/logger.ts';
+import type { FoundNode } from '../../model/node-numbers.ts';
+import type { Session } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { caughtUp, markNow, parkedPair, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
+import { emptyReport, kindsText } from '../../replication/verify/report.ts';
+
+type Reason = 'behind' | 'parked' | 'dead_letters' | 'rows' | 'writes';
+
+export const detachRefused = (reason: Reason, detail: string, extra: object = {}): PgquorumError =>
+  new PgquorumError(
+    'detach_refused',
+    `${detail}; or send {"force": true}, which leaves each node with the rows that it has`,
+    { extra: { reason, ...extra } },
+  );
+
+/** All waits have a time limit instead. */
+const signal = new AbortController().signal;
+const keysListed = 5;
+
+export class Drain {
+  readonly #table: CollectionTable;
+  readonly #cluster: string;
+  readonly #nodes: readonly Reached[];
+
+  private constructor(table: CollectionTable, cluster: string, nodes: readonly Reached[]) {
+    this.#table = table;
+    this.#cluster = cluster;
+    this.#nodes = nodes;
+  }
+
+  static async on(sessions: readonly Session<NodeAddress>[], table: CollectionTable): Promise<Drain> {
+    const found = await settled(
+      sessions.map(async ({ client, node: address }) => {
+        const { rows } = await client.query<FoundNode & { cluster: string }>(
+          'select n.cluster, n.name, n.number, n.spare from pgquorum.node n',
+        );
+        const { cluster, ...node } = rows[0]!;
+        return { cluster, client, node: { ...node, address } };
+      }),
+    );
+    return new Drain(table, found[0]!.cluster, found);
+  }
+
+  /**
+   * Waits until the other nodes have received what `origin`, or every node, has committed until now. Returns the pairs
+   * of `caughtUp` that are still behind. With `parked`, changes that a node could not apply yet count too.
+   */
+  async wait(
+    withinMs: number,
+    { parked, origin }: { readonly parked: boolean; readonly origin?: string },
+  ): Promise<[string, string][]> {
+    const marks = await markNow(
+      this.#nodes.filter(({ node }) => origin === undefined || node.name === origin),
+    );
+    const ignored = parked ? {} : { keys: [], away: this.#nodes.map(({ node }) => node.number) };
+    return caughtUp(marks, this.#nodes, { collection: this.#table.collection, withinMs, signal, ...ignored });
+  }
+
+  /** Everything that is committed now must be applied on all nodes within this time. */
+  async requireApplied(withinMs: number): Promise<void> {
+    const [pair] = await this.wait(withinMs, { parked: true });
+    if (pair === undefined) return this.requireNoDeadLetters();
+    const [origin, target] = pair;
+    const { collection } = this.#table;
+    if (origin !== parkedPair)
+      throw detachRefused(
+        'behind',
+        `changes of ${origin} have not reached ${target} within ${withinMs} ms: check in GET /v1/cluster/health ` +
+          'that a replicator runs, and repeat the request',
+      );
+    const { client } = this.#nodes.find(({ node }) => node.name === target)!;
+    const { rows } = await client.query<{ reason: string }>(
+      'select p.reason from pgquorum.pause p where p.collection = $1 limit 1',
+      [collection],
+    );
+    throw detachRefused(
+      'parked',
+      `node ${target} cannot apply some changes of ${collection} yet ` +
+        `(${rows[0]?.reason ?? 'they wait for a lock, or for another row'}): remove the cause, and repeat the request`,
+    );
+  }
+
+  async requireNoDeadLetters(): Promise<void> {
+    const { collection } = this.#table;
+    for (const { node, client } of this.#nodes) {
+      const { rows } = await client.query<{ count: number }>(
+        'select count(*)::int as count from pgquorum.dead_letter d where d.collection = $1',
+        [collection],
+      );
+      const { count } = rows[0]!;
+      if (count > 0)
+        throw detachRefused(
+          'dead_letters',
+          `node ${node.name} has ${count} dead ${count === 1 ? 'letter' : 'letters'} of ${collection}: read the ` +
+            `reasons in GET /v1/dead-letters?collection=${collection}, remove them, and replay the letters`,
+        );
+    }
+  }
+
+  /**
+   * Compares all rows while writes go on. A table that was dropped, renamed or replaced, or whose key was changed,
+   * cannot be read by its versions, and is left out.
+   */
+  async requireSameRows(catchUpMs: number): Promise<void> {
+    const { collection } = this.#table;
+    const nodes = await this.#readable();
+    if (nodes.length < 2) return;
+    const report = emptyReport();
+    try {
+      // Only repairs write to the log.
+      const logger = createLogger({ app: 'detach', level: 'silent' });
+      const options = { cluster: this.#cluster, collection, nodes, catchUpMs, logger, signal };
+      await using pass = await CollectionPass.open(
+        { ...options, deep: true, repair: { kind: 'none' } },
+        report,
+      );
+      if (!pass.complete) throw new PgquorumError('not_ready', 'a node is joining or was lost: try again');
+      await pass.compare();
+    } catch (cause) {
+      if (!isPgquorumError(cause) || cause.code !== 'schema_drift') throw cause;
+      throw detachRefused('rows', `${cause.detail}: make the tables alike`);
+    }
+    const { differences, byKind, behind, listed } = report;
+    if (differences === 0 && behind.length > 0)
+      throw detachRefused(
+        'behind',
+        `changes did not arrive in time (${behind.join(', ')}): repeat the request`,
+      );
+    if (differences === 0) return;
+    const job =
+      byKind['unversioned-row'] === undefined ? '' : 'if an attach job runs, wait for it; otherwise ';
+    throw detachRefused(
+      'rows',
+      `at least ${differences} ${differences === 1 ? 'row differs' : 'rows differ'} between the nodes ` +
+        `(${kindsText(report)}): ${job}repair them with POST /v1/verify ` +
+        `{"collection": "${collection}", "repair": "prefer:<node>"}`,
+      { keys: listed.slice(0, keysListed).map(({ key }) => key) },
+    );
+  }
+
+  async #readable(): Promise<Reached['node'][]> {
+    const found = await this.#ask(
+      `select from pgquorum.collection c where c.name = $1 and not exists (
+        select from pgquorum.changed_table t where t.collection = c.name and t.change <> 'triggers')`,
+    );
+    return this.#nodes.filter((_, at) => found[at]!.length > 0).map(({ node }) => node);
+  }
+
+  /** The node on which the table was written last. */
+  async lastWriter(): Promise<string> {
+    const holders = await this.#ask('select from pgquorum.collection c where c.name = $1');
+    const times = await settled(
+      this.#nodes.map(async ({ client }, at) => {
+        if (holders[at]!.length === 0) return 0;
+        const { rows } = await client.query<{ ms: number }>(
+          `select coalesce(max(v.hlc) >> 16, 0)::float8 as ms from ${versionTable(this.#table)} v
+            where not v.applied`,
+        );
+        return rows[0]!.ms;
+      }),
+    );
+    return this.#nodes[times.indexOf(Math.max(...times))]!.node.name;
+  }
+
+  #ask(text: string): Promise<unknown[][]> {
+    const values = [this.#table.collection];
+    return settled(
+      this.#nodes.map(async ({ client }) => (await client.query(text, values)).rows as unknown[]),
+    );
+  }
+}

@@ -1,0 +1,171 @@
+/**
+ * Merges the rows of some nodes with those of the others, after another table has replaced the table of the collection
+ * on these nodes (pgquorum.collection.refill). Only the other nodes have versions. A row that is the same there gets
+ * the version from there, and all other rows get new versions. Then the states of the other nodes are copied in, and
+ * all nodes are compared. Each step can be repeated from any checkpoint.
+ */
+import type pg from 'pg';
+import type { Paces } from '../../platform/bandwidth/pace.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { JobHandle, JobNode } from '../../jobs/job.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
+import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
+import { NodeCopy } from '../../replication/copy/copy.pg.ts';
+import { emptyReport } from '../../replication/verify/report.ts';
+import type { AttachProgress } from './attach-progress.ts';
+import { backfill } from './backfill.pg.ts';
+import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
+import { adoptSql, versionsToAdoptSql, type StampedTable } from '../../collections/unversioned-rows.ts';
+
+export interface RefillOptions {
+  readonly cluster: string;
+  readonly logger: Logger;
+  readonly paces?: Paces | undefined;
+  readonly job: JobHandle;
+  readonly progress: AttachProgress;
+  readonly nodes: readonly JobNode[];
+  /** One connection for each node. */
+  readonly clients: readonly pg.Client[];
+  /** For each node, whether its table was replaced. */
+  readonly refilled: readonly boolean[];
+  readonly table: StampedTable;
+  readonly columns: readonly string[];
+  readonly definition: CollectionDefinition;
+  readonly batchRows: number;
+}
+
+export async function refill(options: RefillOptions): Promise<void> {
+  const { clients, nodes, progress, refilled, table } = options;
+  const targets = nodes.flatMap((_, at) => (refilled[at] ? [at] : []));
+  const sources = nodes.flatMap((_, at) => (refilled[at] ? [] : [at]));
+  if (sources.length === 0)
+    throw new PgquorumError('internal', `no node has the versions of collection ${table.collection}`);
+  const steps = [
+    ['adopt', (target: number) => adopt(options, sources[0]!, target)],
+    ['stamp', (target: number) => stamp(options, target)],
+    ['copy', (target: number) => copy(options, sources, target)],
+  ] as const;
+  for (const [at, [phase, step]] of steps.entries()) {
+    if (progress.at.phase !== phase) continue;
+    for (const target of targets.filter((one) => one >= progress.at.node)) {
+      if (target > progress.at.node) await progress.note({ node: target, after: null, left: 0, shard: 0 });
+      await step(target);
+    }
+    const next = steps[at + 1]?.[0] ?? 'verify';
+    await progress.note({ phase: next, node: 0, after: null, left: 0, shard: 0 });
+  }
+  await compare(options);
+  for (const target of targets)
+    await clients[target]!.query('update pgquorum.collection set refill = false where name = $1', [
+      table.collection,
+    ]);
+}
+
+async function adopt(options: RefillOptions, source: number, target: number): Promise<void> {
+  const { clients, nodes, job, progress, table, columns, batchRows } = options;
+  if (!(await hasRows(clients[target]!, table))) return;
+  for (let { after } = progress.at; ;) {
+    job.signal.throwIfAborted();
+    const { rows } = await clients[source]!.query<{ key: string[]; version: object }>(
+      versionsToAdoptSql(table, columns, after !== null),
+      [nodes[target]!.number, ...(after ?? []), batchRows],
+    );
+    if (rows.length === 0) return;
+    const taken = await clients[target]!.query<{ same: boolean }>(adoptSql(table, columns), [
+      JSON.stringify(rows.map(({ version }) => version)),
+    ]);
+    after = rows.at(-1)!.key;
+    const same = taken.rows.filter((row) => row.same).length;
+    const { agreed, stamped, done } = progress.at;
+    await progress.note({
+      node: target,
+      after,
+      agreed: agreed + same,
+      stamped: stamped + taken.rows.length - same,
+      done: done + rows.length,
+    });
+  }
+}
+
+/** Gives versions to the rows whose keys no other node knows. */
+function stamp(
+  { clients, job, progress, table, columns, batchRows }: RefillOptions,
+  target: number,
+): Promise<void> {
+  return backfill({
+    client: clients[target]!,
+    table,
+    others: [],
+    columns,
+    mayKeep: false,
+    from: { after: progress.at.after, left: progress.at.left },
+    batchRows,
+    signal: job.signal,
+    onBatch: ({ scanned, stamped, at }) =>
+      progress.note({
+        node: target,
+        ...at,
+        done: progress.at.done + scanned,
+        stamped: progress.at.stamped + stamped,
+      }),
+  });
+}
+
+/** One source is enough, because it has all states. If the shards are spread over the nodes, all sources are needed. */
+async function copy(options: RefillOptions, sources: readonly number[], target: number): Promise<void> {
+  const { nodes, job, progress, table, definition, cluster, logger, paces } = options;
+  const from = definition.replicationFactor === undefined ? sources.slice(0, 1) : sources;
+  for (let { shard } = progress.at; shard < table.shards; shard += 1) {
+    for (const source of from) {
+      await using copying = await NodeCopy.open({
+        cluster,
+        source: nodes[source]!,
+        target: nodes[target]!,
+        logger,
+        paces,
+        signal: job.signal,
+        // The node has lost its versions with its table, also those below a purge horizon.
+        copied: true,
+      });
+      const after = from.length === 1 ? progress.at.after : null;
+      for await (const { read, next } of copying.from(table.collection, { shard, after }, shard))
+        await progress.note({
+          node: target,
+          shard,
+          after: next?.after ?? null,
+          done: progress.at.done + read,
+        });
+    }
+    await progress.note({ node: target, shard: shard + 1, after: null });
+  }
+}
+
+/** Finds what was written in the meantime, and what only one other node has, and merges it. */
+async function compare({ nodes, job, table, cluster, logger, paces }: RefillOptions): Promise<void> {
+  const { collection } = table;
+  const report = emptyReport();
+  const repair = { kind: 'merge' } as const;
+  const { signal } = job;
+  await using pass = await CollectionPass.open(
+    { cluster, collection, deep: false, repair, nodes, paces, logger, signal },
+    report,
+  );
+  await pass.compare();
+  const { refused, left } = report.byOutcome;
+  if (refused + left === 0 && report.unreachable.length === 0) return;
+  throw new PgquorumError(
+    'attach_incomplete',
+    report.unreachable.length > 0
+      ? `${report.unreachable.join(', ')} cannot be reached`
+      : `${refused + left} rows of ${collection} still differ between the nodes`,
+    { extra: { keys: report.listed.slice(0, 5).map(({ key }) => key) } },
+  );
+}
+
+export async function hasRows(client: pg.Client, table: CollectionTable): Promise<boolean> {
+  const rows = await client.query(
+    `select from ${quoteTable({ schema: table.schema, name: table.table })} limit 1`,
+  );
+  return rows.rows.length > 0;
+}

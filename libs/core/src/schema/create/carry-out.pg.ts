@@ -1,0 +1,257 @@
+/**
+ * Makes a collection on one node what the cluster has decided: drops an earlier collection of the name, creates the
+ * table, changes the definition, and runs the statements that the node has missed. The caller has a transaction open
+ * and holds the collections lock. pgquorum.carried_out records in the same transaction how far the node is.
+ *
+ * Attached tables belong to their owner. They are never created or dropped here.
+ */
+import type pg from 'pg';
+import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { sameDefinition, type CollectionDefinition } from '../../collections/definition.ts';
+import {
+  dropStatements,
+  detachStatements,
+  installStatements,
+  createTableStatements,
+} from '../../collections/install.ts';
+import { forgetCollection, beginAnew } from '../../collections/forget.pg.ts';
+import { checkTextSearch, refusedText } from '../../collections/text-search.pg.ts';
+import { triggerFunctions } from '../../collections/trigger.ts';
+import { putMap } from '../../collections/shard-map.pg.ts';
+import { definedIndexes, createIndex } from '../../collections/indexes.ts';
+import { quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { attempt } from '../../postgres/transaction.pg.ts';
+import type { DecidedCollection, LiveCollection } from '../../cluster/topology/topology.ts';
+import { runAll, tableLike, additionsOf } from '../tables/own-tables.pg.ts';
+import { keepLosers } from '../tables/losers-table.pg.ts';
+import { sessionRole } from '../../postgres/session-role.pg.ts';
+import { createdLate } from '../../changelog/resync-state.pg.ts';
+
+export interface CarriedOut {
+  readonly epoch: number;
+  readonly revision: number;
+  /** How many statements of the collection have run here. */
+  readonly statements: number;
+}
+
+export interface Carrying {
+  /** The name of the node. */
+  readonly node: string;
+  /**
+   * - `now`: the collection is being created on all nodes, so it is empty.
+   * - `joining`: the node copies all rows of all collections afterwards, and then builds the indexes.
+   * - `late`: other nodes may have rows already.
+   */
+  readonly when: 'now' | 'joining' | 'late';
+  /** A node that has the collection, in a transaction with its collections lock. A new table is made like its table. */
+  readonly like?: pg.Client | undefined;
+  readonly logger?: Logger;
+}
+
+export async function readCarriedOut(client: pg.Client, name: string): Promise<CarriedOut> {
+  const { rows } = await client.query<CarriedOut>(
+    'select c.epoch::float8, c.revision, c.statements from pgquorum.carried_out c where c.collection = $1',
+    [name],
+  );
+  return rows[0] ?? { epoch: 0, revision: 0, statements: 0 };
+}
+
+export async function noteCarriedOut(client: pg.Client, decided: DecidedCollection): Promise<void> {
+  await client.query(
+    `insert into pgquorum.carried_out (collection, epoch, revision, statements) values ($1, $2, $3, $4)
+     on conflict (collection) do update set epoch = excluded.epoch, revision = excluded.revision,
+       statements = excluded.statements, problem = null, problem_since = null`,
+    [decided.name, decided.epoch, decided.revision, decided.live?.statements.length ?? 0],
+  );
+}
+
+/** Does nothing if the node has this revision or a later one. */
+export async function carryOutCollection(
+  client: pg.Client,
+  decided: DecidedCollection,
+  carrying: Carrying,
+): Promise<void> {
+  const { name, live } = decided;
+  const done = await readCarriedOut(client, name);
+  if (done.revision >= decided.revision) return;
+  await dropEarlier(client, decided, carrying.when);
+  const here = await readCollection(client, name);
+  if (live !== null) {
+    const ran = here === null ? await create(client, { ...decided, live }, carrying) : done.statements;
+    if (here !== null && !sameDefinition(here.definition, live.definition))
+      await redefine(client, here, live.definition);
+    const missed = live.statements.slice(ran);
+    if (missed.length > 0 && !(await hasItsTable(client, name)))
+      throw new PgquorumError(
+        'table_changed',
+        `the table of ${name} was dropped, renamed or replaced on node ${carrying.node}`,
+      );
+    for (const { sql } of missed) await client.query(sql);
+  }
+  await noteCarriedOut(client, decided);
+}
+
+/**
+ * Drops or detaches the collection of this node if it is an earlier one of the name. Any time may have passed since a
+ * decision that is carried out late. So a table is then dropped only if it is still ours, and not wanted again.
+ */
+export async function dropEarlier(
+  client: pg.Client,
+  decided: DecidedCollection,
+  when: Carrying['when'],
+): Promise<void> {
+  const { name, epoch, live, losers = null } = decided;
+  const here = await readCollection(client, name);
+  if (here === null || here.epoch >= epoch) return;
+  const { table, definition } = here;
+  const isAttachedAgain =
+    live?.definition.attached !== undefined &&
+    live.table.schema === table.schema &&
+    live.table.table === table.table;
+  const isDropped =
+    definition.attached === undefined &&
+    !isAttachedAgain &&
+    (when === 'now' || (await hasItsTable(client, name)));
+  if (definition.attached !== undefined && losers !== null && !isAttachedAgain)
+    await keepLosers(client, table, losers);
+  await runAll(client, isDropped ? dropStatements(table) : detachStatements(table));
+  await (isAttachedAgain ? beginAnew(client, name) : forgetCollection(client, name));
+}
+
+/** False if the name of the collection's table leads to another table, or to none. */
+async function hasItsTable(client: pg.Client, name: string): Promise<boolean> {
+  const { rowCount } = await client.query(
+    `select from pgquorum.collection c
+     where c.name = $1 and c.relation = to_regclass(format('%I.%I', c.table_schema, c.table_name))`,
+    [name],
+  );
+  return rowCount === 1;
+}
+
+async function redefine(
+  client: pg.Client,
+  here: CollectionRow,
+  definition: CollectionDefinition,
+): Promise<void> {
+  await checkTextSearch(client, here.table, definition);
+  await client.query('update pgquorum.collection set definition = $2 where name = $1', [
+    here.name,
+    JSON.stringify(definition),
+  ]);
+  const { table } = (await readCollection(client, here.name))!;
+  await runAll(client, triggerFunctions(table, definition.conflicts, await sessionRole(client)));
+}
+
+type Live = DecidedCollection & { readonly live: LiveCollection };
+
+/** Returns how many statements of the collection the new table already reflects. */
+async function create(client: pg.Client, decided: Live, carrying: Carrying): Promise<number> {
+  const { name, epoch, live } = decided;
+  const { table, definition, map } = live;
+  const { node, when } = carrying;
+  let ran = live.statements.length;
+  try {
+    if (definition.attached === undefined) ran = await createTable(client, decided, carrying);
+    else if (when !== 'joining') await refuseRows(client, decided, node);
+    await runAll(client, installStatements(table, definition, await sessionRole(client), epoch));
+  } catch (cause) {
+    throw misfit(cause, node, live);
+  }
+  await putMap(client, node, map);
+  if (when === 'late')
+    await client.query(
+      `insert into pgquorum.pause as p (collection, origin, missed, code, reason)
+       select $1, s.origin, true, 'position_lost', ${quoteText(createdLate)}
+       from pgquorum.source s where s.log <> 'capture'
+       on conflict (collection, origin, missed) do update set times = p.times + 1`,
+      [name],
+    );
+  return ran;
+}
+
+/** If it can, this copies the table of another node, because users may have added columns there. */
+async function createTable(client: pg.Client, decided: Live, carrying: Carrying): Promise<number> {
+  const { table, definition } = decided.live;
+  const { like, when } = carrying;
+  const there = like === undefined ? undefined : await readCarriedOut(like, decided.name);
+  const isSame = there?.epoch === decided.epoch && there.revision <= decided.revision;
+  const model = isSame ? await readCollection(like!, decided.name) : null;
+  const isCopied =
+    model !== null &&
+    (await attempt(client, async () => runAll(client, await tableLike(like!, table)))) === null;
+  // If that failed, the copy of the collection waits later, and names the missing column.
+  if (!isCopied) await runAll(client, createTableStatements(table, withoutIndex(definition)));
+  if (when !== 'joining')
+    for (const index of definedIndexes(table, definition, 0)) await client.query(createIndex(table, index));
+  if (isCopied && when === 'late') await addAsThere(client, model, carrying);
+  return isCopied ? there!.statements : 0;
+}
+
+/** Foreign keys are left to the owner, because copied rows do not arrive in the order that they need. */
+async function addAsThere(
+  client: pg.Client,
+  model: CollectionRow,
+  { like, logger }: Carrying,
+): Promise<void> {
+  for (const { kind, statement } of await additionsOf(like!, [model])) {
+    const failure = kind === 'reference' ? null : await attempt(client, () => client.query(statement));
+    if (failure !== null || kind === 'reference')
+      logger?.warn(
+        { err: failure, collection: model.name, statement },
+        'run this statement here by hand: the other nodes have run it, and pgquorum could not',
+      );
+  }
+}
+
+const withoutIndex = ({
+  metadataIndex: _,
+  textSearch: _text,
+  ...definition
+}: CollectionDefinition): CollectionDefinition => ({ ...definition, index: { type: 'none' } });
+
+const targetOf = ({ table }: LiveCollection): string =>
+  quoteTable({ schema: table.schema, name: table.table });
+
+/** Only the owner can say what happens to rows that the table has here. */
+async function refuseRows(client: pg.Client, { name, live }: Live, node: string): Promise<void> {
+  await client.query(`lock table ${targetOf(live)} in share row exclusive mode`);
+  if ((await client.query(`select from ${targetOf(live)} limit 1`)).rowCount === 0) return;
+  throw new PgquorumError(
+    'attach_incomplete',
+    `${targetOf(live)} was attached without node ${node}, and has rows there: repeat POST ` +
+      `/v1/collections/${name}/attach`,
+  );
+}
+
+function misfit(cause: unknown, node: string, live: LiveCollection): unknown {
+  const sqlstate = sqlStateOf(cause);
+  if (sqlstate === '42P07')
+    return new PgquorumError(
+      'table_exists',
+      `node ${node} has a relation ${targetOf(live)} that is not a collection: rename or drop the relation`,
+      { cause },
+    );
+  if (sqlstate === '42P01' || sqlstate === '3F000')
+    return new PgquorumError(
+      'node_misfit',
+      `node ${node} has no table ${targetOf(live)}, which is attached on the other nodes: create it without rows ` +
+        '(pg_dump --schema-only)',
+      { cause },
+    );
+  return refusedText(cause, live.definition);
+}
+
+/**
+ * Whether the node may have collections. A joining node may not until the others have their slots on it. It gets all
+ * collections at that moment (founding/join.pg.ts).
+ */
+export async function takesCollections(client: pg.Client): Promise<boolean> {
+  const { rows } = await client.query(
+    `select from pgquorum.node n where n.joining_since is null
+      or exists (select from pgquorum.source s where s.log <> 'capture')`,
+  );
+  return rows.length > 0;
+}

@@ -1,0 +1,235 @@
+/**
+ * The job `import-index` removes the vector index of a collection while many rows are imported, and builds it again
+ * afterwards, on one node after the other. Adding many rows to an HNSW index one by one takes several times as long.
+ * Meanwhile searches compare all rows.
+ *
+ * Gateways that import share a lock on the job's home (locks.imports). The job does not wait for it, because it would
+ * keep other jobs from running, but looks again every few seconds. If a gateway dies, the server releases its lock, and
+ * the index is built.
+ *
+ * Invariant: a node is in the stored list `lacking` before its index is removed, until it has the index again. So no
+ * crash leaves a node without its index. A joining node builds its own (joining/finish-join.pg.ts). If the job is
+ * cancelled, it builds the index at once, and gateways slow their imports down (data/imports/large-loads.pg.ts).
+ *
+ * Postgres removes and builds an index only when older transactions have ended, which takes hours during a pg_dump. So
+ * a node with a long transaction keeps its index, or gets it after the other nodes.
+ */
+import { buildIndex } from '../../collections/build-index.pg.ts';
+import { readCollection } from '../../collections/catalog.pg.ts';
+import { indexesHere } from '../../collections/indexes-here.pg.ts';
+import { createIndex, indexName } from '../../collections/indexes.ts';
+import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { every, until } from '../../platform/turns.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
+import { locks } from '../../postgres/locks.ts';
+import { settled } from '../../postgres/settled.ts';
+import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
+import { fullName } from './check.pg.ts';
+import { isAlone } from './defined-index.pg.ts';
+import { failedOn, withNodes, type OpenNode } from './nodes.pg.ts';
+
+export const importIndexJob = 'import-index';
+
+export interface ImportIndexArguments {
+  readonly collection: string;
+}
+
+interface Checkpoint {
+  /** Names of the nodes whose index was removed. */
+  readonly lacking: readonly string[];
+  /** How many times the job has waited for rows that were still on their way, or for a long transaction. */
+  readonly looks: number;
+}
+
+const arriveWithinMs = 5000;
+/** After about ten minutes the build begins all the same. Rows that come later are added one by one. */
+const looksMax = 60;
+const progressEveryMs = 1000;
+/** A transaction that does not end within this time counts as long. */
+const longMs = 5000;
+
+export const importIndexWork: JobWork = (job, { home, nodes }) =>
+  withNodes(nodes, job.signal, ({ open }) => new ImportIndex(job, { home, nodes, open }).run(), 'live');
+
+interface JobPlace {
+  readonly home: JobNode;
+  readonly nodes: readonly JobNode[];
+  /** The nodes that can be reached. */
+  readonly open: readonly OpenNode[];
+}
+
+class ImportIndex {
+  readonly #job: JobHandle;
+  readonly #collection: string;
+  readonly #place: JobPlace;
+  readonly #lacking: Set<string>;
+  #looks: number;
+  #built = 0;
+
+  constructor(job: JobHandle, place: JobPlace) {
+    this.#job = job;
+    this.#collection = (job.arguments as ImportIndexArguments).collection;
+    this.#place = place;
+    const { lacking, looks } = (job.checkpoint as Checkpoint | null) ?? { lacking: [], looks: 0 };
+    this.#lacking = new Set(lacking);
+    this.#looks = looks;
+  }
+
+  async run(): Promise<unknown> {
+    const { open, nodes } = this.#place;
+    await this.#waitForImports();
+    const here = open.filter(({ name }) => this.#lacking.has(name));
+    await this.#waitForRows(here);
+    for (const node of here) {
+      await this.#waitForImports();
+      if (this.#looks < looksMax && (await this.#hasLongTransaction(node))) {
+        this.#looks += 1;
+        await this.#report(0, true);
+        continue;
+      }
+      await this.#build(node);
+      this.#lacking.delete(node.name);
+      this.#built += 1;
+      await this.#report(0, true);
+    }
+    const left = nodes.find(({ name }) => this.#lacking.has(name))?.name;
+    if (left !== undefined) {
+      const when = here.some(({ name }) => name === left)
+        ? 'a long transaction there has ended'
+        : 'it can be reached';
+      throw jobWaits(`the index is built on ${left} when ${when}`);
+    }
+    return { collection: this.#collection };
+  }
+
+  /** While rows are imported, this removes the index where it still is, also on a node that has come back. */
+  async #waitForImports(): Promise<void> {
+    if (this.#job.takesBack) return;
+    const { home, open } = this.#place;
+    const at = open.find(({ name }) => name === home.name);
+    if (at === undefined) throw new PgquorumError('node_unreachable', `node ${home.name}`);
+    // The lock is released at the end of the statement.
+    const { rows } = await at.client.query<{ over: boolean }>(
+      `select pg_try_advisory_xact_lock(${locks.imports('$1::text')}) as over`,
+      [this.#collection],
+    );
+    if (rows[0]!.over) return;
+    await this.#remove();
+    throw jobWaits('the vector index is built when the import is over');
+  }
+
+  async #remove(): Promise<void> {
+    const having: OpenNode[] = [];
+    for (const node of this.#place.open) {
+      if (this.#lacking.has(node.name) || !(await isAlone(node.client, this.#collection))) continue;
+      const joined = await node.client.query('select from pgquorum.node where joining_since is null');
+      if (joined.rows.length > 0 && !(await this.#hasLongTransaction(node))) having.push(node);
+    }
+    if (having.length === 0) return;
+    for (const { name } of having) this.#lacking.add(name);
+    await this.#report(0, true);
+    await settled(
+      having.map(async ({ client }) => {
+        const collection = await readCollection(client, this.#collection);
+        // The indexes of an attached table belong to its owner.
+        if (collection === null || collection.definition.attached !== undefined) return;
+        const { schema } = collection.table;
+        const index = quoteTable({ schema, name: indexName(collection.table) });
+        await client.query(`set lock_timeout = ${2 * longMs}`);
+        await client.query(`drop index concurrently if exists ${index}`).catch((cause: unknown) => {
+          // A long transaction has begun meanwhile. The index may be invalid now, and the build replaces it.
+          if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+        });
+      }),
+    );
+  }
+
+  /** Looks at transactions that have a snapshot, or a lock on the table. Autovacuum has no user, and gives way. */
+  async #hasLongTransaction({ client }: OpenNode): Promise<boolean> {
+    let running: readonly string[] | null = null;
+    const haveEnded = async (): Promise<boolean> => {
+      const { rows } = await client.query<{ id: string }>(
+        `select distinct l.virtualtransaction as id from pg_locks l join pg_stat_activity a on a.pid = l.pid
+         where a.datname = current_database() and a.usesysid is not null and a.pid <> pg_backend_pid()
+           and (l.locktype = 'virtualxid' and a.backend_xmin is not null
+             or l.relation = (select c.relation from pgquorum.collection c where c.name = $1))
+           and ($2::text[] is null or l.virtualtransaction = any($2))`,
+        [this.#collection, running],
+      );
+      running = rows.map(({ id }) => id);
+      return rows.length === 0;
+    };
+    return !(await until(haveEnded, { everyMs: 50, withinMs: longMs, signal: this.#job.signal }));
+  }
+
+  /** Rows that arrive after the build are added one by one, so most of them should be there before. */
+  async #waitForRows(nodes: readonly OpenNode[]): Promise<void> {
+    if (nodes.length === 0 || this.#looks >= looksMax || this.#job.takesBack) return;
+    const { signal } = this.#job;
+    const patience = { collection: this.#collection, keys: [], withinMs: arriveWithinMs, signal };
+    const behind = await caughtUp(await markNow(this.#place.open), nodes, patience);
+    if (behind.length === 0) return;
+    this.#looks += 1;
+    await this.#report(0, true);
+    throw jobWaits('the vector index is built when the rows of the import are on all nodes');
+  }
+
+  async #build({ name, node, client }: OpenNode): Promise<void> {
+    if (!(await isAlone(client, this.#collection)))
+      throw jobWaits(`${name}: another job builds indexes of the collection`);
+    const collection = await readCollection(client, this.#collection);
+    if (collection === null) return;
+    const index = (await indexesHere(client, collection)).find(({ part }) => part === 'embedding');
+    if (index === undefined) return;
+    const { table } = collection;
+    const over = new AbortController();
+    const watching = this.#watch(node, client, over.signal);
+    try {
+      await buildIndex(client, {
+        table: fullName(collection),
+        schema: table.schema,
+        name: index.name,
+        statement: createIndex(table, index),
+      });
+    } catch (cause) {
+      this.#job.signal.throwIfAborted();
+      // Nobody else would build the index. So the job tries again also after errors like a full disk.
+      throw new PgquorumError('replicas_unavailable', failedOn(name, cause), { cause });
+    } finally {
+      over.abort();
+      await watching;
+    }
+  }
+
+  /** Reports how much of the table has been read. Without this progress, the build continues all the same. */
+  async #watch(node: JobNode, builder: OpenNode['client'], signal: AbortSignal): Promise<void> {
+    const { processID: pid } = builder as unknown as { processID: number };
+    const connection = { application: 'pgquorum index progress', answerWithinMs: 10_000 };
+    await withConnection(node.address, connection, (client) =>
+      every({ everyMs: progressEveryMs, signal }, async () => {
+        const { rows } = await client.query<{ share: number | null }>(
+          `select case when p.phase like 'building%' then p.blocks_done::float8 / nullif(p.blocks_total, 0)
+             when p.phase like '%validation%' then 1 end as share
+           from pg_stat_progress_create_index p where p.pid = $1`,
+          [pid],
+        );
+        const share = rows[0]?.share ?? null;
+        if (share !== null && !signal.aborted) await this.#report(share, false);
+      }),
+    ).catch(() => undefined); // only the progress is missing then
+  }
+
+  /** `share`: how much of the next index is built. */
+  #report(share: number, isCheckpoint: boolean): Promise<void> {
+    const checkpoint: Checkpoint = { lacking: [...this.#lacking], looks: this.#looks };
+    const total = this.#built + this.#lacking.size;
+    const done = total === 0 ? 0 : Math.round((1000 * (this.#built + share)) / total) / 10;
+    return this.#job.report(
+      { done, total: 100, unit: 'percent' },
+      ...(isCheckpoint ? ([checkpoint] as const) : []),
+    );
+  }
+}

@@ -1,0 +1,87 @@
+/**
+ * Connections to all nodes for one statement. If the process that runs it dies, the servers notice that, and roll back
+ * or end what it had begun.
+ */
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { jobWaits, type JobNode } from '../../jobs/job.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { settled } from '../../postgres/settled.ts';
+import type { DecidedCollection } from '../../cluster/topology/topology.ts';
+import { readCarriedOut } from '../create/carry-out.pg.ts';
+
+export type OpenNode = Session<JobNode>;
+
+export interface Place {
+  open: readonly OpenNode[];
+  /** True while some nodes may have committed and others not. This must be finished, even if the job is cancelled. */
+  committing: boolean;
+}
+
+/**
+ * Runs `work` with a connection to each node, or to each that can be reached. The connections are closed when it ends,
+ * or when the signal aborts. While nodes commit, the signal is ignored.
+ */
+export async function withNodes<T>(
+  nodes: readonly JobNode[],
+  signal: AbortSignal,
+  work: (place: Place) => Promise<T>,
+  which: 'all' | 'live' = 'all',
+): Promise<T> {
+  await using sessions = new Sessions(nodes, { application: 'pgquorum ddl' });
+  const open = which === 'live' ? sessions.onLive() : sessions.onAll('the statement needs all nodes');
+  const place: Place = { open: await open, committing: false };
+  const onAbort = (): void => {
+    if (!place.committing) void sessions.close();
+  };
+  try {
+    for (const { client } of place.open)
+      await client.query('set client_connection_check_interval = 500').catch((cause: unknown) => {
+        if (sqlStateOf(cause) === null) throw cause; // the platform of the server does not support this
+      });
+    signal.addEventListener('abort', onAbort, { once: true });
+    signal.throwIfAborted();
+    return await work(place);
+  } catch (cause) {
+    signal.throwIfAborted();
+    throw cause;
+  } finally {
+    signal.removeEventListener('abort', onAbort);
+  }
+}
+
+/** Like `withNodes`, with the nodes that can be reached and have the collection as it is decided. */
+export function withCurrentNodes<T>(
+  { nodes, decided, signal }: { nodes: readonly JobNode[]; decided: DecidedCollection; signal: AbortSignal },
+  work: (place: Place) => Promise<T>,
+): Promise<T> {
+  const { name, live, revision } = decided;
+  if (live === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
+  const onCurrent = async (place: Place): Promise<T> => {
+    const done = await settled(place.open.map(({ client }) => readCarriedOut(client, name)));
+    place.open = place.open.filter((_, at) => done[at]!.revision >= revision);
+    if (place.open.length === 0) waitForOthers(nodes, []);
+    return work(place);
+  };
+  return withNodes(nodes, signal, onCurrent, 'live');
+}
+
+/** For a job that has done its work on the open nodes. It runs again until it has done it on all. */
+export function waitForOthers(nodes: readonly JobNode[], open: readonly OpenNode[]): void {
+  const away = nodes.filter(({ name }) => !open.some((one) => one.name === name)).map(({ name }) => name);
+  if (away.length > 0)
+    throw jobWaits(`${away.join(', ')} cannot take part now: the job continues there later`);
+}
+
+/** The message of such an error may contain values from rows, or from whatever an expression has read. */
+export const isAboutValues = (sqlstate: string): boolean => /^(22|23|P0)/.test(sqlstate);
+
+/** Never shows data from rows: for an error about values, the text contains only the SQLSTATE. */
+export function failedOn(node: string, cause: unknown): string {
+  const sqlstate = sqlStateOf(cause);
+  if (sqlstate === null)
+    return `${node}: ${isPgquorumError(cause) ? cause.detail : 'the connection was lost'}`;
+  return isAboutValues(sqlstate)
+    ? `${node}: existing rows do not allow the statement (SQLSTATE ${sqlstate})`
+    : `${node}: ${(cause as Error).message} (SQLSTATE ${sqlstate})`;
+}

@@ -1,0 +1,154 @@
+/**
+ * Creates the tables of pgquorum's own collections on a joining node, including what users have added to them on other
+ * nodes. Columns must exist before the first row. Everything else is created when all rows are there, because a
+ * constraint may refer to another collection, or may not hold for old rows.
+ *
+ * Grants are not copied. Row-level security may depend on them, so it is not copied either.
+ */
+import type pg from 'pg';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import type { ExistingTable } from './existing-table.ts';
+import { indexName, indexParts, nextIndexName } from '../../collections/indexes.ts';
+import { inspectTable } from './inspect-table.pg.ts';
+import { laterIndexes } from './later-indexes.pg.ts';
+import { createLikeStatements, isVectorIndex } from './table-ddl.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { attempt } from '../../postgres/transaction.pg.ts';
+
+export interface Addition {
+  /** `reference`: a foreign key. */
+  readonly kind: 'constraint' | 'index' | 'reference';
+  /** Quoted. */
+  readonly table: string;
+  readonly schema: string;
+  readonly name: string;
+  readonly statement: string;
+}
+
+/**
+ * Returns the statements that create the table with its columns, key and comments. Must run in a transaction on the
+ * node that has the table.
+ */
+export async function tableLike(like: pg.Client, table: CollectionTable): Promise<string[]> {
+  const found = await inspect(like, table);
+  const bare = { ...found, constraints: [], indexes: [], foreignKeys: [], grants: [] };
+  return createLikeStatements({ table: bare, sequences: new Map(), roles: [] });
+}
+
+/** Returns everything else, in an order in which it can be created. Must run in a transaction. */
+export async function additionsOf(
+  peer: pg.Client,
+  collections: readonly CollectionRow[],
+): Promise<Addition[]> {
+  const additions: Addition[] = [];
+  const references: Addition[] = [];
+  for (const { table } of collections) {
+    const found = await inspect(peer, table);
+    const target = quoteTable(found);
+    const constraint = (
+      kind: Addition['kind'],
+      { name, definition }: { name: string; definition: string },
+    ): Addition => ({
+      kind,
+      table: target,
+      schema: table.schema,
+      name,
+      statement: `alter table ${target} add constraint ${quoteName(name)} ${definition}`,
+    });
+    additions.push(
+      ...found.constraints.map((one) => constraint('constraint', one)),
+      ...found.indexes
+        .filter(({ name }) => !isOfDefinition(table, name))
+        .map(({ name, definition }): Addition => {
+          return { kind: 'index', table: target, schema: table.schema, name, statement: definition };
+        }),
+    );
+    references.push(...found.foreignKeys.map((one) => constraint('reference', one)));
+  }
+  return [...additions, ...references];
+}
+
+/**
+ * Returns the vector indexes of attached tables. The owner creates these tables on a joining node without vector
+ * indexes, so that rows can be copied fast. Must run in a transaction.
+ */
+export async function vectorIndexesOf(
+  peer: pg.Client,
+  collections: readonly CollectionRow[],
+): Promise<Addition[]> {
+  const additions: Addition[] = [];
+  for (const { table } of collections) {
+    const { table: found } = await inspectTable(peer, '', { schema: table.schema, name: table.table });
+    if (found === null) continue; // the owner has dropped the table there
+    // If attach has created the table, some indexes may not be built yet.
+    for (const { name, definition } of [
+      ...found.indexes.filter(isVectorIndex),
+      ...(await laterIndexes(peer, found)),
+    ])
+      additions.push({
+        kind: 'index',
+        table: quoteTable(found),
+        schema: table.schema,
+        name,
+        statement: definition,
+      });
+  }
+  return additions;
+}
+
+/**
+ * True for the indexes that the definition of the collection describes. They are built separately, from the rows of
+ * each node. An IVFFlat index that was built without rows is worse than no index.
+ */
+const isOfDefinition = (table: CollectionTable, name: string): boolean =>
+  [nextIndexName(table), ...indexParts.map((part) => indexName(table, part))].includes(name);
+
+async function inspect(client: pg.Client, table: CollectionTable): Promise<ExistingTable> {
+  const { table: found } = await inspectTable(client, '', { schema: table.schema, name: table.table });
+  if (found !== null) return found;
+  throw new PgquorumError('schema_drift', `the table of collection ${table.collection} no longer exists`);
+}
+
+/** Does nothing if the table already has the constraint. */
+export async function addConstraint(client: pg.Client, { table, name, statement }: Addition): Promise<void> {
+  const { rows } = await client.query(
+    'select from pg_constraint where conrelid = $1::regclass and conname = $2',
+    [table, name],
+  );
+  if (rows.length === 0) await client.query(statement);
+}
+
+export async function runAll(client: pg.Client, statements: readonly string[]): Promise<void> {
+  for (const statement of statements) await client.query(statement);
+}
+
+/**
+ * Tries to create all this on a database that is to join, and returns what fails. `client` must be in a transaction
+ * that is rolled back afterwards. `like` must be in a transaction on the node that has the tables.
+ */
+export async function tryTables(
+  client: pg.Client,
+  like: pg.Client,
+  collections: readonly CollectionRow[],
+): Promise<string[]> {
+  const problems: string[] = [];
+  const isMade = async (what: string, statements: readonly string[]): Promise<boolean> => {
+    const failure = await attempt(client, () => runAll(client, statements));
+    if (failure !== null)
+      problems.push(
+        `${what} cannot be created in the same way as on the other nodes: ${(failure as Error).message}`,
+      );
+    return failure === null;
+  };
+  const made: CollectionRow[] = [];
+  for (const collection of collections) {
+    const { table } = collection;
+    const target = quoteTable({ schema: table.schema, name: table.table });
+    if (await isMade(`the table ${target}`, await tableLike(like, table))) made.push(collection);
+  }
+  for (const { kind, name, table, statement } of await additionsOf(like, made))
+    await isMade(`${kind} ${quoteName(name)} of ${table}`, [statement]);
+  return problems;
+}

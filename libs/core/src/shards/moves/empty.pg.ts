@@ -1,0 +1,54 @@
+/**
+ * Empties a node before it leaves the cluster. Deletes what it still has of shards that other nodes hold. Something is
+ * left only if a replica has not seen it yet, or if a foreign key of a user keeps it.
+ */
+import type pg from 'pg';
+import { listCollections } from '../../collections/catalog.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/turns.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { newestMaps } from './change.pg.ts';
+import { cleanShard, shardsToClean } from '../../replication/purging/cleaner.pg.ts';
+import { adoptEntries } from '../../collections/shard-map.pg.ts';
+
+const withinMs = 30_000;
+const everyMs = 200;
+
+/** The node must already be closed to writes. Throws `not_ready` if something is left. */
+export async function emptyNode(
+  node: ClusterNode,
+  others: readonly ClusterNode[],
+  signal: AbortSignal,
+): Promise<void> {
+  const all = [node, ...others];
+  await using sessions = new Sessions(all, { application: 'pgquorum shards', answerWithinMs: 60_000 });
+  await sessions.onAll();
+  const client = await sessions.on(node.name);
+  await adoptEntries(client, node.name, [...(await newestMaps(all)).values()].flat());
+  let left: string[] = [];
+  const isEmpty = async (): Promise<boolean> => {
+    left = await cleanOnce(client, sessions);
+    return left.length === 0;
+  };
+  if (!(await until(isEmpty, { everyMs, withinMs, signal })))
+    throw new PgquorumError(
+      'not_ready',
+      `not all replicas have all rows of ${[...new Set(left)].join(', ')} that ${node.name} has`,
+    );
+}
+
+/** Returns the names of collections of which something is left. */
+async function cleanOnce(client: pg.Client, sessions: Sessions<ClusterNode>): Promise<string[]> {
+  const left: string[] = [];
+  for (const { name, table, map } of await listCollections(client)) {
+    if (map === undefined) continue;
+    for (const shard of await shardsToClean(client, table)) {
+      const entry = map.find((one) => one.shard === shard);
+      const holder = (holding: string) => sessions.onIfUp(holding);
+      if (entry === undefined || !(await cleanShard({ client, table, entry, holder, forGood: true })).empty)
+        left.push(name);
+    }
+  }
+  return left;
+}

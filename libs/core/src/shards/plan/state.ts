@@ -1,0 +1,112 @@
+/** What the topology says about rebalancing. Pure. */
+import type { RebalanceMode } from '../../platform/config/replication-settings.ts';
+import { livenessOf, downNodes, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
+import type { Command } from '../../cluster/topology/decide.ts';
+import type { Measure, PlanStep } from './plan.ts';
+
+export interface RebalanceSettings {
+  readonly rebalance: RebalanceMode;
+  readonly rebalanceAfterMs: number;
+}
+
+export const rebalanceJob = 'rebalance';
+
+export interface RebalanceArguments {
+  readonly by: Measure;
+  readonly steps: readonly Omit<PlanStep, 'reason'>[];
+  /** The revision of `rebalance-job` when the plan was made. Only one job can raise it. */
+  readonly revision: number;
+}
+
+/** The facts whose change is a reason to plan. */
+export interface Situation {
+  readonly mode: RebalanceMode;
+  readonly nodes: readonly string[];
+  readonly failed: readonly string[];
+  /** The other nodes that are not up. Empty while no node has failed. */
+  readonly away: readonly string[];
+}
+
+/** Settings of the topology. */
+interface Stored {
+  /** Overrides the setting of the processes, unless it is null. */
+  readonly 'rebalance-mode': RebalanceMode | null;
+  /** The last job that has begun. */
+  readonly 'rebalance-job': { readonly job: string; readonly ended: boolean };
+  /** The last situation for which a leader has planned. */
+  readonly 'rebalance-situation': Situation;
+}
+
+export const stored = <N extends keyof Stored>({ settings }: Topology, name: N): Stored[N] | null =>
+  (settings.get(name)?.value ?? null) as Stored[N] | null;
+
+export const revisionOf = ({ settings }: Topology, name: keyof Stored): number =>
+  settings.get(name)?.revision ?? 0;
+
+/** The command is refused if the setting has changed since this topology. */
+export const storing = <N extends keyof Stored>(topology: Topology, name: N, value: Stored[N]): Command => ({
+  kind: 'set',
+  name,
+  revision: revisionOf(topology, name),
+  value,
+});
+
+export const modeOf = (topology: Topology, settings: Pick<RebalanceSettings, 'rebalance'>): RebalanceMode =>
+  stored(topology, 'rebalance-mode') ?? settings.rebalance;
+
+/** The names of the nodes that have been down for long. */
+export const failedNodes = (
+  topology: Topology,
+  { rebalanceAfterMs }: Pick<RebalanceSettings, 'rebalanceAfterMs'>,
+  nowMs: number,
+): string[] => downNodes(topology, nowMs - rebalanceAfterMs);
+
+export const isUp = (topology: Topology, name: string): boolean =>
+  presentNodes(topology).some((node) => node.name === name && livenessOf(topology, node) === 'up');
+
+export function situationOf(topology: Topology, settings: RebalanceSettings, nowMs: number): Situation {
+  // A new node may still count as silent when it has joined. A plan could give it nothing then, and none would follow.
+  const before = stored(topology, 'rebalance-situation')?.nodes;
+  const nodes = presentNodes(topology)
+    .filter(({ role, joining }) => role !== 'witness' && joining === null)
+    .map(({ name }) => name)
+    .filter((name) => (before?.includes(name) ?? true) || isUp(topology, name));
+  // A failed node counts as back only when it has caught up.
+  const known = [
+    ...(stored(topology, 'rebalance-situation')?.failed ?? []),
+    ...failedNodes(topology, settings, nowMs),
+  ];
+  const notUp = nodes.filter((name) => !isUp(topology, name));
+  const failed = notUp.filter((name) => known.includes(name));
+  const away = failed.length === 0 ? [] : notUp.filter((name) => !failed.includes(name));
+  return { mode: modeOf(topology, settings), nodes, failed, away };
+}
+
+export interface Occasion {
+  /** Empty for the first situation of a cluster, unless a node has failed. */
+  readonly causes: readonly string[];
+  /**
+   * A join or a leave has already moved what placement asks for, and a failure needs only the replacements. Any further
+   * move would copy more than these need.
+   */
+  readonly repairsOnly: boolean;
+}
+
+/** Null if nothing has changed. */
+export function occasionOf(known: Situation | null, now: Situation): Occasion | null {
+  const before = known ?? { ...now, failed: [], away: [] };
+  const added = (list: 'nodes' | 'failed' | 'away', from: Situation, to: Situation): string[] =>
+    to[list].filter((name) => !from[list].includes(name));
+  const back = (list: 'failed' | 'away'): string[] =>
+    added(list, now, before).filter((name) => now.nodes.includes(name) && !now.failed.includes(name));
+  const isNewMode = before.mode !== now.mode;
+  const causes = [
+    ...added('nodes', before, now).map((name) => `${name} has joined`),
+    ...added('nodes', now, before).map((name) => `${name} has left`),
+    ...added('failed', before, now).map((name) => `${name} has been down for long`),
+    ...[...back('failed'), ...back('away')].map((name) => `${name} is back`),
+    ...(isNewMode ? [`the mode is now ${now.mode}`] : []),
+  ];
+  if (known !== null && causes.length === 0 && added('away', before, now).length === 0) return null;
+  return { causes, repairsOnly: now.mode === 'on' && !isNewMode && back('failed').length === 0 };
+}

@@ -1,0 +1,142 @@
+/** Looks at the nodes, measures the shards, and plans a rebalance from that. Gateways and the leader both use it. */
+import { shardConnection } from '../../collections/shard-map.pg.ts';
+import type { JobRequest } from '../../jobs/job-store.pg.ts';
+import { holdersOf } from '../../model/shards/entry.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { newestTopology } from '../../cluster/control/store.pg.ts';
+import { nodeNamed, type LiveCollection, type Topology } from '../../cluster/topology/topology.ts';
+import { measureShards, type ShardMeasure } from '../moves/measure.pg.ts';
+import { lookAtMembers, type MembersLook } from '../moves/spread.pg.ts';
+import type { Measure, PlanNode, RebalancePlan } from '../plan/plan.ts';
+import { planRebalance, type PlanShard } from '../plan/planner.ts';
+import {
+  failedNodes,
+  isUp,
+  rebalanceJob,
+  revisionOf,
+  stored,
+  type RebalanceArguments,
+  type RebalanceSettings,
+} from '../plan/state.ts';
+
+export interface PlanRequest extends Pick<RebalanceSettings, 'rebalanceAfterMs'> {
+  readonly by: Measure;
+  readonly repairsOnly?: boolean;
+  readonly readsPerSecond?: (collection: string, shard: number) => number;
+}
+
+/** Measuring reads all versions of a collection. */
+const measuring = { ...shardConnection, answerWithinMs: 300_000 };
+
+export class RebalanceSurvey {
+  readonly topology: Topology;
+  readonly #members: MembersLook;
+
+  private constructor(topology: Topology, members: MembersLook) {
+    this.topology = topology;
+    this.#members = members;
+  }
+
+  /** The topology comes first. So a job that it names is found among the jobs, if its home can be reached. */
+  static async of(nodes: readonly ClusterNode[]): Promise<RebalanceSurvey> {
+    const topology = await newestTopology(nodes);
+    return new RebalanceSurvey(topology, await lookAtMembers(nodes));
+  }
+
+  /** Why no rebalance can start now. */
+  get obstacle(): PgquorumError | null {
+    const { rebalancing, moving } = this.#members;
+    if (rebalancing !== null)
+      return new PgquorumError('rebalance_running', `job ${rebalancing} has not ended`);
+    return moving
+      ? new PgquorumError('membership_busy', 'shards are moving because a node joins or leaves')
+      : null;
+  }
+
+  async plan(request: PlanRequest): Promise<RebalancePlan> {
+    const nodes = this.#nodes(request);
+    const up = this.#members.settled
+      .map(({ node }) => node)
+      .filter(({ name }) => nodes.some((one) => one.name === name && one.state === 'up'));
+    await using sessions = new Sessions(up, measuring);
+    const shards: PlanShard[] = [];
+    const notes = this.obstacle === null ? [] : [`no rebalance can start now: ${this.obstacle.detail}`];
+    for (const { name, live } of this.topology.collections.values()) {
+      if (live?.map.length === 0) notes.push(`every node holds all shards of ${name}, so none can be moved`);
+      if (live === null || live.map.length === 0) continue;
+      shards.push(...this.#shards(live, await measure(live, sessions, up), nodes, request));
+    }
+    const plan = planRebalance({ ...request, nodes, shards });
+    return { ...plan, notes: [...plan.notes, ...notes] };
+  }
+
+  jobFor({ by, steps }: RebalancePlan): JobRequest {
+    const given: RebalanceArguments = {
+      by,
+      steps: steps.map(({ reason: _, ...step }) => step),
+      revision: revisionOf(this.topology, 'rebalance-job'),
+    };
+    return { kind: rebalanceJob, arguments: given, unit: 'keys', takesBack: true };
+  }
+
+  #nodes(request: PlanRequest): PlanNode[] {
+    const { topology } = this;
+    const failed = failedNodes(topology, request, Date.now());
+    return this.#members.settled.flatMap(({ node: { name }, isUp: answers }) => {
+      const known = nodeNamed(topology, name);
+      if (known?.change !== null) return [];
+      const state =
+        answers && isUp(topology, name) ? 'up' : !answers && failed.includes(name) ? 'failed' : 'away';
+      return [{ name, zone: known.zone, weight: known.weight, state }];
+    });
+  }
+
+  /** Leaves out the shards of nodes that join or leave. Their own jobs take care of those. */
+  #shards(
+    { map }: LiveCollection,
+    measured: readonly ShardMeasure[],
+    nodes: readonly PlanNode[],
+    { readsPerSecond }: PlanRequest,
+  ): PlanShard[] {
+    const states = new Map(nodes.map(({ name, state }) => [name, state]));
+    const sizes = new Map(measured.map((one) => [one.shard, one]));
+    // The next job undoes the moves of a job that has not ended properly (work.pg.ts).
+    const isAbandoned =
+      this.#members.rebalancing === null && stored(this.topology, 'rebalance-job')?.ended === false;
+    return map.flatMap((entry) => {
+      const { collection, shard, replicas, next } = entry;
+      if (!holdersOf(entry).every((name) => states.has(name))) return [];
+      const isMoving =
+        next !== null && !isAbandoned && !replicas.some((name) => states.get(name) === 'failed');
+      return {
+        ...(sizes.get(shard) ?? { shard, rows: 0, bytes: 0, writesPerSecond: 0 }),
+        collection,
+        replicas: isMoving ? next : replicas,
+        readsPerSecond: readsPerSecond?.(collection, shard) ?? 0,
+        isMoving,
+      };
+    });
+  }
+}
+
+/** Measures each shard on its first replica that is up. */
+async function measure(
+  { table, map }: LiveCollection,
+  sessions: Sessions<ClusterNode>,
+  up: readonly ClusterNode[],
+): Promise<ShardMeasure[]> {
+  const asked = Map.groupBy(map, ({ replicas }) =>
+    replicas.find((name) => up.some((node) => node.name === name)),
+  );
+  const parts = await settled(
+    [...asked].map(async ([name, entries]) => {
+      if (name === undefined) return [];
+      const shards = entries.map(({ shard }) => shard);
+      return measureShards(await sessions.on(name), table, { shards, nowMs: Date.now() });
+    }),
+  );
+  return parts.flat();
+}

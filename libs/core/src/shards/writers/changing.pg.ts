@@ -1,0 +1,209 @@
+/**
+ * How the shards of a leased collection get their writer.
+ *
+ * Invariant: a node opens a shard only when it has every write that was acknowledged at QUORUM.
+ * - After a hand-over it has them from the writer before it. That one has closed the shard first, and has waited until
+ *   the change log had brought its last writes. The lease then stays in its line.
+ * - Otherwise the lease begins a new line, and the node first merges what half of the replicas have. A majority of the
+ *   nodes knows the new lease by then. So a write of the old line that arrives later is not acknowledged any more
+ *   (data/writes/fencing.ts).
+ */
+import type pg from 'pg';
+import { versionEpoch } from '../../collections/epoch.ts';
+import { peerConnection } from '../../collections/shard-map.pg.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { locks } from '../../postgres/locks.ts';
+import { settled } from '../../postgres/settled.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
+import { hurryProgress } from '../../replication/apply/lanes/edge.pg.ts';
+import { caughtUp, markNow, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
+import { emptyReport } from '../../replication/verify/report.ts';
+import type { Topology } from '../../cluster/topology/topology.ts';
+import type { Lease } from '../../cluster/topology/lease-state.ts';
+import type { WriterLease } from '../../cluster/leases/store.ts';
+import { replicasOf, type LeasedCollection } from './wishes.ts';
+
+export interface HeldShard {
+  readonly shard: number;
+  /** As the node has it in its table. */
+  readonly lease: Lease;
+  readonly own: WriterLease;
+}
+
+export interface Changing {
+  readonly cluster: string;
+  readonly node: ClusterNode;
+  readonly nodes: readonly ClusterNode[];
+  readonly topology: Topology;
+  readonly collection: LeasedCollection;
+  readonly logger: Logger;
+  readonly signal: AbortSignal;
+}
+
+/** New writers wait while the running ones end, so this must be short. */
+const drainWithinMs = 700;
+/** Before the shards are closed, and afterwards. Then writes wait. */
+const catchUpMs = { open: 10_000, closed: 2000 };
+
+const onNode = <T>(
+  { signal }: Changing,
+  { address }: ClusterNode,
+  work: (client: pg.Client) => Promise<T>,
+): Promise<T> => withConnection(address, { ...peerConnection, application: 'pgquorum writer', signal }, work);
+
+/** Opens shards whose leases this node holds. `sources` are the other nodes that can be reached. */
+export async function openShards(
+  changing: Changing,
+  held: readonly HeldShard[],
+  sources: readonly ClusterNode[],
+): Promise<void> {
+  const { node, collection, topology } = changing;
+  const taken = held.flatMap(({ shard, lease }) => (lease.line!.epoch === lease.epoch ? shard : []));
+  if (taken.length > 0) {
+    const holders = await gather(changing, { target: node, sources, shards: taken });
+    for (const shard of taken) {
+      const replicas = replicasOf(topology, collection, shard);
+      const merged = replicas.filter((name) => holders(shard).includes(name));
+      // Half of the replicas meets every majority.
+      if (merged.length * 2 < replicas.length)
+        throw new PgquorumError(
+          'replicas_unavailable',
+          `the new writer of shard ${shard} of ${collection.name} needs half of its replicas, but only ` +
+            `${merged.length} of ${replicas.length} can be reached`,
+        );
+    }
+  }
+  await onNode(changing, node, (client) => putOpen(client, collection, held));
+}
+
+/** Brings the target what the sources have. Returns a function that names the nodes that were compared for a shard. */
+async function gather(
+  { cluster, collection, logger, signal }: Changing,
+  {
+    target,
+    sources,
+    shards,
+  }: { target: ClusterNode; sources: readonly ClusterNode[]; shards: readonly number[] },
+): Promise<(shard: number) => string[]> {
+  if (sources.length === 0) return () => [target.name];
+  const nodes = [target, ...sources];
+  await using pass = await CollectionPass.open(
+    { cluster, collection: collection.name, deep: false, repair: { kind: 'merge' }, nodes, logger, signal },
+    emptyReport(),
+  );
+  await pass.gather(target.name, shards);
+  return (shard) => pass.nodes.filter((one) => one.holds(shard)).map(({ name }) => name);
+}
+
+async function putOpen(
+  client: pg.Client,
+  { name, epoch }: LeasedCollection,
+  held: readonly HeldShard[],
+): Promise<void> {
+  const rows = held.map(({ shard, lease }) => ({
+    shard,
+    resource: lease.resource,
+    epoch: lease.epoch,
+    line: lease.line!.epoch,
+    version_epoch: String(versionEpoch(epoch, lease.line!.number)),
+  }));
+  await client.query(
+    `insert into pgquorum.shard_writer (collection, shard, resource, epoch, line, version_epoch)
+     select $1, g.shard, g.resource, g.epoch, g.line, g.version_epoch from jsonb_to_recordset($2)
+       g(shard integer, resource text, epoch bigint, line bigint, version_epoch bigint)
+     on conflict (collection, shard) do update set resource = excluded.resource, epoch = excluded.epoch,
+       line = excluded.line, version_epoch = excluded.version_epoch, started = excluded.started`,
+    [name, JSON.stringify(rows)],
+  );
+}
+
+/**
+ * Hands open shards to a node that waits for their leases. If this throws, the shards may be closed. The caller opens
+ * those again whose leases it still has.
+ */
+export async function handOver(
+  changing: Changing,
+  held: readonly HeldShard[],
+  target: ClusterNode,
+): Promise<void> {
+  const { node, collection } = changing;
+  const shards = held.map(({ shard }) => shard);
+  // The change log of this node does not have what it has merged from nodes that are down now.
+  await gather(changing, { target, sources: [node], shards });
+  await onNode(changing, node, (own) =>
+    onNode(changing, target, async (there) => {
+      const edge = { from: { node, client: own }, to: { node: target, client: there } };
+      await catchUp(changing, edge, catchUpMs.open);
+      await closeShards(own, collection.name, shards);
+      await catchUp(changing, edge, catchUpMs.closed);
+    }),
+  );
+  await settled(
+    held.map(({ own }) =>
+      own.transfer(target.name).catch((cause: unknown) => {
+        // The transfer may still be decided. So this node must not write the shard again under this lease.
+        if (!isPgquorumError(cause) || cause.code !== 'lease_holder_unknown') void own.release();
+        throw cause;
+      }),
+    ),
+  );
+}
+
+async function catchUp(
+  { collection, nodes, signal }: Changing,
+  { from, to }: { readonly from: Reached; readonly to: Reached },
+  withinMs: number,
+): Promise<void> {
+  const away = nodes.flatMap(({ number }) => (number === from.node.number ? [] : number));
+  const [marks] = await settled([markNow([from]), hurryProgress(to.client, from.node)]);
+  const behind = await caughtUp(marks, [to], {
+    collection: collection.name,
+    away,
+    withinMs,
+    signal,
+  });
+  if (behind.length > 0)
+    throw new PgquorumError(
+      'not_ready',
+      `node ${to.node.name} has not applied the changes of ${from.node.name} in time`,
+    );
+}
+
+/** Waits for the transactions that write the collection. Later ones find the shards closed. */
+async function closeShards(client: pg.Client, collection: string, shards: readonly number[]): Promise<void> {
+  await transaction(client, async () => {
+    const { rows } = await client.query<{ alone: boolean }>(
+      `select pgquorum.take_turn(${locks.writers('$1')}, ${drainWithinMs}) as alone`,
+      [collection],
+    );
+    if (!rows[0]!.alone) await outlastStrangers(client, collection);
+    await client.query('delete from pgquorum.shard_writer o where o.collection = $1 and o.shard = any ($2)', [
+      collection,
+      shards,
+    ]);
+  });
+}
+
+/** The sessions that share the turn, and have asked whether they may write. */
+const writingSql = `select l.pid from pg_locks l
+  where l.locktype = 'advisory' and l.objsubid = 1 and l.granted
+    and ((l.classid::bigint << 32) | l.objid::bigint) = ${locks.writers('$1')}
+    and l.pid in (select r.pid from pg_locks r where r.relation = 'pgquorum.shard_writer'::regclass)`;
+
+/**
+ * Any role can keep the turn without writing. Then a lock on the table stands in for the turn. That is not the usual
+ * way, because it also makes the writers of other collections wait.
+ */
+async function outlastStrangers(client: pg.Client, collection: string): Promise<void> {
+  const { rows } = await client.query<{ pid: number }>(writingSql, [collection]);
+  if (rows.length > 0)
+    throw new PgquorumError(
+      'table_busy',
+      `a transaction that has written to ${collection} is still open, in process ${rows[0]!.pid}`,
+    );
+  await client.query(`set local lock_timeout = ${drainWithinMs}; lock table pgquorum.shard_writer`);
+}

@@ -1,0 +1,164 @@
+/** Operators use this to list the writers of a leased collection, and to give shards another writer. */
+import { peerConnection } from '../../collections/shard-map.pg.ts';
+import { shardLease, shardLeasesOf } from '../../collections/writers.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { invalid } from '../../platform/requests/fields.ts';
+import { until } from '../../platform/turns.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { TopologyStore } from '../../cluster/control/store.pg.ts';
+import { collectionNamed, nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
+import type { LeaseReader } from '../../cluster/leases/reader.ts';
+import { isLeased, replicasOf, wishesName, wishesOf, wishFor, type LeasedCollection } from './wishes.ts';
+
+export interface WriterView {
+  readonly shard: number;
+  /** Null while nobody holds the lease of the shard. */
+  readonly writer: string | null;
+  readonly epoch: string | null;
+  readonly since: string | null;
+  /** False while the writer catches up, hands over, or cannot be reached. */
+  readonly open: boolean;
+  /** The node that an operator has wished for. */
+  readonly wished: string | null;
+}
+
+type Place = Pick<ClusterNode, 'name' | 'address'>;
+
+export interface WriterRequest {
+  readonly nodes: readonly Place[];
+  readonly reader: LeaseReader;
+  readonly collection: string;
+  /** How long to wait until the shards are open on the right nodes. */
+  readonly waitMs: number;
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface WritersView {
+  readonly writers: readonly WriterView[];
+  /** False if the time was over first. */
+  readonly isReached: boolean;
+}
+
+const lookEveryMs = 30;
+
+/** Waits until every shard is open on some node. */
+export async function readWriters(request: WriterRequest): Promise<WritersView> {
+  await using store = new TopologyStore(request.nodes);
+  return await watch(request, await store.read(), ({ open }) => open);
+}
+
+export interface WriterWish extends WriterRequest {
+  /** Without them: all shards that the node holds. Earlier wishes for single shards are forgotten. */
+  readonly shards?: readonly number[] | undefined;
+  /** Null: the order of placement decides again. */
+  readonly to: string | null;
+  readonly by: string;
+}
+
+/** Records the wish, and waits until the node writes the shards. The wish stays if that takes longer. */
+export async function wishWriter(wish: WriterWish): Promise<WritersView> {
+  const { shards, to } = wish;
+  await using store = new TopologyStore(wish.nodes);
+  const valueFor = (before: Topology) => {
+    checkWish(before, wish);
+    const wishes = wishesOf(before, leasedIn(before, wish.collection));
+    if (shards === undefined) return { ...wishes, all: to, shards: {} };
+    return {
+      ...wishes,
+      shards: { ...wishes.shards, ...Object.fromEntries(shards.map((shard) => [shard, to])) },
+    };
+  };
+  const { topology } = await store.set(wishesName(wish.collection), valueFor, wish.by);
+  const collection = leasedIn(topology, wish.collection);
+  const isMeant = (shard: number): boolean =>
+    to !== null && (shards?.includes(shard) ?? replicasOf(topology, collection, shard).includes(to));
+  return await watch(wish, topology, ({ shard, writer, open }) => !isMeant(shard) || (open && writer === to));
+}
+
+function leasedIn(topology: Topology, name: string): LeasedCollection {
+  const collection = collectionNamed(topology, name);
+  if (collection.live === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
+  if (!isLeased(collection))
+    throw invalid(
+      `every node writes collection ${name}: set writes to leased if each shard should have one writer`,
+    );
+  return collection;
+}
+
+function checkWish(topology: Topology, { collection: name, shards = [], to }: WriterWish): void {
+  const collection = leasedIn(topology, name);
+  const count = collection.live.definition.shards;
+  if (shards.some((shard) => !Number.isInteger(shard) || shard < 0 || shard >= count))
+    throw invalid(`shards: collection ${name} has the shards 0 to ${count - 1}`);
+  if (to === null) return;
+  const node = nodeNamed(topology, to);
+  if (node === undefined) throw new PgquorumError('node_not_found', `node ${to}`);
+  if (node.role === 'witness') throw invalid(`to: ${to} is a witness, and holds no rows`);
+  if (node.joining !== null || node.change !== null)
+    throw new PgquorumError('membership_busy', `node ${to} is joining or being removed`);
+  const foreign = shards.find((shard) => !replicasOf(topology, collection, shard).includes(to));
+  if (foreign !== undefined)
+    throw invalid(`to: ${to} does not hold shard ${foreign} of ${name}; move the shard first`);
+}
+
+async function watch(
+  request: WriterRequest,
+  topology: Topology,
+  isRight: (writer: WriterView) => boolean,
+): Promise<WritersView> {
+  const { nodes, reader, waitMs, signal } = request;
+  const collection = leasedIn(topology, request.collection);
+  const wishes = wishesOf(topology, collection);
+  const limit = collection.live.definition.shards;
+  await using sessions = new Sessions(nodes, { ...peerConnection, answerWithinMs: 2000 });
+  let writers: WriterView[] = [];
+  const look = async (): Promise<boolean> => {
+    const leases = await reader.list({ prefix: shardLeasesOf(collection), after: '', limit });
+    const holders = [...new Set(leases.map(({ holder }) => holder))];
+    const open = new Set(
+      (await Promise.all(holders.map((name) => openOn(sessions, name, collection.name)))).flat(),
+    );
+    const byResource = new Map(leases.map((lease) => [lease.resource, lease]));
+    writers = Array.from({ length: limit }, (_, shard) => {
+      const lease = byResource.get(shardLease(collection, shard));
+      const wished = wishFor(wishes, shard);
+      if (lease === undefined) return { shard, writer: null, epoch: null, since: null, open: false, wished };
+      const { holder, epoch, since } = lease;
+      return {
+        shard,
+        writer: holder,
+        epoch: String(epoch),
+        since,
+        open: open.has(`${shard} ${epoch}`),
+        wished,
+      };
+    });
+    return writers.every(isRight);
+  };
+  const isReached = await until(look, {
+    everyMs: Math.max(lookEveryMs, limit / 4),
+    withinMs: waitMs,
+    signal,
+  });
+  return { writers, isReached };
+}
+
+/** Returns each open shard with its epoch, as a text. */
+async function openOn(sessions: Sessions<Place>, node: string, collection: string): Promise<string[]> {
+  try {
+    const { rows } = await (
+      await sessions.on(node)
+    ).query<{ open: string }>(
+      `select o.shard || ' ' || o.epoch as open from pgquorum.shard_writer o
+       where o.collection = $1 and o.started = pg_postmaster_start_time()`,
+      [collection],
+    );
+    return rows.map(({ open }) => open);
+  } catch (cause) {
+    if (!isUnreachable(cause)) throw cause;
+    await sessions.close(node);
+    return [];
+  }
+}

@@ -1,0 +1,107 @@
+/**
+ * Which node should write a shard of a leased collection, and what a node does about that. Pure.
+ *
+ * The replicas of a shard have an order: the one that an operator has wished for, then the order of placement. Any of
+ * them takes a shard that has no writer. One that comes before the writer waits in line for the lease, and the writer
+ * hands it over. So a shard returns to its node when that node is back.
+ */
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import {
+  presentNodes,
+  type DecidedCollection,
+  type LiveCollection,
+  type Topology,
+} from '../../cluster/topology/topology.ts';
+import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
+import type { Lease } from '../../cluster/topology/lease-state.ts';
+
+export type LeasedCollection = DecidedCollection & { readonly live: LiveCollection };
+
+export const isLeased = (collection: DecidedCollection): collection is LeasedCollection =>
+  collection.live?.definition.writes === 'leased';
+
+/** The value of a setting of the topology. */
+export interface Wishes {
+  /** Wishes for a dropped collection of this name do not count. */
+  readonly epoch: number;
+  /** For the shards that `shards` does not name. Null: no wish. */
+  readonly all: string | null;
+  readonly shards: Readonly<Record<number, string | null>>;
+}
+
+export const wishesName = (collection: string): string => `writers of ${collection}`;
+
+export function wishesOf({ settings }: Topology, { name, epoch }: DecidedCollection): Wishes {
+  const wishes = settings.get(wishesName(name))?.value as Wishes | undefined;
+  return wishes?.epoch === epoch ? wishes : { epoch, all: null, shards: {} };
+}
+
+export const wishFor = ({ all, shards }: Wishes, shard: number): string | null =>
+  shards[shard] === undefined ? all : shards[shard];
+
+/** The nodes of which a majority has each write that was acknowledged at QUORUM. */
+export const replicasOf = (
+  topology: Topology,
+  { live }: LeasedCollection,
+  shard: number,
+): readonly string[] =>
+  live.map[shard]?.replicas ??
+  presentNodes(topology).flatMap(({ name, role, joining, change }) =>
+    role === 'witness' || joining !== null || change === 'lost' ? [] : name,
+  );
+
+/** Returns a function that gives the nodes that may write a shard, the best one first. */
+export function writerOrder(
+  topology: Topology,
+  collection: LeasedCollection,
+  placement: Pick<ShardPlacement, 'replicasOf'>,
+): (shard: number) => readonly string[] {
+  const wishes = wishesOf(topology, collection);
+  const fit = presentNodes(topology).flatMap(({ name, joining, change }) =>
+    joining === null && change === null ? name : [],
+  );
+  const placed = { name: collection.name, ...collection.live };
+  return (shard) => {
+    const wish = wishFor(wishes, shard);
+    return placement
+      .replicasOf(placed, shard as ShardNumber)
+      .filter((name) => fit.includes(name))
+      .toSorted((a, b) => Number(b === wish) - Number(a === wish));
+  };
+}
+
+const rankOf = (order: readonly string[], node: string): number =>
+  order.includes(node) ? order.indexOf(node) : Infinity;
+
+/** A node leaves a free shard to each node before it for this long. That saves a hand-over if such a node is up. */
+const headStartMs = (shards: number): number => Math.max(300, shards);
+
+export interface Standing {
+  readonly order: readonly string[];
+  /** As this node has it. */
+  readonly lease: Lease | undefined;
+  /** How long the shard has had no writer. */
+  readonly freeMs: number;
+  /** The leader counts this node as up, so it has what it had missed. */
+  readonly isUp: boolean;
+  /** Of the collection. Many shards take longer to claim. */
+  readonly shards?: number;
+}
+
+/** For a node that does not hold the lease. */
+export function wantOf(
+  node: string,
+  { order, lease, freeMs, isUp, shards = 1 }: Standing,
+): 'take' | 'wait' | null {
+  const rank = rankOf(order, node);
+  if (rank === Infinity) return null;
+  if (lease === undefined) return freeMs >= rank * headStartMs(shards) ? 'take' : null;
+  // An earlier process for this node may still have the lease.
+  return lease.holder === node || (isUp && rank < rankOf(order, lease.holder)) ? 'wait' : null;
+}
+
+/** For the holder: the node to which it should hand the shard. */
+export const successorOf = (node: string, order: readonly string[], { waiting }: Lease): string | undefined =>
+  order.find(
+    (name) => rankOf(order, name) < rankOf(order, node) && waiting.some(({ holder }) => holder === name),
+  );

@@ -1,0 +1,340 @@
+/**
+ * The loop `writer` of a replicator. It holds the leases of the shards that its node writes (wishes.ts says which), and
+ * opens and hands over these shards (changing.pg.ts).
+ *
+ * The leases last as long as the connection to the node. If that fails, or the node cannot write, the loop ends with an
+ * error, and other nodes take over at once.
+ */
+import type pg from 'pg';
+import { shardLease, shardLeasePrefix, shardLeasesOf } from '../../collections/writers.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { every, pause, type Turns } from '../../platform/turns.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
+import { readTopology } from '../../cluster/control/tables.pg.ts';
+import { livenessOf, nodeNamed, noTopology } from '../../cluster/topology/topology.ts';
+import type { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
+import { ownLeases } from '../../cluster/leases/own.pg.ts';
+import type { Lease } from '../../cluster/topology/lease-state.ts';
+import type { LeaseStore, WriterLease } from '../../cluster/leases/store.ts';
+import { leaseJsonSql } from '../../cluster/control/lease-tables.pg.ts';
+import { handOver, openShards, type Changing, type HeldShard } from './changing.pg.ts';
+import { isLeased, successorOf, wantOf, writerOrder, type LeasedCollection } from './wishes.ts';
+import {
+  cannotWrite,
+  requireWritable,
+  unwritableSql,
+  type Unwritable,
+} from '../../postgres/unwritable.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+
+export interface WriterOptions {
+  readonly cluster: string;
+  readonly node: ClusterNode;
+  readonly nodes: readonly ClusterNode[];
+  readonly placement: ShardPlacement;
+  /** Whether another node can write, and has carried out the last change of the collection. */
+  readonly canServe: (node: string, collection: string) => boolean;
+  /** If the process or its node is frozen for this long, other nodes take over. */
+  readonly ttlMs: number;
+  readonly logger: Logger;
+}
+
+/**
+ * The pause between two looks while nothing changes, while shards change their writers, and at least for each shard.
+ */
+const lookMs = { calm: 250, busy: 20, perShard: 0.1 };
+/** A hand-over makes writers wait, so one that has failed is not repeated soon. */
+const restMs = { opening: 300, handing: 5000 };
+
+const anyLeasedSql = `exists (select from pgquorum.collection c where c.definition ->> 'writes' = 'leased')`;
+
+/** Runs until the signal aborts or an error occurs. */
+export async function runWriter(options: WriterOptions, turns: Turns): Promise<void> {
+  const { address } = options.node;
+  await using checks = WorkChecks.on(address);
+  await every(turns, async () => {
+    if (!(await checks.isAny(anyLeasedSql))) return;
+    const connection = { application: 'pgquorum writer', answerWithinMs: options.ttlMs, byKey: true };
+    await withConnection(address, connection, async (client) => {
+      await requireWritable(client, options.node.name);
+      await NodeLock.hold(address, 'writer', turns, async (lock) => {
+        await using writer = new NodeWriter(options, client);
+        while (!turns.signal.aborted) {
+          // A statement for this would wait longer than the TTL if the server is frozen.
+          lock.throwIfLost();
+          if (!(await writer.look())) return;
+          turns.healthy?.();
+          await writer.rest(turns.signal);
+        }
+      });
+    });
+  });
+}
+
+/** $1 is the index of the leases that the caller has. */
+const lookSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", ${unwritableSql} as unwritable,
+    case when t.lease_index <> $1 then array(select ${leaseJsonSql} from pgquorum.lease l
+      where l.resource > '${shardLeasePrefix}' and l.resource < '${shardLeasePrefix}~') end as leases,
+    (select json_object_agg(c.name || ' ' || o.epoch, array(
+        select r.shard from pgquorum.shard_role r where r.collection = c.name and r.role = 'replica'
+          and t.current_since = pg_postmaster_start_time()))
+      from pgquorum.collection c join pgquorum.carried_out o on o.collection = c.name
+      where c.definition ->> 'writes' = 'leased') as held
+  from pgquorum.topology t`;
+
+interface Look {
+  readonly index: number;
+  readonly leaseIndex: number;
+  readonly unwritable: Unwritable | null;
+  readonly leases: readonly Lease[] | null;
+  /** The name and epoch of each leased collection -> the shards that the node could write. */
+  readonly held: Readonly<Record<string, readonly number[]>> | null;
+}
+
+/** The claim of this node for one shard. */
+interface Claim {
+  readonly giveUp: AbortController;
+  own?: WriterLease;
+  isOpen?: boolean;
+}
+
+/** Each collection has one at a time. */
+interface Task {
+  readonly stop: AbortController;
+  readonly needs: readonly string[];
+  readonly done: Promise<void>;
+}
+
+class NodeWriter implements AsyncDisposable {
+  readonly #options: WriterOptions;
+  readonly #client: pg.Client;
+  readonly #store: LeaseStore;
+  /** By resource, as are the next two. */
+  readonly #claims = new Map<string, Claim>();
+  #leases = new Map<string, Lease>();
+  #freeSinceMs = new Map<string, number>();
+  readonly #tasks = new Map<string, Task>();
+  /** A kind of task and its collection -> the time before which it is not tried again. */
+  readonly #resting = new Map<string, number>();
+  #topology = noTopology;
+  #leaseIndex = -1;
+  #wake = new AbortController();
+  #busyUntilMs = 0;
+  #shards = 0;
+  #failure: unknown;
+  #hasEnded = true;
+
+  constructor(options: WriterOptions, client: pg.Client) {
+    this.#options = options;
+    this.#client = client;
+    this.#store = ownLeases(options);
+    client.once('end', () => this.#wake.abort());
+  }
+
+  /** Returns false when the node has no leased collection any more. */
+  async look(): Promise<boolean> {
+    if (this.#failure !== undefined) throw this.#failure;
+    this.#wake = new AbortController();
+    const { rows } = await this.#client.query<Look>({
+      name: 'writer',
+      text: lookSql,
+      values: [this.#leaseIndex],
+    });
+    const { index, leaseIndex, leases, held, unwritable } = rows[0]!;
+    if (unwritable !== null) return this.#resign(unwritable);
+    if (index > this.#topology.index) this.#topology = await readTopology(this.#client);
+    if (leases !== null) this.#leases = new Map(leases.map((lease) => [lease.resource, lease]));
+    this.#leaseIndex = leaseIndex;
+    await this.#forgetEnded();
+    const collections = [...this.#topology.collections.values()].filter(isLeased);
+    const prefixes = collections.map(shardLeasesOf);
+    for (const [resource, { giveUp }] of this.#claims)
+      if (!prefixes.some((prefix) => resource.startsWith(prefix))) giveUp.abort();
+    const freeSinceMs = this.#freeSinceMs;
+    this.#freeSinceMs = new Map();
+    for (const collection of collections) {
+      const able = new Set(held?.[`${collection.name} ${collection.epoch}`]);
+      this.#claimShards(collection, able, freeSinceMs);
+      this.#workOn(collection, able);
+    }
+    this.#shards = collections.reduce((sum, { live }) => sum + live.definition.shards, 0);
+    return held !== null;
+  }
+
+  async rest(signal: AbortSignal): Promise<void> {
+    const ms = performance.now() < this.#busyUntilMs ? lookMs.busy : lookMs.calm;
+    await Promise.all([
+      pause(ms, AbortSignal.any([signal, this.#wake.signal])),
+      pause(this.#shards * lookMs.perShard, signal),
+    ]);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const { stop } of this.#tasks.values()) stop.abort();
+    await this.#store.close();
+    await Promise.all([...this.#tasks.values()].map(({ done }) => done));
+  }
+
+  /**
+   * The node will not learn of the new writers, and may still accept small writes. So its shards are closed here. The
+   * table is unlogged: this needs no space, and does not wait for the disk or a standby.
+   */
+  async #resign(why: Unwritable): Promise<never> {
+    for (const { stop } of this.#tasks.values()) stop.abort();
+    await settled([
+      this.#store.close(),
+      this.#client.query('begin read write; delete from pgquorum.shard_writer; commit'),
+    ]);
+    throw cannotWrite(this.#options.node.name, why);
+  }
+
+  #hurry(): void {
+    this.#busyUntilMs = performance.now() + 2 * lookMs.calm;
+    this.#wake.abort();
+  }
+
+  /** Rows of leases that have ended let no write pass. But a gateway would read on this node before it notices that. */
+  async #forgetEnded(): Promise<void> {
+    if (!this.#hasEnded) return;
+    this.#hasEnded = false;
+    const kept = [...this.#claims].flatMap(([resource, { own }]) => (own === undefined ? [] : resource));
+    await this.#client.query('delete from pgquorum.shard_writer o where o.resource <> all ($1)', [kept]);
+  }
+
+  #claimShards(
+    collection: LeasedCollection,
+    able: ReadonlySet<number>,
+    before: ReadonlyMap<string, number>,
+  ): void {
+    const { node, placement } = this.#options;
+    const orderOf = writerOrder(this.#topology, collection, placement);
+    const self = nodeNamed(this.#topology, node.name);
+    const isUp = self !== undefined && livenessOf(this.#topology, self) === 'up';
+    const nowMs = performance.now();
+    for (let shard = 0; shard < collection.live.definition.shards; shard += 1) {
+      const resource = shardLease(collection, shard);
+      const lease = this.#leases.get(resource);
+      const claim = this.#claims.get(resource);
+      if (claim?.own !== undefined) continue;
+      if (lease === undefined) this.#freeSinceMs.set(resource, before.get(resource) ?? nowMs);
+      const freeMs = nowMs - (this.#freeSinceMs.get(resource) ?? nowMs);
+      const want = able.has(shard)
+        ? wantOf(node.name, {
+            order: orderOf(shard),
+            lease,
+            freeMs,
+            isUp,
+            shards: collection.live.definition.shards,
+          })
+        : null;
+      if (want !== null && claim === undefined) void this.#claim(resource, want === 'take' ? 0 : Infinity);
+      else if (want === null && lease !== undefined && lease.holder !== node.name) claim?.giveUp.abort();
+    }
+  }
+
+  async #claim(resource: string, waitMs: number): Promise<void> {
+    const claim: Claim = { giveUp: new AbortController() };
+    const { signal } = claim.giveUp;
+    this.#claims.set(resource, claim);
+    try {
+      const outcome = await this.#store.acquire(resource, { waitMs, signal });
+      if (outcome.kind === 'held') return;
+      const own = (claim.own = outcome.lease);
+      this.#hurry();
+      const over = AbortSignal.any([signal, own.signal]);
+      if (!over.aborted)
+        await new Promise((resolve) => over.addEventListener('abort', resolve, { once: true }));
+      void own.release();
+      this.#hasEnded = true;
+    } catch (cause) {
+      // Leases that this node has stay valid if only this claim has failed.
+      const holdsAny = [...this.#claims.values()].some(({ own }) => own?.isHeld === true);
+      if (!signal.aborted && !holdsAny) this.#failure = cause;
+    } finally {
+      this.#claims.delete(resource);
+    }
+  }
+
+  /** Opens the shards that this node has got. If there are none, hands over those that belong to one other node. */
+  #workOn(collection: LeasedCollection, able: ReadonlySet<number>): void {
+    const { node, nodes, placement, canServe } = this.#options;
+    const { name } = collection;
+    const task = this.#tasks.get(name);
+    // A statement on a node that has fallen silent would wait for long.
+    if (task !== undefined)
+      return void (task.needs.every((peer) => canServe(peer, name)) || task.stop.abort());
+    const held = this.#heldShards(collection);
+    // Only a node that has the shard can gather its writes.
+    for (const { shard, claim } of held) if (claim.isOpen !== true && !able.has(shard)) claim.giveUp.abort();
+    const peers = nodes.filter((peer) => peer.name !== node.name && canServe(peer.name, name));
+    const closed = held.filter(({ shard, claim }) => claim.isOpen !== true && able.has(shard));
+    if (closed.length > 0)
+      return this.#start(collection, { kind: 'opening', peers }, async (changing) => {
+        await openShards(changing, closed, peers);
+        for (const { claim } of closed) claim.isOpen = true;
+        changing.logger.info({ shards: closed.map(({ shard }) => shard) }, 'this node now writes shards');
+      });
+    const orderOf = writerOrder(this.#topology, collection, placement);
+    const open = held.filter(({ claim }) => claim.isOpen === true);
+    const bySuccessor = Map.groupBy(open, ({ shard, lease }) =>
+      successorOf(node.name, orderOf(shard), lease),
+    );
+    const target = peers.find((peer) => bySuccessor.has(peer.name));
+    if (target === undefined) return;
+    const handed = bySuccessor.get(target.name)!;
+    this.#start(collection, { kind: 'handing', peers: [target] }, async (changing) => {
+      for (const { claim } of handed) claim.isOpen = false;
+      await handOver(changing, handed, target);
+      changing.logger.info(
+        { shards: handed.map(({ shard }) => shard), to: target.name },
+        'handed over shards',
+      );
+    });
+  }
+
+  /** The shards whose leases this process holds, once its node has them too. */
+  #heldShards(collection: LeasedCollection): (HeldShard & { readonly claim: Claim })[] {
+    return Array.from({ length: collection.live.definition.shards }, (_, shard) => shard).flatMap((shard) => {
+      const resource = shardLease(collection, shard);
+      const [claim, lease] = [this.#claims.get(resource), this.#leases.get(resource)];
+      const own = claim?.own;
+      return own?.isHeld === true && own.epoch === String(lease?.epoch)
+        ? { shard, lease: lease!, own, claim: claim! }
+        : [];
+    });
+  }
+
+  #start(
+    collection: LeasedCollection,
+    { kind, peers }: { readonly kind: keyof typeof restMs; readonly peers: readonly ClusterNode[] },
+    work: (changing: Changing) => Promise<void>,
+  ): void {
+    const { name } = collection;
+    const resting = `${kind} ${name}`;
+    if (performance.now() < (this.#resting.get(resting) ?? 0)) return;
+    const stop = new AbortController();
+    const logger = this.#options.logger.child({ collection: name });
+    const topology = this.#topology;
+    const done = work({ ...this.#options, topology, collection, logger, signal: stop.signal })
+      .then(
+        () => void this.#resting.delete(resting),
+        (cause: unknown) => {
+          const what =
+            kind === 'opening' ? 'shards cannot be opened for writes' : 'shards cannot be handed over';
+          logger[this.#resting.has(resting) ? 'debug' : 'warn'](
+            { err: cause },
+            `${what} yet, and will be retried`,
+          );
+          this.#resting.set(resting, performance.now() + restMs[kind]);
+        },
+      )
+      .finally(() => {
+        this.#tasks.delete(name);
+        this.#hurry();
+      });
+    this.#tasks.set(name, { stop, needs: peers.map((peer) => peer.name), done });
+  }
+}

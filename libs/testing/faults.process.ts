@@ -1,7 +1,0 @@
-/**
- * Jest runs this before each test file. If faults were requested for the whole run, they also apply to what a test runs
- * in its own process.
- */
-import { armFaults } from '#core/platform/faults/arm.process.ts';
-
-armFaults(process.env);

@@ -1,0 +1,48 @@
+import { setTimeout as delay } from 'node:timers/promises';
+import { delaysAreArmed } from '#core/platform/faults/delays.ts';
+
+/**
+ * The limit is long, because a slow machine must not make a test fail. Only a condition that never becomes true should
+ * take this long. It is longer still if faults add a pause before each statement.
+ */
+const withinMsDefault = 300_000;
+const patience = (): number => (delaysAreArmed() ? 5 : 1);
+
+/**
+ * The length of the first pause, the factor by which pauses grow, and the longest pause. Frequent checks would take
+ * processor time from the work that the test waits for.
+ */
+const pause = { firstMs: 10, growth: 1.2, mostMs: 100 };
+
+export interface WaitOptions {
+  /** Set this only if the time itself is tested. */
+  readonly withinMs?: number;
+  /** A constant time between checks. By default, checks are frequent at first and then less so. */
+  readonly everyMs?: number;
+}
+
+/**
+ * Calls `ask` until the result is not false, null or undefined. If that takes too long, fails with a description of the
+ * condition, and with the last error if there was one.
+ */
+export async function eventually<T>(
+  what: string,
+  ask: () => Promise<T> | T,
+  { withinMs = withinMsDefault, everyMs }: WaitOptions = {},
+): Promise<Exclude<T, false | null | undefined>> {
+  const deadline = Date.now() + withinMs * patience();
+  let pauseMs = everyMs ?? pause.firstMs;
+  for (;;) {
+    let failure: unknown;
+    try {
+      const answer = await ask();
+      if (answer !== false && answer !== null && answer !== undefined)
+        return answer as Exclude<T, false | null | undefined>;
+    } catch (cause) {
+      failure = cause;
+    }
+    if (Date.now() > deadline) throw new Error(`not within ${withinMs} ms: ${what}`, { cause: failure });
+    await delay(pauseMs);
+    if (everyMs === undefined) pauseMs = Math.min(pauseMs * pause.growth, pause.mostMs);
+  }
+}
