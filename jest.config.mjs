@@ -18,13 +18,16 @@ export default {
       },
     ],
   },
-  setupFiles: ['<rootDir>/libs/testing/faults.process.ts'],
+  setupFiles: ['<rootDir>/libs/testing/faults.ts'],
   // Tests wait for conditions, which come late on a slow machine (libs/testing/wait.ts). This ends only what
   // would never end.
   testTimeout: process.env.PGQUORUM_TEST_LONG === '1' ? 4 * 3_600_000 : 1_200_000,
   // What a file has loaded is never quite let go of, and a worker with gigabytes of it spends its time collecting: the
   // servers in it then answer late.
   workerIdleMemoryLimit: '600MB',
+  // Gateways and replicators that tests start as processes of their own are not measured.
+  coveragePathIgnorePatterns: ['/node_modules/', '<rootDir>/(test|bench|libs/testing)/', '\\.testing\\.ts$'],
+  coverageReporters: ['text-summary', 'html', 'lcovonly'],
   testPathIgnorePatterns: ['/node_modules/', '/dist/'],
   // A cluster's data folder is large, and has files that end in .snap.
   modulePathIgnorePatterns: ['<rootDir>/dist/', '<rootDir>/.pgquorum/', '<rootDir>/.cache/'],

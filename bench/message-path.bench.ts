@@ -12,7 +12,7 @@ import * as kafka from '@platformatic/kafka';
 import { readBatches } from '#core/changelog/kafka/fetch.kafka.ts';
 import { logBatches, messagesOf } from '#core/changelog/kafka/fetched.ts';
 import type { Commit } from '#core/changelog/encoding/message.ts';
-import { stampBatch, writeBatchHeader, writeRecords } from '#core/changelog/encoding/record-batch.ts'; // prettier-ignore
+import { stampBatch, writeBatchHeader, writeRecords } from '#core/changelog/encoding/record-batch.ts';
 import { changeCodec } from '#core/changelog/encoding/schema.ts';
 import { TransactionJoin, type RelationRole } from '#core/changelog/wal/join.ts';
 import { parsePgoutput } from '#core/changelog/wal/pgoutput.ts';

@@ -7,6 +7,7 @@ import { dirname, join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { longFunctions } from './tidy/functions.ts';
+import { circlesOfFiles, circlesOfFolders } from './tidy/rooms.ts';
 import { rules } from './tidy/rules.ts';
 import { projectFiles, withoutComments } from './tidy/tree.ts';
 
@@ -51,6 +52,29 @@ function compare(found: ReadonlyMap<string, number>, listed: Readonly<Record<str
     ),
   ];
 }
+
+describe('circles of imports', () => {
+  test('no files are in one', () => {
+    expect(circlesOfFiles(files)).toEqual([]);
+  });
+
+  test('no folders of the core are in one', () => {
+    expect(circlesOfFolders(files)).toEqual([]);
+  });
+
+  test('are seen, also if only the folders are in one, and if only types are imported', () => {
+    const file = (path: string, from: string) => ({
+      path: `libs/core/src/data/${path}`,
+      text: `import type { A } from '${from}';`,
+    });
+    const folders = [file('a/x.ts', '../b/x.ts'), file('b/y.ts', '../a/y.ts')];
+    expect(circlesOfFiles(folders)).toEqual([]);
+    expect(circlesOfFolders(folders)).toHaveLength(1);
+    expect(
+      circlesOfFiles([file('x.ts', './y.ts'), file('y.ts', './z.ts'), file('z.ts', './x.ts')]),
+    ).toHaveLength(1);
+  });
+});
 
 describe('sizes', () => {
   test(`no function of the product or the benchmarks has more than ${functionLinesMax} lines`, () => {

@@ -1,29 +1,37 @@
-/** The top folders of the core in order. A file may import only from its own folder and from those before it. */
+/** The rules about who imports whom: the rooms of the core are in order, and nothing imports in a circle. */
+import { dirname } from 'node:path';
 import type { Rule } from './rules.ts';
-import { target } from './target.ts';
-import { importsOf } from './tree.ts';
+import { importsOf, target, type ProjectFile } from './tree.ts';
 
+/** The top folders of the core. A file may import only from its own room and from those before it. */
 export const rooms = [
   'platform',
   'model',
   'postgres',
+  'raft',
   'collections',
   'jobs',
   'changelog',
   'replication',
   'cluster',
-  'gateway',
+  'schema',
+  'shards',
+  'membership',
+  'health',
+  'data',
 ] as const;
 
 const roomOf = (path: string): number => rooms.findIndex((room) => path.startsWith(`libs/core/src/${room}/`));
 
+/** A test may import whatever it needs to check its subject. */
+const isProduct = (path: string): boolean => /^(libs|apps)\/.*(?<!\.test|\.testing)\.ts$/.test(path);
+
 export const roomRule: Rule = {
-  name: 'the core has nine rooms, and each imports only from those before it',
+  name: 'each room of the core imports only from those before it',
   check: (file) => {
     if (!file.path.startsWith('libs/core/src/')) return [];
     const room = roomOf(file.path);
     if (room === -1) return [`${file.path}: is in no room`];
-    // A test may import whatever it needs to check its subject.
     if (file.path.endsWith('.test.ts') || !file.path.endsWith('.ts')) return [];
     return importsOf(file).flatMap(({ from }) =>
       roomOf(target(file, from)) > room ? [`${file.path}: imports ${from}, which stands above it`] : [],
@@ -31,3 +39,32 @@ export const roomRule: Rule = {
   },
   broken: { path: 'libs/core/src/model/x.ts', text: `import { a } from '../postgres/a.ts';` },
 };
+
+/** Returns circles of files that import each other. Imports of types count too. */
+export const circlesOfFiles = (files: readonly ProjectFile[]): string[] => circlesOf(files, (path) => path);
+
+/** Returns circles of folders of the core. A folder and a folder in it count as two. */
+export const circlesOfFolders = (files: readonly ProjectFile[]): string[] =>
+  circlesOf(
+    files.filter(({ path }) => roomOf(path) !== -1),
+    dirname,
+  );
+
+function circlesOf(files: readonly ProjectFile[], partOf: (path: string) => string): string[] {
+  const imported = new Map<string, Set<string>>();
+  for (const file of files.filter(({ path }) => isProduct(path))) {
+    const part = partOf(file.path);
+    const others = importsOf(file).map(({ from }) => partOf(target(file, from)));
+    imported.set(part, new Set([...(imported.get(part) ?? []), ...others.filter((other) => other !== part)]));
+  }
+  const circles: string[] = [];
+  const visited = new Set<string>();
+  const visit = (part: string, way: readonly string[]): void => {
+    if (way.includes(part)) circles.push([...way.slice(way.indexOf(part)), part].join(' -> '));
+    if (visited.has(part)) return;
+    visited.add(part);
+    for (const other of imported.get(part) ?? []) visit(other, [...way, part]);
+  };
+  for (const part of imported.keys()) visit(part, []);
+  return circles;
+}

@@ -5,8 +5,7 @@
 import { dirname } from 'node:path';
 import { bannedRules } from './banned.ts';
 import { roomRule } from './rooms.ts';
-import { target } from './target.ts';
-import { importsOf, linesOf, matchingLines, type ProjectFile } from './tree.ts';
+import { importsOf, linesOf, matchingLines, target, type ProjectFile } from './tree.ts';
 
 export interface Rule {
   readonly name: string;
@@ -17,11 +16,13 @@ export interface Rule {
 
 const isTest = (path: string): boolean => path.endsWith('.test.ts');
 const isScript = (path: string): boolean => /\.(ts|mjs)$/.test(path);
-const inCore = (path: string): boolean =>
-  /^libs\/(core\/src|embedded|testing)\//.test(path) && path.endsWith('.ts');
-/** The part of a file name that says what the file accesses: `slot.pg.ts` accesses Postgres. */
-const outside = /\.(pg|kafka|s3|etcd|os|files|process)(\.test)?\.ts$/;
-const isPure = (path: string): boolean => inCore(path) && !isTest(path) && !outside.test(path);
+/** The pure folders, and the few files elsewhere that they import. */
+const pureFiles = [
+  /^libs\/core\/src\/(model|raft\/core|cluster\/topology)\/.*\.ts$/,
+  /^libs\/core\/src\/platform\/(errors|config|access|requests)\/(?!project-root|waiting-room)/,
+  /^libs\/core\/src\/(collections\/(definition|writers|conflict-rules)|postgres\/identifier)\.ts$/,
+];
+const isPure = (path: string): boolean => !isTest(path) && pureFiles.some((one) => one.test(path));
 const isTesting = (path: string): boolean => path.startsWith('libs/testing/') || path.endsWith('.testing.ts');
 
 /** Packages and Node modules that only compute. */
@@ -39,24 +40,20 @@ const impure =
   /\b(setTimeout|setInterval|setImmediate|fetch)\(|\bprocess\.|\bDate\.now\b|new Date\(\)|\bMath\.random\b|\bperformance\.|\bconsole\.|\brandom(UUID|Bytes|Int)\b/;
 
 const pure: Rule = {
-  name: 'a file of the core whose name does not say what it touches outside touches nothing',
+  name: 'the model, and the cores of Raft and of the topology, only compute',
   check: (file) => {
     if (!isPure(file.path)) return [];
     const imports = importsOf(file).flatMap(({ from }) => {
       const to = target(file, from);
-      const bad = to.startsWith('libs/') ? outside.test(to) : !purePackages.has(to);
+      const bad = to.startsWith('libs/') ? !isPure(to) : !purePackages.has(to);
       return bad ? [`${file.path}: imports ${from}`] : [];
     });
     return [
       ...imports,
-      ...matchingLines(
-        file,
-        impure,
-        'time, randomness, the environment and timers come in from outside (name.os.ts, name.process.ts)',
-      ),
+      ...matchingLines(file, impure, 'time, randomness, the environment and timers come in from outside'),
     ];
   },
-  broken: { path: 'libs/core/src/replication/apply/transaction/plan.ts', text: 'const at = Date.now();' },
+  broken: { path: 'libs/core/src/model/versioning/merge.ts', text: 'const at = Date.now();' },
 };
 
 const kindOfDriver: Readonly<Record<string, string>> = {
@@ -150,8 +147,8 @@ const folders: Rule = {
 };
 
 const suffixes: readonly (readonly [where: RegExp, allowed: RegExp])[] = [
-  [/^libs\//, /^(pg|kafka|s3|etcd|os|files|process|testing|property)$/],
-  [/^apps\//, /^(pg|os|files|process|controller|filter|guard|module|runner|server)$/],
+  [/^libs\//, /^(pg|kafka|s3|testing|property)$/],
+  [/^apps\//, /^(pg|controller|filter|guard|module|runner|server)$/],
   [/^bench\//, /^bench$/],
   [/^test\//, /^property$/],
 ];

@@ -1,6 +1,6 @@
 /** The files of the project, for the rules in tidy.test.ts. */
 import { readdirSync, readFileSync } from 'node:fs';
-import { join, relative } from 'node:path';
+import { dirname, join, relative } from 'node:path';
 
 export interface ProjectFile {
   /** Relative to the folder of the project. */
@@ -69,4 +69,12 @@ export function matchingLines(file: ProjectFile, pattern: RegExp, what: string):
   return withoutComments(file.text)
     .split('\n')
     .flatMap((line, at) => (pattern.test(line) ? [`${file.path}:${at + 1}: ${what}`] : []));
+}
+
+/** Resolves an import to a path in the project. The name of a package is returned as it is. */
+export function target(file: ProjectFile, from: string): string {
+  const [alias = '', folder] = /^#(\w+)\//.exec(from) ?? [];
+  if (folder !== undefined)
+    return join(folder === 'core' ? 'libs/core/src' : `libs/${folder}`, from.slice(alias.length));
+  return from.startsWith('.') ? join(dirname(file.path), from) : from;
 }

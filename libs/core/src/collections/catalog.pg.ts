@@ -1,4 +1,4 @@
-/** Reads the collections of one node. cluster/collections/ creates, changes and drops them. */
+/** Reads the collections of one node. schema/create/ creates, changes and drops them. */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { sqlStateOf } from '../postgres/sqlstate.ts';

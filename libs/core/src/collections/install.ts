@@ -1,6 +1,6 @@
 /**
  * The SQL statements that make a table a collection on one node, in order. All of them run in one transaction.
- * cluster/collections/ runs them for a new table, schema/attach/attach.pg.ts for an existing one. Pure.
+ * schema/create/ runs them for a new table, schema/attach/attach.pg.ts for an existing one. Pure.
  */
 import {
   definedInTable,

@@ -17,7 +17,7 @@ export interface ClusterNode extends FoundNode {
      */
     readonly expected?: ExpectedNode | undefined;
   };
-  /** The node is still copying its data (cluster/membership/), and serves no requests yet. */
+  /** The node is still copying its data (membership/joining/), and serves no requests yet. */
   readonly joining?: boolean;
 }
 

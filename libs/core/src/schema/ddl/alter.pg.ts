@@ -3,7 +3,7 @@
  * statement. If no node refuses it, the statement is decided, and the nodes commit. So users do not write to the new
  * form of the table on one of these nodes while another one has the old form.
  *
- * A node that is down, or whose commit is lost, runs the statement when it catches up (cluster/collections/). Until
+ * A node that is down, or whose commit is lost, runs the statement when it catches up (schema/upkeep/). Until
  * then its edges pause for this collection, as for any table that differs.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
