@@ -7,6 +7,7 @@ import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { buildWhatIsOld, projectNode, projectRoot, requireInstalled, runHere } from './prepare.mjs';
 import { runPgquorum } from './run.mjs';
+import { runWatching } from './watch.mjs';
 
 const tool = (path, ...args) => runHere(projectNode, [join('node_modules', path), ...args]);
 /** Checks only files that changed since the last run. */
@@ -40,6 +41,8 @@ const commands = {
     return Math.max(...codes);
   },
   bench,
+  dev: (args) =>
+    runWatching({ script: 'scripts/start.mjs', args, folders: ['apps', 'libs', 'migrations'], stops: true }),
   /** Runs the command line program, built from the current sources. */
   pgquorum: async (args) => {
     await buildWhatIsOld();

@@ -8,6 +8,8 @@
  *   npm run test:long        every test; random ones go on for hours and try all combinations
  *   npm run test:delayed     capture and apply, with random pauses before each statement
  *   npm test ddl kafka-log   the test files whose path has one of these words
+ *
+ * `npm test -- --watch ddl` runs them again when a source changes. `--coverage` writes to coverage/ what has run.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
@@ -21,6 +23,7 @@ import {
   requireNode,
   runHere,
 } from './prepare.mjs';
+import { runWatching } from './watch.mjs';
 
 /** The folder of a test file decides in which run it is. */
 const folders = {
@@ -65,8 +68,10 @@ const workers = Math.min(availableParallelism() + 1, 8);
 const options = process.argv.slice(2).filter((argument) => argument.startsWith('--'));
 const words = process.argv.slice(2).filter((argument) => !argument.startsWith('--'));
 const isLong = options.includes('--long');
-const isDaily = words.length === 0 && options.length === 0;
-const unknown = options.filter((one) => !['--all', '--rest', '--long', '--delayed'].includes(one));
+const isDaily = words.length === 0 && options.every((one) => one === '--coverage');
+const unknown = options.filter(
+  (one) => !['--all', '--rest', '--long', '--delayed', '--watch', '--coverage'].includes(one),
+);
 if (unknown.length > 0) {
   process.stderr.write(`there is no option ${unknown.join(', ')}\n`);
   process.exit(2);
@@ -74,6 +79,12 @@ if (unknown.length > 0) {
 
 requireNode();
 await installWhatIsMissing();
+if (options.includes('--watch')) {
+  // Jest's own mode would not build the programs that tests start, and would keep the modules that it has loaded.
+  const args = process.argv.slice(2).filter((argument) => argument !== '--watch');
+  await runWatching({ script: 'scripts/test.mjs', args, folders: ['apps', 'libs', 'migrations', 'test'] });
+  process.exit(0);
+}
 await buildWhatIsOld();
 
 const missing = whatIsMissing();
@@ -137,7 +148,10 @@ function kafkaProblem() {
 async function runAndRepeat(run) {
   const root = projectRoot.replaceAll(/[.*+?^${}()|[\]\\]/g, '\\$&');
   const paths = run.patterns.map((pattern) => `^${root}/${words.length > 0 ? '.*' : ''}${pattern}`);
-  const first = await runJest(run, [`--maxWorkers=${workers}`, '--testPathPatterns', ...paths]);
+  const coverage = options.includes('--coverage')
+    ? ['--coverage', `--coverageDirectory=coverage/${run.name}`]
+    : [];
+  const first = await runJest(run, [`--maxWorkers=${workers}`, ...coverage, '--testPathPatterns', ...paths]);
   const failed = first.filter(({ failed: names }) => names.length > 0);
   if (failed.length > againMax) return first;
   const passed = new Map();
