@@ -2,7 +2,7 @@
 import { placeText } from '#core/changelog/streams/place.ts';
 import { changeCodec, changeType } from '#core/changelog/encoding/schema.ts';
 import type { ChangeOperations } from '../operations/changes.ts';
-import type { CallContext } from './services.ts';
+import type { CallContext } from './method.ts';
 
 /**
  * Send a position at least this often, even if there are no changes. Otherwise the client would keep an old one, which

@@ -16,7 +16,7 @@ import {
   type ConflictRulesMessage,
   type DefinitionMessage,
 } from './messages.ts';
-import type { CallContext } from './services.ts';
+import type { CallContext } from './method.ts';
 
 interface DetachMessage {
   readonly name?: string;

@@ -6,7 +6,7 @@ import { waitMs, type ControlOperations } from '../operations/control.ts';
 import { showJob } from './job-message.ts';
 import { given } from './messages.ts';
 import { addBody, type AddMessage } from './replicas.ts';
-import type { CallContext, Method } from './services.ts';
+import type { CallContext, Method } from './method.ts';
 
 interface WaitMessage {
   readonly since?: string;

@@ -1,6 +1,6 @@
 /** The gRPC methods about dead letters. */
 import type { DeadLetterOperations } from '../operations/dead-letters.ts';
-import type { CallContext, Method } from './services.ts';
+import type { CallContext, Method } from './method.ts';
 
 interface ListMessage {
   readonly key?: string;

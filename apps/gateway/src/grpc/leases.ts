@@ -3,7 +3,7 @@ import type { LeaseOperations } from '../operations/leases.ts';
 import type { WriterOperations } from '../operations/writers.ts';
 import { callerOf, waiting } from './control.ts';
 import { given, type FenceMessage } from './messages.ts';
-import type { CallContext, Method } from './services.ts';
+import type { CallContext, Method } from './method.ts';
 
 interface ListMessage {
   readonly prefix?: string;

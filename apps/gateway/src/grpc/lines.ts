@@ -21,7 +21,7 @@ import {
   type WriteOptionsMessage,
 } from './messages.ts';
 import type { RequestStream } from './request-stream.ts';
-import type { CallContext } from './services.ts';
+import type { CallContext } from './method.ts';
 
 /** The size from which a message is sent. Up to sixteen messages wait in memory for a slow client. */
 const messageBytes = 256 * 1024;

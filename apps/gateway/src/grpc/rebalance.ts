@@ -1,7 +1,7 @@
 /** The gRPC methods about rebalancing. */
 import type { RebalanceOperations } from '../operations/rebalance.ts';
 import { showJob } from './job-message.ts';
-import type { CallContext, Method } from './services.ts';
+import type { CallContext, Method } from './method.ts';
 
 export const rebalanceMethods = (operations: RebalanceOperations): Record<string, Method> => ({
   Rebalance: async ({ dryRun = false, by = '' }: { dryRun?: boolean; by?: string }) => {

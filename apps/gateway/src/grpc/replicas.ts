@@ -1,7 +1,7 @@
 /** The gRPC methods to add, remove and resync replicas. */
 import type { ReplicaOperations } from '../operations/replicas.ts';
 import { showJob } from './job-message.ts';
-import type { CallContext, Method } from './services.ts';
+import type { CallContext, Method } from './method.ts';
 
 export interface AddMessage {
   readonly name?: string;

@@ -13,7 +13,7 @@ import {
   showVersion,
   type EmbeddingMessage,
 } from './messages.ts';
-import type { CallContext } from './services.ts';
+import type { CallContext } from './method.ts';
 
 interface SearchMessage {
   readonly collection?: string;

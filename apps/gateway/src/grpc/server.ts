@@ -31,7 +31,8 @@ import { operationOfMethod, type Operation } from '../access/operation-table.ts'
 import type { Leave } from '#core/platform/requests/waiting-room.ts';
 import type { GatewayMetrics } from '../metrics.ts';
 import { Admission, streamsPerConnectionMax } from './admission.ts';
-import { methodOf, type CallContext, type Method, type Services, type StreamMethod } from './services.ts';
+import { methodOf, type Services, type StreamMethod } from './services.ts';
+import type { CallContext, Method } from './method.ts';
 import { protoFolder } from './message-types.ts';
 import { checkReadable, readable, RequestStream, type RequestCall } from './request-stream.ts';
 import { toServiceError } from './status.ts';

@@ -11,11 +11,10 @@ import type { ChangeOperations } from '../operations/changes.ts';
 import type { EventOperations } from '../operations/events.ts';
 import type { ClusterOperations } from '../operations/cluster.ts';
 import type { JobOperations } from '../operations/jobs.ts';
-import type { Caller, WriteCall } from '../operations/caller.ts';
+import type { WriteCall } from '../operations/caller.ts';
 import type { ThrottleOperations } from '../operations/throttle.ts';
 import type { VectorOperations, WriteAnswer } from '../operations/vectors.ts';
 import type { ShardOperations } from '../operations/shards.ts';
-import type { Identity } from '../access/identity.ts';
 import type { ReplicaOperations } from '../operations/replicas.ts';
 import type { VerifyOperations } from '../operations/verify.ts';
 import type { LeaseOperations } from '../operations/leases.ts';
@@ -51,15 +50,8 @@ import { rebalanceMethods } from './rebalance.ts';
 import { shardMethods } from './shards.ts';
 import { throttleMethods } from './throttle.ts';
 import { readPatch, type PatchMessage } from './patch.ts';
+import type { CallContext, Method } from './method.ts';
 
-export interface CallContext {
-  readonly caller: Caller;
-  readonly identity: Identity;
-  /** Derived from the deadline of the call. Undefined if it has none. */
-  readonly timeoutMs: number | undefined;
-}
-
-export type Method = (request: never, context: CallContext) => Promise<object>;
 /**
  * Yields messages until the call is cancelled or the gateway stops. `others`: the messages after the first one, if the
  * requests are a stream too.

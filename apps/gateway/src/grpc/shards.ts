@@ -1,7 +1,7 @@
 /** The gRPC methods about shards. */
 import type { ShardOperations } from '../operations/shards.ts';
 import { showJob } from './job-message.ts';
-import type { CallContext } from './services.ts';
+import type { CallContext } from './method.ts';
 
 const withoutNull = <T extends { readonly primary: string | null }>(view: T) => ({
   ...view,

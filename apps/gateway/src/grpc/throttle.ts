@@ -1,7 +1,7 @@
 /** The gRPC methods for bandwidth limits. In a message, 0 means that there is no limit. */
 import type { LimitsView } from '#core/platform/bandwidth/limits.ts';
 import type { ThrottleOperations } from '../operations/throttle.ts';
-import type { CallContext, Method } from './services.ts';
+import type { CallContext, Method } from './method.ts';
 
 interface SetMessage {
   readonly bytesPerSecond?: string;
