@@ -84,6 +84,8 @@ export interface ExaminedNode extends NodeReport {
   readonly unfit?: string | undefined;
   /** When this process lost the node. */
   readonly lostAtMs?: number | undefined;
+  /** Whether the node has answered this process before. */
+  readonly hasAnswered?: boolean;
   /** Since when statements of this process fail there because the disk is full. */
   readonly diskFullSinceMs?: number | undefined;
   /** When the first decision was made that the node has not carried out. */

@@ -60,7 +60,7 @@ export class Examiner {
       const unfit = isOtherSchema
         ? await readUnfit(statusPool, migrations).catch(unknownIfFailed)
         : undefined;
-      return { ...report, lostAtMs, unfit };
+      return { ...report, lostAtMs, hasAnswered: node.clock !== null, unfit };
     }
     let unfit: string | undefined;
     try {

@@ -73,8 +73,12 @@ function unreachable(node: ExaminedNode, all: readonly ExaminedNode[]): OfNode {
   return { code: 'node_unreachable', what, sinceMs: lostSinceMs(node, all), ...explanation };
 }
 
-/** The other nodes may have lost it before this process started. */
-function lostSinceMs({ name, number, lostAtMs }: ExaminedNode, all: readonly ExaminedNode[]) {
+/**
+ * The other nodes may have lost it before this process started. If this process has seen it answer, what they have
+ * stored may be about an earlier failure.
+ */
+function lostSinceMs({ name, number, lostAtMs, hasAnswered }: ExaminedNode, all: readonly ExaminedNode[]) {
+  if (hasAnswered === true) return lostAtMs;
   const liveness = newestControl(all)?.nodes.find((one) => one.name === name)?.liveness;
   const watched = all.flatMap(({ details }) => details?.watched ?? []);
   const edgesDownMs = watched.flatMap(({ origin, target, state, sinceMs }) =>
