@@ -82,8 +82,11 @@ test('while the log stands still, writes do not wait for it, and they do again s
     expect(await arrives('still')).toBe(false);
     expect(states.comesByLog(source, target)).toBe(false);
     const edge = cluster.edge(0, 1);
-    await eventually('the log is waited for again', () => arrives(`again ${performance.now()}`));
-    expect(states.comesByLog(source, target)).toBe(true);
+    // On a busy machine, a write may arrive so late that the log rightly counts as slow again.
+    await eventually(
+      'the log is waited for again',
+      async () => (await arrives(`again ${performance.now()}`)) && states.comesByLog(source, target),
+    );
     await edge.stop();
   }));
 

@@ -1,6 +1,7 @@
 /** Pools and shared sessions when the server is slow. test/endurance/starvation.test.ts starves whole processes. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { closeClient, connect, createPool, withConnection } from '#core/postgres/connect.pg.ts';
+import pg from 'pg';
+import { closeClient, connect, withConnection } from '#core/postgres/connect.pg.ts';
 import { LockSession } from '#core/postgres/lock-session.pg.ts';
 import { runPrepared } from '#core/postgres/prepared.pg.ts';
 import { troubleError } from '#core/postgres/request-error.ts';
@@ -21,7 +22,7 @@ beforeAll(async () => {
 afterAll(async () => fresh[Symbol.asyncDispose]());
 
 test('a request may stop waiting for a connection before the pool gives up', async () => {
-  const pool = createPool(node, { application, max: 1 });
+  const pool = new pg.Pool({ connectionString: node.url, max: 1 });
   const busy = await pool.connect();
   pool.options.connectionTimeoutMillis = 100;
   const waiting = withSession({ pool, deadline: deadlineIn(20) }, () => Promise.resolve());
