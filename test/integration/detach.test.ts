@@ -187,3 +187,24 @@ test('a table or key that was renamed on every node can be detached, as the advi
   }
   await cluster.query(0, 'insert into rekeyed (nr) values (1)');
 });
+
+test('a node that stops committing while the table is closed does not keep it closed', async () => {
+  await attached('stuck');
+  const [user, blocker] = [await cluster.client(2), await cluster.client(1)];
+  await user.query(`begin; insert into stuck values (1, 'open')`);
+  const detaching = detach('stuck').catch((cause: unknown) => cause);
+  const waiting = `select from pg_stat_activity where application_name like '%change stuck'
+    and datname = current_database() and wait_event = 'relation'`;
+  await eventually(
+    'the detach has closed n1, and waits for n3',
+    async () => (await cluster.query(2, waiting)).length > 0,
+  );
+  // The detach writes a heartbeat on each node, which waits here as it would for a commit that hangs.
+  await blocker.query('begin; lock pgquorum.heartbeat in exclusive mode');
+  await user.query('commit');
+  expect(await detaching).toMatchObject(refusal('behind', /a node has not answered or committed/));
+  await cluster.query(0, `insert into stuck values (2, 'open')`);
+  await blocker.query('rollback');
+  await detach('stuck');
+  expect(await counts('stuck')).toEqual([2, 2, 2]);
+});

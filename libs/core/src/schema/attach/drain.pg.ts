@@ -7,6 +7,8 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { createLogger } from '../../platform/observability/logger.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import type { Session } from '../../postgres/sessions.pg.ts';
+import { deadlineIn, within } from '../../postgres/session.pg.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { settled } from '../../postgres/settled.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -26,6 +28,13 @@ export const detachRefused = (reason: Reason, detail: string, extra: object = {}
 /** All waits have a time limit instead. */
 const signal = new AbortController().signal;
 const keysListed = 5;
+/** For the statements of one look at all nodes. */
+const statementsMs = 5000;
+
+interface WaitOptions {
+  readonly parked: boolean;
+  readonly origin?: string;
+}
 
 export class Drain {
   readonly #table: CollectionTable;
@@ -54,11 +63,25 @@ export class Drain {
   /**
    * Waits until the other nodes have received what `origin`, or every node, has committed until now. Returns the pairs
    * of `caughtUp` that are still behind. With `parked`, changes that a node could not apply yet count too.
+   *
+   * Throws if a statement hangs, because the table may be closed meanwhile. The sessions cannot be used after that.
    */
-  async wait(
-    withinMs: number,
-    { parked, origin }: { readonly parked: boolean; readonly origin?: string },
-  ): Promise<[string, string][]> {
+  async wait(withinMs: number, options: WaitOptions): Promise<[string, string][]> {
+    const moreMs = Math.max(...this.#nodes.map(({ node }) => sessionTimeoutMs(node.address, statementsMs)));
+    try {
+      return await within(deadlineIn(withinMs + moreMs), this.#wait(withinMs, options));
+    } catch (cause) {
+      if (!isPgquorumError(cause) || cause.code !== 'timeout') throw cause;
+      throw new PgquorumError(
+        'detach_refused',
+        'a node has not answered or committed in time: GET /v1/cluster/health says which; repair it, and repeat ' +
+          'the request',
+        { cause, extra: { reason: 'behind' } },
+      );
+    }
+  }
+
+  async #wait(withinMs: number, { parked, origin }: WaitOptions): Promise<[string, string][]> {
     const marks = await markNow(
       this.#nodes.filter(({ node }) => origin === undefined || node.name === origin),
     );
