@@ -2,6 +2,8 @@ import { expect, test } from '@jest/globals';
 import type { NodeFacts } from '../status/status.ts';
 import { controlFindings, needsWitnesses } from './control-problems.ts';
 import type { ControlFacts, Evidence, ExaminedNode, NodeDetails } from './evidence.ts';
+import { oncePerCause } from './findings.ts';
+import { writerFindings } from './writer-problems.ts';
 
 const nowMs = 1_000_000_000;
 const limits = {
@@ -83,4 +85,24 @@ test('a witness is asked only if the majority depends on it, and then it counts'
   expect(needsWitnesses(evidenceOf({}))).toBe(true);
   expect(codes({ ...evidenceOf({}), witnesses: [control(3)] })).toEqual([]);
   expect(codes({ ...evidenceOf({}), witnesses: [] })).toEqual(['too_few_voters']);
+});
+
+test('a voter that cannot write is not said to lack its replicator', () => {
+  const waiting = { leader: null, restartedMs: nowMs - hourMs };
+  const evidence = evidenceOf({ leader: null }, waiting, { leader: null, writable: false });
+  const readOnly = { cause: 'read_only', why: 'n3 is read-only', next: 'let n3 write' } as const;
+  expect(
+    controlFindings(evidence, [{ code: 'node_read_only', node: 'n3', what: '', ...readOnly }]),
+  ).toMatchObject([{ code: 'member_waiting', cause: 'read_only', next: readOnly.next }]);
+});
+
+test('shards that get no writer while nothing can be decided are an effect of that', () => {
+  const waiting = { leader: null, restartedMs: nowMs - hourMs };
+  const evidence = evidenceOf({ leader: null }, waiting, { leader: null, isRunning: false });
+  const leased = [{ collection: 'docs', index: 9, shards: 1, leases: [], open: [], nowMs }];
+  const nodes = evidence.nodes.map((node) => ({ ...node, details: { ...node.details!, leased } }));
+  const ofControl = controlFindings(evidence, []);
+  expect(oncePerCause([...ofControl, ...writerFindings({ ...evidence, nodes }, ofControl)])).toMatchObject([
+    { code: 'member_waiting', what: expect.stringContaining('shards of docs take no writes') },
+  ]);
 });

@@ -10,12 +10,11 @@ import { whyUnwritable } from './node-problems.ts';
 import type { Explanation, Finding } from './problem.ts';
 
 const writesGoOn = 'writes and reads go on, but';
+const cannotWrite: readonly Finding['code'][] = ['node_read_only', 'node_disk_full', 'node_commits_hang'];
 /** The problems of a node that keep it from taking part. */
 const absences: readonly Finding['code'][] = [
   'node_unreachable',
-  'node_read_only',
-  'node_disk_full',
-  'node_commits_hang',
+  ...cannotWrite,
   'node_silent',
   'node_unfit',
 ];
@@ -28,9 +27,11 @@ interface Group {
   readonly able: readonly ControlFacts[];
   /** Those of them whose member runs. A frozen process keeps its lock, but writes no heartbeat. */
   readonly running: readonly ControlFacts[];
+  /** The findings about nodes that run, but cannot write. */
+  readonly unwritable: readonly Finding[];
 }
 
-function groupOf({ nodes, witnesses = [], limits }: Evidence): Group {
+function groupOf({ nodes, witnesses = [], limits }: Evidence, ofNodes: readonly Finding[] = []): Group {
   const all = [...nodes.flatMap(({ details }) => details?.control ?? []), ...witnesses];
   const present = newestControl(nodes)?.nodes ?? [];
   const voters =
@@ -41,6 +42,7 @@ function groupOf({ nodes, witnesses = [], limits }: Evidence): Group {
     voters: voters.map((member) => present.find((one) => one.member === member)?.name ?? String(member)),
     witnesses: present.filter(({ role }) => role === 'witness').map(({ name }) => name),
     able,
+    unwritable: ofNodes.filter(({ code }) => cannotWrite.includes(code)),
     running: able.filter(({ name, isRunning }) => isRunning && !silent.includes(name)),
   };
 }
@@ -78,7 +80,7 @@ const isSettled = (member: ControlFacts, limits: HealthLimits): boolean =>
 
 /** `ofNodes`: the findings about single nodes, which explain why voters are missing. */
 export function controlFindings(evidence: Evidence, ofNodes: readonly Finding[]): Finding[] {
-  const group = groupOf(evidence);
+  const group = groupOf(evidence, ofNodes);
   const missing = missingFrom(group.able, group.voters);
   return [
     ...(areTooMany(missing, group) ? [tooFewVoters(missing, group, ofNodes)] : noLeader(evidence, group)),
@@ -88,6 +90,12 @@ export function controlFindings(evidence: Evidence, ofNodes: readonly Finding[])
     ...judgedByLeader(evidence, group, ofNodes),
   ];
 }
+
+/** Of the findings of `controlFindings`, the one that says why voters are too few for any decision. */
+export const whyNoDecisions = (evidence: Evidence, ofControl: readonly Finding[]): Finding | undefined =>
+  ofControl.find(
+    ({ code }) => code === 'too_few_voters' || (code === 'member_waiting' && !hasLeader(groupOf(evidence))),
+  );
 
 /** The advice for voters that will not come back. */
 const ifGone = (missing: readonly string[], { witnesses }: Pick<Group, 'witnesses'>): string =>
@@ -120,7 +128,10 @@ function tooFewVoters(missing: readonly string[], group: Group, ofNodes: readonl
   };
 }
 
-function withoutReplicator(names: readonly string[], needs: string): Explanation {
+/** Why these voters take no part, and how to bring them back. */
+function whyIdle(names: readonly string[], needs: string, { unwritable }: Group): Explanation {
+  const own = unwritable.find(({ node }) => names.includes(node!));
+  if (own !== undefined) return { cause: own.cause, why: `${needs}, but ${own.why}`, next: own.next };
   const list = names.join(', ');
   const why = `${needs}, but no replicator takes part for ${list}`;
   return { cause: 'no_replicator', why, next: `start the database and a replicator for ${list}` };
@@ -157,7 +168,7 @@ function noLeader({ nodes, limits }: Evidence, group: Group): Finding[] {
       what: `the cluster has no leader: ${writesGoOn} it decides nothing by itself`,
       sinceMs: Math.max(...times.map(({ atMs }) => atMs)),
       ...(idle.length > 0 && areTooMany([...idle, ...waiting], group)
-        ? withoutReplicator(idle, 'an election needs a majority of the voters')
+        ? whyIdle(idle, 'an election needs a majority of the voters', group)
         : usual),
     },
   ];
@@ -167,7 +178,6 @@ const resume = 'POST /v1/cluster/resume';
 
 /** See raft/core/recovery.ts. */
 function waitingMembers({ limits }: Pick<Evidence, 'limits'>, group: Group): Finding[] {
-  const idle = missingFrom(group.running, group.voters);
   const stops = hasLeader(group) ? '' : ': until it does, the cluster decides nothing, and has no leases';
   return group.running
     .filter((member) => member.restartedMs !== null && isSettled(member, limits))
@@ -176,15 +186,16 @@ function waitingMembers({ limits }: Pick<Evidence, 'limits'>, group: Group): Fin
       node: member.name,
       what: `node ${member.name} takes no part in decisions since its server has started${stops}`,
       sinceMs: member.restartedMs!,
-      ...whyWaiting(member, idle),
+      ...whyWaiting(member, group),
     }));
 }
 
-function whyWaiting({ name, waitsFor }: ControlFacts, idle: readonly string[]): Explanation {
+function whyWaiting({ name, waitsFor }: ControlFacts, group: Group): Explanation {
+  const idle = missingFrom(group.running, group.voters);
   const needs = 'its last votes may be lost, so a majority of the other voters must answer it first';
   const { cause, why, next } =
     idle.length > 0
-      ? withoutReplicator(idle, needs)
+      ? whyIdle(idle, needs, group)
       : otherwise(needs, `check that the other replicators can reach node ${name}, and read their logs`);
   switch (waitsFor ?? 'majority') {
     case 'majority':
@@ -232,7 +243,7 @@ function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
         why,
         missing.length === 0
           ? 'wait: all voters are back'
-          : `start the database and a replicator for ${missing.join(', ')}; ${ifGone(missing, group)}`,
+          : `${whyIdle(missing, why, group).next}; ${ifGone(missing, group)}`,
       ),
     },
   ];
@@ -292,7 +303,9 @@ function judgedByLeader({ nodes }: Evidence, group: Group, ofNodes: readonly Fin
             why: `the leader has had no steady answers from node ${name}`,
             next:
               `check that node ${name} and its replicator run, and that the replicator of the leader reaches it` +
-              (group.witnesses.includes(name) ? `; ${ifGone([name], group)}` : ''),
+              (group.witnesses.includes(name)
+                ? `; its database must not be read-only or full; ${ifGone([name], group)}`
+                : ''),
           };
     const { cause, why, next } =
       ofNodes.find((own) => own.node === name && absences.includes(own.code)) ?? usual;

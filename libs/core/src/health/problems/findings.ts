@@ -10,12 +10,13 @@ import { writerFindings } from './writer-problems.ts';
 /** Problems that may cause others come first. */
 export function findProblems(evidence: Evidence): Finding[] {
   const ofNodes = nodeFindings(evidence);
+  const ofControl = controlFindings(evidence, ofNodes);
   const all = [
     ...ofNodes,
-    ...controlFindings(evidence, ofNodes),
+    ...ofControl,
     ...edgeFindings(evidence),
     ...dataFindings(evidence),
-    ...writerFindings(evidence),
+    ...writerFindings(evidence, ofControl),
   ];
   return oncePerCause(all.filter((one) => !isExplained(one, all)));
 }
@@ -46,6 +47,7 @@ const effects: ReadonlySet<Finding['code']> = new Set([
   'changes_parked',
   'collection_paused',
   'collection_behind',
+  'shards_without_writer',
 ]);
 const effectsNamedMax = 3;
 

@@ -1,14 +1,17 @@
 /** Finds shards of leased collections that take no writes. Pure. */
 import { otherwise } from './causes.ts';
+import { whyNoDecisions } from './control-problems.ts';
 import type { Evidence, LeasedFacts } from './evidence.ts';
-import type { Finding } from './problem.ts';
+import type { Explanation, Finding } from './problem.ts';
 
 /** A new writer usually opens its shards within this time. */
 const openingMs = 2000;
 const namedMax = 8;
 
-export function writerFindings({ nodes }: Evidence): Finding[] {
-  const all = nodes.flatMap(({ name, details }) =>
+/** `ofControl`: the findings about the Raft group, which grants the leases. */
+export function writerFindings(evidence: Evidence, ofControl: readonly Finding[]): Finding[] {
+  const undecided = whyNoDecisions(evidence, ofControl);
+  const all = evidence.nodes.flatMap(({ name, details }) =>
     (details?.leased ?? []).map((facts) => ({ ...facts, name })),
   );
   return [...Map.groupBy(all, ({ collection }) => collection)].flatMap(([collection, reports]): Finding[] => {
@@ -29,21 +32,19 @@ export function writerFindings({ nodes }: Evidence): Finding[] {
     if (closed.length === 0) return [];
     const holder = leases.get(closed[0]!)?.holder;
     const named = closed.slice(0, namedMax).join(', ') + (closed.length > namedMax ? ', …' : '');
-    return [
-      {
-        code: 'shards_without_writer',
-        collection,
-        what: `${closed.length} of the ${newest.shards} shards of ${collection} take no writes: ${named}`,
-        ...(holder === undefined
-          ? otherwise(
-              'no node holds their leases, which needs a leader and a replica with its replicator',
-              'wait a moment; if it stays so, bring back a majority of the nodes with their replicators',
-            )
-          : otherwise(
-              `${holder} holds the lease, but does not answer, or has not merged what the other replicas have`,
-              `bring back half of the replicas of these shards, and read the log of the replicator of ${holder}`,
-            )),
-      },
-    ];
+    const { cause, why, next } = undecided ?? whyClosed(holder);
+    const what = `${closed.length} of the ${newest.shards} shards of ${collection} take no writes: ${named}`;
+    return [{ code: 'shards_without_writer', collection, what, cause, why, next }];
   });
 }
+
+const whyClosed = (holder: string | undefined): Explanation =>
+  holder === undefined
+    ? otherwise(
+        'no node holds their leases, which needs a leader and a replica with its replicator',
+        'wait a moment; if it stays so, bring back a majority of the nodes with their replicators',
+      )
+    : otherwise(
+        `${holder} holds the lease, but does not answer, or has not merged what the other replicas have`,
+        `bring back half of the replicas of these shards, and read the log of the replicator of ${holder}`,
+      );

@@ -6,6 +6,7 @@
 import { pause } from '../../platform/turns.ts';
 import type pg from 'pg';
 import { hasReachedSql } from '../apply/reached.ts';
+import { cannotWrite, isReadOnly } from '../../postgres/unwritable.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 
@@ -31,9 +32,13 @@ export async function markNow(nodes: readonly Reached[]): Promise<Mark[]> {
         `select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as position`,
       );
       // On an idle node nothing else would move positions beyond the mark.
-      await client.query(
-        'update pgquorum.heartbeat h set at = clock_timestamp() from pgquorum.node n where h.number = n.number',
-      );
+      await client
+        .query(
+          'update pgquorum.heartbeat h set at = clock_timestamp() from pgquorum.node n where h.number = n.number',
+        )
+        .catch((cause: unknown) => {
+          throw isReadOnly(cause) ? cannotWrite(node.name, 'read_only') : cause;
+        });
       return { origin: node, ...rows[0]! };
     }),
   );
