@@ -93,11 +93,18 @@ test('two nodes alone refuse a decision while one is down, and recommend a witne
     ]);
   }));
 
-test('the database of a node cannot be a witness', async () => {
-  const { body } = await gateway.send('POST', '/v1/cluster/witness', {
-    body: { ...witness, url: nodes[0]!.url },
+test('the database of a node cannot be a witness, and a mistyped address is refused', async () => {
+  const add = async (url: string) =>
+    (await gateway.send('POST', '/v1/cluster/witness', { body: { ...witness, url } })).body;
+  expect(await add(nodes[0]!.url)).toMatchObject({
+    status: 409,
+    code: 'preflight_failed',
+    detail: expect.stringContaining('belongs to n1'),
   });
-  expect(body).toMatchObject({ code: 'preflight_failed', detail: expect.stringContaining('belongs to n1') });
+  expect(await add('postgres://a:%zz@127.0.0.1:99999/x')).toMatchObject({
+    status: 400,
+    detail: expect.stringContaining('url: is not a valid URL'),
+  });
   expect((await topology()).nodes).toHaveLength(2);
 });
 

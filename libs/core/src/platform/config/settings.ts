@@ -23,7 +23,15 @@ export const nodeNamePattern = /^[a-z][a-z0-9_-]{0,31}$/;
 
 export const nodeAddress = z.strictObject({
   name: z.string().regex(nodeNamePattern, 'a node name must match ^[a-z][a-z0-9_-]{0,31}$'),
-  url: z.string().regex(/^postgres(ql)?:\/\//, 'a node url must begin with postgres://'),
+  url: z
+    .string()
+    .regex(/^postgres(ql)?:\/\//, 'a node url must begin with postgres://')
+    // The driver also takes a URL without a host, for a Unix socket.
+    .refine(
+      (url) =>
+        !url.startsWith('postgres') || URL.canParse(url) || URL.canParse(url.replace('@/', '@localhost/')),
+      'is not a valid URL: check the port, and percent-encode special characters in the password',
+    ),
   zone: z.string().min(1).default('default'),
   weight: z.number().positive().default(1),
 });

@@ -332,7 +332,7 @@ export const errorCodes = {
     'The detail says what differs.',
   ),
   preflight_failed: entry(
-    500,
+    409,
     'FAILED_PRECONDITION',
     false,
     'A database lacks something that replication needs',
