@@ -2,7 +2,7 @@
  * Compares documents with the code. Some files are generated from tables and schemas in the code (`npm run generate`
  * writes them again). Some reference pages are written by hand and must be complete.
  */
-import { readFileSync, writeFileSync } from 'node:fs';
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { format, resolveConfig } from 'prettier';
@@ -10,14 +10,28 @@ import { settingsDocument } from '#core/platform/config/document.ts';
 import { causes, problemCodes } from '#core/health/problems/problem.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { errorsDocument } from '#core/platform/errors/document.ts';
-import { clientTypes } from '../apps/gateway/src/contract/client-types.ts';
-import { operations } from '../apps/gateway/src/access/operation-table.ts';
 import { projectFiles } from './tidy/tree.ts';
+import { allOperations } from '#api/catalog.ts';
+import { clientCalls, clientTypes } from '#api/generate/client.ts';
+import { operationsDocument } from '#api/generate/reference.ts';
+import { protoFiles } from '#api/generate/proto.ts';
 
-test.each([
+const protoFolder = 'libs/core/proto/';
+const protos = protoFiles(
+  new Map(
+    readdirSync(join(projectRoot, protoFolder), { recursive: true, encoding: 'utf8' })
+      .filter((file) => file.endsWith('.proto'))
+      .map((file) => [file, readFileSync(join(projectRoot, protoFolder, file), 'utf8')]),
+  ),
+);
+
+test.each<[string, () => string]>([
   ['docs/reference/errors.md', errorsDocument],
   ['docs/reference/settings.md', settingsDocument],
+  ['docs/reference/operations.md', operationsDocument],
   ['libs/client/types.ts', clientTypes],
+  ['libs/client/calls.ts', clientCalls],
+  ...[...protos].map(([file, text]): [string, () => string] => [protoFolder + file, () => text]),
 ])('%s says what the code says', async (file, make) => {
   const path = join(projectRoot, file);
   const options = { ...(await resolveConfig(path)), filepath: path };
@@ -29,15 +43,9 @@ test.each([
 const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
 
 test('the page of the interface names every route and every method', () => {
-  const text = page('docs/reference/api.md');
-  const routes = operations
-    .flatMap(({ http = [] }) => http)
-    .map((route) => route.replaceAll(/:(\w+)/g, '{$1}'))
-    .filter((route) => !text.includes(`\`${route.replace('/v1/collections/{collection}', '…')}\``));
-  const methods = operations
-    .flatMap(({ grpc = [] }) => grpc)
-    .filter((method) => !new RegExp(`\\| \`${method.split('/')[1]}\` *\\|`).test(text));
-  expect([...routes, ...methods]).toEqual([]);
+  const text = page('docs/reference/operations.md');
+  const names = allOperations.flatMap(({ http, rpc }) => (rpc === undefined ? [http] : [http, rpc]));
+  expect(names.filter((name) => !text.includes(`\`${name}\``))).toEqual([]);
 });
 
 test('the page of the metrics names every metric', () => {

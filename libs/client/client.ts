@@ -1,11 +1,12 @@
 /** The client for a gateway. It has a method for each route, grouped like the routes. */
+import { Groups, routes } from './calls.ts';
 import { localError, PgquorumError } from './error.ts';
 import { Leases } from './leases.ts';
 import { Cluster, Conflicts, DeadLetters, Jobs, Replication } from './operating.ts';
 import { serverEvents, type StreamOptions } from './server-events.ts';
-import { Transport, type CallOptions, type TransportOptions } from './transport.ts';
+import { requestTo, Transport, type CallOptions, type TransportOptions } from './transport.ts';
 import type { ChangeData, EventData, EventType, Ready } from './types.ts';
-import { Collections, segment, Vectors } from './vectors.ts';
+import { Collections, Vectors } from './vectors.ts';
 
 export interface ClientOptions extends TransportOptions {
   /** Return dense embeddings as `Float32Array` instead of arrays of numbers. */
@@ -27,27 +28,29 @@ export interface Change extends ChangeData {
   readonly position: string | null;
 }
 
-export class PgquorumClient {
-  readonly collections: Collections;
+export class PgquorumClient extends Groups {
+  override readonly collections: Collections;
   readonly vectors: Vectors;
-  readonly conflicts: Conflicts;
-  readonly deadLetters: DeadLetters;
-  readonly replication: Replication;
-  readonly cluster: Cluster;
-  readonly jobs: Jobs;
-  readonly leases: Leases;
+  override readonly conflicts: Conflicts;
+  override readonly deadLetters: DeadLetters;
+  override readonly replication: Replication;
+  override readonly cluster: Cluster;
+  override readonly jobs: Jobs;
+  override readonly leases: Leases;
   readonly #transport: Transport;
 
   constructor(options: ClientOptions) {
-    this.#transport = new Transport(options);
-    this.collections = new Collections(this.#transport);
-    this.vectors = new Vectors(this.#transport, options.float32 === true);
-    this.conflicts = new Conflicts(this.#transport);
-    this.deadLetters = new DeadLetters(this.#transport);
-    this.replication = new Replication(this.#transport);
-    this.cluster = new Cluster(this.#transport);
-    this.jobs = new Jobs(this.#transport);
-    this.leases = new Leases(this.#transport);
+    const transport = new Transport(options);
+    super(transport);
+    this.#transport = transport;
+    this.collections = new Collections(transport);
+    this.vectors = new Vectors(transport, options.float32 === true);
+    this.conflicts = new Conflicts(transport);
+    this.deadLetters = new DeadLetters(transport);
+    this.replication = new Replication(transport);
+    this.cluster = new Cluster(transport);
+    this.jobs = new Jobs(transport);
+    this.leases = new Leases(transport);
   }
 
   /**
@@ -58,7 +61,11 @@ export class PgquorumClient {
     options: StreamOptions & { readonly types?: readonly EventType[] } = {},
   ): AsyncGenerator<ClusterEvent, void> {
     const query = { types: options.types?.join(',') };
-    for await (const { id, data } of serverEvents(this.#transport, { path: '/v1/events', query }, options))
+    for await (const { id, data } of serverEvents(
+      this.#transport,
+      { path: routes.streamEvents.path, query },
+      options,
+    ))
       yield { ...(JSON.parse(data) as object), id } as ClusterEvent;
   }
 
@@ -70,7 +77,7 @@ export class PgquorumClient {
     collection: string,
     { from, signal }: { readonly from?: string; readonly signal?: AbortSignal } = {},
   ): AsyncGenerator<Change, void> {
-    const request = { path: `/v1/changes/${segment(collection)}`, query: { from } };
+    const request = { path: requestTo(routes.streamChanges, { collection }).path, query: { from } };
     for await (const { id, type, data } of serverEvents(this.#transport, request, { signal }))
       if (type !== 'position') yield { ...(JSON.parse(data) as object), position: id } as Change;
   }
@@ -80,7 +87,7 @@ export class PgquorumClient {
    * then read the changes from the position on.
    */
   async position(collection: string, { signal }: { readonly signal?: AbortSignal } = {}): Promise<string> {
-    const request = { path: `/v1/changes/${segment(collection)}`, query: {} };
+    const request = { path: requestTo(routes.streamChanges, { collection }).path, query: {} };
     for await (const { id } of serverEvents(this.#transport, request, { signal })) if (id !== null) return id;
     signal?.throwIfAborted();
     throw localError('connection_failed', 'the stream ended before its first event');
@@ -89,7 +96,7 @@ export class PgquorumClient {
   /** Whether this gateway can serve. `cluster.health()` has the state of the cluster. */
   async ready(options?: CallOptions): Promise<Readiness> {
     try {
-      await this.#transport.json<Ready>({ method: 'GET', path: '/readyz', repeatable: false }, options);
+      await this.#transport.json<Ready>(routes.getReadiness, options);
       return { ready: true, reasons: [] };
     } catch (cause) {
       if (!(cause instanceof PgquorumError) || cause.code !== 'not_ready') throw cause;
@@ -99,16 +106,16 @@ export class PgquorumClient {
 
   /** Resolves if the gateway's process answers. */
   async alive(options?: CallOptions): Promise<void> {
-    await this.#transport.json({ method: 'GET', path: '/healthz', repeatable: true }, options);
+    await this.#transport.json(routes.getProcess, options);
   }
 
   /** Metrics in the format of Prometheus. */
   metrics(options?: CallOptions): Promise<string> {
-    return this.#transport.text({ method: 'GET', path: '/metrics', repeatable: true }, options);
+    return this.#transport.text(routes.getMetrics, options);
   }
 
   /** The OpenAPI document of this gateway. */
   document(options?: CallOptions): Promise<Record<string, unknown>> {
-    return this.#transport.json({ method: 'GET', path: '/openapi.json', repeatable: true }, options);
+    return this.#transport.json(routes.getDocument, options);
   }
 }

@@ -1,9 +1,9 @@
 /** Methods for leases. Calls return their outcome as a value: granted, held, released, lost. */
+import { LeasesCalls, routes } from './calls.ts';
 import { localError, PgquorumError } from './error.ts';
-import { pages, read, waiting } from './operating.ts';
-import { pause, type CallOptions, type Request, type Transport } from './transport.ts';
-import type { LeaseInfo, LeasePage, LeaseQuery, LeaseState } from './types.ts';
-import { segment } from './vectors.ts';
+import { pages, waiting } from './operating.ts';
+import { pause, requestTo, type CallOptions, type Request } from './transport.ts';
+import type { LeaseInfo, LeaseQuery, LeaseState } from './types.ts';
 
 export interface AcquireOptions extends Omit<CallOptions, 'deadlineMs'> {
   /** A name for people, and for transfers. Default: a random one for this client. */
@@ -25,7 +25,6 @@ const requestWaitsMs = 50_000;
 const decidedWithinMs = 30_000;
 const renewalsPerTtl = 3;
 
-const pathOf = (resource: string): string => `/v1/leases/${segment(resource)}`;
 const waitsUntil = (untilMs: number): number =>
   Math.ceil(Math.max(0, Math.min(requestWaitsMs, untilMs - performance.now())));
 
@@ -40,13 +39,8 @@ function holderAfter(cause: unknown, code: 'lease_held' | 'lease_lost'): LeaseIn
   return holderIn(cause.body);
 }
 
-export class Leases {
-  readonly #transport: Transport;
+export class Leases extends LeasesCalls {
   #holder: string | undefined;
-
-  constructor(transport: Transport) {
-    this.#transport = transport;
-  }
 
   /** Waits in line until the lease is granted, or `waitMs` is over. The `signal` only ends the waiting. */
   acquire(resource: string, options?: AcquireOptions & { readonly waitMs?: undefined }): Promise<Lease>;
@@ -65,7 +59,7 @@ export class Leases {
     for (;;) {
       const waitMs = waitsUntil(untilMs);
       const body = { holder, ttlMs, waitMs };
-      const request = { method: 'POST', path: pathOf(resource), headers, body, repeatable: true } as const;
+      const request = requestTo(routes.acquireLease, { resource }, { headers, body });
       try {
         const lease = await this.#ask(request, { ...options, deadlineMs: waitMs + decidedWithinMs });
         if (lease !== null) return lease;
@@ -92,19 +86,15 @@ export class Leases {
     let now = first;
     while (now !== null && now.epoch === first?.epoch && performance.now() < untilMs) {
       const timeoutMs = waitsUntil(untilMs);
-      const request = read(pathOf(resource), { wait: now.epoch, timeoutMs });
-      now = holderIn(await this.#transport.json<LeaseState>(request, waiting(timeoutMs, options)));
+      const request = requestTo(routes.getLease, { resource }, { query: { wait: now.epoch, timeoutMs } });
+      now = holderIn(await this.transport.json<LeaseState>(request, waiting(timeoutMs, options)));
     }
     return now;
   }
 
   /** Returns null if the resource is free. */
   async get(resource: string, options?: CallOptions): Promise<LeaseInfo | null> {
-    return holderIn(await this.#transport.json<LeaseState>(read(pathOf(resource)), options));
-  }
-
-  list(query: LeaseQuery = {}, options?: CallOptions): Promise<LeasePage> {
-    return this.#transport.json(read('/v1/leases', query), options);
+    return holderIn(await this.transport.json<LeaseState>(requestTo(routes.getLease, { resource }), options));
   }
 
   all({ prefix }: Pick<LeaseQuery, 'prefix'> = {}, options?: CallOptions): AsyncGenerator<LeaseInfo, void> {
@@ -113,29 +103,25 @@ export class Leases {
 
   /** Keeps a lease for another TTL. A `Lease` does this by itself. */
   renew(resource: string, epoch: string, options?: CallOptions): Promise<Held | Lost> {
-    return this.#change(
-      { method: 'PUT', path: pathOf(resource), body: { epoch }, repeatable: true },
-      options,
-    );
+    return this.#change(requestTo(routes.renewLease, { resource }, { body: { epoch } }), options);
   }
 
   /** Ends a lease, whoever holds it. If an answer got lost on its way, the outcome of the retry is `lost`. */
   async release(resource: string, epoch: string, options?: CallOptions): Promise<Released | Lost> {
-    const request = { method: 'DELETE', path: pathOf(resource), query: { epoch }, repeatable: true } as const;
+    const request = requestTo(routes.releaseLease, { resource }, { query: { epoch } });
     const outcome = await this.#change(request, options);
     return outcome.kind === 'lost' ? outcome : { kind: 'released' };
   }
 
   /** Hands a lease to a holder that waits for it. Throws `lease_holder_unknown` if it does not. */
   transfer(resource: string, epoch: string, to: string, options?: CallOptions): Promise<Held | Lost> {
-    const path = `${pathOf(resource)}/transfer`;
-    return this.#change({ method: 'POST', path, body: { epoch, to }, repeatable: true }, options);
+    return this.#change(requestTo(routes.transferLease, { resource }, { body: { epoch, to } }), options);
   }
 
   /** Returns null if the lease was granted, but was over before the caller could have it. */
   async #ask(request: Request, options: CallOptions): Promise<Lease | null> {
     let sentMs = performance.now();
-    const info = await this.#transport.json<LeaseInfo>(request, options);
+    const info = await this.transport.json<LeaseInfo>(request, options);
     // The TTL counts from the sending of a request. After a long wait, only a renewal tells how much of it is left.
     if (performance.now() - sentMs > info.ttlMs / renewalsPerTtl) {
       sentMs = performance.now();
@@ -146,7 +132,7 @@ export class Leases {
 
   async #change(request: Request, options?: CallOptions): Promise<Held | Lost> {
     try {
-      return { kind: 'held', by: await this.#transport.json<LeaseInfo>(request, options) };
+      return { kind: 'held', by: await this.transport.json<LeaseInfo>(request, options) };
     } catch (cause) {
       return { kind: 'lost', by: holderAfter(cause, 'lease_lost') };
     }

@@ -29,7 +29,7 @@ export interface TransportOptions extends CallOptions {
 export interface Request {
   readonly method: 'GET' | 'PUT' | 'POST' | 'PATCH' | 'DELETE';
   readonly path: string;
-  readonly query?: Readonly<Record<string, string | number | boolean | undefined>>;
+  readonly query?: object;
   readonly headers?: Readonly<Record<string, string | undefined>>;
   readonly body?: unknown;
   /** Lines of JSON, instead of a body. */
@@ -38,6 +38,40 @@ export interface Request {
   readonly failure?: (text: string) => PgquorumError | null;
   /** Whether executing the request twice has the same effect as once. */
   readonly repeatable: boolean;
+}
+
+/** A request to one of the routes in calls.ts. `params` has the parameters of its path. */
+export const requestTo = (
+  route: Pick<Request, 'method' | 'path' | 'repeatable'>,
+  params: Readonly<Record<string, string>> = {},
+  more: Partial<Request> = {},
+): Request => ({
+  ...route,
+  path: route.path.replaceAll(/\{(\w+)\}/g, (_, name: string) => segment(params[name]!)),
+  ...more,
+});
+
+/**
+ * Encodes one segment of a path. It refuses three texts that would change the path even if they are encoded. A DELETE
+ * could then remove more than intended.
+ */
+function segment(text: string): string {
+  if (text === '' || text === '.' || text === '..')
+    throw new PgquorumError({
+      code: 'invalid_request',
+      status: 0,
+      detail: `'${text}' cannot be part of a URL: use getAll, deleteAll or upsert for a vector with this id`,
+    });
+  return encodeURIComponent(text);
+}
+
+/** A group of methods of the client. */
+export class Calls {
+  protected readonly transport: Transport;
+
+  constructor(transport: Transport) {
+    this.transport = transport;
+  }
 }
 
 const deadlineMsDefault = 30_000;

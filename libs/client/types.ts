@@ -1,6 +1,6 @@
 /**
  * Types of requests and answers. Answers may have more fields than listed here, and callers without `topology:read`
- * get no fields that name nodes. 64-bit integers are texts. `npm run generate` makes this file from the contract.
+ * get no fields that name nodes. 64-bit integers are texts. `npm run generate` makes this file from libs/api.
  */
 import type { Embedding, EmbeddingInput } from './embedding.ts';
 import type { Problem } from './error.ts';
@@ -63,6 +63,7 @@ export interface MeasuredCollection {
   readonly definition: CollectionDefinition;
   readonly shards: number;
   readonly createdAt: string;
+  /** Counted on one node. */
   readonly rows: number;
   readonly bytes: number;
 }
@@ -173,10 +174,14 @@ export interface AttachPreview {
     readonly nodes: readonly {
       readonly node: string;
       readonly rows: number;
+      /** Number of rows that only this node has. */
       readonly onlyHere: number;
+      /** Number of different rows for which the row of this node would win. */
       readonly wins: number;
     }[];
+    /** Number of keys that several nodes have. */
     readonly shared: number;
+    /** How many of these have different rows. */
     readonly differing: number;
     readonly samples: readonly {
       readonly key: string;
@@ -188,6 +193,7 @@ export interface AttachPreview {
 
 export interface AttachedTable {
   readonly job: { readonly id: string; readonly state: JobState; readonly progress: JobProgress };
+  /** Nodes on which the table was created. */
   readonly created: readonly string[];
   readonly warnings: readonly string[];
 }
@@ -441,7 +447,9 @@ export interface ConflictQuery {
   readonly kind?: ConflictKind;
   /** The node that accepted the losing write. */
   readonly origin?: string;
+  /** Selects conflicts that were found at or after this time. */
   readonly since?: string;
+  /** Selects conflicts that were found before this time. */
   readonly until?: string;
   readonly noise?: boolean;
   readonly limit?: number;
@@ -482,9 +490,11 @@ export interface Conflict {
     readonly clock: Readonly<Record<string, string>> | null;
   };
   readonly current: { readonly version: Version; readonly deleted: boolean } | null;
+  /** True if the losing row equals the current row, or is within the cosine tolerance. Null if there is no row. */
   readonly noise: boolean | null;
   readonly decidedBy: string;
   readonly reason: string;
+  /** The last failed attempt of the custom resolver. */
   readonly attempt: {
     readonly at: string;
     readonly resolver: string;
@@ -517,7 +527,9 @@ export interface ConflictSelection {
   readonly kind?: ConflictKind;
   /** The node that accepted the losing write. */
   readonly origin?: string;
+  /** Selects conflicts that were found at or after this time. */
   readonly since?: string;
+  /** Selects conflicts that were found before this time. */
   readonly until?: string;
 }
 
@@ -540,6 +552,7 @@ export interface RestoredConflict {
 export interface Resolution {
   readonly metadata?: Metadata;
   readonly embedding?: EmbeddingInput | null;
+  /** Deletes the key. Then the other fields must be left out. */
   readonly deleted?: boolean;
 }
 
@@ -555,6 +568,7 @@ export interface ResolvedConflict {
   readonly reached?: Consistency;
   /** The token from the answer to a write. The answer then includes that write. */
   readonly token: string;
+  /** Ids of all conflict records that this call closed. */
   readonly resolved: readonly string[];
 }
 
@@ -582,16 +596,20 @@ export interface DeadLetter {
   readonly id: string;
   readonly node: string;
   readonly origin: string;
+  /** wal or kafka. */
   readonly log: string;
+  /** WAL position of the commit on the origin. */
   readonly lsn: string | null;
   readonly collection: string;
   readonly key: string;
+  /** Id of the change, as in the header `id` of the change log. */
   readonly change: string | null;
   readonly code: string | null;
   readonly sqlstate: string | null;
   readonly message: string;
   readonly commitTime: string | null;
   readonly at: string;
+  /** Number of failed replays. */
   readonly tries: number;
   readonly triedAt: string | null;
   readonly bytes: number;
@@ -601,19 +619,24 @@ export interface InspectedDeadLetter {
   readonly id: string;
   readonly node: string;
   readonly origin: string;
+  /** wal or kafka. */
   readonly log: string;
+  /** WAL position of the commit on the origin. */
   readonly lsn: string | null;
   readonly collection: string;
   readonly key: string;
+  /** Id of the change, as in the header `id` of the change log. */
   readonly change: string | null;
   readonly code: string | null;
   readonly sqlstate: string | null;
   readonly message: string;
   readonly commitTime: string | null;
   readonly at: string;
+  /** Number of failed replays. */
   readonly tries: number;
   readonly triedAt: string | null;
   readonly bytes: number;
+  /** The message pgquorum.v1.Change. */
   readonly payload: Readonly<Record<string, unknown>>;
 }
 
@@ -626,6 +649,7 @@ export interface ReplayedDeadLetter {
 }
 
 export interface Lag {
+  /** Null if no edge has been measured yet. */
   readonly maxMs: number | null;
   readonly edges: readonly Edge[];
 }
@@ -636,11 +660,15 @@ export interface Edge {
   readonly ms: number | null;
   readonly bytes: number | null;
   readonly kept: number | null;
+  /** Number of changes that may be missing. It can be slightly too high while the origin is being written. */
   readonly changes: number | null;
+  /** Number of these changes that are parked. */
   readonly parked: number | null;
+  /** The age of the oldest parked change. */
   readonly parkedMs: number | null;
   readonly applied: string | null;
   readonly state: EdgeState;
+  /** The reason for the state. */
   readonly problem: string | null;
 }
 
@@ -659,8 +687,11 @@ export interface Replica {
 }
 
 export interface Throttle {
+  /** For each edge. Null if there is no limit. */
   readonly bytesPerSecond: number | null;
+  /** For all edges into one node together. */
   readonly totalBytesPerSecond: number | null;
+  /** Number of times that the limits were changed. With 0, the settings apply. */
   readonly revision: string;
 }
 
@@ -678,10 +709,21 @@ export interface NewReplica {
 }
 
 export interface RemoveQuery {
+  /** The node cannot be reached and will not return. */
   readonly lost?: boolean;
   /** What answers at the address of the lost node, if its data is gone although something answers. */
   readonly despite?: string;
+  /** With Kafka: whether the topics of the node are deleted. */
   readonly topics?: 'keep' | 'delete';
+}
+
+export interface VerifyRequest {
+  /** Default: all collections. */
+  readonly collection?: string;
+  /** Also compares the values of rows, not only versions. */
+  readonly deep?: boolean;
+  /** `none`, `merge` or `prefer:<node>`. */
+  readonly repair?: string;
 }
 
 /** Each type of event has additional fields. */
@@ -722,13 +764,6 @@ export interface ChangeData {
   readonly [field: string]: unknown;
 }
 
-export interface VerifyRequest {
-  readonly collection?: string;
-  readonly deep?: boolean;
-  /** `none`, `merge` or `prefer:<node>`. */
-  readonly repair?: string;
-}
-
 export interface Leader {
   /** Null during an election, and while no majority of the voters runs. */
   readonly leader: string | null;
@@ -737,6 +772,7 @@ export interface Leader {
 }
 
 export interface TransferRequest {
+  /** Default: any other voter. */
   readonly to?: string;
 }
 
@@ -808,6 +844,7 @@ export interface Decision {
   readonly at: string;
   readonly by: string;
   readonly what: string;
+  /** Why the command changed nothing. */
   readonly refusal: { readonly code: string; readonly detail: string } | null;
 }
 
@@ -830,6 +867,7 @@ export interface NewLearner {
 export interface NodeRole {
   readonly name: string;
   readonly role: 'voter' | 'learner' | 'witness';
+  /** A topology with this index has the role. */
   readonly index: number;
 }
 
@@ -908,6 +946,39 @@ export interface WriterTransfer {
   readonly timeoutMs?: number;
 }
 
+export interface ShardPage {
+  readonly items: readonly Shard[];
+  readonly nextCursor?: string;
+}
+
+export interface Shard {
+  readonly id: number;
+  /** The first available replica. Null if there is none. */
+  readonly primary: string | null;
+  readonly replicas: readonly string[];
+  /** The new replicas, while the shard is being moved. */
+  readonly next?: readonly string[];
+  readonly status: 'active' | 'moving' | 'degraded' | 'unavailable';
+  /** This field and the next two are null if they could not be measured. */
+  readonly rows: number | null;
+  readonly bytes: number | null;
+  /** Average over the last minute. */
+  readonly writesPerSecond: number | null;
+  /** Counts only reads through the gateway that answers this request. */
+  readonly readsPerSecond: number;
+}
+
+export interface ShardOfKey {
+  readonly shard: number;
+  readonly primary: string | null;
+  readonly replicas: readonly string[];
+}
+
+export interface MoveRequest {
+  readonly from: string;
+  readonly to: string;
+}
+
 export interface RebalanceRequest {
   /** Answers with the plan, and changes nothing. */
   readonly dryRun?: boolean;
@@ -979,13 +1050,16 @@ export interface HotShardPage {
 
 export interface HotShard {
   readonly id: number;
+  /** The first available replica. Null if there is none. */
   readonly primary: string | null;
   readonly replicas: readonly string[];
+  /** The new replicas, while the shard is being moved. */
   readonly next?: readonly string[];
   readonly status: 'active' | 'moving' | 'degraded' | 'unavailable';
   /** This field and the next two are null if they could not be measured. */
   readonly rows: number | null;
   readonly bytes: number | null;
+  /** Average over the last minute. */
   readonly writesPerSecond: number | null;
   /** Counts only reads through the gateway that answers this request. */
   readonly readsPerSecond: number;
@@ -1008,7 +1082,9 @@ export interface Node {
   readonly shards: number | null;
   readonly openConflicts: number | null;
   readonly deadLetters: number | null;
+  /** How far the clock of the node is ahead of the median of all nodes. */
   readonly clockOffsetMs: number | null;
+  /** `clock_drift`, or null. */
   readonly problem: 'clock_drift' | null;
   /** The state of the gateway's circuit breaker for this node. If it is open, the node gets no requests. */
   readonly breaker: 'closed' | 'stalled' | 'suspect' | 'open' | 'half-open';
@@ -1083,36 +1159,6 @@ export interface HealthProblem {
   readonly next: string;
 }
 
-export interface ShardPage {
-  readonly items: readonly Shard[];
-  readonly nextCursor?: string;
-}
-
-export interface Shard {
-  readonly id: number;
-  readonly primary: string | null;
-  readonly replicas: readonly string[];
-  readonly next?: readonly string[];
-  readonly status: 'active' | 'moving' | 'degraded' | 'unavailable';
-  /** This field and the next two are null if they could not be measured. */
-  readonly rows: number | null;
-  readonly bytes: number | null;
-  readonly writesPerSecond: number | null;
-  /** Counts only reads through the gateway that answers this request. */
-  readonly readsPerSecond: number;
-}
-
-export interface ShardOfKey {
-  readonly shard: number;
-  readonly primary: string | null;
-  readonly replicas: readonly string[];
-}
-
-export interface MoveRequest {
-  readonly from: string;
-  readonly to: string;
-}
-
 export interface JobQuery {
   readonly state?: JobState;
   readonly kind?: string;
@@ -1133,10 +1179,13 @@ export interface Job {
   readonly kind: string;
   readonly state: JobState;
   readonly progress: JobProgress;
+  /** The node that stores the job. */
   readonly home: string;
   readonly arguments: unknown;
   readonly cancelRequested?: true;
+  /** Only if the state is done. */
   readonly result?: unknown;
+  /** The error that ended the job, or the temporary problem that it waits for. */
   readonly error?: { readonly code: string; readonly detail: string };
   readonly createdAt: string;
   readonly updatedAt: string;

@@ -1,25 +1,21 @@
 /** Methods for collections, vectors and search. */
+import { CollectionsCalls, routes } from './calls.ts';
 import { givenEmbedding, sentEmbedding, type EmbeddingInput } from './embedding.ts';
-import { PgquorumError } from './error.ts';
 import { exportRows, importItems } from './lines.ts';
-import type { CallOptions, Transport } from './transport.ts';
+import { Calls, requestTo, type CallOptions, type Request, type Transport } from './transport.ts';
 import type {
   AttachedTable,
   AttachPreview,
   AttachRequest,
   ChangedCollection,
-  Collection,
   CollectionChange,
-  CollectionPage,
-  CollectionRequest,
   DetachRequest,
   ExportedVector,
   FailedItem,
+  FailedSearch,
   ImportItem,
   ImportReport,
-  FailedSearch,
   LeaseInfo,
-  MeasuredCollection,
   ReadQuery,
   SearchAnswer,
   SearchBatchAnswer,
@@ -64,62 +60,22 @@ export interface ExportOptions {
   readonly signal?: AbortSignal;
 }
 
-/**
- * Encodes one segment of a path. It refuses three texts that would change the path even if they are encoded. A DELETE
- * could then remove more than intended.
- */
-export function segment(text: string): string {
-  if (text === '' || text === '.' || text === '..')
-    throw new PgquorumError({
-      code: 'invalid_request',
-      status: 0,
-      detail: `'${text}' cannot be part of a URL: use getAll, deleteAll or upsert for a vector with this id`,
-    });
-  return encodeURIComponent(text);
-}
-const pathOf = (name: string): string => `/v1/collections/${segment(name)}`;
 const withEmbedding = <T extends { readonly embedding?: EmbeddingInput | null }>(item: T): object =>
   item.embedding === undefined ? item : { ...item, embedding: sentEmbedding(item.embedding) };
 
 const detachDeadlineMs = 120_000;
 
-export class Collections {
-  readonly #transport: Transport;
-
-  constructor(transport: Transport) {
-    this.#transport = transport;
-  }
-
-  async list(options?: CallOptions): Promise<readonly Collection[]> {
-    const request = { method: 'GET', path: '/v1/collections', repeatable: true } as const;
-    return (await this.#transport.json<CollectionPage>(request, options)).items;
-  }
-
-  get(name: string, options?: CallOptions): Promise<MeasuredCollection> {
-    return this.#transport.json({ method: 'GET', path: pathOf(name), repeatable: true }, options);
-  }
-
-  /** Creates the collection. If it already exists with the same definition, returns it. */
-  put(name: string, body: CollectionRequest, options?: CallOptions): Promise<Collection> {
-    return this.#transport.json({ method: 'PUT', path: pathOf(name), body, repeatable: true }, options);
-  }
-
+export class Collections extends CollectionsCalls {
   /** Not repeated if it changes indexes, because each request starts a job that builds them. */
   change(name: string, body: CollectionChange, options?: CallOptions): Promise<ChangedCollection> {
     const repeatable =
       body.index === undefined && body.metadataIndex === undefined && body.textSearch === undefined;
-    return this.#transport.json({ method: 'PATCH', path: pathOf(name), body, repeatable }, options);
-  }
-
-  /** Not repeated once it may have arrived, because the second request would not find the collection. */
-  drop(name: string, options?: CallOptions): Promise<void> {
-    return this.#transport.json({ method: 'DELETE', path: pathOf(name), repeatable: false }, options);
+    return this.transport.json(requestTo(routes.changeCollection, { name }, { body, repeatable }), options);
   }
 
   /** Makes an existing table a collection. */
   attach(name: string, body: Omit<AttachRequest, 'dryRun'>, options?: CallOptions): Promise<AttachedTable> {
-    const path = `${pathOf(name)}/attach`;
-    return this.#transport.json({ method: 'POST', path, body, repeatable: false }, options);
+    return this.transport.json(requestTo(routes.attachTable, { name }, { body }), options);
   }
 
   /** Returns what attaching would do. Changes nothing. */
@@ -129,10 +85,7 @@ export class Collections {
     options?: CallOptions,
   ): Promise<AttachPreview> {
     const body = { ...request, dryRun: true };
-    return this.#transport.json(
-      { method: 'POST', path: `${pathOf(name)}/attach`, body, repeatable: true },
-      options,
-    );
+    return this.transport.json(requestTo(routes.attachTable, { name }, { body, repeatable: true }), options);
   }
 
   /**
@@ -144,34 +97,30 @@ export class Collections {
     { losers, waitMs, force, ...options }: CallOptions & DetachRequest = {},
   ): Promise<void> {
     const body = { losers, waitMs, force };
-    return this.#transport.json(
-      { method: 'POST', path: `${pathOf(name)}/detach`, body, repeatable: false },
-      { deadlineMs: (waitMs ?? 0) + detachDeadlineMs, ...options },
-    );
+    return this.transport.json(requestTo(routes.detachTable, { name }, { body }), {
+      deadlineMs: (waitMs ?? 0) + detachDeadlineMs,
+      ...options,
+    });
   }
 
   /** Alters the table on all nodes. */
   ddl(name: string, statement: string, options?: CallOptions): Promise<StartedJob> {
-    return this.#transport.json(
-      { method: 'POST', path: `${pathOf(name)}/ddl`, body: { statement }, repeatable: false },
-      options,
-    );
+    return this.transport.json(requestTo(routes.alterTable, { name }, { body: { statement } }), options);
   }
 }
 
-export class Vectors {
-  readonly #transport: Transport;
+export class Vectors extends Calls {
   readonly #float32: boolean;
 
   constructor(transport: Transport, float32: boolean) {
-    this.#transport = transport;
+    super(transport);
     this.#float32 = float32;
   }
 
   /** Returns one result per item. An item that failed has `error`. Throws if all items failed. */
   upsert(collection: string, vectors: readonly VectorItem[], options?: WriteOptions): Promise<WriteAnswer> {
     const body = { vectors: vectors.map(withEmbedding) };
-    return this.#write({ method: 'POST', path: `${pathOf(collection)}/vectors`, body }, options);
+    return this.#write(requestTo(routes.upsertVectors, { collection }, { body }), options);
   }
 
   /** With `ifMatch`, the write only happens if that is the current version. */
@@ -182,26 +131,24 @@ export class Vectors {
     options: WriteOptions & { readonly ifMatch?: string } = {},
   ): Promise<WrittenVector> {
     const headers = { 'if-match': options.ifMatch };
-    const path = `${pathOf(collection)}/vectors/${segment(id)}`;
-    return this.#write({ method: 'PATCH', path, body: withEmbedding(patch), headers }, options);
-  }
-
-  async delete(collection: string, id: string, options?: WriteOptions): Promise<WrittenVector> {
-    return this.#write({ method: 'DELETE', path: `${pathOf(collection)}/vectors/${segment(id)}` }, options);
-  }
-
-  deleteAll(collection: string, ids: readonly string[], options?: WriteOptions): Promise<WriteAnswer> {
     return this.#write(
-      { method: 'POST', path: `${pathOf(collection)}/vectors/delete`, body: { ids } },
+      requestTo(routes.patchVector, { collection, id }, { body: withEmbedding(patch), headers }),
       options,
     );
   }
 
+  async delete(collection: string, id: string, options?: WriteOptions): Promise<WrittenVector> {
+    return this.#write(requestTo(routes.deleteVector, { collection, id }), options);
+  }
+
+  deleteAll(collection: string, ids: readonly string[], options?: WriteOptions): Promise<WriteAnswer> {
+    return this.#write(requestTo(routes.deleteVectors, { collection }, { body: { ids } }), options);
+  }
+
   async get(collection: string, id: string, options?: GetOptions): Promise<StoredVector> {
-    const path = `${pathOf(collection)}/vectors/${segment(id)}`;
     return this.#shown(
-      await this.#transport.json<StoredVector>(
-        { method: 'GET', path, query: readQuery(options), repeatable: true },
+      await this.transport.json<StoredVector>(
+        requestTo(routes.getVector, { collection, id }, { query: readQuery(options) }),
         options,
       ),
     );
@@ -213,19 +160,17 @@ export class Vectors {
     ids: readonly string[],
     options?: GetOptions,
   ): Promise<readonly (StoredVector | FailedItem)[]> {
-    const path = `${pathOf(collection)}/vectors/get`;
-    const { items } = await this.#transport.json<StoredVectors>(
-      { method: 'POST', path, body: { ids }, query: readQuery(options), repeatable: true },
+    const { items } = await this.transport.json<StoredVectors>(
+      requestTo(routes.getVectors, { collection }, { body: { ids }, query: readQuery(options) }),
       options,
     );
     return items.map((item) => ('error' in item ? item : this.#shown(item)));
   }
 
   async search(collection: string, request: SearchRequest, options?: SearchOptions): Promise<SearchAnswer> {
-    const path = `${pathOf(collection)}/search`;
     const body = withEmbedding(request);
-    const answer = await this.#transport.json<SearchAnswer>(
-      { method: 'POST', path, body, query: { timeoutMs: options?.timeoutMs }, repeatable: true },
+    const answer = await this.transport.json<SearchAnswer>(
+      requestTo(routes.search, { collection }, { body, query: { timeoutMs: options?.timeoutMs } }),
       options,
     );
     return this.#found(answer);
@@ -240,10 +185,9 @@ export class Vectors {
     requests: readonly SearchRequest[],
     options?: SearchOptions,
   ): Promise<readonly (SearchAnswer | FailedSearch)[]> {
-    const path = `${pathOf(collection)}/search/batch`;
     const body = { searches: requests.map((request) => withEmbedding(request)) };
-    const { results } = await this.#transport.json<SearchBatchAnswer>(
-      { method: 'POST', path, body, query: { timeoutMs: options?.timeoutMs }, repeatable: true },
+    const { results } = await this.transport.json<SearchBatchAnswer>(
+      requestTo(routes.searchBatch, { collection }, { body, query: { timeoutMs: options?.timeoutMs } }),
       options,
     );
     return results.map((result) => ('error' in result ? result : this.#found(result)));
@@ -266,9 +210,15 @@ export class Vectors {
     const key = idempotencyKey ?? crypto.randomUUID();
     const query = { consistency, timeoutMs, coordinator, onTimeout };
     return importItems(
-      this.#transport,
+      this.transport,
       items,
-      { path: `${pathOf(collection)}/import`, query, key, from, lease: leaseHeader(options.lease) },
+      {
+        path: requestTo(routes.importVectors, { collection }).path,
+        query,
+        key,
+        from,
+        lease: leaseHeader(options.lease),
+      },
       options,
     );
   }
@@ -278,8 +228,8 @@ export class Vectors {
     collection: string,
     { after, include, token, signal }: ExportOptions = {},
   ): AsyncGenerator<ExportedVector, void> {
-    const path = `${pathOf(collection)}/export`;
-    return exportRows(this.#transport, {
+    const { path } = requestTo(routes.exportVectors, { collection });
+    return exportRows(this.transport, {
       path,
       after,
       include: include?.join(','),
@@ -289,18 +239,10 @@ export class Vectors {
     });
   }
 
-  #write<T>(
-    request: {
-      readonly method: 'POST' | 'PATCH' | 'DELETE';
-      readonly path: string;
-      readonly body?: unknown;
-      readonly headers?: Readonly<Record<string, string | undefined>>;
-    },
-    options: WriteOptions = {},
-  ): Promise<T> {
+  #write<T>(request: Request, options: WriteOptions = {}): Promise<T> {
     const { consistency, timeoutMs, coordinator, onTimeout } = options;
     const key = options.idempotencyKey ?? crypto.randomUUID();
-    return this.#transport.json(
+    return this.transport.json(
       {
         ...request,
         query: { consistency, timeoutMs, coordinator, onTimeout },

@@ -1,10 +1,9 @@
 /** A replicator with the operations on nodes and shards. Each calls what the route of the same purpose calls. */
 import type { LeaderView, TopologyView } from '#core/health/decisions/views.ts';
 import type { Measure, RebalancePlan } from '#core/shards/plan/plan.ts';
-import { Rights } from '#core/platform/access/rights.ts';
-import type { ClusterOperations } from '../../apps/gateway/src/operations/cluster.ts';
-import type { StableView } from '../../apps/gateway/src/operations/control.ts';
-import { principal, Replicator } from './replicator.ts';
+import { ownCall, Replicator } from './replicator.ts';
+import type { Health } from '#core/health/problems/problem.ts';
+import type { NodeView } from '#core/health/status.pg.ts';
 
 export interface StableOptions {
   /** Default: 25 seconds. */
@@ -14,8 +13,8 @@ export interface StableOptions {
 
 export class Cluster extends Replicator {
   /** The nodes with data, and their state. */
-  async nodes(): ReturnType<ClusterOperations['nodes']> {
-    return (await this.running()).operations.cluster.nodes();
+  async nodes(): Promise<(NodeView & { primaryOf: number | null })[]> {
+    return (await this.running()).operations.status.nodes();
   }
 
   async nodeCount(): Promise<number> {
@@ -35,14 +34,19 @@ export class Cluster extends Replicator {
   }
 
   async topology(): Promise<TopologyView> {
-    return (await this.running()).operations.control.topology({}, { principal }, Rights.all);
+    return (await this.running()).operations.control.topology({}, ownCall);
   }
 
   /** Resolves when there is a leader and no change is under way. Throws `timeout` with the reasons. */
-  async waitForStable({ signal, ...query }: StableOptions = {}): Promise<StableView> {
+  async waitForStable({ signal, ...query }: StableOptions = {}): Promise<
+    LeaderView & { readonly index: number }
+  > {
     const { operations } = await this.running();
     try {
-      return await operations.control.stable(query, signal ? { principal, signal } : { principal });
+      return await operations.control.stable(operations.input('waitForStable', query), {
+        ...ownCall,
+        signal,
+      });
     } catch (cause) {
       signal?.throwIfAborted();
       throw cause;
@@ -50,7 +54,7 @@ export class Cluster extends Replicator {
   }
 
   async getShardForKey(collection: string, key: string): Promise<number> {
-    return (await (await this.running()).operations.shards.of(collection, key)).shard;
+    return (await (await this.running()).operations.shards.of({ collection, key })).shard;
   }
 
   /** The names of the nodes that hold the shard, the preferred one first. */
@@ -64,8 +68,9 @@ export class Cluster extends Replicator {
     shard: number,
     move: { readonly from: string; readonly to: string },
   ): Promise<void> {
+    const { shards, input } = (await this.running()).operations;
     await this.finished(
-      (await this.running()).operations.shards.move(collection, String(shard), move, principal),
+      shards.move(input('moveShard', { ...move, collection, shard: String(shard) }), ownCall),
     );
   }
 
@@ -73,11 +78,12 @@ export class Cluster extends Replicator {
   rebalance(request: { readonly by?: Measure; readonly dryRun: true }): Promise<RebalancePlan>;
   rebalance(request?: { readonly by?: Measure; readonly dryRun?: false }): Promise<void>;
   async rebalance(request: object = {}): Promise<RebalancePlan | void> {
-    const answer = await (await this.running()).operations.rebalance.rebalance(request);
-    return 'id' in answer ? this.finished(Promise.resolve(answer)) : answer;
+    const { shards, input } = (await this.running()).operations;
+    const answer = await shards.rebalance(input('rebalance', request));
+    return 'job' in answer ? this.finished(Promise.resolve(answer)) : answer;
   }
 
-  async health(): ReturnType<ClusterOperations['health']> {
-    return (await this.running()).operations.cluster.health();
+  async health(): Promise<Health> {
+    return (await this.running()).operations.status.health();
   }
 }

@@ -20,7 +20,7 @@ export type { RaftNodeSettings } from '#core/raft/raft-node-settings.ts';
 export type { StateMachine } from '#core/raft/state-machine.ts';
 export type { RaftStorage, RaftWrite, StoredRaft } from '#core/raft/storage.ts';
 export type { RaftTransport } from '#core/raft/transport.ts';
-export { GrpcRaftTransport, type GrpcRaftOptions } from '../../apps/gateway/src/operations/raft-transport.ts';
+export { GrpcRaftTransport, type GrpcRaftOptions } from '../../apps/gateway/src/raft-transport.ts';
 export type { RebalancePlan } from '#core/shards/plan/plan.ts';
 export { Cluster, type StableOptions } from './cluster.ts';
 export { Replicator } from './replicator.ts';

@@ -13,7 +13,7 @@ import type { ReplicaView } from '#core/health/status/replica-status.ts';
 import type { ItemResult } from '#core/data/writes/writer.pg.ts';
 import type { Operations } from '../../apps/gateway/src/embedded.ts';
 import type { Loops } from '../../apps/replicator/src/embedded.ts';
-import type { LagView } from '../../apps/gateway/src/operations/cluster.ts';
+import type { LagView } from '../../apps/gateway/src/features/status.ts';
 import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
 import { pause } from '#core/platform/turns.ts';
 
@@ -70,7 +70,7 @@ export interface RemoveOptions {
 const jobLookMs = 100;
 
 /** The caller in the history of decisions. */
-export const principal = 'library';
+export const ownCall = { principal: 'library', rights: Rights.all };
 
 export interface Running {
   readonly operations: Operations;
@@ -154,7 +154,8 @@ export class Replicator {
     name: string,
     definition: { readonly dimension: number } & object,
   ): Promise<boolean> {
-    return (await (await this.running()).operations.collections.put(name, definition, principal)).created;
+    const { collections, input } = (await this.running()).operations;
+    return (await collections.put(input('putCollection', { ...definition, name }), ownCall)).created;
   }
 
   /** Throws if the entry was not written. */
@@ -184,11 +185,11 @@ export class Replicator {
 
   /** The greatest lag, and the lag of each edge. */
   async lag(): Promise<LagView> {
-    return (await this.running()).operations.cluster.lag();
+    return (await this.running()).operations.status.lag();
   }
 
   async replicas(): Promise<readonly ReplicaView[]> {
-    return (await this.running()).operations.cluster.replicas();
+    return (await this.running()).operations.status.replicas();
   }
 
   /** Yields the events of the cluster until the caller leaves the loop, the signal aborts or the replicator stops. */
@@ -221,7 +222,8 @@ export class Replicator {
    * Throws if the node cannot be added.
    */
   async addReplica(node: AddedReplica): Promise<void> {
-    await this.finished((await this.running()).operations.replicas.add(node, { by: principal }));
+    const { replication, input } = (await this.running()).operations;
+    await this.finished(replication.add(input('addReplica', node), ownCall));
   }
 
   /**
@@ -234,26 +236,24 @@ export class Replicator {
   ): Promise<void> {
     const { operations } = await this.running();
     await this.finished(
-      operations.replicas.remove(name, {
-        lost,
-        despite: despite ?? null,
-        topics: deleteTopics ? 'delete' : 'keep',
-        by: principal,
-      }),
+      operations.replication.remove(
+        { node: name, lost, despite, topics: deleteTopics ? 'delete' : 'keep' },
+        ownCall,
+      ),
     );
   }
 
   /** Makes a node copy the states of all keys from all other nodes. */
   async forceSync(name: string): Promise<void> {
-    await this.finished((await this.running()).operations.replicas.sync(name));
+    await this.finished((await this.running()).operations.replication.sync({ node: name }));
   }
 
   /** Waits for a job. If the replicator stops, the job continues in the process that next serves its home node. */
-  protected async finished(started: Promise<JobView>): Promise<void> {
-    const { id } = await started;
+  protected async finished(started: Promise<{ readonly job: JobView }>): Promise<void> {
+    const { id } = (await started).job;
     const { operations, ended } = await this.running();
     for (;;) {
-      const { state, error } = await operations.jobs.get(id);
+      const { state, error } = await operations.jobs.get({ id });
       if (state === 'done') return;
       if (state === 'failed' && error !== undefined)
         throw new PgquorumError(

@@ -14,7 +14,12 @@ import { projectRoot } from '../prepare.mjs';
 
 const require = createRequire(import.meta.url);
 const tests = pathToFileURL(join(projectRoot, 'test') + sep).href;
-const folders = { core: 'libs/core/src', embedded: 'libs/embedded', testing: 'libs/testing' };
+const folders = {
+  api: 'libs/api',
+  core: 'libs/core/src',
+  embedded: 'libs/embedded',
+  testing: 'libs/testing',
+};
 const own = new Map(
   Object.entries(folders).map(([name, folder]) => [
     `#${name}/`,

@@ -4,12 +4,12 @@
  */
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
 import { decodeToken } from '#core/data/writes/token.ts';
-import { routeContracts } from '../../apps/gateway/src/contract/document.ts';
 import { PgquorumClient, type Change, type WrittenItem } from '../../libs/client/index.ts';
 import { FaultyProxy } from './client/faulty-proxy.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 import { allOf } from './line-client.ts';
 import { operationOf } from './openapi/exchange.ts';
+import { allOperations } from '#api/catalog.ts';
 
 let gateway: TestGateway;
 let proxy: FaultyProxy;
@@ -302,6 +302,6 @@ test('there is a method for every route', async () => {
   expect(refused).not.toContain('unknown_field');
   expect(refused).not.toContain('route_not_found');
   const called = proxy.seen.map(({ method, path }) => operationOf(method, path.split('?')[0]!)?.operationId);
-  const routes = routeContracts.map((route) => route.id).filter((route) => route !== 'getDashboard');
+  const routes = allOperations.map((route) => route.id).filter((route) => route !== 'getDashboard');
   expect(new Set(called)).toEqual(new Set(routes));
 });

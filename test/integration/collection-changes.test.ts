@@ -4,11 +4,12 @@ import pg from 'pg';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
 import { renewTriggers } from '#core/collections/renew-triggers.pg.ts';
 import { locks } from '#core/postgres/locks.ts';
-import { parseChange } from '#core/data/collections/definition-request.ts';
+import { changeRequest, parseChange } from '#core/data/collections/definition-request.ts';
 import { addRecord } from './conflict-records.ts';
 import { eventually } from '#testing/wait.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 import { changeCollection } from '#core/schema/create/change.pg.ts';
+import { parseWith } from '#core/platform/requests/fields.ts';
 
 let gateway: TestGateway;
 const all = [0, 1, 2];
@@ -130,7 +131,7 @@ test('a change that only some nodes have made is finished by repeating it', asyn
   await changeCollection({
     nodes: gateway.nodes.slice(0, 1).map((node) => ({ ...node, weight: 1 })),
     name: 'half',
-    change: (before) => parseChange(body, before),
+    change: (before) => parseChange(parseWith(changeRequest, body), before),
   });
   await alone(false);
   expect(await rulesOn(1, 'half')).not.toEqual(await rulesOn(0, 'half'));

@@ -10,9 +10,9 @@ import { exportJWK, SignJWT, UnsecuredJWT } from 'jose';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { Guard } from '../../apps/gateway/src/access/guard.ts';
-import { operationOfRoute } from '../../apps/gateway/src/access/operation-table.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 import { GrpcClient } from './grpc-client.ts';
+import { operationOfRoute } from '#api/catalog.ts';
 
 const secret = 'a-secret-of-at-least-32-characters';
 const hs256 = new TextEncoder().encode(secret);

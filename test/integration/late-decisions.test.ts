@@ -1,12 +1,12 @@
 /** Decisions whose proposer died before any node had committed, and which each node carries out by itself. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { type TestCluster, foundTestCluster, listeningLogger, testDefinition } from '#testing/cluster.pg.ts';
+import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { CollectionChange } from '#core/cluster/topology/collection-commands.ts';
-import { TopologyStore, newestTopology, decideOn } from '#core/cluster/control/store.pg.ts';
+import { decideOn, newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { collectionNamed } from '#core/cluster/topology/topology.ts';
 import { carryOutAll } from '#core/schema/upkeep/upkeep.pg.ts';
-import { parseAttach } from '#core/schema/attach/attach-request.ts';
+import { attachRequest, parseAttach } from '#core/schema/attach/attach-request.ts';
 import { ownTable } from '#core/collections/definition.ts';
 import { attachCollection, previewAttach } from '#core/schema/attach/attach.pg.ts';
 import { newestEntry } from '#core/shards/moves/change.pg.ts';
@@ -15,6 +15,7 @@ import { dropCollection } from '#core/schema/create/change.pg.ts';
 import { keepMissed } from '#core/replication/apply/parking/parking.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway } from './gateway-fixture.ts';
+import { parseWith } from '#core/platform/requests/fields.ts';
 
 let cluster: TestCluster;
 let nodes: NodeAddress[];
@@ -42,7 +43,7 @@ const catchUp = async (place: number): Promise<boolean> =>
     logger: listeningLogger().logger,
   });
 const drop = (epoch: number): CollectionChange => ({ kind: 'drop-collection', epoch });
-const request = (body: object) => parseAttach(body, { shards: 8, strategy: 'lww' });
+const request = (body: object) => parseAttach(parseWith(attachRequest, body), { shards: 8, strategy: 'lww' });
 
 function attaching(name: string, epoch?: number): CollectionChange {
   const attached = { embedding: 'embedding', metadata: null, updatedAt: null };

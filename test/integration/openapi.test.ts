@@ -3,10 +3,11 @@
  * a wrong response would be noticed.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { openApiDocument, routeContracts } from '../../apps/gateway/src/contract/document.ts';
-import type { RouteContract } from '../../apps/gateway/src/contract/route.ts';
 import { freshGateway, type TestGateway } from './gateway-fixture.ts';
 import { exchangeProblem, operationOf } from './openapi/exchange.ts';
+import type { Operation } from '#api/operation.ts';
+import { allOperations } from '#api/catalog.ts';
+import { openApiDocument } from '#api/generate/openapi.ts';
 
 let gateway: TestGateway;
 beforeAll(async () => {
@@ -23,7 +24,7 @@ test('the document has the routes that are served, and no other', () => {
     .filter(({ method }) => method !== 'HEAD')
     .map(({ method, path }) => `${method.toLowerCase()} ${path.replaceAll(/:(\w+)/g, '{$1}')}`);
   expect(served.length).toBeGreaterThan(30);
-  expect(routeContracts.map(({ method, path }) => `${method} ${path}`).toSorted()).toEqual(served.toSorted());
+  expect(allOperations.map(({ method, path }) => `${method} ${path}`).toSorted()).toEqual(served.toSorted());
 });
 
 test('it is served, refers to nothing that it does not have, and names each operation once', async () => {
@@ -35,9 +36,9 @@ test('it is served, refers to nothing that it does not have, and names each oper
   expect(references.length).toBeGreaterThan(50);
   for (const [, kind, name] of references) expect(components[kind!]).toHaveProperty(name!);
   expect(JSON.stringify(body)).not.toContain('$defs');
-  const ids = routeContracts.map(({ id }) => id);
+  const ids = allOperations.map(({ id }) => id);
   expect(new Set(ids).size).toBe(ids.length);
-  for (const { path, params, id } of routeContracts)
+  for (const { path, params, id } of allOperations)
     expect([id, Object.keys(params?.shape ?? {})]).toEqual([
       id,
       [...path.matchAll(/\{(\w+)\}/g)].map(([, name]) => name),
@@ -61,14 +62,14 @@ const bodies: Record<string, object> = {
   deleteVectors: { ids: [] },
   getVectors: { ids: [] },
 };
-const pathOf = ({ path, tag, id }: RouteContract): string =>
+const pathOf = ({ path, tag, id }: Operation): string =>
   path.replaceAll(/\{(\w+)\}/g, (_, name: string) =>
     tag === 'dead letters' ? 'n1.1' : (special[id]?.[name] ?? parameters[name]!),
   );
 const codeOf = (body: unknown) => (body as { code?: string }).code;
 const fieldsOf = (schema: unknown): string[] => Object.keys((schema as { shape?: object })?.shape ?? {});
 /** Streams would not end. */
-const asked = routeContracts.filter(({ tag }) => tag !== 'streams' && tag !== 'operating');
+const asked = allOperations.filter(({ tag }) => tag !== 'streams' && tag !== 'operating');
 
 describe('a field that the document does not have is refused, one that it has is known', () => {
   const cases = asked.flatMap((route) => [

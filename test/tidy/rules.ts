@@ -81,7 +81,8 @@ const drivers: Rule = {
 
 /** The classes of the library are the applications without their processes. */
 const isEmbedding = (path: string, to: string): boolean =>
-  path.startsWith('libs/library/') && /^apps\/[a-z]+\/src\/(embedded|operations\/[a-z-]+)\.ts$/.test(to);
+  path.startsWith('libs/library/') &&
+  /^apps\/[a-z]+\/src\/(embedded|raft-transport|features\/[a-z-]+)\.ts$/.test(to);
 
 const direction: Rule = {
   name: 'core imports no application and no framework, applications no other one, and the product no test code',

@@ -1,33 +1,35 @@
 /** The operations of the gateway without its servers, for a program that runs them in its own process. */
 import 'reflect-metadata';
 import { NestFactory } from '@nestjs/core';
-import type { Settings } from '#core/platform/config/settings.ts';
-import type { Logger } from '#core/platform/observability/logger.ts';
+import { api, type Input } from '#api/catalog.ts';
+import { parseInput } from '#api/input.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
 import { AppModule } from './app.module.ts';
+import { CollectionsController } from './features/collections.ts';
+import { ControlController } from './features/control.ts';
+import { JobsController } from './features/jobs.ts';
+import { ReplicationController } from './features/replication.ts';
+import { ShardsController } from './features/shards.ts';
+import { StatusViews } from './features/status.ts';
+import { EventOperations } from './features/streams/events.ts';
+import { VectorOperations } from './features/vectors/vectors.ts';
 import { GatewayMetrics } from './metrics.ts';
 import { openNodes } from './open-nodes.ts';
-import { ClusterOperations } from './operations/cluster.ts';
-import { CollectionOperations } from './operations/collections.ts';
-import { ControlOperations } from './operations/control.ts';
-import { EventOperations } from './operations/events.ts';
-import { JobOperations } from './operations/jobs.ts';
-import { RebalanceOperations } from './operations/rebalance.ts';
-import { ReplicaOperations } from './operations/replicas.ts';
-import { ShardOperations } from './operations/shards.ts';
-import { VectorOperations } from './operations/vectors.ts';
 
 export interface Operations {
   readonly vectors: VectorOperations;
-  readonly collections: CollectionOperations;
-  readonly cluster: ClusterOperations;
-  readonly control: ControlOperations;
-  readonly shards: ShardOperations;
-  readonly rebalance: RebalanceOperations;
   readonly events: EventOperations;
-  readonly jobs: JobOperations;
-  readonly replicas: ReplicaOperations;
+  readonly status: StatusViews;
+  readonly collections: CollectionsController;
+  readonly control: ControlController;
+  readonly shards: ShardsController;
+  readonly jobs: JobsController;
+  readonly replication: ReplicationController;
+  /** Checks the fields of a request, as it is done for HTTP and gRPC. */
+  readonly input: <Id extends keyof typeof api>(id: Id, fields: object) => Input<Id>;
   close(): Promise<void>;
 }
 
@@ -42,14 +44,14 @@ export async function openOperations(settings: Settings, logger: Logger): Promis
     );
     return {
       vectors: app.get(VectorOperations),
-      collections: app.get(CollectionOperations),
-      cluster: app.get(ClusterOperations),
-      control: app.get(ControlOperations),
-      shards: app.get(ShardOperations),
-      rebalance: app.get(RebalanceOperations),
       events: app.get(EventOperations),
-      jobs: app.get(JobOperations),
-      replicas: app.get(ReplicaOperations),
+      status: app.get(StatusViews),
+      collections: app.get(CollectionsController),
+      control: app.get(ControlController),
+      shards: app.get(ShardsController),
+      jobs: app.get(JobsController),
+      replication: app.get(ReplicationController),
+      input: (id, fields) => parseInput(api[id], fields),
       close: async () => {
         await app.close();
         await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);

@@ -1,6 +1,6 @@
 /** Invalid requests: valid ones with a change, and random bytes. The same seed creates the same requests. */
-import { routeContracts } from '../../../apps/gateway/src/contract/document.ts';
 import type { Prng } from '../../simulation/prng.ts';
+import { allOperations } from '#api/catalog.ts';
 
 export interface HttpRequest {
   readonly method: string;
@@ -155,7 +155,7 @@ const oddHeaders: readonly Record<string, string>[] = [
 ];
 
 /** Left out are streams, whose valid requests do not end, and the transfer, which needs replicators. */
-const routes = routeContracts.filter(
+const routes = allOperations.filter(
   ({ id, tag, body, path }) =>
     tag !== 'streams' && id !== 'transferLeader' && (body !== undefined || path.includes('{')),
 );

@@ -1,18 +1,19 @@
 /** Attaches tables in a test cluster. The job runs with the same code as in replicators. */
 import { attachCollection, type AttachOutcome } from '#core/schema/attach/attach.pg.ts';
 import { attachJob, attachWork, type AttachJobOptions } from '#core/schema/attach/attach-job.pg.ts';
-import { parseAttach } from '#core/schema/attach/attach-request.ts';
+import { attachRequest, parseAttach } from '#core/schema/attach/attach-request.ts';
 import { runJob } from '#core/jobs/run-job.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import type { TestCluster } from '#testing/cluster.pg.ts';
+import { parseWith } from '#core/platform/requests/fields.ts';
 
 export const attach = (cluster: TestCluster, name: string, body: object): Promise<AttachOutcome> =>
   attachCollection({
     nodes: cluster.nodes.map((node) => node.address),
     name,
-    request: parseAttach(body, { shards: 8, strategy: 'lww' }),
+    request: parseAttach(parseWith(attachRequest, body), { shards: 8, strategy: 'lww' }),
   });
 
 /** Starts the job on the first node. */

@@ -3,8 +3,8 @@
  * fixture does this.
  */
 import { Ajv2020, type ValidateFunction } from 'ajv/dist/2020.js';
+import { openApiDocument } from '#api/generate/openapi.ts';
 import addFormats from 'ajv-formats';
-import { openApiDocument } from '../../../apps/gateway/src/contract/document.ts';
 
 type Json = Record<string, unknown>;
 interface Operation {

@@ -1,9 +1,9 @@
 /**
  * The audit log. Has a line for every administrative call, including refused ones. A line shows only the fields that
- * the table of operations names, never a whole body.
+ * its declaration names, never a whole body.
  */
+import type { Operation } from '#api/operation.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
-import type { Operation } from './operation-table.ts';
 
 export interface AuditedCall {
   readonly operation: Operation;
@@ -27,12 +27,12 @@ export class AuditLog {
   }
 
   write({ operation, principal, requestId, transport, fields, outcome }: AuditedCall): void {
-    if (operation.audited === undefined) return;
+    if (operation.audit === undefined) return;
     this.#logger.info(
       {
         principal,
-        action: operation.name,
-        target: targetOf(operation.audited, fields),
+        action: operation.audit.action,
+        target: targetOf(operation.audit.fields, fields),
         outcome,
         transport,
         requestId,

@@ -1,21 +1,21 @@
 /**
  * Decides who may call, and what.
  *
- * If API keys or tokens are configured, every call except health needs one, with the capability that the table of
- * operations names.
+ * If API keys or tokens are configured, every call except health needs one, with the capability that the
+ * declaration of its operation names.
  *
  * Otherwise the gateway only binds loopback addresses, and everyone there may do everything. Browsers may then only
  * call from pages of the gateway itself. Without this rule, any web page could call the gateway through the user's
  * browser.
  */
-import { isIP } from 'node:net';
 import { timingSafeEqual } from 'node:crypto';
+import { isIP } from 'node:net';
+import type { Operation } from '#api/operation.ts';
 import { digestOf, parseApiKey, type ApiKey } from '#core/platform/access/api-key.ts';
-import { anonymous, Rights } from '#core/platform/access/rights.ts';
+import { anonymous, Rights, type Capability } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
-import type { Operation } from './operation-table.ts';
 import { looksLikeToken, takesTokens, Tokens, type TokenSettings } from './tokens.ts';
 
 /** The parts of a request that identify its caller. */
@@ -83,7 +83,7 @@ export class Guard {
   async identifyHttp(headers: Headers, operation: Operation | undefined): Promise<Identity> {
     if (!this.#asks) checkOwnPage(headers, operation);
     const credentials = { authorization: headers['authorization'], apiKey: headers['x-api-key'] };
-    if (operation?.callers !== 'all') return this.identify(credentials);
+    if (operation?.needs !== 'no key') return this.identify(credentials);
     // Everyone may ask for health. Without valid credentials the answer has no names of nodes.
     return this.identify(credentials).catch(() => nobody);
   }
@@ -102,17 +102,17 @@ export class Guard {
   /** Throws `permission_denied`. */
   async check({ rights }: Identity, { operation, path, query }: Asked): Promise<void> {
     if (operation.topology === true && !rights.has('topology:read')) throw denied(['topology:read'], null);
-    const { callers, needs, on, anywhere } = operation;
-    if (callers !== 'needs' || rights.hasAny(needs)) return;
+    const { needs, on, anywhere, params } = operation;
+    if (typeof needs === 'string' || rights.hasAny(needs)) return;
     if (anywhere === true && rights.hasAnywhere(needs)) return;
-    if (on?.in === 'conflict') return this.#checkConflict(rights, needs, path['id']);
-    const name = on === undefined ? undefined : (on.in === 'path' ? path : query)[on.field];
+    if (on === 'conflict') return this.#checkConflict(rights, needs, path['id']);
+    const name = on === undefined ? undefined : (params?.shape[on] === undefined ? query : path)[on];
     const collection = typeof name === 'string' && name !== '' ? name : null;
     if (!rights.hasAny(needs, collection)) throw denied(needs, collection);
   }
 
   /** A caller without any right on the collection is not told whether the record exists. */
-  async #checkConflict(rights: Rights, needs: Operation['needs'], id: unknown): Promise<void> {
+  async #checkConflict(rights: Rights, needs: readonly Capability[], id: unknown): Promise<void> {
     const text = typeof id === 'string' ? id.toLowerCase() : '';
     const collection = await this.#options.collectionOfConflict(text);
     if (!rights.knows(collection)) throw new PgquorumError('conflict_not_found', `conflict ${text}`);
@@ -151,6 +151,6 @@ function checkOwnPage(headers: Headers, operation: Operation | undefined): void 
   if (typeof origin === 'string' && (!URL.canParse(origin) || new URL(origin).host !== host))
     throw refuse('the request comes from a web page of another origin');
   // Other pages may have a link to the live page, which contains no data itself.
-  if (operation?.callers !== 'all' && !ownSites.includes(headers['sec-fetch-site']))
+  if (operation?.needs !== 'no key' && !ownSites.includes(headers['sec-fetch-site']))
     throw refuse('the request comes from a web page of another origin');
 }

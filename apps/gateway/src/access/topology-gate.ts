@@ -2,28 +2,12 @@
  * Hides nodes from callers without `topology:read`: it takes the fields that name nodes out of answers, and the names
  * out of texts. The guard refuses such callers the routes about nodes.
  */
+import { nodeFields } from '#api/schemas.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
 
 const mayOf = ({ rights }: Identity): boolean => rights.has('topology:read');
 
-/** Fields whose values are names of nodes, or contain them. */
-export const nodeFields: ReadonlySet<string> = new Set([
-  'coordinator',
-  'acks',
-  'node',
-  'nodes',
-  'origin',
-  'winnerOrigin',
-  'stateOrigin',
-  'home',
-  'unreachable',
-  // Fields of jobs. Arguments and results say what happens on which node.
-  'arguments',
-  'argumentsJson',
-  'result',
-  'resultJson',
-]);
 /** Objects and lists that pgquorum makes. Data that callers have stored is never searched. */
 const containers: ReadonlySet<string> = new Set([
   'results',

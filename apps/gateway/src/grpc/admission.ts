@@ -12,11 +12,11 @@ import {
   type ServerInterceptor,
   type ServiceError,
 } from '@grpc/grpc-js';
+import { operationOfMethod } from '#api/catalog.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Leave } from '#core/platform/requests/waiting-room.ts';
 import type { Access } from '../access/access.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
-import { operationOfMethod } from '../access/operation-table.ts';
 
 /**
  * How many streams one connection may have open at once. A client library that needs more opens another connection, or

@@ -1,18 +1,23 @@
-/** Message types for code that encodes or decodes messages itself, outside the request or answer of a call. */
+/** Message types for code that encodes, decodes or converts messages itself. */
 import { join } from 'node:path';
-import protobuf, { type Root, type Type } from 'protobufjs';
+import { protoFileOf, protoPackage, services } from '#api/catalog.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
+import protobuf, { type Root, type Type } from 'protobufjs';
 
 export const protoFolder = join(projectRoot, 'libs/core/proto');
 
 let schema: Root | undefined;
 
-function vectorSchema(): Root {
+function load(): Root {
   const root = new protobuf.Root();
   root.resolvePath = (_from, file) => join(protoFolder, file);
-  return root.loadSync('pgquorum/v1/vectors.proto');
+  root.loadSync(services.map(protoFileOf)).resolveAll();
+  return root;
 }
 
 /** The first call reads the files, which takes a few milliseconds. */
 export const messageType = (name: 'Receipt' | 'VectorItem'): Type =>
-  (schema ??= vectorSchema()).lookupType(`pgquorum.v1.${name}`);
+  (schema ??= load()).lookupType(`${protoPackage}.${name}`);
+
+export const requestType = (service: string, method: string): Type =>
+  (schema ??= load()).lookupService(`${protoPackage}.${service}`).methods[method]!.resolvedRequestType!;

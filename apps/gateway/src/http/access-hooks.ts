@@ -3,14 +3,15 @@
  * the caller may not see from the answer, and writes the line of the audit log.
  */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
+import { operationOfRoute } from '#api/catalog.ts';
+import type { Operation } from '#api/operation.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { notSupported } from '#core/platform/requests/fields.ts';
+import type { Leave, WaitingRoom } from '#core/platform/requests/waiting-room.ts';
 import type { Access } from '../access/access.ts';
 import type { AuditLog } from '../access/audit.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
-import { operationOfRoute, refusesLease, type Operation } from '../access/operation-table.ts';
 import { showsCertificate } from '../access/transport.ts';
-import type { Leave, WaitingRoom } from '#core/platform/requests/waiting-room.ts';
+import type { RightsGuard } from '../serving/rights.guard.ts';
 
 declare module 'fastify' {
   interface FastifyRequest {
@@ -18,6 +19,8 @@ declare module 'fastify' {
     identity?: Identity;
     /** Undefined if there is no such route. */
     operation?: Operation | undefined;
+    /** Set when the rights of the caller have been checked. */
+    isAllowed?: true;
     /** The code of the error in the answer. */
     refusal?: string;
     /** The pattern of the URL. Undefined if there is no such route. */
@@ -30,30 +33,22 @@ declare module 'fastify' {
 export function installAccess(
   instance: FastifyInstance,
   { guard, gate, audit, limits, certificates }: Access,
+  rights: RightsGuard,
 ): void {
   const needsCertificate = certificates !== null && certificates.clientCa !== null;
   instance.addHook('onRequest', async (request, reply) => {
     const { url } = request.routeOptions;
     request.route = url;
     request.operation = url === undefined ? undefined : operationOfRoute(request.method, url);
-    if (needsCertificate && request.operation?.callers !== 'all' && !showsCertificate(request.socket))
+    if (needsCertificate && request.operation?.needs !== 'no key' && !showsCertificate(request.socket))
       throw new PgquorumError('unauthenticated', 'the request needs a client certificate');
     request.identity = await guard.identifyHttp(request.headers, request.operation);
-    if (request.operation?.callers !== 'all') limits.count(request.identity);
+    if (request.operation?.needs !== 'no key') limits.count(request.identity);
     if (url === undefined) return;
     if (request.operation === undefined)
-      throw new PgquorumError('permission_denied', 'the route has no entry in the table of operations');
-    await guard.check(request.identity, {
-      operation: request.operation,
-      path: fieldsOf(request.params),
-      query: fieldsOf(request.query),
-    });
-    if (request.headers['lease'] !== undefined && refusesLease(request.operation))
-      throw notSupported(
-        'Lease',
-        'only writes of vectors, imports and calls about one conflict can check a lease',
-      );
-    if (request.operation.callers !== 'all' && request.operation.stream !== true)
+      throw new PgquorumError('permission_denied', 'the route is not declared');
+    await rights.checkHttp(request, request.operation);
+    if (request.operation.needs !== 'no key' && request.operation.stream !== true)
       await takePlace(request, reply, limits.room);
   });
   // When an answer is sent, the handler has finished.
@@ -112,6 +107,3 @@ function writeLine(audit: AuditLog, request: FastifyRequest): void {
     outcome: refusal ?? 'ok',
   });
 }
-
-const fieldsOf = (value: unknown): Readonly<Record<string, unknown>> =>
-  (value ?? {}) as Readonly<Record<string, unknown>>;

@@ -1,11 +1,11 @@
-/** Reads from an HTTP request what the operations need. */
-import type { FastifyReply, FastifyRequest } from 'fastify';
+/** Reads from an HTTP request what the hot paths and the streams need. */
+import type { FastifyRequest } from 'fastify';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { notSupported, unknownField } from '#core/platform/requests/fields.ts';
-import { whileKnown, type Identity } from '../access/identity.ts';
-import type { Caller, PatchCall, ReadCall, WriteCall } from '../operations/caller.ts';
+import { notSupported } from '#core/platform/requests/fields.ts';
+import type { Identity } from '../access/identity.ts';
+import type { PatchCall, ReadCall, WriteCall } from '../serving/caller.ts';
 
-export const queryOf = (request: FastifyRequest): Readonly<Record<string, unknown>> => ({
+const queryOf = (request: FastifyRequest): Readonly<Record<string, unknown>> => ({
   ...(request.query as Record<string, unknown>),
 });
 
@@ -16,17 +16,9 @@ export function identityOf({ identity }: FastifyRequest): Identity {
   return identity;
 }
 
-export const principalOf = (request: FastifyRequest): string => identityOf(request).principal;
+const principalOf = (request: FastifyRequest): string => identityOf(request).principal;
 
-/** A caller that may wait. The waiting ends when it disconnects, or when its token expires. */
-export function waitingCaller(request: FastifyRequest, reply: FastifyReply): Caller {
-  const gone = new AbortController();
-  if (reply.raw.closed) gone.abort();
-  reply.raw.once('close', () => reply.raw.writableEnded || gone.abort());
-  return { principal: principalOf(request), signal: whileKnown(identityOf(request), gone.signal) };
-}
-
-export const idempotencyKeyOf = ({ headers }: FastifyRequest): string | null =>
+const idempotencyKeyOf = ({ headers }: FastifyRequest): string | null =>
   headers['idempotency-key']?.toString() ?? null;
 
 export const readCall = (request: FastifyRequest): ReadCall => ({
@@ -53,12 +45,6 @@ function unconditionalCall(request: FastifyRequest): WriteCall {
     lease: request.headers['lease']?.toString(),
     body: request.rawBody ?? '',
   };
-}
-
-/** For routes without query parameters. */
-export function checkNoQuery(request: FastifyRequest): void {
-  const [field] = Object.keys(queryOf(request));
-  if (field !== undefined) throw unknownField(field);
 }
 
 export function bodyOf(request: FastifyRequest): unknown {

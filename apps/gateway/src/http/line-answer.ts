@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import type { Writable } from 'node:stream';
 import { constants, createGzip } from 'node:zlib';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { linesType } from './line-body.ts';
+import { linesType } from '#api/features/lines.ts';
 
 /** The answer is broken off if the client reads nothing for this time. */
 const slowMaxMs = 300_000;

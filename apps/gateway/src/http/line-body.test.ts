@@ -1,10 +1,11 @@
 import { once } from 'node:events';
-import http from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { text } from 'node:stream/consumers';
 import { expect, test } from '@jest/globals';
+import { linesType } from '#api/features/lines.ts';
+import { installLineBodies, lineBodyOf } from './line-body.ts';
+import http from 'node:http';
 import Fastify from 'fastify';
-import { installLineBodies, lineBodyOf, linesType } from './line-body.ts';
 
 test('a body of lines may take longer than others to be here', async () => {
   const server = Fastify({

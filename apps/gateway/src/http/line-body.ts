@@ -6,10 +6,10 @@ import type { Socket } from 'node:net';
 import { Readable } from 'node:stream';
 import { createGunzip, type Gunzip } from 'node:zlib';
 import type { FastifyInstance, FastifyRequest } from 'fastify';
+import { operationOfRoute } from '#api/catalog.ts';
+import { linesType } from '#api/features/lines.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { operationOfRoute } from '../access/operation-table.ts';
 
-export const linesType = 'application/x-ndjson';
 /**
  * After the last line of the answer, a client may go on sending for this time. If the connection were reset at once,
  * the client could lose that line.
@@ -22,7 +22,7 @@ const taking = new WeakSet<Socket>();
 export function installLineBodies(instance: FastifyInstance): void {
   instance.addContentTypeParser([linesType, 'application/jsonl'], (request, payload, done) => {
     const { url = '' } = request.routeOptions;
-    if (operationOfRoute(request.method, url)?.name !== 'vectors.import')
+    if (operationOfRoute(request.method, url)?.bodyType !== linesType)
       return done(new PgquorumError('unsupported_media_type', 'this route does not accept lines'));
     taking.add(request.raw.socket);
     done(null, payload);

@@ -3,20 +3,15 @@
  * details.
  */
 import type { FastifyError, FastifyReply, FastifyRequest } from 'fastify';
+import { type z } from 'zod';
+import { type itemProblem } from '#api/schemas.ts';
 import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { requestError, troubleError } from '#core/postgres/request-error.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import { retryAfterMsOf } from '../access/limits.ts';
 
-export interface Problem {
-  readonly type: string;
-  readonly title: string;
-  readonly status: number;
-  readonly code: ErrorCode;
-  readonly detail: string;
-  readonly hint: string;
-}
+export type Problem = z.output<typeof itemProblem>;
 
 export const problemType = 'application/problem+json';
 

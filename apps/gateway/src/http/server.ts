@@ -14,6 +14,7 @@ import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import type { Access } from '../access/access.ts';
 import { httpsOptions } from '../access/transport.ts';
 import type { GatewayMetrics } from '../metrics.ts';
+import type { RightsGuard } from '../serving/rights.guard.ts';
 import { installAccess } from './access-hooks.ts';
 import { installClosing } from './closing.ts';
 import { installLineBodies } from './line-body.ts';
@@ -31,6 +32,7 @@ declare module 'fastify' {
 export interface HttpServerOptions {
   readonly settings: Settings;
   readonly access: Access;
+  readonly rights: RightsGuard;
   readonly metrics: GatewayMetrics;
   readonly logger: Logger;
 }
@@ -143,14 +145,14 @@ const utf8 = new TextDecoder('utf-8', { fatal: true });
 /** Refuses bytes that are not UTF-8 instead of replacing them. */
 const decode = (bytes: Buffer): string => utf8.decode(bytes);
 
-function installHooks(instance: FastifyInstance, { access, metrics }: HttpServerOptions): void {
+function installHooks(instance: FastifyInstance, { access, rights, metrics }: HttpServerOptions): void {
   instance.addHook('onRequest', (request, reply, done) => {
     reply.header('x-request-id', request.id);
     reply.header('x-content-type-options', 'nosniff');
     reply.header('cache-control', 'no-store');
     done();
   });
-  installAccess(instance, access);
+  installAccess(instance, access, rights);
   instance.addHook('onResponse', (request, reply, done) => {
     metrics.observeRequest(
       { route: request.route ?? 'none', method: request.method, status: reply.statusCode },

@@ -9,8 +9,13 @@
  */
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
-import { invalid, oneOf, unknownField } from '../platform/requests/fields.ts';
-import { isUuid, limitOf, makeCursor, parseCursor } from '../platform/requests/list-query.ts';
+import {
+  isUuid,
+  limitDefault,
+  makeCursor,
+  parseCursor,
+  type PageFields,
+} from '../platform/requests/list-query.ts';
 import type { FoundNode } from '../model/node-numbers.ts';
 
 export const jobStates = ['waiting', 'running', 'done', 'failed', 'cancelled'] as const;
@@ -160,18 +165,18 @@ export interface JobQuery {
   readonly after: JobPosition | null;
 }
 
-export function parseJobQuery(query: Readonly<Record<string, unknown>>): JobQuery {
-  const { limit: _, cursor: __, state, kind, ...others } = query;
-  const [unknown] = Object.keys(others);
-  if (unknown !== undefined) throw unknownField(unknown);
-  if (kind !== undefined && (typeof kind !== 'string' || !/^[a-z][a-z0-9-]{0,47}$/.test(kind)))
-    throw invalid('kind: must match ^[a-z][a-z0-9-]{0,47}$');
-  const after = parseCursor(query, [isUuid]);
+export function jobQuery({
+  state,
+  kind,
+  limit = limitDefault,
+  cursor,
+}: PageFields & Partial<Pick<JobQuery, 'state' | 'kind'>>): JobQuery {
+  const after = parseCursor(cursor, [isUuid]);
   return {
-    state: state === undefined ? null : oneOf('state', state, jobStates),
-    kind: kind === undefined ? null : kind,
-    limit: limitOf(query),
-    after: after === null ? null : { createdAt: after[0]!, id: after[1]! },
+    state: state ?? null,
+    kind: kind ?? null,
+    limit,
+    after: after && { createdAt: after[0]!, id: after[1]! },
   };
 }
 

@@ -1,7 +1,6 @@
 /** Requests that add or remove a node, and the jobs that they start. Pure. */
 import { z } from 'zod';
 import { nodeAddress } from '../../platform/config/settings.ts';
-import { invalid, parseWith, unknownField } from '../../platform/requests/fields.ts';
 
 export const addReplicaJob = 'add-replica';
 export const removeReplicaJob = 'remove-replica';
@@ -55,8 +54,6 @@ export const addRequest = z.strictObject({
 });
 export type AddRequest = z.infer<typeof addRequest>;
 
-export const parseAdd = (body: unknown): AddRequest => parseWith(addRequest, body);
-
 /** The URL must already be sealed. */
 export const addJob = ({ name, url, zone, weight, allow }: AddRequest, added: AddedBy = {}): StartedJob => ({
   kind: addReplicaJob,
@@ -67,19 +64,6 @@ export const addJob = ({ name, url, zone, weight, allow }: AddRequest, added: Ad
 });
 
 export type RemoveOptions = Omit<RemoveArguments, 'node'>;
-
-/** Reads the options from the query parameters. */
-export function parseRemove(query: Readonly<Record<string, unknown>>): RemoveOptions {
-  const { lost, despite, topics, ...others } = query;
-  const [unknown] = Object.keys(others);
-  if (unknown !== undefined) throw unknownField(unknown);
-  if (lost !== undefined && lost !== 'true' && lost !== 'false') throw invalid('lost: must be true or false');
-  if (despite !== undefined && (typeof despite !== 'string' || lost !== 'true'))
-    throw invalid('despite: must name the answer of the node, and needs lost=true');
-  if (topics !== undefined && topics !== 'keep' && topics !== 'delete')
-    throw invalid('topics: must be keep or delete');
-  return { lost: lost === 'true', despite: despite ?? null, topics: topics ?? 'keep' };
-}
 
 export const removeJob = (given: RemoveArguments): StartedJob => ({
   kind: removeReplicaJob,

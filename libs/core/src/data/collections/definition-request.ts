@@ -4,7 +4,7 @@
  */
 import { z } from 'zod';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { choice, invalid, isObject, notSupported, parseWith } from '../../platform/requests/fields.ts';
+import { choice, invalid, notSupported } from '../../platform/requests/fields.ts';
 import { splitPointsProblem, type RangePartitioning } from '../../model/placement/partitioning.ts';
 import { checkAttachedRules } from '../../schema/attach/attach-request.ts';
 import {
@@ -89,10 +89,10 @@ export interface DefinitionDefaults {
   readonly nodes: number;
 }
 
-export function parseDefinition(body: unknown, defaults: DefinitionDefaults): CollectionDefinition {
-  if (!isObject(body))
-    throw new PgquorumError('invalid_request', 'the body must be an object with the definition');
-  const value = parseWith(definitionRequest, body);
+export function parseDefinition(
+  value: z.output<typeof definitionRequest>,
+  defaults: DefinitionDefaults,
+): CollectionDefinition {
   const partitioning = rangeOf(value);
   const definition = {
     dimension: value.dimension,
@@ -181,12 +181,10 @@ export const changeRequest = z.strictObject({
   writes: writesRequest.optional(),
 });
 
-/** Returns the definition after a change. Refuses changes of fields that are fixed. */
-export function parseChange(body: unknown, before: CollectionDefinition): CollectionDefinition {
-  if (!isObject(body))
-    throw new PgquorumError('invalid_request', 'the body must be an object with the fields to change');
-  const change = parseWith(changeRequest, body);
+type ChangeRequest = z.output<typeof changeRequest>;
 
+/** Returns the definition after a change. Refuses changes of fields that are fixed. */
+export function parseChange(change: ChangeRequest, before: CollectionDefinition): CollectionDefinition {
   for (const field of ['index', 'metadataIndex'] as const)
     if (before.attached !== undefined && change[field] !== undefined)
       throw notSupported(field, 'the owner of an attached table manages its indexes');
@@ -221,14 +219,11 @@ export function parseChange(body: unknown, before: CollectionDefinition): Collec
 }
 
 /** The indexes that a change asks to build. */
-export const indexesToBuild = (body: unknown): IndexPart[] =>
-  isObject(body)
-    ? [
-        ...(body['index'] === undefined ? [] : (['embedding'] as const)),
-        ...(body['metadataIndex'] === undefined ? [] : (['metadata'] as const)),
-        ...(body['textSearch'] === undefined ? [] : (['text'] as const)),
-      ]
-    : [];
+export const indexesToBuild = ({ index, metadataIndex, textSearch }: ChangeRequest): IndexPart[] => [
+  ...(index === undefined ? [] : (['embedding'] as const)),
+  ...(metadataIndex === undefined ? [] : (['metadata'] as const)),
+  ...(textSearch === undefined ? [] : (['text'] as const)),
+];
 
 function parseTextSearch({ field, column, language }: z.infer<typeof textSearchRequest>): TextSearch {
   if (field !== undefined && column === undefined) return { field, language };

@@ -1,20 +1,6 @@
-/** Parses the filters and options for lists of conflict records. Pure. */
+/** The filters and options for lists of conflict records. Pure. */
 import { PgquorumError } from '../../platform/errors/error.ts';
-import {
-  checkCollectionName,
-  invalid,
-  isObject,
-  oneOf,
-  unknownField,
-} from '../../platform/requests/fields.ts';
-import {
-  isUuid,
-  limitOf,
-  parseCursor,
-  textOf,
-  timeOf,
-  type QueryFields,
-} from '../../platform/requests/list-query.ts';
+import { isUuid, limitDefault, parseCursor, type PageFields } from '../../platform/requests/list-query.ts';
 
 export const states = ['open', 'superseded', 'resolved', 'restored'] as const;
 export const kinds = [
@@ -52,33 +38,19 @@ export interface ConflictQuery extends ConflictFilter {
   readonly after: ListPosition | null;
 }
 
-const filters = ['collection', 'key', 'state', 'kind', 'origin', 'since', 'until', 'noise'];
-
-export function parseConflictQuery(query: QueryFields): ConflictQuery {
-  const { limit: _, cursor: __, ...filter } = query;
-  const after = parseCursor(query, [isUuid]);
-  return {
-    ...parseConflictFilter(filter),
-    limit: limitOf(query),
-    after: after === null ? null : { foundAt: after[0]!, id: after[1]! },
-  };
+export function conflictQuery({
+  limit = limitDefault,
+  cursor,
+  ...filter
+}: PageFields & Partial<ConflictFilter>): ConflictQuery {
+  const after = parseCursor(cursor, [isUuid]);
+  return { ...conflictFilter(filter), limit, after: after && { foundAt: after[0]!, id: after[1]! } };
 }
 
-export function parseConflictFilter(query: QueryFields): ConflictFilter {
-  for (const field of Object.keys(query)) if (!filters.includes(field)) throw unknownField(field);
-  const { state, kind, noise } = query;
-  const collection = textOf(query, 'collection');
-  if (collection !== null) checkCollectionName(collection);
-  return {
-    collection,
-    key: textOf(query, 'key'),
-    state: state === undefined ? null : oneOf('state', state, states),
-    kind: kind === undefined ? null : oneOf('kind', kind, kinds),
-    origin: textOf(query, 'origin'),
-    since: timeOf(query, 'since'),
-    until: timeOf(query, 'until'),
-    noise: noise === undefined ? null : oneOf('noise', String(noise), ['true', 'false']) === 'true',
-  };
+export function conflictFilter(given: Partial<ConflictFilter>): ConflictFilter {
+  const { collection = null, key = null, state = null, kind = null, origin = null } = given;
+  const { since = null, until = null, noise = null } = given;
+  return { collection, key, state, kind, origin, since, until, noise };
 }
 
 /** Restores or resolves many conflicts at once. */
@@ -87,18 +59,8 @@ export interface SettleMany {
   readonly filter: ConflictFilter;
 }
 
-/** Parses the arguments of the job. Without a state, it takes the open conflicts. It cannot filter by noise. */
-export function parseSettleMany(given: unknown): SettleMany {
-  if (!isObject(given)) throw invalid('the body must be an object that names the collection');
-  const { action, noise, ...fields } = given;
-  if (noise !== undefined) throw unknownField('noise');
-  const filter = parseConflictFilter({ state: 'open', ...fields });
-  if (filter.collection === null) throw invalid('collection: is required');
-  const checked = oneOf('action', action, ['restore', 'resolve'] as const);
-  if (checked === 'resolve' && filter.state !== 'open')
-    throw invalid('state: only open conflicts can be resolved');
-  return { action: checked, filter };
-}
+/** The arguments of the job. It cannot filter by noise. */
+export type SettleArguments = Pick<SettleMany, 'action'> & Partial<Omit<ConflictFilter, 'noise'>>;
 
 export function checkConflictId(id: string): string {
   const lower = id.toLowerCase();

@@ -3,11 +3,9 @@
  * version wins over all conflicting ones.
  */
 import { embeddingColumn, metadataColumn } from '../../collections/definition.ts';
-import type pg from 'pg';
-import { readCollection } from '../../collections/catalog.pg.ts';
-import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
+import { invalid } from '../../platform/requests/fields.ts';
 import { checkVerb } from '../writes/attached.ts';
 import { parseEmbedding, textOfEmbedding } from '../writes/embedding.ts';
 import { metadataText } from '../writes/item.ts';
@@ -17,10 +15,15 @@ import { nameLoserModel } from './loser-model.pg.ts';
 import type { RecordCall, RecordTransactions, SettledAnswer, Settling } from './record-transaction.pg.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import { resolveLocked, type ResolvedRow } from './resolution.pg.ts';
+import type pg from 'pg';
 
 export interface ResolveCall extends RecordCall {
-  /** `{metadata?, embedding?}`, or `{deleted: true}`. */
-  readonly body: unknown;
+  /** Metadata and embedding are as they were sent. They are checked here, as those of any write. */
+  readonly resolution: {
+    readonly metadata?: unknown;
+    readonly embedding?: unknown;
+    readonly deleted?: boolean;
+  };
   /** `<origin>.<counter>`: resolves only if this is the current version of the key. */
   readonly ifMatch: string | null;
 }
@@ -41,8 +44,8 @@ export class ResolveCalls {
     this.#transactions = transactions;
   }
 
-  async resolve({ body, ifMatch: given, ...call }: ResolveCall): Promise<ResolveResult> {
-    const wanted = parseBody(body ?? {});
+  async resolve({ resolution, ifMatch: given, ...call }: ResolveCall): Promise<ResolveResult> {
+    const wanted = wantedOf(resolution);
     const ifMatch = parseIfMatch(given);
     const { done, answer } = await this.#transactions.run(call, (client, record) =>
       resolveOn(client, { record, wanted, ifMatch }),
@@ -58,18 +61,10 @@ interface Wanted {
   readonly metadata?: string;
 }
 
-function parseBody(body: unknown): Wanted {
-  if (!isObject(body)) throw invalid('the body must be an object');
-  checkFields(body, '', ['metadata', 'embedding', 'deleted']);
-  const { metadata, deleted = false } = body;
-  if (typeof deleted !== 'boolean') throw invalid('deleted: must be true or false');
-  const named = ['metadata', 'embedding'].find((field) => Object.hasOwn(body, field));
-  if (deleted && named !== undefined) throw invalid(`${named}: must be left out if deleted is true`);
-  return {
-    deleted,
-    ...(Object.hasOwn(body, 'embedding') ? { embedding: body['embedding'] } : {}),
-    ...(metadata === undefined ? {} : { metadata: metadataText(metadata) }),
-  };
+function wantedOf({ metadata, embedding, deleted = false }: ResolveCall['resolution']): Wanted {
+  const named = metadata !== undefined ? 'metadata' : embedding !== undefined ? 'embedding' : null;
+  if (deleted && named !== null) throw invalid(`${named}: must be left out if deleted is true`);
+  return { deleted, embedding, metadata: metadata === undefined ? undefined : metadataText(metadata) };
 }
 
 interface ResolveOn {

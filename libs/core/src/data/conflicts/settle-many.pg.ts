@@ -16,7 +16,7 @@ import { deadlineIn } from '../../postgres/session.pg.ts';
 import { isConnectionError, isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { filterConditions, parseSettleMany, type SettleMany } from './query.ts';
+import { conflictFilter, filterConditions, type SettleArguments, type SettleMany } from './query.ts';
 import { patiently } from './record-transaction.pg.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import { resolveKey } from './resolution.pg.ts';
@@ -50,7 +50,8 @@ interface OpenNode {
 export const settleConflictsWork =
   (placement: PlacementSettings): JobWork =>
   async (job, { nodes }) => {
-    const wanted = parseSettleMany(job.arguments);
+    const { action, ...filter } = job.arguments as SettleArguments;
+    const wanted = { action, filter: conflictFilter(filter) };
     const open = await openNodes(nodes);
     try {
       const collection = await readCollection(open[0]!.client, wanted.filter.collection!);

@@ -1,5 +1,4 @@
 /** The limits on what edges read. Limits that were set while the cluster runs override the settings. Pure. */
-import { checkFields, integerIn, invalid, isObject } from '../requests/fields.ts';
 
 /** Null means no limit. */
 export interface Limits {
@@ -16,23 +15,6 @@ export interface StoredLimits extends Limits {
 export interface LimitsView extends Limits {
   /** Number of changes, for `If-Match`. "0" means that no limit was ever set, so the settings apply. */
   readonly revision: string;
-}
-
-const lowest = 1024;
-const highest = 1e12;
-
-/** Reads a body that has at least one of the two fields. A missing field keeps its value. */
-export function readLimits(body: unknown): Partial<Limits> {
-  if (!isObject(body)) throw invalid('the body: must be an object');
-  checkFields(body, '', ['bytesPerSecond', 'totalBytesPerSecond']);
-  const fields = Object.entries(body).filter(([, value]) => value !== undefined);
-  if (fields.length === 0) throw invalid('bytesPerSecond: is required');
-  return Object.fromEntries(
-    fields.map(([field, value]) => [
-      field,
-      value === null ? null : integerIn(field, value, { min: lowest, max: highest }),
-    ]),
-  );
 }
 
 /** In the settings, 0 means no limit. */

@@ -1,27 +1,13 @@
-/** What the queries of all lists have in common: filters by text and time, a limit, and a cursor. Pure. */
-import { integerParameter, invalid } from './fields.ts';
+/** What the queries of all lists have in common: a limit and a cursor. Pure. */
+import { invalid } from './fields.ts';
 import { checkTime } from './time.ts';
 
-export type QueryFields = Readonly<Record<string, unknown>>;
-
-const limitDefault = 100;
-const limitMax = 1000;
-
-export const limitOf = ({ limit }: QueryFields): number =>
-  limit === undefined ? limitDefault : integerParameter('limit', limit, { min: 1, max: limitMax });
-
-export function textOf(query: QueryFields, field: string): string | null {
-  const value = query[field];
-  if (value === undefined) return null;
-  if (typeof value !== 'string' || value.includes('\0'))
-    throw invalid(`${field}: must be a string without the character NUL`);
-  return value;
+export interface PageFields {
+  readonly limit?: number;
+  readonly cursor?: string;
 }
 
-export function timeOf(query: QueryFields, field: string): string | null {
-  const value = query[field];
-  return value === undefined ? null : checkTime(field, value);
-}
+export const limitDefault = 100;
 
 const uuidPattern = /^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$/;
 export const isUuid = (text: string): boolean => uuidPattern.test(text);
@@ -32,12 +18,12 @@ export const makeCursor = (at: string, ...place: readonly string[]): string =>
 
 /** Each check belongs to one part of the place. Returns null without a cursor. */
 export function parseCursor(
-  { cursor }: QueryFields,
+  cursor: string | undefined,
   checks: readonly ((part: string) => boolean)[],
 ): readonly string[] | null {
   if (cursor === undefined) return null;
   try {
-    const parts = JSON.parse(Buffer.from(String(cursor), 'base64url').toString()) as unknown;
+    const parts = JSON.parse(Buffer.from(cursor, 'base64url').toString()) as unknown;
     if (Array.isArray(parts) && parts.length === checks.length + 1) {
       checkTime('cursor', parts[0]);
       if (checks.every((check, at) => typeof parts[at + 1] === 'string' && check(parts[at + 1] as string)))

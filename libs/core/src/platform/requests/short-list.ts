@@ -1,7 +1,6 @@
 /** Pages of lists that are short enough to be built completely for each request. Pure. */
-import { checkFields, integerParameter, invalid } from './fields.ts';
-
-const limitMax = 1000;
+import { invalid } from './fields.ts';
+import type { PageFields } from './list-query.ts';
 
 export interface Page<T> {
   readonly items: readonly T[];
@@ -14,15 +13,11 @@ export interface Page<T> {
  */
 export function pageOf<T>(
   items: readonly T[],
-  query: Readonly<Record<string, unknown>>,
+  { limit = items.length, cursor }: PageFields,
   keyOf: (item: T) => string,
 ): Page<T> {
-  checkFields(query, '', ['limit', 'cursor']);
-  const { limit, cursor } = query;
-  const most =
-    limit === undefined ? items.length : integerParameter('limit', limit, { min: 1, max: limitMax });
   const from = cursor === undefined ? 0 : placeBehind(items.map(keyOf), cursor);
-  const page = items.slice(from, from + most);
+  const page = items.slice(from, from + limit);
   const end = from + page.length;
   return end >= items.length
     ? { items: page }
@@ -34,8 +29,8 @@ const cursorOf = (place: number, key: string): string => Buffer.from(`${place} $
 /**
  * The position after the last item that was returned. If that item is gone, the position up to which the list was read.
  */
-function placeBehind(keys: readonly string[], cursor: unknown): number {
-  const match = /^(\d{1,9}) (.*)$/s.exec(Buffer.from(String(cursor), 'base64url').toString());
+function placeBehind(keys: readonly string[], cursor: string): number {
+  const match = /^(\d{1,9}) (.*)$/s.exec(Buffer.from(cursor, 'base64url').toString());
   if (match === null) throw invalid('cursor: must be a cursor from an earlier answer of this list');
   const at = keys.indexOf(match[2]!);
   return at < 0 ? Math.max(0, Number(match[1]) - 1) : at + 1;

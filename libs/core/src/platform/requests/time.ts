@@ -8,16 +8,16 @@ import { invalid } from './fields.ts';
 const pattern =
   /^(\d{4})-(\d{2})-(\d{2})[Tt]([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d{1,9})?([Zz]|[+-](0\d|1[0-5]):[0-5]\d)$/;
 
-export function checkTime(field: string, value: unknown): string {
+export const timeRule = 'must be a time in RFC 3339 format, such as 2026-01-31T12:00:00Z';
+
+export function isTime(value: unknown): value is string {
   const [, year, month, day] = (typeof value === 'string' ? pattern.exec(value) : null) ?? [];
   // JavaScript converts 30 February to a day in March, and accepts the year 0.
   const date = new Date(`${year}-${month}-${day}T00:00:00Z`);
-  if (
-    year === undefined ||
-    year === '0000' ||
-    Number.isNaN(date.getTime()) ||
-    date.getUTCDate() !== Number(day)
-  )
-    throw invalid(`${field}: must be a time in RFC 3339 format, such as 2026-01-31T12:00:00Z`);
-  return value as string;
+  return year !== undefined && year !== '0000' && date.getUTCDate() === Number(day);
+}
+
+export function checkTime(field: string, value: unknown): string {
+  if (!isTime(value)) throw invalid(`${field}: ${timeRule}`);
+  return value;
 }

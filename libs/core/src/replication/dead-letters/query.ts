@@ -4,14 +4,7 @@
  */
 import { nodeNamePattern } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { checkCollectionName, invalid, unknownField } from '../../platform/requests/fields.ts';
-import {
-  limitOf,
-  parseCursor,
-  textOf,
-  timeOf,
-  type QueryFields,
-} from '../../platform/requests/list-query.ts';
+import { limitDefault, parseCursor, type PageFields } from '../../platform/requests/list-query.ts';
 
 export interface LetterId {
   readonly node: string;
@@ -41,28 +34,12 @@ export interface LetterQuery extends LetterFilter {
   readonly after: LetterPosition | null;
 }
 
-const filters = ['node', 'origin', 'collection', 'key', 'sqlstate', 'since', 'until'];
-
-export function parseLetterQuery(given: QueryFields): LetterQuery {
-  const { limit: _, cursor: __, ...query } = given;
-  for (const field of Object.keys(query)) if (!filters.includes(field)) throw unknownField(field);
-  const collection = textOf(query, 'collection');
-  if (collection !== null) checkCollectionName(collection);
-  const sqlstate = textOf(query, 'sqlstate');
-  if (sqlstate !== null && !/^[0-9A-Z]{2,5}$/.test(sqlstate))
-    throw invalid('sqlstate: must be a SQLSTATE, or the first two characters of one');
-  const after = parseCursor(given, [(node) => nodeNamePattern.test(node), isNumber]);
-  return {
-    node: textOf(query, 'node'),
-    origin: textOf(query, 'origin'),
-    collection,
-    key: textOf(query, 'key'),
-    sqlstate,
-    since: timeOf(query, 'since'),
-    until: timeOf(query, 'until'),
-    limit: limitOf(given),
-    after: after === null ? null : { at: after[0]!, node: after[1]!, number: after[2]! },
-  };
+export function letterQuery(given: PageFields & Partial<LetterFilter>): LetterQuery {
+  const { node = null, origin = null, collection = null, key = null, sqlstate = null } = given;
+  const { since = null, until = null, limit = limitDefault } = given;
+  const last = parseCursor(given.cursor, [(name) => nodeNamePattern.test(name), isNumber]);
+  const after = last && { at: last[0]!, node: last[1]!, number: last[2]! };
+  return { node, origin, collection, key, sqlstate, since, until, limit, after };
 }
 
 const isNumber = (text: string): boolean => /^[1-9]\d{0,18}$/.test(text) && BigInt(text) < 1n << 63n;

@@ -1,5 +1,5 @@
 /** The options of a verification, as arguments of the job and as the body of a request. Pure. */
-import { checkCollectionName, invalid, isObject, unknownField } from '../../platform/requests/fields.ts';
+import { invalid } from '../../platform/requests/fields.ts';
 
 export type Repair =
   | { readonly kind: 'none' }
@@ -15,19 +15,18 @@ export interface VerifyRequest {
   readonly repair: Repair;
 }
 
-const preferred = /^prefer:([a-z][a-z0-9_-]{0,31})$/;
+export interface VerifyArguments {
+  readonly collection?: string;
+  readonly deep?: boolean;
+  /** `none`, `merge` or `prefer:<node>`. */
+  readonly repair?: string;
+}
 
 /** `nodes`: the names of all nodes of the cluster. */
-export function parseVerifyRequest(body: unknown, nodes: readonly string[]): VerifyRequest {
-  const given = body === undefined ? {} : body;
-  if (!isObject(given)) throw invalid('the body: must be an object');
-  const { collection, deep, repair, ...others } = given;
-  const [unknown] = Object.keys(others);
-  if (unknown !== undefined) throw unknownField(unknown);
-  if (collection !== undefined && typeof collection !== 'string')
-    throw invalid('collection: must be a string');
-  if (collection !== undefined) checkCollectionName(collection);
-  if (deep !== undefined && typeof deep !== 'boolean') throw invalid('deep: must be true or false');
+export function parseVerifyRequest(
+  { collection, deep, repair = 'none' }: VerifyArguments,
+  nodes: readonly string[],
+): VerifyRequest {
   const parsed = parseRepair(repair, nodes);
   if (parsed.kind === 'prefer' && deep === false)
     throw invalid(
@@ -37,11 +36,9 @@ export function parseVerifyRequest(body: unknown, nodes: readonly string[]): Ver
   return { collection: collection ?? null, deep: deep ?? parsed.kind === 'prefer', repair: parsed };
 }
 
-function parseRepair(given: unknown, nodes: readonly string[]): Repair {
-  if (given === undefined || given === 'none') return { kind: 'none' };
-  if (given === 'merge') return { kind: 'merge' };
-  const node = typeof given === 'string' ? preferred.exec(given)?.[1] : undefined;
-  if (node === undefined) throw invalid('repair: must be none, merge or prefer:<node>');
+function parseRepair(given: string, nodes: readonly string[]): Repair {
+  if (given === 'none' || given === 'merge') return { kind: given };
+  const node = given.slice('prefer:'.length);
   if (!nodes.includes(node)) throw invalid(`repair: there is no node ${node}`);
   return { kind: 'prefer', node };
 }

@@ -14,7 +14,7 @@ import { settled } from '../../postgres/settled.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { CollectionPass } from './collection-pass.pg.ts';
 import { emptyReport, type Report } from './report.ts';
-import { parseVerifyRequest, verifyArguments } from './request.ts';
+import { parseVerifyRequest, verifyArguments, type VerifyArguments } from './request.ts';
 
 interface Checkpoint {
   readonly collection: string;
@@ -50,7 +50,7 @@ export const verifyWork =
   (options: VerifyWorkOptions): JobWork =>
   async (job, { home, nodes }) => {
     const request = parseVerifyRequest(
-      job.arguments,
+      job.arguments as VerifyArguments,
       nodes.map((node) => node.name),
     );
     const targets = await targetsOf(home, request.collection);

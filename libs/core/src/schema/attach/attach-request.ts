@@ -1,6 +1,6 @@
 /** The request to attach a table. Pure. */
 import { z } from 'zod';
-import { invalid, isObject, notSupported, parseWith } from '../../platform/requests/fields.ts';
+import { invalid, notSupported } from '../../platform/requests/fields.ts';
 import {
   conflictRules,
   conflictRulesSchema,
@@ -66,11 +66,9 @@ export const attachRequest = z.strictObject({
 });
 
 export function parseAttach(
-  body: unknown,
+  value: z.output<typeof attachRequest>,
   defaults: { readonly shards: number; readonly strategy: Strategy },
 ): AttachRequest {
-  if (!isObject(body)) throw invalid('the body must be an object that names the table');
-  const value = parseWith(attachRequest, body);
   const conflicts = conflictRules(
     value.conflicts,
     defaults.strategy === 'vector-clock' ? 'vector-clock' : 'lww',
@@ -121,8 +119,8 @@ export interface DetachRequest {
   readonly force: boolean;
 }
 
-export function parseDetach(body: unknown): DetachRequest {
-  const { losers, waitMs = detachWaitMsDefault, force = false } = parseWith(detachRequest, body ?? {});
+export function parseDetach(request: z.output<typeof detachRequest>): DetachRequest {
+  const { losers, waitMs = detachWaitMsDefault, force = false } = request;
   return { losers: losers === undefined ? null : parseTableName(losers, 'losers'), waitMs, force };
 }
 

@@ -1,0 +1,106 @@
+/** The parts of the core that several features use. They know nothing of Nest, and are constructed here. */
+import {
+  Global,
+  Module,
+  type DynamicModule,
+  type FactoryProvider,
+  type InjectionToken,
+} from '@nestjs/common';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { ReadRates } from '#core/shards/moves/read-rates.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
+import { resolverCheck } from '#core/data/conflicts/resolver-check.pg.ts';
+import { JobBoard } from '#core/data/jobs/board.pg.ts';
+import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
+import { Fencing } from '#core/data/writes/fencing.ts';
+import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
+import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
+import { SharedWrites } from '#core/data/writes/shared-writes.pg.ts';
+import { Writer } from '#core/data/writes/writer.pg.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
+import { connectionShares } from '#core/postgres/connection-shares.ts';
+import { GatewayMetrics } from './metrics.ts';
+
+export interface AppParts {
+  readonly settings: Settings;
+  readonly nodes: Nodes;
+  readonly metrics: GatewayMetrics;
+  readonly logger: Logger;
+}
+
+type Token<T> = InjectionToken & ((symbol & { readonly of?: T }) | (abstract new (...parts: never) => T));
+
+export const settingsToken: Token<Settings> = Symbol('settings');
+export const loggerToken: Token<Logger> = Symbol('logger');
+
+/** A provider whose factory is checked against what it injects. */
+export const provide = <T, const Parts extends readonly unknown[]>(
+  token: abstract new (...parts: never) => T,
+  inject: { readonly [At in keyof Parts]: Token<Parts[At]> },
+  useFactory: (...parts: Parts) => NoInfer<T>,
+): FactoryProvider => ({ provide: token, inject: [...inject], useFactory: useFactory as () => T });
+
+const shared = [
+  provide(ShardPlacement, [Nodes, settingsToken], (nodes, settings) => {
+    const placement = new ShardPlacement(nodes.all, settings);
+    nodes.onChange(() => placement.place(nodes.all));
+    return placement;
+  }),
+  provide(
+    CollectionDirectory,
+    [Nodes, settingsToken],
+    (nodes, { resolversDir }) => new CollectionDirectory(nodes, resolverCheck(resolversDir)),
+  ),
+  provide(
+    ReplicaRouter,
+    [Nodes, ShardPlacement, CollectionDirectory],
+    (nodes, placement, directory) => new ReplicaRouter({ nodes, placement, directory }),
+  ),
+  provide(
+    ReplicaStates,
+    [Nodes, settingsToken, loggerToken],
+    (nodes, settings, logger) =>
+      new ReplicaStates({ nodes, logger, sessionsMax: connectionShares(settings).fanOutMax }),
+  ),
+  provide(
+    RenewedLeases,
+    [Nodes, settingsToken],
+    (nodes, { cluster }) =>
+      new RenewedLeases(new PostgresLeaseNetwork(cluster, () => nodes.all.map(({ address }) => address))),
+  ),
+  provide(
+    QuorumReplicator,
+    [ReplicaRouter, ReplicaStates, RenewedLeases, loggerToken],
+    (router, states, { reader }, logger) =>
+      new QuorumReplicator({ router, states, fencing: new Fencing(reader, performance), logger }),
+  ),
+  provide(SharedWrites, [], () => new SharedWrites()),
+  provide(
+    Writer,
+    [ReplicaRouter, QuorumReplicator, SharedWrites],
+    (router, replicator, shared) => new Writer({ router, replicator, shared }),
+  ),
+  provide(ConflictStore, [Nodes], (nodes) => new ConflictStore(nodes)),
+  provide(JobBoard, [Nodes, settingsToken], (nodes, settings) => new JobBoard(nodes, settings)),
+  provide(ReadRates, [], () => new ReadRates()),
+];
+
+@Global()
+@Module({})
+export class CoreModule {
+  static with({ settings, nodes, metrics, logger }: AppParts): DynamicModule {
+    const providers = [
+      { provide: settingsToken, useValue: settings },
+      { provide: loggerToken, useValue: logger },
+      { provide: Nodes, useValue: nodes },
+      { provide: GatewayMetrics, useValue: metrics },
+      ...shared,
+    ];
+    return { module: CoreModule, providers, exports: providers };
+  }
+}

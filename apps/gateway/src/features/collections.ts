@@ -1,0 +1,206 @@
+/** Serves the operations on collections. */
+import { Controller, Inject, Module } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { attachJob } from '#core/schema/attach/attach-job.pg.ts';
+import { parseAttach, parseDetach } from '#core/schema/attach/attach-request.ts';
+import { indexJob, type IndexArguments } from '#core/schema/ddl/defined-index.pg.ts';
+import { ddlJob } from '#core/schema/ddl/work.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { readWriters } from '#core/shards/writers/requests.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import type { CollectionRow } from '#core/collections/catalog.pg.ts';
+import type { CollectionDefinition } from '#core/collections/definition.ts';
+import {
+  indexesToBuild,
+  parseChange,
+  parseDefinition,
+  type DefinitionDefaults,
+} from '#core/data/collections/definition-request.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { JobBoard } from '#core/data/jobs/board.pg.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import type { JobView } from '#core/jobs/job.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { checkCollectionName } from '#core/platform/requests/fields.ts';
+import { pageOf } from '#core/platform/requests/short-list.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { settingsToken } from '../core.module.ts';
+import type { Call } from '../serving/caller.ts';
+import { Serves } from '../serving/decorators.ts';
+
+/**
+ * Enough for all unfinished jobs, since there are only few. If one is missed, a second job for the same collection does
+ * no harm.
+ */
+const jobsSeenMax = 1000;
+
+const openWithinMs = 5000;
+
+const view = ({ name, definition, createdAt }: CollectionRow) => ({
+  name,
+  definition,
+  shards: definition.shards,
+  createdAt: createdAt.toISOString(),
+});
+
+@Controller()
+export class CollectionsController {
+  constructor(
+    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,
+    @Inject(JobBoard) private readonly jobs: JobBoard,
+    @Inject(Nodes) private readonly nodes: Nodes,
+    @Inject(RenewedLeases) private readonly leases: RenewedLeases,
+  ) {}
+
+  @Serves(api.putCollection)
+  async put(
+    { name, ...request }: Input<'putCollection'>,
+    { principal: by }: Call,
+  ): Promise<Result<'putCollection'>> {
+    checkCollectionName(name);
+    const definition = parseDefinition(request, await this.#defaults(name));
+    const { created } = await this.directory.create(name, {
+      definition,
+      replicas: this.#replicasFor(name, definition),
+      by,
+    });
+    if (definition.writes === 'leased') await this.#waitUntilOpen(name);
+    return { created, collection: view(await this.directory.get(name, deadlineIn(defaultTimeoutMs))) };
+  }
+
+  /**
+   * If the collection exists, it keeps every value that a request leaves out, also after nodes were added. So the
+   * request that made the collection can always be repeated.
+   */
+  async #defaults(name: string): Promise<DefinitionDefaults> {
+    const { numShards: shards, conflictResolution: strategy, replicationFactor } = this.settings;
+    const there = await this.directory.get(name, deadlineIn(defaultTimeoutMs)).catch((cause: unknown) => {
+      if (isPgquorumError(cause) && cause.code === 'collection_not_found') return null;
+      throw cause;
+    });
+    if (there === null) return { shards, strategy, replicationFactor, nodes: this.nodes.settled.length };
+    const { definition } = there;
+    return {
+      shards: definition.shards,
+      // `crdt` cannot be a default, because the request must name the fields.
+      strategy: definition.conflicts.strategy === 'crdt' ? strategy : definition.conflicts.strategy,
+      replicationFactor: definition.replicationFactor,
+      nodes: definition.replicationFactor === undefined ? 0 : Infinity,
+    };
+  }
+
+  /** Places the shards on nodes that are not joining. A joining node takes shards when it is active. */
+  #replicasFor(name: string, { shards, replicationFactor }: CollectionDefinition): (readonly string[])[] {
+    if (replicationFactor === undefined) return [];
+    const placement = new ShardPlacement(this.nodes.settled, this.settings);
+    return Array.from({ length: shards }, (_, shard) =>
+      placement.nodesOf(name, shard as ShardNumber).slice(0, replicationFactor),
+    );
+  }
+
+  @Serves(api.changeCollection)
+  async change(
+    { name, ...change }: Input<'changeCollection'>,
+    { principal }: Call,
+  ): Promise<Result<'changeCollection'>> {
+    await this.directory.change(name, (before) => parseChange(change, before), principal);
+    if (change.writes === 'leased') await this.#waitUntilOpen(name);
+    const collection = view(await this.directory.get(name, deadlineIn(defaultTimeoutMs)));
+    // The owner of an attached table manages its indexes.
+    const parts = collection.definition.attached === undefined ? indexesToBuild(change) : [];
+    if (parts.length === 0) return collection;
+    const asked: IndexArguments = { collection: name, parts };
+    return {
+      ...collection,
+      job: await this.jobs.start({ kind: indexJob, arguments: asked, unit: 'indexes' }),
+    };
+  }
+
+  /** Waits a few seconds until SQL can write every shard. The collection is leased whether or not this succeeds. */
+  async #waitUntilOpen(collection: string): Promise<void> {
+    try {
+      await readWriters({
+        nodes: this.nodes.all,
+        reader: this.leases.reader,
+        collection,
+        waitMs: openWithinMs,
+      });
+    } catch (cause) {
+      // The nodes do not answer, or another caller has changed the collection again.
+      if (!isPgquorumError(cause)) throw cause;
+    }
+  }
+
+  @Serves(api.getCollection)
+  async get({ name }: Input<'getCollection'>): Promise<Result<'getCollection'>> {
+    const found = await this.directory.measure(name, deadlineIn(defaultTimeoutMs));
+    return { ...view(found), rows: found.rows, bytes: Number(found.bytes) };
+  }
+
+  @Serves(api.listCollections)
+  async list(query: Input<'listCollections'>, { rights }: Call): Promise<Result<'listCollections'>> {
+    const known = (await this.directory.list(deadlineIn(defaultTimeoutMs))).filter(({ name }) =>
+      rights.knows(name),
+    );
+    return pageOf(known.map(view), query, ({ name }) => name);
+  }
+
+  @Serves(api.attachTable)
+  async attach(
+    { name, ...body }: Input<'attachTable'>,
+    { principal: by }: Call,
+  ): Promise<Result<'attachTable'>> {
+    checkCollectionName(name);
+    const request = parseAttach(body, {
+      shards: this.settings.numShards,
+      strategy: this.settings.conflictResolution,
+    });
+    if (request.dryRun) return this.directory.previewAttach(name, request);
+    const { created, warnings } = await this.directory.attach(name, request, by);
+    const job =
+      (await this.#attaching(name)) ??
+      (await this.jobs.start({ kind: attachJob, arguments: { collection: name }, unit: 'rows' }));
+    return { job, created, warnings };
+  }
+
+  /** Returns the job that is already attaching the table, if there is one. */
+  async #attaching(name: string): Promise<JobView | undefined> {
+    for (const state of ['running', 'waiting'] as const) {
+      const { items } = await this.jobs.list({ state, kind: attachJob, limit: jobsSeenMax, after: null });
+      const found = items.find((job) => (job.arguments as { collection?: string }).collection === name);
+      if (found !== undefined) return found;
+    }
+    return undefined;
+  }
+
+  @Serves(api.detachTable)
+  async detach(
+    { name, ...request }: Input<'detachTable'>,
+    { principal }: Call,
+  ): Promise<Result<'detachTable'>> {
+    await this.directory.detach(name, parseDetach(request), principal);
+  }
+
+  /** Fails at once if something is known to prevent the statement. */
+  @Serves(api.alterTable)
+  async alter(
+    { name, statement }: Input<'alterTable'>,
+    { principal: by }: Call,
+  ): Promise<Result<'alterTable'>> {
+    await this.directory.checkDdl(name, statement, deadlineIn(defaultTimeoutMs));
+    const asked = { collection: name, statement, by };
+    return { job: await this.jobs.start({ kind: ddlJob, arguments: asked, unit: 'nodes' }) };
+  }
+
+  @Serves(api.dropCollection)
+  async drop({ name }: Input<'dropCollection'>, { principal }: Call): Promise<Result<'dropCollection'>> {
+    await this.directory.drop(name, principal);
+  }
+}
+
+@Module({ controllers: [CollectionsController] })
+export class CollectionsModule {}

@@ -1,0 +1,53 @@
+/** Serves the operations on dead letters. */
+import { Controller, Inject, Module } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { DeadLetterStore } from '#core/data/dead-letters/dead-letter-store.pg.ts';
+import { DeadLetterReplay } from '#core/data/dead-letters/replay.pg.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { letterQuery } from '#core/replication/dead-letters/query.ts';
+import { loggerToken, provide } from '../core.module.ts';
+import type { Call } from '../serving/caller.ts';
+import { Serves } from '../serving/decorators.ts';
+
+@Controller()
+export class DeadLettersController {
+  constructor(
+    @Inject(DeadLetterStore) private readonly store: DeadLetterStore,
+    @Inject(DeadLetterReplay) private readonly replays: DeadLetterReplay,
+  ) {}
+
+  @Serves(api.listDeadLetters)
+  list(query: Input<'listDeadLetters'>): Promise<Result<'listDeadLetters'>> {
+    return this.store.list(letterQuery(query), deadlineIn(defaultTimeoutMs));
+  }
+
+  @Serves(api.getDeadLetter)
+  get({ id }: Input<'getDeadLetter'>): Promise<Result<'getDeadLetter'>> {
+    return this.store.get(id, deadlineIn(defaultTimeoutMs));
+  }
+
+  @Serves(api.replayDeadLetter)
+  replay({ id }: Input<'replayDeadLetter'>, { principal }: Call): Promise<Result<'replayDeadLetter'>> {
+    return this.replays.replay(id, principal);
+  }
+
+  @Serves(api.discardDeadLetter)
+  discard({ id }: Input<'discardDeadLetter'>, { principal }: Call): Promise<Result<'discardDeadLetter'>> {
+    return this.store.discard(id, principal, deadlineIn(defaultTimeoutMs));
+  }
+}
+
+@Module({
+  controllers: [DeadLettersController],
+  providers: [
+    provide(DeadLetterStore, [Nodes], (nodes) => new DeadLetterStore(nodes)),
+    provide(
+      DeadLetterReplay,
+      [DeadLetterStore, loggerToken],
+      (store, logger) => new DeadLetterReplay({ store, logger }),
+    ),
+  ],
+})
+export class DeadLettersModule {}

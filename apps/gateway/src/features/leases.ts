@@ -1,0 +1,152 @@
+/** Serves the operations on leases. The gateway holds a lease for its client, as long as the client renews it. */
+import { createHash } from 'node:crypto';
+import { Controller, Inject, Module, type OnModuleDestroy } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import {
+  checkResource,
+  leaseInfo,
+  notHeldText,
+  parseEpoch,
+  resourcePattern,
+  ttlMsRange,
+} from '#core/cluster/topology/lease-names.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { ownPrefix } from '#core/cluster/topology/lease-state.ts';
+import type { Lost } from '#core/cluster/leases/store.ts';
+import type { Rights } from '#core/platform/access/rights.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { invalid } from '#core/platform/requests/fields.ts';
+import { limitDefault } from '#core/platform/requests/list-query.ts';
+import { until } from '#core/platform/turns.ts';
+import { GatewayMetrics } from '../metrics.ts';
+import { waitMsOf, type Call } from '../serving/caller.ts';
+import { Serves } from '../serving/decorators.ts';
+import { OpenStreams } from '../serving/open-streams.ts';
+import { checkIdempotencyKey } from './vectors/write-context.ts';
+import { WritersController } from './writers.ts';
+
+const lookEveryMs = 200;
+
+@Controller()
+export class LeasesController implements OnModuleDestroy {
+  readonly #waiting = new OpenStreams({ of: 'leases', max: 2000 });
+  /** They have their own limit, so that waiting callers cannot keep a holder from renewing. */
+  readonly #renewals = new OpenStreams({ of: 'renewals', max: 10_000 });
+
+  constructor(
+    @Inject(RenewedLeases) private readonly leases: RenewedLeases,
+    @Inject(GatewayMetrics) private readonly metrics: GatewayMetrics,
+  ) {}
+
+  @Serves(api.listLeases)
+  async list(
+    { prefix = '', limit = limitDefault, cursor }: Input<'listLeases'>,
+    { rights }: Call,
+  ): Promise<Result<'listLeases'>> {
+    if (cursor !== undefined && !resourcePattern.test(cursor))
+      throw invalid('cursor: must be a cursor from an earlier answer of this list');
+    checkMaySee(prefix, rights);
+    const found = await this.leases.reader.listShown({ prefix, after: cursor ?? '', limit: limit + 1 });
+    const items = found.slice(0, limit).map(leaseInfo);
+    return found.length > limit ? { items, nextCursor: items.at(-1)!.resource } : { items };
+  }
+
+  /** With `wait`, waits until that epoch is over. If the time is over first, the answer still has this epoch. */
+  @Serves(api.getLease)
+  async get(
+    { resource, wait: epoch, timeoutMs }: Input<'getLease'>,
+    caller: Call,
+  ): Promise<Result<'getLease'>> {
+    checkResource(resource, { mayBeOwn: true });
+    checkMaySee(resource, caller.rights);
+    const withinMs = waitMsOf(timeoutMs, caller);
+    const free = { resource, holder: null, epoch: null, since: null, ttlMs: null, waiting: [] };
+    let view: Result<'getLease'> = free;
+    const isOver = async (): Promise<boolean> => {
+      const lease = await this.leases.reader.get(resource);
+      view = lease === null ? free : leaseInfo(lease);
+      return epoch === undefined || view.epoch !== epoch;
+    };
+    await this.#waiting.during(caller, (signal) => until(isOver, { everyMs: lookEveryMs, withinMs, signal }));
+    return view;
+  }
+
+  /** Throws `lease_held`. A caller that disconnects leaves the line. */
+  @Serves(api.acquireLease)
+  acquire(input: Input<'acquireLease'>, caller: Call): Promise<Result<'acquireLease'>> {
+    return this.#counted('acquire', async () => {
+      const { resource, holder, ttlMs = ttlMsRange.usual, idempotencyKey = null } = input;
+      const waitMs = Math.min(input.waitMs ?? 0, caller.timeoutMs ?? Infinity);
+      checkIdempotencyKey(idempotencyKey);
+      const request =
+        idempotencyKey === null
+          ? undefined
+          : createHash('sha256').update(`${caller.principal}\0${idempotencyKey}`).digest('base64url');
+      const outcome = await this.#waiting.during(caller, (signal) =>
+        this.leases.acquire(resource, { holder, ttlMs, waitMs, request, signal }),
+      );
+      if (outcome.kind === 'granted') return outcome.lease;
+      throw new PgquorumError('lease_held', `${outcome.by.holder} holds the lease of ${resource}`, {
+        extra: { ...outcome.by },
+      });
+    });
+  }
+
+  /** Throws `lease_lost`, as `release` and `transfer` do. */
+  @Serves(api.renewLease)
+  renew({ resource, epoch: given }: Input<'renewLease'>, caller: Call): Promise<Result<'renewLease'>> {
+    return this.#counted('renew', async () => {
+      const epoch = String(given);
+      const outcome = await this.#renewals.during(caller, () => this.leases.renew(resource, epoch));
+      if (outcome.kind === 'lost') throw lostError(resource, epoch, outcome);
+      return outcome.lease;
+    });
+  }
+
+  @Serves(api.releaseLease)
+  release({ resource, epoch: given }: Input<'releaseLease'>): Promise<Result<'releaseLease'>> {
+    return this.#counted('release', async () => {
+      const epoch = String(parseEpoch(given));
+      const outcome = await this.leases.release(resource, epoch);
+      if (outcome.kind === 'lost') throw lostError(resource, epoch, outcome);
+    });
+  }
+
+  /** Returns the lease of the new holder. */
+  @Serves(api.transferLease)
+  transfer({ resource, epoch, to }: Input<'transferLease'>): Promise<Result<'transferLease'>> {
+    return this.#counted('transfer', async () => {
+      const outcome = await this.leases.transfer(resource, String(epoch), to);
+      if (outcome.kind === 'lost') throw lostError(resource, String(epoch), outcome);
+      return outcome.by;
+    });
+  }
+
+  onModuleDestroy(): void {
+    this.#waiting.end();
+  }
+
+  async #counted<T>(call: string, work: () => Promise<T>): Promise<T> {
+    try {
+      const result = await work();
+      this.metrics.countLeaseCall(call, 'ok');
+      return result;
+    } catch (cause) {
+      this.metrics.countLeaseCall(call, isPgquorumError(cause) ? cause.code : 'internal');
+      throw cause;
+    }
+  }
+}
+
+/** The holders of pgquorum's own leases are nodes, and their resources name collections. */
+function checkMaySee(name: string, rights: Rights): void {
+  if (!name.startsWith(ownPrefix)) return;
+  if (rights.has('topology:read') && rights.hasAny(['cluster:read', 'cluster:admin'])) return;
+  throw new PgquorumError('permission_denied', "pgquorum's own leases need cluster:read and topology:read");
+}
+
+const lostError = (resource: string, epoch: string, { by }: Lost): PgquorumError =>
+  new PgquorumError('lease_lost', notHeldText({ resource, epoch }, by), { extra: { ...by } });
+
+@Module({ controllers: [LeasesController, WritersController] })
+export class LeasesModule {}

@@ -1,0 +1,64 @@
+/** Exports of whole collections. A gateway serves a limited number at once. When it stops, they end with an error. */
+import type { OnModuleDestroy } from '@nestjs/common';
+import type { CollectionRow } from '#core/collections/catalog.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import type { Exporter } from '#core/data/exports/exporter.pg.ts';
+import { parseExportOptions, type ExportOptions } from '#core/data/exports/line.ts';
+import type { ExportedRow } from '#core/data/exports/row.ts';
+import { idChecks } from '#core/data/writes/attached.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { checkKey } from '#core/data/writes/item.ts';
+import { checkTokenOf } from '#core/data/writes/token.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { endOf, OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';
+
+const exportsMax = 16;
+
+export interface OpenExport {
+  readonly collection: CollectionRow;
+  readonly options: ExportOptions;
+  /** Rejects if rows are missing. */
+  readonly pages: AsyncGenerator<readonly ExportedRow[], void>;
+  /** Aborts when the client has disconnected or the gateway stops. */
+  readonly signal: AbortSignal;
+}
+
+export class ExportOperations implements OnModuleDestroy {
+  readonly #directory: CollectionDirectory;
+  readonly #exporter: Exporter;
+  readonly #open = new OpenStreams({ of: 'exports', max: exportsMax });
+
+  constructor({ directory, exporter }: { directory: CollectionDirectory; exporter: Exporter }) {
+    this.#directory = directory;
+    this.#exporter = exporter;
+  }
+
+  /** Throws if something is wrong with the request. */
+  open(name: string, query: Readonly<Record<string, unknown>>, caller: StreamCaller): Promise<OpenExport> {
+    return this.#open.open(caller, async (signal) => {
+      const options = parseExportOptions(query);
+      const collection = await this.#directory.get(name, deadlineIn(defaultTimeoutMs, signal));
+      if (options.after !== null) idChecks(collection).checkId?.(checkKey(options.after));
+      if (options.token !== null) checkTokenOf(options.token, name);
+      this.#exporter.checkLive(collection);
+      const pages = untilEnd(this.#exporter.pages(collection, { ...options, signal }), signal);
+      return { collection, options, pages, signal };
+    });
+  }
+
+  onModuleDestroy(): void {
+    this.#open.end();
+  }
+}
+
+/** If the signal aborts, ends with the reason for that, instead of an error that follows from it. */
+async function* untilEnd<T>(pages: AsyncGenerator<T, void>, signal: AbortSignal): AsyncGenerator<T, void> {
+  try {
+    for await (const page of pages) {
+      if (signal.aborted) throw endOf(signal);
+      yield page;
+    }
+  } catch (cause) {
+    throw signal.aborted ? endOf(signal) : cause;
+  }
+}

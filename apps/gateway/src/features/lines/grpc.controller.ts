@@ -1,0 +1,164 @@
+/** Import and export as streams of messages. For the import, each vector is a line: the bytes of its message. */
+import { Controller, Inject } from '@nestjs/common';
+import { api } from '#api/catalog.ts';
+import { readFence, showVersion } from '#api/own-messages.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { floatBytes } from '#core/data/exports/line.ts';
+import type { ExportedRow } from '#core/data/exports/row.ts';
+import type { ParseLine } from '#core/data/imports/line.ts';
+import { embeddingOfText } from '#core/data/writes/embedding.ts';
+import { parseItem } from '#core/data/writes/item.ts';
+import { modelOfRank } from '#core/data/writes/model.ts';
+import { versionView, type NameOfNode } from '#core/model/versioning/version-view.ts';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
+import type { CallContext } from '../../grpc/call.ts';
+import { messageType } from '../../grpc/message-types.ts';
+import {
+  given,
+  readItem,
+  showEmbedding,
+  showItemError,
+  type ItemMessage,
+  type WriteOptionsMessage,
+} from '../../grpc/messages.ts';
+import { type RequestStream } from '../../grpc/request-stream.ts';
+import { Rpc } from '../../serving/decorators.ts';
+import { ExportOperations, type OpenExport } from './exports.ts';
+import { ImportOperations, type NamedProgress } from './imports.ts';
+
+/** The size from which a message is sent. Up to sixteen messages wait in memory for a slow client. */
+const messageBytes = 256 * 1024;
+
+interface ImportMessage {
+  readonly collection?: string;
+  readonly vectors?: readonly ItemMessage[];
+  readonly options?: WriteOptionsMessage | null;
+  readonly from?: string;
+  readonly timeoutMs?: number;
+}
+
+interface ExportMessage {
+  readonly collection?: string;
+  readonly after?: string;
+  readonly include?: readonly string[];
+  readonly token?: string;
+}
+
+@Controller()
+export class LinesGrpcController {
+  constructor(
+    @Inject(ImportOperations) private readonly imports: ImportOperations,
+    @Inject(ExportOperations) private readonly exports: ExportOperations,
+    @Inject(Nodes) private readonly nodes: Nodes,
+  ) {}
+
+  @Rpc(api.importVectors)
+  async *import(
+    first: ImportMessage,
+    { caller }: CallContext,
+    others: RequestStream<ImportMessage>,
+  ): AsyncGenerator<object> {
+    const { collection = '', options, from, timeoutMs } = first;
+    const { idempotencyKey = '', lease, ...rest } = options ?? {};
+    const call = {
+      options: given({ ...rest, from, timeoutMs: timeoutMs === 0 ? undefined : timeoutMs }),
+      idempotencyKey: idempotencyKey === '' ? null : idempotencyKey,
+      lease: readFence(lease),
+    };
+    const over = new AbortController();
+    const signal = signalOf(caller, over);
+    try {
+      const body = { parts: vectorsOf(first, others), parse: parseVector };
+      const reports = await this.imports.open(collection, body, { ...call, caller: { ...caller, signal } });
+      for await (const report of reports) {
+        yield showReport(report);
+        if (report.error !== undefined) throw report.error;
+      }
+    } finally {
+      over.abort();
+    }
+  }
+
+  @Rpc(api.exportVectors)
+  async *export(
+    { collection = '', after, include, token }: ExportMessage,
+    { caller }: CallContext,
+  ): AsyncGenerator<object> {
+    const over = new AbortController();
+    const nameOf = (number: number) => this.nodes.nameOf(number);
+    const query = given({ after, token, include: include?.join(','), embedding: 'base64' });
+    try {
+      const found = await this.exports.open(collection, query, { ...caller, signal: signalOf(caller, over) });
+      for await (const page of found.pages)
+        for (const rows of partsOf(page)) yield { vectors: rows.map((row) => showRow(row, found, nameOf)) };
+    } finally {
+      over.abort();
+    }
+  }
+}
+
+const signalOf = ({ signal }: CallContext['caller'], over: AbortController): AbortSignal =>
+  AbortSignal.any([signal, over.signal]);
+
+async function* vectorsOf(
+  first: ImportMessage,
+  others: RequestStream<ImportMessage>,
+): AsyncGenerator<readonly Buffer[], void> {
+  const type = messageType('VectorItem');
+  for (let message: ImportMessage | null = first; message !== null; message = await others.next())
+    yield (message.vectors ?? []).map((vector) => type.encode(vector).finish() as Buffer);
+}
+
+const parseVector: ParseLine = (bytes, shape) => {
+  const type = messageType('VectorItem');
+  const message = type.toObject(type.decode(bytes)) as ItemMessage;
+  try {
+    return parseItem(readItem(message), shape);
+  } catch (cause) {
+    if (!isPgquorumError(cause)) throw cause;
+    return { ok: false, id: message.id ?? null, error: cause };
+  }
+};
+
+const showReport = ({ error: _, errors = [], token, ...report }: NamedProgress): object => ({
+  ...report,
+  token: token ?? '',
+  errors: errors.map(({ line, id, error }) => ({ line, id: id ?? '', error: showItemError(error) })),
+});
+
+function* partsOf(page: readonly ExportedRow[]): Generator<readonly ExportedRow[], void> {
+  let rows: ExportedRow[] = [];
+  let bytes = 0;
+  for (const row of page) {
+    rows.push(row);
+    bytes += (row.embedding?.length ?? 0) + (row.metadata?.length ?? 0);
+    if (bytes < messageBytes) continue;
+    yield rows;
+    [rows, bytes] = [[], 0];
+  }
+  if (rows.length > 0) yield rows;
+}
+
+function showRow(
+  row: ExportedRow,
+  { collection, options }: Pick<OpenExport, 'collection' | 'options'>,
+  nameOf: NameOfNode,
+): object {
+  const { id, embedding, metadata, rank, crdt } = row;
+  const model = modelOfRank(rank, collection.definition.conflicts.models ?? []);
+  return {
+    vector: {
+      id,
+      ...(embedding === null ? {} : { embedding: showExported(embedding) }),
+      metadataJson: metadata ?? '',
+      model: model ?? '',
+      ...(crdt === undefined ? {} : { crdtJson: JSON.stringify(crdt) }),
+    },
+    ...(options.version ? { version: showVersion(versionView(row, nameOf)) } : {}),
+  };
+}
+
+const showExported = (embedding: string | Buffer): object =>
+  typeof embedding === 'string'
+    ? showEmbedding(embeddingOfText(embedding))
+    : { f32le: floatBytes(embedding) };

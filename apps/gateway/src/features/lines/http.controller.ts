@@ -1,0 +1,103 @@
+/** Import and export as lines of JSON, without a limit on their number. */
+import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
+import type { FastifyReply, FastifyRequest } from 'fastify';
+import { api, type Result } from '#api/catalog.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { exportLine, lastLine } from '#core/data/exports/line.ts';
+import { parseLine } from '#core/data/imports/line.ts';
+import { whileKnown } from '../../access/identity.ts';
+import { identityOf, readCall, writeCall } from '../../http/call.ts';
+import { beginLines, type LineAnswer } from '../../http/line-answer.ts';
+import { lineBodyOf } from '../../http/line-body.ts';
+import { problemOf } from '../../http/problem.ts';
+import { Route } from '../../serving/decorators.ts';
+import { ExportOperations, type OpenExport } from './exports.ts';
+import { ImportOperations, type NamedProgress } from './imports.ts';
+
+@Controller()
+export class LinesHttpController {
+  constructor(
+    @Inject(ImportOperations) private readonly imports: ImportOperations,
+    @Inject(ExportOperations) private readonly exports: ExportOperations,
+    @Inject(Nodes) private readonly nodes: Nodes,
+  ) {}
+
+  @Route(api.importVectors)
+  async import(
+    @Param('collection') collection: string,
+    @Req() request: FastifyRequest,
+    @Res() reply: FastifyReply,
+  ): Promise<void> {
+    const { caller, options, idempotencyKey, lease } = writeCall(request);
+    const over = new AbortController();
+    reply.raw.once('close', () => over.abort());
+    const signal = whileKnown(identityOf(request), over.signal);
+    const body = lineBodyOf(request);
+    try {
+      const call = { caller: { ...caller, signal }, options, idempotencyKey, lease };
+      const reports = await this.imports.open(collection, { ...body, parse: parseLine }, call);
+      const answer = beginLines(request, reply, { packed: false });
+      for await (const report of reports)
+        if (!(await answer.write(`${JSON.stringify(showReport(report, request))}\n`))) return;
+      answer.end();
+    } catch (cause) {
+      // The answer has begun, so the client can only learn it from the connection.
+      if (reply.raw.headersSent) reply.raw.destroy();
+      throw cause;
+    } finally {
+      over.abort();
+      body.end();
+    }
+  }
+
+  @Route(api.exportVectors)
+  async export(
+    @Param('collection') collection: string,
+    @Req() request: FastifyRequest,
+    @Res() reply: FastifyReply,
+  ): Promise<void> {
+    const over = new AbortController();
+    reply.raw.once('close', () => over.abort());
+    const signal = whileKnown(identityOf(request), over.signal);
+    try {
+      const { caller, options } = readCall(request);
+      const found = await this.exports.open(collection, options, { ...caller, signal });
+      const answer = beginLines(request, reply, { packed: true });
+      if (request.method === 'HEAD' || (await this.#sendRows(answer, found, request))) answer.end();
+    } finally {
+      over.abort();
+    }
+  }
+
+  /** Resolves with false if the client no longer reads. */
+  async #sendRows(
+    answer: LineAnswer,
+    { pages, collection: { definition }, options: { version } }: OpenExport,
+    request: FastifyRequest,
+  ): Promise<boolean> {
+    const knowsNodes = identityOf(request).rights.has('topology:read');
+    const nameOf = knowsNodes ? (number: number) => this.nodes.nameOf(number) : null;
+    let rows = 0;
+    try {
+      for await (const page of pages) {
+        const text = page.map((row) => exportLine(row, { definition, version, nameOf })).join('');
+        if (!(await answer.write(text))) return false;
+        rows += page.length;
+      }
+    } catch (cause) {
+      return answer.write(lastLine(rows, problemOf(request.explain(cause))));
+    }
+    return answer.write(lastLine(rows, null));
+  }
+}
+
+const showReport = (
+  { error, errors, ...report }: NamedProgress,
+  request: FastifyRequest,
+): Result<'importVectors'> => ({
+  ...report,
+  ...(errors === undefined
+    ? {}
+    : { errors: errors.map((one) => ({ ...one, error: problemOf(request.explain(one.error)) })) }),
+  ...(error === undefined ? {} : { error: problemOf(request.explain(error)) }),
+});

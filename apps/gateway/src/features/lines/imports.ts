@@ -1,0 +1,217 @@
+/**
+ * Imports of any length, written block by block. A gateway serves a limited number at once. When it stops, they end
+ * with an error.
+ */
+import { randomUUID } from 'node:crypto';
+import type { OnModuleDestroy } from '@nestjs/common';
+import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { blockDigest, type Block, type BodyPart } from '#core/data/imports/blocks.ts';
+import { importBody, type ReadyBlock } from '#core/data/imports/import.ts';
+import { LargeLoads, type LoadView } from '#core/data/imports/large-loads.pg.ts';
+import type { ParseLine } from '#core/data/imports/line.ts';
+import type { BlockOutcome, ImportProgress } from '#core/data/imports/progress.ts';
+import { readyBlock } from '#core/data/imports/write-block.pg.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { positionsOf } from '#core/data/writes/name-writes.pg.ts';
+import { tokenText } from '#core/data/writes/token.ts';
+import type { WriteContext, Writer } from '#core/data/writes/writer.pg.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
+import { integerParameter } from '#core/platform/requests/fields.ts';
+import { TimeLeft } from '#core/platform/time-left.ts';
+import { pause } from '#core/platform/turns.ts';
+import { deadlineIn, patiently, remainingMs, within } from '#core/postgres/session.pg.ts';
+import { type GatewayMetrics } from '../../metrics.ts';
+import type { WriteCall } from '../../serving/caller.ts';
+import { endOf, OpenStreams } from '../../serving/open-streams.ts';
+import { checkIdempotencyKey, writeContextOf } from '../vectors/write-context.ts';
+
+/** Each import holds some blocks in memory. */
+const importsMax = 16;
+/**
+ * For one block with all its retries. Longer than the default for a request, because nobody waits for a single block.
+ */
+const blockTimeoutMs = 60_000;
+/** The import is ended if the client sends nothing for this time. */
+const silenceMaxMs = 300_000;
+const positionsPauseMs = 250;
+/** When an import is ended from outside, blocks that have started get this time to finish. */
+const endMs = 5000;
+
+/** The progress as the caller sees it. */
+export interface NamedProgress extends Omit<ImportProgress, 'names'>, LoadView {
+  /** Only set if the length of the body is known. */
+  readonly secondsLeft?: number;
+  /**
+   * A read with this token sees the whole body, including what an earlier try wrote. Only set in the report with
+   * `done`. Null if a node does not tell its position.
+   */
+  readonly token?: string | null;
+}
+
+export interface ImportBody {
+  readonly parts: AsyncIterable<BodyPart>;
+  /** Parses the lines of `parts`. */
+  readonly parse: ParseLine;
+  /** Returns which share of the body was read. Undefined if its length is not known. */
+  readonly share?: (() => number) | undefined;
+}
+
+export interface ImportCall extends Omit<WriteCall, 'body'> {
+  readonly caller: WriteCall['caller'] & { readonly signal: AbortSignal };
+}
+
+export class ImportOperations implements OnModuleDestroy {
+  readonly #parts: {
+    readonly settings: Settings;
+    readonly directory: CollectionDirectory;
+    readonly writer: Writer;
+    readonly nodes: Nodes;
+    readonly metrics: GatewayMetrics;
+  };
+  readonly #loads: LargeLoads;
+  readonly #open = new OpenStreams({ of: 'imports', max: importsMax });
+
+  constructor(parts: {
+    settings: Settings;
+    directory: CollectionDirectory;
+    writer: Writer;
+    nodes: Nodes;
+    metrics: GatewayMetrics;
+    logger: Logger;
+  }) {
+    this.#parts = parts;
+    this.#loads = new LargeLoads(parts);
+  }
+
+  /**
+   * Throws if something is wrong with the request. Later errors are part of the progress, whose last report says
+   * whether everything was done. The caller's signal must abort at some time, to free the place of the import.
+   */
+  open(
+    name: string,
+    { parts, parse, share }: ImportBody,
+    { caller, options: { from: first, ...given }, idempotencyKey, lease }: ImportCall,
+  ): Promise<AsyncGenerator<NamedProgress, void>> {
+    return this.#open.open(caller, async (signal) => {
+      const from =
+        first === undefined ? 0 : integerParameter('from', first, { min: 0, max: Number.MAX_SAFE_INTEGER });
+      checkIdempotencyKey(idempotencyKey);
+      const cut = new AbortController();
+      signal.addEventListener('abort', () => setTimeout(() => cut.abort(), endMs).unref(), { once: true });
+      const options = { timeoutMs: blockTimeoutMs, ...given };
+      const call = { caller: { ...caller, signal: cut.signal }, options, idempotencyKey, lease, body: '' };
+      await writeContextOf(this.#parts, name, 'upsert', call);
+      let linesRead = 0;
+      const reports = importBody({
+        from,
+        body: (stopped) => partsOf(parts, AbortSignal.any([signal, stopped])),
+        prepare: (block) => {
+          linesRead = block.before + block.lines.length;
+          return this.#prepare(name, block, { from, call, parse });
+        },
+      });
+      const linesAll = (): number | null => (share === undefined ? null : linesRead / share());
+      return this.#named(name, { reports, linesAll }, signal);
+    });
+  }
+
+  async *#named(
+    collection: string,
+    {
+      reports,
+      linesAll,
+    }: {
+      readonly reports: AsyncGenerator<ImportProgress, void>;
+      /** An estimate. Null if the length of the body is not known. */
+      readonly linesAll: () => number | null;
+    },
+    signal: AbortSignal,
+  ): AsyncGenerator<NamedProgress, void> {
+    const left = new TimeLeft();
+    for await (const { names, ...progress } of reports) {
+      const report = { ...progress, ...(await this.#loads.view(collection)) };
+      const total = linesAll();
+      const seconds = total === null ? null : left.seconds(report.line, total, performance.now());
+      if (report.done)
+        yield { ...report, token: tokenText(names ?? null) ?? (await this.#tokenOfAll(collection, signal)) };
+      else yield seconds === null ? report : { ...report, secondsLeft: seconds };
+    }
+  }
+
+  /**
+   * Makes a token from the positions of all nodes, because each of them may have written a part, possibly in an earlier
+   * try. Returns null if a node is joining, leaving or down. A node that is only busy is asked again.
+   */
+  async #tokenOfAll(collection: string, signal: AbortSignal): Promise<string | null> {
+    const { nodes } = this.#parts;
+    const deadline = deadlineIn(defaultTimeoutMs, signal);
+    for (;;) {
+      if (nodes.all.some(({ isAside, breaker }) => isAside || breaker.endsWith('open'))) return null;
+      const positions = await positionsOf(nodes.all, deadline);
+      if (positions !== null) return tokenText({ collection, writes: [], positions });
+      if (remainingMs(deadline) <= positionsPauseMs || signal.aborted) return null;
+      await pause(positionsPauseMs, signal);
+    }
+  }
+
+  async #prepare(
+    name: string,
+    block: Block,
+    { from, call, parse }: { readonly from: number; readonly call: WriteCall; readonly parse: ParseLine },
+  ): Promise<ReadyBlock> {
+    await this.#loads.waitForRebuild(name);
+    const digest = call.idempotencyKey === null ? '' : blockDigest(block);
+    const context = (): Promise<WriteContext> =>
+      patiently(deadlineIn(blockTimeoutMs, call.caller.signal), () =>
+        writeContextOf(this.#parts, name, 'upsert', call),
+      );
+    const contextOf = async (round: number): Promise<WriteContext> => {
+      const { keyed, ...rest } = await context();
+      if (keyed === null) return { ...rest, keyed, requestId: randomUUID() };
+      const idempotencyKey = [keyed.idempotencyKey, block.before, round].join('\n');
+      return { ...rest, keyed: { ...keyed, idempotencyKey, verb: 'import', body: digest } };
+    };
+    const { collection } = await context();
+    const { writer } = this.#parts;
+    const { ids, write } = readyBlock({ writer, collection, block, parse, from, contextOf });
+    return { ids, write: async () => this.#count(collection, await write()) };
+  }
+
+  #count(collection: WriteContext['collection'], outcome: BlockOutcome): BlockOutcome {
+    const { metrics } = this.#parts;
+    const { name } = collection;
+    this.#loads.wrote(collection, outcome.written);
+    for (let left = outcome.written; left > 0; left -= 1) metrics.countWrite(name, 'ok');
+    for (const { error } of outcome.failures) metrics.countWrite(name, error.code);
+    return outcome;
+  }
+
+  onModuleDestroy(): Promise<void> {
+    this.#open.end();
+    return this.#loads.close();
+  }
+}
+
+/**
+ * Waits for the next part, but stops when the signal aborts. Does not close the body, because its connection still has
+ * to carry the answer.
+ */
+async function* partsOf(body: AsyncIterable<BodyPart>, signal: AbortSignal): AsyncGenerator<BodyPart, void> {
+  const parts = body[Symbol.asyncIterator]();
+  for (;;) {
+    if (signal.aborted) throw endOf(signal);
+    const next = parts.next();
+    const { done, value } = await within(deadlineIn(silenceMaxMs, signal), next).catch((cause: unknown) => {
+      next.catch(() => undefined); // nobody waits for it any more
+      if (signal.aborted) throw endOf(signal);
+      throw cause instanceof PgquorumError && cause.code === 'timeout'
+        ? new PgquorumError('timeout', `no data of the body arrived for ${silenceMaxMs} ms`)
+        : cause;
+    });
+    if (done === true) return;
+    yield value;
+  }
+}

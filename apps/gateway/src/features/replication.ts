@@ -1,0 +1,180 @@
+/** Serves the operations on replication: its state, its limits, its replicas, and checks. */
+import { Controller, Inject, Injectable, Module } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { refuseLostName } from '#core/cluster/topology/members.ts';
+import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
+import {
+  addJob,
+  addReplicaJob,
+  removeJob,
+  removeReplicaJob,
+  type AddedBy,
+  type AddRequest,
+  type RemoveOptions,
+} from '#core/cluster/topology/replica-request.ts';
+import { sealAddress } from '#core/cluster/control/seal-address.ts';
+import { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { JobBoard } from '#core/data/jobs/board.pg.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { isFinished, jobQuery, type JobView } from '#core/jobs/job.ts';
+import { limitsOf } from '#core/platform/bandwidth/limits.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { pageOf } from '#core/platform/requests/short-list.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { parseVerifyRequest, verifyArguments } from '#core/replication/verify/request.ts';
+import { provide, settingsToken } from '../core.module.ts';
+import type { Call } from '../serving/caller.ts';
+import { Serves } from '../serving/decorators.ts';
+import { StatusViews, StatusModule } from './status.ts';
+
+const jobsSeenMax = 100;
+
+/**
+ * Adds, removes and resyncs replicas. Each method starts a job, which checks everything again under locks. The checks
+ * here only refuse at once what is known to be impossible.
+ */
+@Injectable()
+export class Replicas {
+  constructor(
+    @Inject(JobBoard) private readonly jobs: JobBoard,
+    @Inject(Nodes) private readonly nodes: Nodes,
+  ) {}
+
+  /** Makes the node copy the states of all keys from all other nodes. */
+  async sync(node: string): Promise<JobView> {
+    this.#check(node);
+    return this.jobs.start({ kind: 'sync', arguments: { node }, unit: 'keys' });
+  }
+
+  /** Adds a database to the cluster as a new node. */
+  async add(request: AddRequest, added: AddedBy): Promise<JobView> {
+    if ([...this.nodes.all, ...this.nodes.witnesses].some(({ name }) => name === request.name))
+      throw new PgquorumError('node_exists', `node ${request.name}`);
+    refuseLostName(request.name, this.nodes.members);
+    await this.#checkAlone();
+    const others = this.nodes.all.map(({ address }) => address);
+    return this.jobs.start(addJob({ ...request, url: sealAddress(request.url, others) }, added));
+  }
+
+  /** Removes a node from the cluster. The node first hands over what it has, unless it is lost for good. */
+  async remove(node: string, options: RemoveOptions): Promise<JobView> {
+    this.#check(node);
+    if (this.nodes.all.length === 1) throw new PgquorumError('last_node', `node ${node}`);
+    if (options.lost) await refuseAnswering(this.nodes.byName(node)!, options.despite);
+    // A lost node is removed even while other nodes join or leave: these may be waiting for the lost one.
+    if (!options.lost) await this.#checkAlone(node);
+    return this.jobs.start(removeJob({ node, ...options }), node);
+  }
+
+  #check(node: string): void {
+    if (this.nodes.byName(node) === undefined) throw new PgquorumError('node_not_found', `node ${node}`);
+  }
+
+  /**
+   * Throws if a node is being added or removed. `but`: this node may be joining, so that a node whose joining is stuck
+   * can be removed.
+   */
+  async #checkAlone(but?: string): Promise<void> {
+    for (const kind of [addReplicaJob, removeReplicaJob]) {
+      const { items } = await this.jobs.list(jobQuery({ kind, limit: jobsSeenMax }));
+      for (const { id, state, arguments: given } of items) {
+        const { name, node } = given as { name?: string; node?: string };
+        if (!isFinished(state) && (but === undefined || name !== but))
+          throw new PgquorumError(
+            'membership_busy',
+            `job ${id}: node ${name ?? node} is ${kind === addReplicaJob ? 'added' : 'removed'}`,
+          );
+      }
+    }
+  }
+}
+
+@Controller()
+export class ReplicationController {
+  constructor(
+    @Inject(StatusViews) private readonly status: StatusViews,
+    @Inject(Replicas) private readonly replicas: Replicas,
+    @Inject(ThrottleStore) private readonly throttle: ThrottleStore,
+    @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,
+    @Inject(JobBoard) private readonly jobs: JobBoard,
+    @Inject(Nodes) private readonly nodes: Nodes,
+  ) {}
+
+  @Serves(api.getLag)
+  lag(): Promise<Result<'getLag'>> {
+    return this.status.lag();
+  }
+
+  @Serves(api.listReplicas)
+  async list(query: Input<'listReplicas'>): Promise<Result<'listReplicas'>> {
+    return pageOf(await this.status.replicas(), query, ({ id }) => id);
+  }
+
+  @Serves(api.addReplica)
+  async add(request: Input<'addReplica'>, { principal }: Call): Promise<Result<'addReplica'>> {
+    return { job: await this.replicas.add(request, { by: principal }) };
+  }
+
+  @Serves(api.removeReplica)
+  async remove(
+    { node, lost = false, despite, topics = 'keep' }: Input<'removeReplica'>,
+    { principal }: Call,
+  ): Promise<Result<'removeReplica'>> {
+    return {
+      job: await this.replicas.remove(node, { lost, despite: despite ?? null, topics, by: principal }),
+    };
+  }
+
+  @Serves(api.syncReplica)
+  async sync({ node }: Input<'syncReplica'>): Promise<Result<'syncReplica'>> {
+    return { job: await this.replicas.sync(node) };
+  }
+
+  @Serves(api.getThrottle)
+  getThrottle(): Promise<Result<'getThrottle'>> {
+    return this.throttle.get();
+  }
+
+  @Serves(api.setThrottle)
+  setThrottle(
+    { ifMatch, ...change }: Input<'setThrottle'>,
+    { principal }: Call,
+  ): Promise<Result<'setThrottle'>> {
+    return this.throttle.set({ change, ifMatch: ifMatch ?? null, by: principal });
+  }
+
+  @Serves(api.verify)
+  async verify(input: Input<'verify'>): Promise<Result<'verify'>> {
+    const request = parseVerifyRequest(
+      input,
+      this.nodes.all.map(({ name }) => name),
+    );
+    if (request.collection !== null)
+      await this.directory.get(request.collection, deadlineIn(defaultTimeoutMs));
+    return {
+      job: await this.jobs.start({ kind: 'verify', arguments: verifyArguments(request), unit: 'shards' }),
+    };
+  }
+
+  @Serves(api.preflight)
+  async preflight(): Promise<Result<'preflight'>> {
+    return { job: await this.jobs.start({ kind: 'preflight', arguments: {}, unit: 'nodes' }) };
+  }
+}
+
+@Module({
+  imports: [StatusModule],
+  controllers: [ReplicationController],
+  providers: [
+    Replicas,
+    provide(
+      ThrottleStore,
+      [Nodes, settingsToken],
+      (nodes, settings) => new ThrottleStore(nodes, limitsOf(settings)),
+    ),
+  ],
+  exports: [Replicas],
+})
+export class ReplicationModule {}

@@ -1,0 +1,156 @@
+/** Reports the state of nodes and edges, and of the gateway itself. */
+import { Controller, Inject, Injectable, Module, Req, Res } from '@nestjs/common';
+import type { FastifyReply, FastifyRequest } from 'fastify';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { openApiDocument } from '#api/generate/openapi.ts';
+import type { Health } from '#core/health/problems/problem.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { replicaStatuses, type ReplicaView } from '#core/health/status/replica-status.ts';
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { StatusBoard, type NodeView } from '#core/health/status.pg.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
+import { conflictQuery } from '#core/data/conflicts/query.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { pageOf } from '#core/platform/requests/short-list.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { provide, settingsToken } from '../core.module.ts';
+import { Dashboard } from '../dashboard/dashboard.ts';
+import { identityOf } from '../http/call.ts';
+import { GatewayMetrics } from '../metrics.ts';
+import { Route, Serves } from '../serving/decorators.ts';
+
+export type LagView = Result<'getLag'>;
+
+@Injectable()
+export class StatusViews {
+  constructor(
+    @Inject(StatusBoard) private readonly board: StatusBoard,
+    @Inject(Nodes) private readonly all: Nodes,
+    @Inject(ShardPlacement) private readonly placement: ShardPlacement,
+    @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,
+  ) {}
+
+  async nodes(): Promise<(NodeView & { primaryOf: number | null })[]> {
+    const status = await this.board.read();
+    const primaries = await this.#countPrimaries();
+    return this.board
+      .nodeViews(status)
+      .map((view) => ({ ...view, primaryOf: primaries === null ? null : (primaries.get(view.id) ?? 0) }));
+  }
+
+  health(): Promise<Health> {
+    return this.board.health();
+  }
+
+  async lag(): Promise<LagView> {
+    const { edges } = await this.board.read();
+    const measured = edges.flatMap((edge) => edge.ms ?? []);
+    return { maxMs: measured.length === 0 ? null : Math.max(...measured), edges };
+  }
+
+  async replicas(): Promise<ReplicaView[]> {
+    const { reports, edges, readAtMs } = await this.board.read();
+    return replicaStatuses(reports, edges, readAtMs);
+  }
+
+  /** Returns null if no node can be asked for the collections. */
+  async #countPrimaries(): Promise<Map<string, number> | null> {
+    if (this.all.live.length === 0) return null;
+    const counts = new Map<string, number>();
+    for (const collection of await this.directory.list(deadlineIn(defaultTimeoutMs))) {
+      for (let shard = 0; shard < collection.table.shards; shard++) {
+        const primary = this.all.inOrder(this.placement.replicasOf(collection, shard as ShardNumber))[0]
+          ?.name;
+        if (primary !== undefined) counts.set(primary, (counts.get(primary) ?? 0) + 1);
+      }
+    }
+    return counts;
+  }
+}
+
+@Controller()
+export class StatusController {
+  readonly #dashboard = new Dashboard();
+  #document: object | undefined;
+
+  constructor(
+    @Inject(StatusViews) private readonly status: StatusViews,
+    @Inject(StatusBoard) private readonly board: StatusBoard,
+    @Inject(GatewayMetrics) private readonly metrics: GatewayMetrics,
+    @Inject(ConflictStore) private readonly conflicts: ConflictStore,
+  ) {}
+
+  @Serves(api.listNodes)
+  async nodes(query: Input<'listNodes'>): Promise<Result<'listNodes'>> {
+    return pageOf(await this.status.nodes(), query, ({ id }) => id);
+  }
+
+  @Serves(api.getHealth)
+  health(): Promise<Result<'getHealth'>> {
+    return this.status.health();
+  }
+
+  @Route(api.getProcess)
+  healthz(): object {
+    return { status: 'ok' };
+  }
+
+  @Route(api.getReadiness)
+  async readyz(): Promise<object> {
+    const reasons = await this.board.notReady();
+    if (reasons.length > 0) throw new PgquorumError('not_ready', reasons.join('; '), { extra: { reasons } });
+    return { status: 'ready' };
+  }
+
+  @Route(api.getMetrics)
+  async prometheus(@Res({ passthrough: true }) reply: FastifyReply): Promise<string> {
+    reply.header('content-type', this.metrics.registry.contentType);
+    return this.metrics.text();
+  }
+
+  @Route(api.getOverview)
+  async overview(@Req() request: FastifyRequest): Promise<Result<'getOverview'>> {
+    const { rights } = identityOf(request);
+    const [nodes, lag, health, conflicts] = await Promise.all([
+      this.status.nodes(),
+      this.status.lag(),
+      this.status.health(),
+      this.conflicts.list(conflictQuery({ state: 'open', limit: 10 }), deadlineIn(defaultTimeoutMs)),
+    ]);
+    return {
+      at: new Date().toISOString(),
+      health,
+      nodes,
+      lag,
+      // Only conflicts of rows that the caller may read, because the list shows their keys.
+      conflicts: conflicts.items.flatMap(({ id, collection, key, kind, foundAt }) =>
+        rights.seesKeysOf(collection) ? [{ id, collection, key, kind, foundAt }] : [],
+      ),
+      written: this.metrics.written,
+    };
+  }
+
+  @Route(api.getDocument)
+  document(): object {
+    return (this.#document ??= openApiDocument());
+  }
+
+  @Route(api.getDashboard)
+  page(@Res({ passthrough: true }) reply: FastifyReply): string {
+    reply.headers(this.#dashboard.headers);
+    return this.#dashboard.html;
+  }
+}
+
+@Module({
+  controllers: [StatusController],
+  providers: [
+    StatusViews,
+    provide(StatusBoard, [Nodes, settingsToken], (nodes, settings) => new StatusBoard(nodes, settings)),
+  ],
+  exports: [StatusViews],
+})
+export class StatusModule {}

@@ -1,0 +1,130 @@
+/** The changes of a collection as server-sent events, and as a stream of messages. */
+import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
+import type { FastifyReply, FastifyRequest } from 'fastify';
+import { api } from '#api/catalog.ts';
+import { changeCodec, changeType } from '#core/changelog/encoding/schema.ts';
+import { changeJson, operationOf } from '#core/changelog/encoding/change-json.ts';
+import { placeText, type Place } from '#core/changelog/streams/place.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { unknownField } from '#core/platform/requests/fields.ts';
+import { whileKnown } from '../../access/identity.ts';
+import type { CallContext } from '../../grpc/call.ts';
+import { identityOf } from '../../http/call.ts';
+import { beginEvents } from '../../http/event-answer.ts';
+import { problemOf, toPgquorumError } from '../../http/problem.ts';
+import { Route, Rpc } from '../../serving/decorators.ts';
+import { ChangeOperations, type CollectionStep, type OpenChangeStream } from './changes.ts';
+
+/**
+ * Send a position at least this often, even if there are no changes. Proxies close connections that are silent for a
+ * minute, and a client that keeps an old position would find it expired.
+ */
+const silenceMaxMs = 10_000;
+
+@Controller()
+export class ChangesController {
+  constructor(
+    @Inject(ChangeOperations) private readonly changes: ChangeOperations,
+    @Inject(Nodes) private readonly nodes: Nodes,
+  ) {}
+
+  @Route(api.streamChanges)
+  async http(
+    @Param('collection') collection: string,
+    @Req() request: FastifyRequest,
+    @Res() reply: FastifyReply,
+  ): Promise<void> {
+    const { from, ...rest } = request.query as Record<string, string | undefined>;
+    const [unknown] = Object.keys(rest);
+    if (unknown !== undefined) throw unknownField(unknown);
+    // A client that reconnects automatically repeats its first URL. The last event that it received is newer.
+    const last = request.headers['last-event-id'];
+    const after = typeof last === 'string' && last !== '' ? last : from;
+    const gone = new AbortController();
+    reply.raw.on('close', () => gone.abort());
+    const identity = identityOf(request);
+    const stream = await this.changes.open({
+      collection,
+      from: after === undefined || after === '' ? 'now' : after,
+      caller: { principal: identity.principal, signal: whileKnown(identity, gone.signal) },
+    });
+    const write = beginEvents(reply, stream);
+    try {
+      await this.#send(write, stream);
+    } catch (cause) {
+      // Reports the error if the client is still connected. A client that reconnects with the last position continues,
+      // or gets the same error as an answer.
+      if (!gone.signal.aborted && !reply.raw.destroyed)
+        reply.raw.write(`event: error\ndata: ${JSON.stringify(problemOf(toPgquorumError(cause)))}\n\n`);
+    } finally {
+      gone.abort();
+      reply.raw.end();
+    }
+  }
+
+  @Rpc(api.streamChanges)
+  async *grpc(
+    { collection = '', from = '' }: { collection?: string; from?: string },
+    { caller }: CallContext,
+  ): AsyncGenerator<object> {
+    const gone = new AbortController();
+    const signal = AbortSignal.any([gone.signal, caller.signal]);
+    try {
+      const { place, steps } = await this.changes.open({
+        collection,
+        from: from === '' ? 'now' : from,
+        caller: { ...caller, signal },
+      });
+      yield { position: placeText(place) };
+      let sentAt = performance.now();
+      for await (const { changes, batch, origin, place: reached } of steps) {
+        const position = batch?.position === null ? '' : placeText(reached);
+        for (const [at, change] of changes.entries()) {
+          // This is exactly the message of the change log.
+          const { value } = changeCodec().encode(change, batch!, origin);
+          yield {
+            change: changeType().decode(value),
+            ...(at === changes.length - 1 ? { position } : {}),
+          };
+        }
+        if (changes.length === 0 && performance.now() - sentAt <= silenceMaxMs) continue;
+        if (changes.length === 0) yield { position: placeText(reached) };
+        sentAt = performance.now();
+      }
+    } finally {
+      gone.abort();
+    }
+  }
+
+  async #send(write: (text: string) => Promise<void>, { place, steps }: OpenChangeStream): Promise<void> {
+    await write(`retry: 1000\n\n${showPosition(place, new Map())}`);
+    let writtenAt = performance.now();
+    for await (const step of steps) {
+      if (step.changes.length > 0) for (const text of this.#show(step)) await write(text);
+      else if (performance.now() - writtenAt > silenceMaxMs)
+        await write(showPosition(step.place, step.waiting));
+      else continue;
+      writtenAt = performance.now();
+    }
+  }
+
+  /**
+   * Only the last change of a transaction carries the position. So a client that reconnects before it gets the whole
+   * transaction again. Yields one change at a time, because a transaction may be large.
+   */
+  *#show({ changes, batch, place, origin }: CollectionStep): Generator<string, void> {
+    const id = batch!.position === null ? '' : `id: ${placeText(place)}\n`;
+    const context = { commit: batch!, origin, nameOf: (number: number) => this.nodes.nameOf(number) };
+    for (const [at, change] of changes.entries())
+      yield (
+        `${at === changes.length - 1 ? id : ''}event: ${operationOf(change)}\ndata: ` +
+        `${changeJson(change, context)}\n\n`
+      );
+  }
+}
+
+const showPosition = (place: Place, waiting: ReadonlyMap<string, string>): string =>
+  `id: ${placeText(place)}\nevent: position\ndata: ${JSON.stringify({
+    at: new Date().toISOString(),
+    waiting: Object.fromEntries(waiting),
+  })}\n\n`;

@@ -1,0 +1,74 @@
+/** Streams of the changes of a collection. A gateway serves a limited number at once, and ends them when it stops. */
+import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
+import type { Place } from '#core/changelog/streams/place.ts';
+import type { ChangeStep, ChangeStreams } from '#core/changelog/streams/streams.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { isDataChange, type DataChange } from '#core/model/changes/change.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { OpenStreams, type StreamCaller } from '../../serving/open-streams.ts';
+
+export interface ChangesCall {
+  readonly collection: string;
+  /** A position that an earlier stream returned, `now` or `earliest`. */
+  readonly from: string;
+  readonly caller: StreamCaller;
+}
+
+/** The changes of the collection in one batch. Empty if the batch has none. */
+export interface CollectionStep extends ChangeStep {
+  readonly changes: readonly DataChange[];
+}
+
+export interface OpenChangeStream {
+  readonly place: Place;
+  readonly steps: AsyncGenerator<CollectionStep, void>;
+  /** Aborts when the client has disconnected or the gateway stops. */
+  readonly signal: AbortSignal;
+}
+
+export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown {
+  readonly #streams: ChangeStreams;
+  readonly #directory: CollectionDirectory;
+  readonly #open = new OpenStreams({ of: 'changes' });
+
+  constructor({ streams, directory }: { streams: ChangeStreams; directory: CollectionDirectory }) {
+    this.#streams = streams;
+    this.#directory = directory;
+  }
+
+  async open({ collection, from, caller }: ChangesCall): Promise<OpenChangeStream> {
+    return this.#open.open(caller, async (signal) => {
+      await this.#directory.get(collection, deadlineIn(defaultTimeoutMs, signal));
+      const { place, steps } = await this.#streams.open({ from, signal });
+      return { place, steps: ofCollection(steps, collection), signal };
+    });
+  }
+
+  onModuleDestroy(): void {
+    this.#open.end();
+  }
+
+  /** Runs when no client is connected any more. */
+  async onApplicationShutdown(): Promise<void> {
+    await this.#streams.close();
+  }
+}
+
+async function* ofCollection(
+  steps: AsyncGenerator<ChangeStep, void>,
+  collection: string,
+): AsyncGenerator<CollectionStep, void> {
+  for await (const step of steps) {
+    const all = step.batch?.changes ?? [];
+    const gap = all.find((change) => change.kind === 'gap' && change.collection === collection);
+    if (gap?.kind === 'gap')
+      throw new PgquorumError(
+        'position_expired',
+        `the log of ${step.origin} lacks changes of ${collection}: ${gap.reason}`,
+      );
+    const changes = all.filter(isDataChange).filter((change) => change.collection === collection);
+    yield { ...step, changes };
+  }
+}

@@ -1,0 +1,285 @@
+/** Serves vectors and searches over gRPC. Messages get the form of HTTP, so that both use the same checks. */
+import { Controller, Inject } from '@nestjs/common';
+import { api } from '#api/catalog.ts';
+import { readEmbedding, readFence, showVersion, type EmbeddingMessage } from '#api/own-messages.ts';
+import { readJson } from '#api/wire.ts';
+import type { SearchResult } from '#core/data/search/result.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { invalid } from '#core/platform/requests/fields.ts';
+import { writeJson } from '#core/platform/requests/json-text.ts';
+import type { CallContext } from '../../grpc/call.ts';
+import {
+  given,
+  readItem,
+  receiptOf,
+  showEmbedding,
+  showItemError,
+  showReceipt,
+  showStored,
+  type ItemMessage,
+  type WriteOptionsMessage,
+} from '../../grpc/messages.ts';
+import type { WriteCall } from '../../serving/caller.ts';
+import { Rpc } from '../../serving/decorators.ts';
+import { VectorOperations, type WriteAnswer } from './vectors.ts';
+
+@Controller()
+export class VectorsGrpcController {
+  constructor(@Inject(VectorOperations) private readonly vectors: VectorOperations) {}
+
+  @Rpc(api.upsertVectors)
+  async upsert(request: UpsertMessage, context: CallContext): Promise<object> {
+    const items = (request.vectors ?? []).map((item, at) => readItem(item, `vectors.${at}.`));
+    return showWrite(
+      await this.vectors.upsert(request.collection ?? '', { vectors: items }, writeCall(request, context)),
+    );
+  }
+
+  @Rpc(api.patchVector)
+  async patch(
+    request: PatchMessage & { readonly options?: WriteOptionsMessage | null },
+    context: CallContext,
+  ): Promise<object> {
+    const { collection = '', id = '', ifMatch = '' } = request;
+    const result = await this.vectors.patch(collection, id, readPatch(request), {
+      ...writeCall(request, context),
+      ifMatch: ifMatch === '' ? null : ifMatch,
+    });
+    return showWrite({ results: [result], ...result });
+  }
+
+  @Rpc(api.deleteVectors)
+  async remove(request: IdsMessage, context: CallContext): Promise<object> {
+    return showWrite(
+      await this.vectors.removeAll(
+        request.collection ?? '',
+        { ids: request.ids ?? [] },
+        writeCall(request, context),
+      ),
+    );
+  }
+
+  @Rpc(api.getVectors)
+  async get(request: IdsMessage, { caller, timeoutMs }: CallContext): Promise<object> {
+    const results = await this.vectors.getAll(
+      request.collection ?? '',
+      { ids: request.ids ?? [] },
+      {
+        caller,
+        options: given({
+          consistency: request.consistency,
+          include: request.include?.join(','),
+          token: request.token,
+          timeoutMs,
+        }),
+      },
+    );
+    return {
+      results: results.map((result) =>
+        'error' in result ? { id: result.id ?? '', error: showItemError(result.error) } : showStored(result),
+      ),
+    };
+  }
+
+  @Rpc(api.search)
+  async search(
+    { collection = '', ...request }: SearchMessage,
+    { caller, timeoutMs }: CallContext,
+  ): Promise<object> {
+    return showFound(
+      await this.vectors.search(collection, readSearch(request), { caller, options: given({ timeoutMs }) }),
+    );
+  }
+
+  @Rpc(api.searchBatch)
+  async searchAll(
+    { collection = '', searches = [] }: { collection?: string; searches?: readonly SearchMessage[] },
+    { caller, timeoutMs }: CallContext,
+  ): Promise<object> {
+    const body = searches.map(({ collection: other = '', ...search }, at) => {
+      if (other !== '' && other !== collection)
+        throw invalid(`searches.${at}.collection: must be the collection that the request names`);
+      return readSearch(search, `searches.${at}.`);
+    });
+    const outcomes = await this.vectors.searchAll(
+      collection,
+      { searches: body },
+      { caller, options: given({ timeoutMs }) },
+    );
+    return {
+      results: outcomes.map((one) =>
+        isPgquorumError(one) ? { error: showItemError(one) } : { found: showFound(one) },
+      ),
+    };
+  }
+}
+
+/** Sorts a map. Its entries may come in another order when the same request is sent again. */
+const inOneOrder = (map: object): object =>
+  Object.fromEntries(Object.entries(map).toSorted(([a], [b]) => (a < b ? -1 : 1)));
+
+function writeCall(
+  request: { readonly options?: WriteOptionsMessage | null; readonly crdt?: object | null },
+  { caller, timeoutMs }: CallContext,
+): WriteCall {
+  const { consistency, coordinator, idempotencyKey, onTimeout, lease } = request.options ?? {};
+  const key = idempotencyKey === undefined || idempotencyKey === '' ? null : idempotencyKey;
+  return {
+    caller,
+    options: given({ consistency, coordinator, onTimeout, timeoutMs }),
+    idempotencyKey: key,
+    lease: readFence(lease),
+    body:
+      key === null
+        ? ''
+        : JSON.stringify({
+            ...request,
+            options: null,
+            ...(request.crdt == null ? {} : { crdt: inOneOrder(request.crdt) }),
+          }),
+  };
+}
+
+function showWrite({ results, consistency, token }: WriteAnswer): object {
+  const errors = results.flatMap((result) => ('error' in result ? [result.error] : []));
+  if (errors.length > 0 && errors.length === results.length) throw errorOfAll(errors);
+  return {
+    results: results.map((result) => {
+      if (!('error' in result)) return { ...result, version: showVersion(result.version) };
+      const receipt = receiptOf(result.error);
+      return {
+        id: result.id ?? '',
+        error: showItemError(result.error),
+        ...(receipt === undefined ? {} : { receipt: showReceipt(receipt) }),
+      };
+    }),
+    consistency,
+    token: token ?? '',
+  };
+}
+
+/**
+ * A call that fails returns a single status, and no results. If some items are committed, the status must say that
+ * before anything else.
+ */
+function errorOfAll(errors: readonly PgquorumError[]): PgquorumError {
+  const standing = errors.filter((error) => receiptOf(error) !== undefined);
+  const [shown] = standing;
+  if (shown === undefined) return errors[0]!;
+  const extra = { ...shown.extra, receipts: standing.map(receiptOf) };
+  return new PgquorumError(shown.code, shown.detail, { cause: shown, extra });
+}
+
+interface UpsertMessage {
+  readonly collection?: string;
+  readonly vectors?: readonly ItemMessage[];
+  readonly options?: WriteOptionsMessage | null;
+}
+interface IdsMessage {
+  readonly collection?: string;
+  readonly ids?: readonly string[];
+  readonly consistency?: string;
+  readonly include?: readonly string[];
+  readonly token?: string;
+  readonly options?: WriteOptionsMessage | null;
+}
+
+interface CrdtOperationMessage {
+  readonly increment?: string;
+  readonly decrement?: string;
+  readonly addJson?: string;
+  readonly removeJson?: string;
+  readonly setJson?: string;
+}
+
+interface PatchMessage {
+  readonly collection?: string;
+  readonly id?: string;
+  readonly metadataJson?: string;
+  readonly embedding?: EmbeddingMessage | null;
+  readonly clearEmbedding?: boolean;
+  readonly model?: string;
+  readonly crdt?: Readonly<Record<string, CrdtOperationMessage>> | null;
+  readonly ifMatch?: string;
+}
+
+function readPatch(message: PatchMessage): object {
+  const { metadataJson, embedding, clearEmbedding = false, model = '', crdt } = message;
+  const isGiven = embedding !== undefined && embedding !== null;
+  if (isGiven && clearEmbedding) throw invalid('clear_embedding: cannot be set together with an embedding');
+  const metadata = readJson('metadata_json', metadataJson);
+  const operations = Object.entries(crdt ?? {});
+  return {
+    ...(metadata === undefined ? {} : { metadata }),
+    ...(isGiven ? { embedding: readEmbedding(embedding) } : {}),
+    ...(clearEmbedding ? { embedding: null } : {}),
+    ...(model === '' ? {} : { model }),
+    ...(operations.length === 0
+      ? {}
+      : {
+          crdt: Object.fromEntries(operations.map(([field, one]) => [field, readOperation(field, one)])),
+        }),
+  };
+}
+
+function readOperation(field: string, message: CrdtOperationMessage): object {
+  const { increment, decrement, addJson, removeJson, setJson } = message;
+  return {
+    ...(increment === undefined ? {} : { increment: amount(increment) }),
+    ...(decrement === undefined ? {} : { decrement: amount(decrement) }),
+    ...(addJson === undefined ? {} : { add: readJson(`crdt.${field}.add_json`, addJson) }),
+    ...(removeJson === undefined ? {} : { remove: readJson(`crdt.${field}.remove_json`, removeJson) }),
+    ...(setJson === undefined ? {} : { set: readJson(`crdt.${field}.set_json`, setJson) }),
+  };
+}
+
+/** A value that a JavaScript number cannot represent stays a text, which is refused later. */
+const amount = (text: string): number | string => (Number.isSafeInteger(Number(text)) ? Number(text) : text);
+
+interface SearchMessage {
+  readonly collection?: string;
+  readonly embedding?: EmbeddingMessage | null;
+  readonly id?: string;
+  readonly k?: number;
+  readonly filterJson?: string;
+  readonly exact?: boolean;
+  readonly efSearch?: number;
+  readonly probes?: number;
+  readonly include?: readonly string[];
+  readonly maxDistance?: number;
+  readonly consistency?: string;
+  readonly allowPartial?: boolean;
+  readonly token?: string;
+  readonly text?: string;
+  readonly explain?: boolean;
+}
+
+/** Converts to the form of HTTP. `path`: place of the message in the request, for errors. */
+function readSearch(message: Omit<SearchMessage, 'collection'>, path = ''): object {
+  const { embedding, filterJson, include = [], ...rest } = message;
+  return given({
+    ...rest,
+    ...(embedding === undefined || embedding === null ? {} : { embedding: readEmbedding(embedding) }),
+    filter: readJson(`${path}filter_json`, filterJson),
+    include: include.length === 0 ? undefined : include,
+  });
+}
+
+const showFound = ({ matches, explain, ...found }: SearchResult): object => ({
+  ...found,
+  ...(explain === undefined
+    ? {}
+    : {
+        explain: explain.map(({ rowsMatching, ...how }) => ({
+          ...how,
+          ...(rowsMatching === null ? {} : { rowsMatching }),
+        })),
+      }),
+  matches: matches.map(({ embedding, metadata, version, crdt, ...match }) => ({
+    ...match,
+    ...(embedding === undefined ? {} : { embedding: showEmbedding(embedding.parse()) }),
+    ...(metadata === undefined ? {} : { metadataJson: writeJson(metadata) }),
+    ...(version === undefined ? {} : { version: showVersion(version) }),
+    ...(crdt === undefined ? {} : { crdtJson: JSON.stringify(crdt) }),
+  })),
+});

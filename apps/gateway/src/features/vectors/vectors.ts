@@ -1,0 +1,279 @@
+/** The operations on vectors. Each checks the options and the body, and returns the results. */
+import type { ReadRates } from '#core/shards/moves/read-rates.ts';
+import type { CollectionRow } from '#core/collections/catalog.pg.ts';
+import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { parseIfMatch } from '#core/data/writes/if-match.ts';
+import type { Reader } from '#core/data/reads/reader.pg.ts';
+import type { ReadResult, StoredVector } from '#core/data/reads/stored-vector.ts';
+import { attempt, parseSearches } from '#core/data/search/batch.ts';
+import { parseSearch, type SearchRequest } from '#core/data/search/request.ts';
+import type { SearchOutcome, SearchResult } from '#core/data/search/result.ts';
+import type { Searcher } from '#core/data/search/searcher.pg.ts';
+import { checkPatched, checkVerb, idChecks, shapeOf, type TableVerb } from '#core/data/writes/attached.ts';
+import { parseReadOptions, parseTimeout } from '#core/data/writes/consistency.ts';
+import { checkKey, parseIds, parseItems, type KeyItem, type ParsedItem } from '#core/data/writes/item.ts';
+import { parsePatch } from '#core/data/writes/patch-item.ts';
+import type { Patcher } from '#core/data/writes/patcher.pg.ts';
+import { joinTokens, tokenText } from '#core/data/writes/token.ts';
+import type { ItemResult, WriteContext, Writer, WriteResults } from '#core/data/writes/writer.pg.ts';
+import { weakest } from '#core/model/consistency.ts';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import type { Consistency } from '#core/platform/config/levels.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { checkFields, invalid, isObject, unknownField } from '#core/platform/requests/fields.ts';
+import type { Deadline } from '#core/postgres/deadline.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { type GatewayMetrics } from '../../metrics.ts';
+import type { PatchCall, ReadCall, WriteCall } from '../../serving/caller.ts';
+import { writeContextOf, type ContextParts } from './write-context.ts';
+
+export interface WriteAnswer {
+  readonly results: readonly ItemResult[];
+  /** The level that all written items have reached. */
+  readonly consistency: Consistency;
+  /**
+   * A read with this token sees the whole write. Null if nothing was written, or if a node that wrote a part of a large
+   * batch does not tell its position.
+   */
+  readonly token: string | null;
+}
+
+/** The result for one vector. */
+export type Written = Exclude<ItemResult, { error: unknown }> & Pick<WriteAnswer, 'consistency' | 'token'>;
+
+export class VectorOperations {
+  readonly #settings: Settings;
+  readonly #directory: CollectionDirectory;
+  readonly #where: ContextParts;
+  readonly #writer: Writer;
+  readonly #patcher: Patcher;
+  readonly #reader: Reader;
+  readonly #searcher: Searcher;
+  readonly #metrics: GatewayMetrics;
+  readonly #reads: ReadRates;
+
+  constructor(parts: {
+    settings: Settings;
+    directory: CollectionDirectory;
+    writer: Writer;
+    patcher: Patcher;
+    reader: Reader;
+    searcher: Searcher;
+    metrics: GatewayMetrics;
+    reads: ReadRates;
+  }) {
+    this.#settings = parts.settings;
+    this.#directory = parts.directory;
+    this.#where = parts;
+    this.#writer = parts.writer;
+    this.#patcher = parts.patcher;
+    this.#reader = parts.reader;
+    this.#searcher = parts.searcher;
+    this.#metrics = parts.metrics;
+    this.#reads = parts.reads;
+  }
+
+  async upsert(name: string, body: unknown, call: WriteCall): Promise<WriteAnswer> {
+    const vectors = this.#batch(body, 'vectors');
+    const context = await writeContextOf(this.#where, name, 'upsert', call);
+    const parsed = parseItems(vectors, shapeOf(context.collection));
+    return this.#answer(context, await this.#writer.upsert(context, parsed));
+  }
+
+  async patch(name: string, id: string, body: unknown, call: PatchCall): Promise<Written> {
+    const key = checkKey(id);
+    const ifMatch = parseIfMatch(call.ifMatch);
+    // A repeated request must also have the same vector and the same If-Match. Neither is part of the body, so they are
+    // added here.
+    const repeated = Buffer.concat([
+      Buffer.from(`${JSON.stringify([key, ifMatch])}\0`),
+      Buffer.from(call.body as Uint8Array),
+    ]);
+    const context = await writeContextOf(this.#where, name, 'patch', { ...call, body: repeated });
+    idChecks(context.collection).checkId?.(key);
+    if (isObject(body)) checkPatched(context.collection, body);
+    const item = parsePatch(body, context.collection.definition, { id: key, ifMatch });
+    try {
+      const result = await this.#onWhoHasIt(context, item, (where) => this.#patcher.patch(where, item));
+      this.#metrics.countWrite(name, 'ok');
+      return { ...result, consistency: result.reached ?? context.level };
+    } catch (cause) {
+      this.#metrics.countWrite(name, isPgquorumError(cause) ? cause.code : 'internal');
+      throw cause;
+    }
+  }
+
+  async removeAll(name: string, body: unknown, call: WriteCall): Promise<WriteAnswer> {
+    const ids = this.#batch(body, 'ids');
+    const context = await writeContextOf(this.#where, name, 'delete', call);
+    return this.#answer(
+      context,
+      await this.#remove(
+        context,
+        parseIds(ids, context.collection.definition, idChecks(context.collection).checkId),
+      ),
+    );
+  }
+
+  async remove(name: string, id: string, call: WriteCall): Promise<Written> {
+    const key = checkKey(id);
+    const context = await writeContextOf(this.#where, name, 'delete', { ...call, body: key });
+    idChecks(context.collection).checkId?.(key);
+    const { results, consistency, token } = this.#answer(
+      context,
+      await this.#remove(context, [
+        { ok: true, item: { id: key, shard: shardOf(key, context.collection.definition) } },
+      ]),
+    );
+    const [result] = results;
+    if (result === undefined) throw new PgquorumError('internal', 'a delete gave no result');
+    if ('error' in result) throw result.error;
+    return { ...result, consistency, token };
+  }
+
+  /**
+   * Deletes vectors. Beyond ONE, a vector may exist although its primary lacks it. So a read at QUORUM looks for a node
+   * that has it, and that node deletes it.
+   */
+  async #remove(context: WriteContext, parsed: readonly ParsedItem<KeyItem>[]): Promise<WriteResults> {
+    const first = await this.#writer.remove(context, parsed);
+    const missed = parsed.filter((_, at) => isNotFound(first.results[at]!));
+    const { preferred, unknown } = await this.#whoHas(context, missed);
+    const elsewhere = missed.filter((one) => one.ok && preferred.has(one.item.id));
+    const second = await this.#writer.remove({ ...context, preferred }, elsewhere);
+    const again = new Map<string | null, ItemResult>(
+      [...unknown, ...second.results].map((result) => [result.id, result]),
+    );
+    return {
+      results: first.results.map((result) => again.get(result.id) ?? result),
+      token: joinTokens(first.token, second.token),
+    };
+  }
+
+  /** The same for one vector, with a call that rejects if the node lacks it. */
+  async #onWhoHasIt<T>(
+    context: WriteContext,
+    item: KeyItem,
+    work: (context: WriteContext) => Promise<T>,
+  ): Promise<T> {
+    try {
+      return await work(context);
+    } catch (cause) {
+      const missing = isPgquorumError(cause) && cause.code === 'vector_not_found';
+      if (!missing) throw cause;
+      const { preferred, unknown } = await this.#whoHas(context, [{ ok: true, item }]);
+      if (preferred.size === 0) throw unknown[0]?.error ?? cause;
+      return work({ ...context, preferred });
+    }
+  }
+
+  /** Finds a node for each vector that has it. `unknown`: vectors for which that failed. At ONE, no node is asked. */
+  async #whoHas(
+    { collection, deadline, level }: WriteContext,
+    missed: readonly ParsedItem<KeyItem>[],
+  ): Promise<{ preferred: ReadonlyMap<string, string>; unknown: readonly Failed[] }> {
+    if (level === 'one' || missed.length === 0) return { preferred: new Map(), unknown: [] };
+    const found = await this.#reader.getAll(collection, missed, {
+      deadline,
+      siblings: false,
+      token: null,
+      level: 'quorum',
+    });
+    const where = found.flatMap((one): [string, string][] => ('error' in one ? [] : [[one.id, one.node]]));
+    return {
+      preferred: new Map(where),
+      unknown: found.flatMap((one) => ('error' in one && !isNotFound(one) ? [one] : [])),
+    };
+  }
+
+  async get(name: string, id: string, call: ReadCall): Promise<StoredVector> {
+    const key = checkKey(id);
+    const { timeoutMs, siblings, level, token } = parseReadOptions(call.options);
+    const deadline = deadlineIn(timeoutMs, call.caller.signal);
+    const collection = await this.#collection(name, deadline, siblings ? 'siblings' : undefined);
+    idChecks(collection).checkId?.(key);
+    const shard = shardOf(key, collection.definition);
+    this.#reads.note(name, shard, performance.now());
+    return this.#reader.get(collection, { id: key, shard }, { deadline, siblings, level, token });
+  }
+
+  async getAll(name: string, body: unknown, call: ReadCall): Promise<ReadResult[]> {
+    const ids = this.#batch(body, 'ids');
+    const { timeoutMs, siblings, level, token } = parseReadOptions(call.options);
+    const deadline = deadlineIn(timeoutMs, call.caller.signal);
+    const collection = await this.#collection(name, deadline, siblings ? 'siblings' : undefined);
+    const wanted = parseIds(ids, collection.definition, idChecks(collection).checkId);
+    const nowMs = performance.now();
+    for (const one of wanted) if (one.ok) this.#reads.note(name, one.item.shard, nowMs);
+    return this.#reader.getAll(collection, wanted, { deadline, siblings, level, token });
+  }
+
+  async search(name: string, body: unknown, call: ReadCall): Promise<SearchResult> {
+    const { collection, deadline } = await this.#searchContext(name, call);
+    const request = parseSearch(body, collection.definition);
+    checkNear(collection, request);
+    this.#reads.note(name, null, performance.now());
+    return this.#searcher.search(collection, request, deadline);
+  }
+
+  /** Returns an outcome for each search, in the same order. */
+  async searchAll(name: string, body: unknown, call: ReadCall): Promise<SearchOutcome[]> {
+    const { collection, deadline } = await this.#searchContext(name, call);
+    const requests = parseSearches(body, collection.definition).map((request) =>
+      isPgquorumError(request) ? request : attempt(() => checkNear(collection, request)),
+    );
+    const nowMs = performance.now();
+    for (const request of requests) if (!isPgquorumError(request)) this.#reads.note(name, null, nowMs);
+    return this.#searcher.searchAll(collection, requests, deadline);
+  }
+
+  async #searchContext(
+    name: string,
+    { options, caller }: ReadCall,
+  ): Promise<{ collection: CollectionRow; deadline: Deadline }> {
+    for (const field of Object.keys(options)) if (field !== 'timeoutMs') throw unknownField(field);
+    const deadline = deadlineIn(parseTimeout(options['timeoutMs']), caller.signal);
+    return { collection: await this.#collection(name, deadline, 'search'), deadline };
+  }
+
+  /** `verb` names an operation for which an attached table may lack the columns. */
+  async #collection(name: string, deadline: Deadline, verb?: TableVerb): Promise<CollectionRow> {
+    const found = await this.#directory.get(name, deadline);
+    if (verb !== undefined) checkVerb(found, verb);
+    return found;
+  }
+
+  #batch(body: unknown, field: 'vectors' | 'ids'): unknown[] {
+    if (!isObject(body)) throw invalid('the body must be an object');
+    checkFields(body, '', [field]);
+    const items = body[field];
+    if (!Array.isArray(items)) throw invalid(`${field}: must be an array`);
+    if (items.length > this.#settings.batchItemsMax)
+      throw new PgquorumError(
+        'batch_too_large',
+        `${field}: has ${items.length} items, but a request can have at most ${this.#settings.batchItemsMax}`,
+      );
+    return items;
+  }
+
+  #answer(
+    { collection: { name: collection }, level }: WriteContext,
+    { results, token }: WriteResults,
+  ): WriteAnswer {
+    for (const result of results)
+      this.#metrics.countWrite(collection, 'error' in result ? result.error.code : 'ok');
+    const reached = results.flatMap((result) => ('error' in result ? [] : [result.reached ?? level]));
+    return { results, consistency: weakest(reached) ?? level, token: tokenText(token) };
+  }
+}
+
+function checkNear(collection: CollectionRow, request: SearchRequest): SearchRequest {
+  if (request.near.kind === 'id') idChecks(collection).checkId?.(request.near.id);
+  return request;
+}
+
+type Failed = Extract<ItemResult, { error: unknown }>;
+
+const isNotFound = (result: ItemResult | ReadResult): boolean =>
+  'error' in result && result.error.code === 'vector_not_found';

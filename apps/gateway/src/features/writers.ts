@@ -1,0 +1,60 @@
+/** Serves the operations on the writers of leased collections. */
+import { Controller, Inject, type OnModuleDestroy } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { readWriters, wishWriter } from '#core/shards/writers/requests.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { checkCollectionName } from '#core/platform/requests/fields.ts';
+import { waitMsOf, type Call } from '../serving/caller.ts';
+import { Serves } from '../serving/decorators.ts';
+import { OpenStreams } from '../serving/open-streams.ts';
+
+@Controller()
+export class WritersController implements OnModuleDestroy {
+  /** Each of them has connections of its own. */
+  readonly #transfers = new OpenStreams({ of: 'transfers of writers', max: 8 });
+
+  constructor(
+    @Inject(Nodes) private readonly nodes: Nodes,
+    @Inject(RenewedLeases) private readonly leases: RenewedLeases,
+  ) {}
+
+  @Serves(api.listWriters)
+  async list({ collection }: Input<'listWriters'>): Promise<Result<'listWriters'>> {
+    return { items: (await readWriters({ ...this.#about(collection), waitMs: 0 })).writers };
+  }
+
+  /** Resolves when the node writes the shards. Throws `timeout` if that takes too long. */
+  @Serves(api.transferWriters)
+  async transfer(
+    { collection, to, shards, timeoutMs }: Input<'transferWriters'>,
+    caller: Call,
+  ): Promise<Result<'transferWriters'>> {
+    const wish = {
+      ...this.#about(collection),
+      to,
+      shards,
+      waitMs: waitMsOf(timeoutMs, caller),
+      by: caller.principal,
+    };
+    const { writers, isReached } = await this.#transfers.during(caller, (signal) =>
+      wishWriter({ ...wish, signal }),
+    );
+    if (isReached) return { items: writers };
+    throw new PgquorumError(
+      'timeout',
+      `${to} does not write the shards of ${collection} yet; the wish stays, and the node takes them over as ` +
+        'soon as it can',
+    );
+  }
+
+  onModuleDestroy(): void {
+    this.#transfers.end();
+  }
+
+  #about(collection: string) {
+    checkCollectionName(collection);
+    return { nodes: this.nodes.all, reader: this.leases.reader, collection };
+  }
+}

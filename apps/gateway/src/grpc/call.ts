@@ -1,0 +1,210 @@
+/** One gRPC call, from its admission to its status: its deadline, its answer, its metrics and its audit line. */
+import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
+import {
+  Metadata,
+  status as grpcStatus,
+  type ServerUnaryCall,
+  type ServerWritableStream,
+  type ServiceError,
+} from '@grpc/grpc-js';
+import { EMPTY, of, throwError, type Observable } from 'rxjs';
+import { operationOfMethod } from '#api/catalog.ts';
+import type { Operation } from '#api/operation.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import type { Logger } from '#core/platform/observability/logger.ts';
+import { deadlineIn, within } from '#core/postgres/session.pg.ts';
+import type { Access } from '../access/access.ts';
+import { isOver, whileKnown, type Identity } from '../access/identity.ts';
+import { toPgquorumError } from '../http/problem.ts';
+import { type GatewayMetrics } from '../metrics.ts';
+import type { Caller } from '../serving/caller.ts';
+import { type Admission, type Admitted } from './admission.ts';
+import { RequestStream, type RequestCall } from './request-stream.ts';
+import { toServiceError } from './status.ts';
+
+const longestTimeoutMs = 300_000;
+/**
+ * Time that is reserved for sending the answer before the deadline of the call. Nobody would receive it later, and it
+ * may be the receipt of a write.
+ */
+const answerMsMax = 500;
+/** A stream is ended if the client reads nothing for this time, or opens the stream and sends nothing. */
+const silenceMaxMs = 300_000;
+
+export interface CallContext {
+  readonly caller: Required<Caller>;
+  readonly identity: Identity;
+  /** Derived from the deadline of the call. Undefined if it has none. */
+  readonly timeoutMs: number | undefined;
+}
+
+export interface CallParts {
+  readonly access: Access;
+  readonly admission: Admission;
+  readonly metrics: GatewayMetrics;
+  readonly logger: Logger;
+}
+
+/** If the requests are a stream, the call is a duplex stream and has no `request`. */
+type OpenStream = ServerWritableStream<never, object>;
+export type OpenCall = ServerUnaryCall<never, object> | OpenStream;
+
+const calls = new WeakMap<object, RpcCall>();
+
+export class RpcCall {
+  readonly operation: Operation;
+  readonly metadata: Metadata;
+  /** Set if the requests are a stream. */
+  readonly others: RequestStream | null;
+  /** If the requests are a stream, this is its first message, which says what is requested. */
+  request: Readonly<Record<string, unknown>>;
+  readonly #path: string;
+  readonly #call: OpenCall;
+  readonly #parts: CallParts;
+  readonly #requestId = randomUUID();
+  readonly #startedAt = performance.now();
+  readonly #isStream: boolean;
+  readonly #gone = new AbortController();
+  /** Aborts when the caller has disconnected. For a stream, also when its token expires. */
+  #signal = this.#gone.signal;
+  #admitted: Admitted | undefined;
+
+  private constructor(path: string, call: OpenCall, parts: CallParts) {
+    this.operation = operationOfMethod(path)!;
+    this.metadata = call.metadata;
+    this.others = 'request' in call ? null : new RequestStream(call as RequestCall);
+    this.request = 'request' in call ? call.request : {};
+    this.#path = path;
+    this.#call = call;
+    this.#parts = parts;
+    this.#isStream = 'write' in call;
+    if (call.cancelled) this.#gone.abort();
+    call.on('cancelled', () => this.#gone.abort());
+  }
+
+  /** `path` is `<full service name>/<method>`. */
+  static begin(path: string, call: OpenCall, parts: CallParts): void {
+    calls.set(call, new RpcCall(path, call, parts));
+  }
+
+  /** The call of the library is the third argument of a handler, or the first if the requests are a stream. */
+  static of(args: readonly object[]): RpcCall {
+    return calls.get(args[2] ?? args[0]!)!;
+  }
+
+  /** Takes the place of the call over from its admission, and waits for the request. */
+  async admitted(): Promise<Identity> {
+    this.#admitted = this.#parts.admission.take(this.metadata);
+    const { identity } = this.#admitted;
+    if (this.others !== null)
+      this.request = { ...(await within(deadlineIn(silenceMaxMs, this.#signal), this.others.next())) };
+    if (this.#isStream) this.#signal = whileKnown(identity, this.#signal);
+    return identity;
+  }
+
+  context(): CallContext {
+    const { identity } = this.#admitted!;
+    const at = Number(this.#call.getDeadline());
+    const leftMs = Math.max(1, at - Date.now());
+    const timeoutMs = Number.isFinite(at)
+      ? Math.min(longestTimeoutMs, Math.ceil(leftMs - Math.min(answerMsMax, leftMs / 5)))
+      : undefined;
+    return { caller: { principal: identity.principal, signal: this.#signal }, identity, timeoutMs };
+  }
+
+  /** Returns the response as the caller may see it. */
+  answer(response: object): object {
+    const shown = this.#parts.access.gate.show(response, this.#admitted!.identity);
+    const headers = new Metadata();
+    headers.set('x-request-id', this.#requestId);
+    this.#call.sendMetadata(headers);
+    this.#end('OK', 'ok');
+    return shown;
+  }
+
+  /** Sends messages only as fast as the caller reads them. Nest would take all from an observable and keep them. */
+  async stream(messages: AsyncIterable<object>): Promise<Observable<null>> {
+    const call = this.#call as OpenStream;
+    const { identity } = this.#admitted!;
+    for await (const message of messages)
+      if (!call.write(this.#parts.access.gate.show(message, identity))) await drained(call, this.#signal);
+    if (isOver(identity)) throw expired();
+    this.#end('OK', 'ok');
+    call.end();
+    return this.#ended();
+  }
+
+  fail(cause: unknown): Observable<null> {
+    if (this.#isStream && this.#call.cancelled) {
+      this.#end('CANCELLED', 'cancelled');
+      return this.#ended();
+    }
+    const identity = this.#admitted?.identity;
+    const error = toPgquorumError(
+      this.#isStream && identity !== undefined && isOver(identity) ? expired() : cause,
+    );
+    const shown = identity === undefined ? error : this.#parts.access.gate.showError(error, identity);
+    const failure = failureOf(
+      shown,
+      { error, path: this.#path, requestId: this.#requestId },
+      this.#parts.logger,
+    );
+    this.#end(grpcStatus[failure.code], error.code);
+    if (!this.#isStream) return throwError(() => failure);
+    this.#call.emit('error', failure);
+    return this.#ended();
+  }
+
+  /** What Nest expects of a stream that is over. It waits for one value if the requests are a stream. */
+  #ended(): Observable<null> {
+    return this.others === null ? EMPTY : of(null);
+  }
+
+  #end(code: string, outcome: string): void {
+    const { metrics, access } = this.#parts;
+    metrics.observeCall({ method: this.#path, code }, (performance.now() - this.#startedAt) / 1000);
+    if (this.#admitted === undefined) return;
+    this.#admitted.leave();
+    access.audit.write({
+      operation: this.operation,
+      principal: this.#admitted.identity.principal,
+      requestId: this.#requestId,
+      transport: 'grpc',
+      fields: [this.request],
+      outcome,
+    });
+  }
+}
+
+/** The status of a call that was not admitted. */
+export function refusalOf(
+  path: string,
+  cause: unknown,
+  { metrics, logger }: Omit<CallParts, 'admission'>,
+): ServiceError {
+  const error = toPgquorumError(cause);
+  const failure = failureOf(error, { error, path, requestId: randomUUID() }, logger);
+  metrics.observeCall({ method: path, code: grpcStatus[failure.code] }, 0);
+  return failure;
+}
+
+function failureOf(
+  shown: PgquorumError,
+  { error, path, requestId }: { error: PgquorumError; path: string; requestId: string },
+  logger: Logger,
+): ServiceError {
+  if (error.code === 'internal') logger.error({ err: error, requestId, method: path }, 'call failed');
+  return toServiceError(shown, requestId);
+}
+
+async function drained(call: OpenStream, signal: AbortSignal): Promise<void> {
+  const slow = AbortSignal.timeout(silenceMaxMs);
+  await once(call, 'drain', { signal: AbortSignal.any([signal, slow]) }).catch((cause: unknown) => {
+    throw slow.aborted
+      ? new PgquorumError('timeout', `the caller read nothing of the answer for ${silenceMaxMs} ms`)
+      : cause;
+  });
+}
+
+const expired = (): PgquorumError => new PgquorumError('unauthenticated', 'the token has expired');

@@ -1,0 +1,41 @@
+/** The caller and the options of a call, in the same form for HTTP and gRPC. */
+import { waitMs } from '#api/schemas.ts';
+import { type Rights } from '#core/platform/access/rights.ts';
+export interface Caller {
+  /** `key:…` for an API key, `jwt:…` for a token, or `anonymous` if none is needed. */
+  readonly principal: string;
+  /** Aborts when the caller has disconnected. */
+  readonly signal?: AbortSignal;
+}
+
+/** What a method that serves an operation knows beside its input. */
+export interface Call extends Caller {
+  readonly rights: Rights;
+  /** Derived from the deadline of a gRPC call. */
+  readonly timeoutMs?: number | undefined;
+}
+
+/** If the request names no time, the waiting ends before the deadline, so that the answer still arrives. */
+export const waitMsOf = (given: number | undefined, { timeoutMs = Infinity }: Call): number =>
+  given ?? Math.min(waitMs.default, Math.floor(0.9 * timeoutMs));
+
+export interface WriteCall {
+  readonly caller: Caller;
+  /** The options consistency, timeoutMs, coordinator and onTimeout. */
+  readonly options: Readonly<Record<string, unknown>>;
+  readonly idempotencyKey: string | null;
+  /** `<resource>;<epoch>` of a lease that the caller holds. */
+  readonly lease?: string | undefined;
+  /** The bytes of the body. A request that repeats an idempotency key must have the same. */
+  readonly body: string | Uint8Array;
+}
+
+export interface PatchCall extends WriteCall {
+  /** The version that the vector must have, as it was sent. */
+  readonly ifMatch: string | null;
+}
+
+export interface ReadCall {
+  readonly caller: Caller;
+  readonly options: Readonly<Record<string, unknown>>;
+}

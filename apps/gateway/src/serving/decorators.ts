@@ -1,0 +1,136 @@
+/**
+ * Binds methods of controllers to the operations of libs/api.
+ *
+ * A method with `@Serves` gets the checked input and returns the result, whichever transport the call came by. The hot
+ * paths and the streams have a method for each transport instead, with `@Route` and `@Rpc`. These get the request as it
+ * is, and make the answer themselves.
+ */
+import {
+  applyDecorators,
+  createParamDecorator,
+  HttpCode,
+  RequestMapping,
+  RequestMethod,
+  UseInterceptors,
+  type ExecutionContext,
+  type NestInterceptor,
+} from '@nestjs/common';
+import { GrpcMethod, GrpcStreamCall } from '@nestjs/microservices';
+import type { FastifyReply } from 'fastify';
+import { map } from 'rxjs';
+import { patternOf } from '#api/catalog.ts';
+import { inputOfHttp, parseInput, type HttpParts } from '#api/input.ts';
+import type { InputOf, Operation, ResultOf } from '#api/operation.ts';
+import { readRequest, responseOf, writeValue } from '#api/wire.ts';
+import { acceptedJob, type JobView } from '#core/jobs/job.ts';
+import { isObject } from '#core/platform/requests/fields.ts';
+import { whileKnown } from '../access/identity.ts';
+import { RpcCall, type CallContext } from '../grpc/call.ts';
+import { requestType } from '../grpc/message-types.ts';
+import { identityOf } from '../http/call.ts';
+import type { Call } from './caller.ts';
+
+type Decorator<Method> = <T extends Method>(
+  target: object,
+  key: string,
+  descriptor: TypedPropertyDescriptor<T>,
+) => void;
+
+/** The method must fit the declaration, or this does not compile. */
+export function Serves<T extends Operation>(
+  operation: T,
+): Decorator<(input: InputOf<T>, call: Call) => Promise<ResultOf<T>>> {
+  return (target, key, descriptor) => {
+    const rpc = operation.rpc === undefined ? [] : [GrpcMethod(...namesOf(operation))];
+    applyDecorators(Route(operation), ...rpc, UseInterceptors(answering(operation)))(target, key, descriptor);
+    CheckedInput(operation)(target, key, 0);
+    CallOf(operation)(target, key, 1);
+  };
+}
+
+export const Route = (operation: Operation): MethodDecorator =>
+  applyDecorators(
+    RequestMapping({
+      path: patternOf(operation),
+      method: RequestMethod[operation.method.toUpperCase() as Uppercase<Operation['method']>],
+    }),
+    HttpCode(Number(Object.keys(operation.answers)[0])),
+  );
+
+/**
+ * A method for a stream yields messages until the call is cancelled or the gateway stops. `others` has the messages
+ * after the first one, if the requests are a stream too.
+ */
+type RpcMethod = (
+  message: never,
+  context: CallContext,
+  others: never,
+) => Promise<object> | AsyncIterable<object>;
+
+export function Rpc(operation: Operation): Decorator<RpcMethod> {
+  const { request, response } = operation.ownMessages!;
+  const isStream = response.startsWith('stream ');
+  return (target, key, descriptor) => {
+    const method = descriptor.value!;
+    descriptor.value = async function (this: object, call: RpcCall) {
+      const answer = method.call(this, call.request as never, call.context(), call.others as never);
+      return isStream ? call.stream(answer as AsyncIterable<object>) : call.answer(await answer);
+    } as never;
+    RunningCall()(target, key, 0);
+    (request.startsWith('stream ') ? GrpcStreamCall : GrpcMethod)(...namesOf(operation))(
+      target,
+      key,
+      descriptor,
+    );
+  };
+}
+
+const namesOf = ({ rpc }: Operation) => rpc!.split('/') as [service: string, method: string];
+
+const RunningCall = createParamDecorator((_, context: ExecutionContext) => RpcCall.of(context.getArgs()));
+
+const CheckedInput = createParamDecorator((operation: Operation, context: ExecutionContext) => {
+  if (context.getType() === 'http')
+    return inputOfHttp(operation, context.switchToHttp().getRequest<HttpParts>());
+  const { request } = RpcCall.of(context.getArgs());
+  return parseInput(operation, readRequest(operation, request, requestType(...namesOf(operation))));
+});
+
+/** Waiting ends when the caller disconnects or its token expires. A write ends as the writes of vectors do. */
+const CallOf = createParamDecorator((operation: Operation, context: ExecutionContext): Call => {
+  const isWrite = operation.fenced === true;
+  if (context.getType() === 'rpc') {
+    const { caller, identity, timeoutMs } = RpcCall.of(context.getArgs()).context();
+    return { ...identity, timeoutMs, signal: isWrite ? caller.signal : whileKnown(identity, caller.signal) };
+  }
+  const http = context.switchToHttp();
+  const identity = identityOf(http.getRequest());
+  if (isWrite) return identity;
+  const { raw } = http.getResponse<FastifyReply>();
+  const gone = new AbortController();
+  if (raw.closed) gone.abort();
+  raw.once('close', () => raw.writableEnded || gone.abort());
+  return { ...identity, signal: whileKnown(identity, gone.signal) };
+});
+
+/** Makes the answer of the transport from the result of the method. */
+function answering(operation: Operation): NestInterceptor {
+  const response = responseOf(operation);
+  const show = (result: unknown, context: ExecutionContext): unknown =>
+    context.getType() === 'http'
+      ? httpAnswer(operation, result, context.switchToHttp().getResponse())
+      : RpcCall.of(context.getArgs()).answer(writeValue(result ?? {}, response) as object);
+  return { intercept: (context, next) => next.handle().pipe(map((result) => show(result, context))) };
+}
+
+function httpAnswer({ toHttp, answers }: Operation, result: unknown, reply: FastifyReply): unknown {
+  if (toHttp !== undefined) {
+    const [status, body] = toHttp(result as never);
+    reply.code(status);
+    return body;
+  }
+  if (answers[202] === undefined || !isObject(result) || result['job'] === undefined) return result;
+  const job = result['job'] as JobView;
+  reply.code(202).header('location', `/v1/jobs/${job.id}`);
+  return { ...result, ...acceptedJob(job) };
+}

@@ -1,0 +1,17 @@
+/** Answers the errors of guards and methods. Over HTTP they have the same form as the errors of the framework. */
+import { Catch, type ArgumentsHost, type ExceptionFilter } from '@nestjs/common';
+import type { FastifyReply, FastifyRequest } from 'fastify';
+import type { Observable } from 'rxjs';
+import { RpcCall } from '../grpc/call.ts';
+import type { SendError } from '../http/server.ts';
+
+@Catch()
+export class ErrorFilter implements ExceptionFilter {
+  constructor(private readonly send: SendError) {}
+
+  catch(error: unknown, host: ArgumentsHost): Observable<null> | void {
+    if (host.getType() === 'rpc') return RpcCall.of(host.getArgs()).fail(error);
+    const http = host.switchToHttp();
+    this.send(error, http.getRequest<FastifyRequest>(), http.getResponse<FastifyReply>());
+  }
+}

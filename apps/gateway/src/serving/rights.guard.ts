@@ -1,0 +1,48 @@
+/**
+ * Lets a call reach its method only if the caller has the rights that the declaration names.
+ *
+ * Nest asks guards after the body was read. So the caller is identified earlier, in access-hooks.ts and admission.ts.
+ * An HTTP request names its collection in the URL, so its hook can also ask this guard before it reads a body.
+ */
+import type { CanActivate, ExecutionContext } from '@nestjs/common';
+import type { FastifyRequest } from 'fastify';
+import { refusesLease, type Operation } from '#api/operation.ts';
+import { notSupported } from '#core/platform/requests/fields.ts';
+import { type Guard, type Asked } from '../access/guard.ts';
+import { RpcCall } from '../grpc/call.ts';
+import { checkReadable } from '../grpc/request-stream.ts';
+import { identityOf } from '../http/call.ts';
+
+export class RightsGuard implements CanActivate {
+  constructor(private readonly guard: Guard) {}
+
+  canActivate(context: ExecutionContext): boolean | Promise<boolean> {
+    return context.getType() === 'http'
+      ? context.switchToHttp().getRequest<FastifyRequest>().isAllowed === true
+      : this.#checkRpc(RpcCall.of(context.getArgs()));
+  }
+
+  async checkHttp(request: FastifyRequest, operation: Operation): Promise<void> {
+    await this.guard.check(identityOf(request), {
+      operation,
+      path: request.params,
+      query: request.query,
+    } as Asked);
+    if (request.headers['lease'] !== undefined && refusesLease(operation))
+      throw notSupported(
+        'Lease',
+        'only writes of vectors, imports and calls about one conflict can check a lease',
+      );
+    request.isAllowed = true;
+  }
+
+  async #checkRpc(call: RpcCall): Promise<boolean> {
+    const identity = await call.admitted();
+    const { operation, request, metadata } = call;
+    await this.guard.check(identity, { operation, path: request, query: request });
+    checkReadable(request);
+    if (metadata.get('lease').length > 0)
+      throw notSupported('lease', 'name the lease in the field lease of the request, not in the metadata');
+    return true;
+  }
+}

@@ -1,0 +1,64 @@
+import { expect, test } from '@jest/globals';
+import { allOperations, api, operationOfRoute } from './catalog.ts';
+import { inputOfHttp, type HttpParts } from './input.ts';
+import type { Operation } from './operation.ts';
+
+test('a collection in the path of a route is what its rights look at', () => {
+  for (const { id, path, on, needs } of allOperations) {
+    const field = /\{(collection|name)\}/.exec(path)?.[1];
+    if (field !== undefined && !needs.includes('cluster:admin')) expect([id, on]).toEqual([id, field]);
+  }
+});
+
+test('what changes something and is neither a write of vectors nor a renewal is audited', () => {
+  for (const { id, method, tag, audit, needs, rpc } of allOperations) {
+    const reads =
+      method === 'get' || /^(vectors|search)$/.test(tag) || /^(importVectors|renewLease)$/.test(id);
+    expect([id, audit !== undefined]).toEqual([id, !reads]);
+    if (needs === 'no key') expect(rpc).toBeUndefined();
+  }
+});
+
+test('HEAD needs what GET needs', () => {
+  expect(operationOfRoute('HEAD', '/v1/cluster/nodes')).toBe(api.listNodes);
+});
+
+test('the input of a method is one object, so a name means one thing in all parts of a request', () => {
+  for (const { id, params, query, body } of allOperations) {
+    const others = [query, body].flatMap((part) => Object.keys(part?.shape ?? {}));
+    expect([id, others.filter((name) => name in (params?.shape ?? {}))]).toEqual([id, []]);
+  }
+});
+
+const http = (operation: Operation, parts: Partial<HttpParts>) =>
+  inputOfHttp(operation, { params: {}, query: {}, headers: {}, body: undefined, ...parts });
+
+test('texts in a query become numbers and booleans, and headers become fields', () => {
+  expect(http(api.listConflicts, { query: { limit: '2', noise: 'false', key: '7' } })).toEqual({
+    limit: 2,
+    noise: false,
+    key: '7',
+  });
+  expect(http(api.setThrottle, { headers: { 'if-match': '3' }, body: { bytesPerSecond: null } })).toEqual({
+    ifMatch: '3',
+    bytesPerSecond: null,
+  });
+});
+
+test.each<[keyof typeof api, Partial<HttpParts>, string, string]>([
+  ['listNodes', { query: { limit: '0' } }, 'invalid_request', 'limit: must be a whole number from 1 to 1000'],
+  ['listNodes', { query: { limit: 'x' } }, 'invalid_request', 'limit: must be a whole number from 1 to 1000'],
+  ['listNodes', { query: { page: '2' } }, 'unknown_field', 'page'],
+  ['getHealth', { query: { constructor: '2' } }, 'unknown_field', 'constructor'],
+  ['listConflicts', { query: { collection: 'A' } }, 'invalid_name', 'a collection name'],
+  ['listConflicts', { query: { key: ['a', 'b'] } }, 'invalid_request', 'key: '],
+  ['listConflicts', { query: { since: '2026-02-30T00:00:00Z' } }, 'invalid_request', 'since: must be a time'],
+  ['addWitness', {}, 'malformed_json', 'the body is empty'],
+  ['preflight', { body: [] }, 'invalid_request', 'the body: '],
+  ['setThrottle', { body: {} }, 'invalid_request', 'bytesPerSecond: is required'],
+  ['releaseLease', { query: { epoch: '1' }, body: { epoch: 2 } }, 'invalid_request', 'epoch: '],
+])('%s refuses %j', (id, parts, code, detail) => {
+  expect(() => http(api[id], parts)).toThrow(
+    expect.objectContaining({ code, detail: expect.stringContaining(detail) }),
+  );
+});

@@ -1,0 +1,59 @@
+/** All operations of the gateway. A new file in features/ is entered here. */
+import { collectionOperations } from './features/collections.ts';
+import { conflictOperations } from './features/conflicts.ts';
+import { controlOperations } from './features/control.ts';
+import { deadLetterOperations } from './features/dead-letters.ts';
+import { jobOperations } from './features/jobs.ts';
+import { leaseOperations } from './features/leases.ts';
+import { lineOperations } from './features/lines.ts';
+import { replicationOperations } from './features/replication.ts';
+import { shardOperations } from './features/shards.ts';
+import { gatewayOperations, statusOperations } from './features/status.ts';
+import { streamOperations } from './features/streams.ts';
+import { searchOperations, vectorOperations } from './features/vectors.ts';
+import type { InputOf, Operation, ResultOf } from './operation.ts';
+
+export const api = {
+  ...collectionOperations,
+  ...vectorOperations,
+  ...searchOperations,
+  ...lineOperations,
+  ...conflictOperations,
+  ...deadLetterOperations,
+  ...replicationOperations,
+  ...streamOperations,
+  ...controlOperations,
+  ...leaseOperations,
+  ...shardOperations,
+  ...statusOperations,
+  ...jobOperations,
+  ...gatewayOperations,
+};
+
+/** What the method that serves an operation gets. */
+export type Input<Id extends keyof typeof api> = InputOf<(typeof api)[Id]>;
+/** What it returns. */
+export type Result<Id extends keyof typeof api> = ResultOf<(typeof api)[Id]>;
+
+export const allOperations: readonly Operation[] = Object.values(api);
+
+export const protoPackage = 'pgquorum.v1';
+
+/** The names of the gRPC services, without the package. */
+export const services = [...new Set(allOperations.flatMap(({ rpc }) => rpc?.split('/')[0] ?? []))];
+
+export const protoFileOf = (service: string): string => `pgquorum/v1/${service.toLowerCase()}.proto`;
+
+/** The path as routers take it: parameters have the form `:name`. */
+export const patternOf = ({ path }: Operation): string => path.replaceAll(/\{(\w+)\}/g, ':$1');
+
+const byPattern = Map.groupBy(allOperations, patternOf);
+const byMethod = new Map(allOperations.map((one) => [`${protoPackage}.${one.rpc}`, one]));
+
+export function operationOfRoute(method: string, pattern: string): Operation | undefined {
+  const wanted = method === 'HEAD' ? 'get' : method.toLowerCase();
+  return byPattern.get(pattern)?.find((one) => one.method === wanted);
+}
+
+/** `path` is `<full service name>/<method>`. */
+export const operationOfMethod = (path: string): Operation | undefined => byMethod.get(path);

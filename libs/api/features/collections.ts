@@ -1,0 +1,233 @@
+/** Collections and their tables. */
+import { z } from 'zod';
+import { attachRequest, detachRequest } from '#core/schema/attach/attach-request.ts';
+import type { AttachPreview } from '#core/schema/attach/attach.pg.ts';
+import { crdtFieldsSchema, strategies } from '#core/collections/conflict-rules.ts';
+import { metricSchema, vectorTypeSchema, type CollectionDefinition } from '#core/collections/definition.ts';
+import { changeRequest, definitionRequest } from '#core/data/collections/definition-request.ts';
+import { consistencySchema } from '#core/platform/config/levels.ts';
+import { operations } from '../operation.ts';
+import {
+  accepted,
+  answer,
+  briefJob,
+  named,
+  nothing,
+  shortPage,
+  shortPageQuery,
+  shows,
+  time,
+} from '../schemas.ts';
+import { httpOnly, wire } from '../wire.ts';
+
+export const definition = shows<CollectionDefinition>()(
+  z
+    .object({
+      dimension: z.int(),
+      metric: metricSchema,
+      vectorType: vectorTypeSchema,
+      shards: z.int(),
+      partitioning: z.object({ type: z.literal('range'), splitPoints: z.array(z.string()) }).optional(),
+      replicationFactor: z.int().optional(),
+      nonHostWrites: z.literal('refuse').optional(),
+      consistency: consistencySchema.optional(),
+      writes: z.enum(['any', 'leased']),
+      conflicts: z.object({
+        strategy: z.enum(strategies),
+        crdt: crdtFieldsSchema.optional(),
+        resolver: z.string().optional(),
+        models: z.array(z.string()).optional(),
+        cosineTolerance: z.number().optional(),
+      }),
+      index: z.union([
+        z.object({ type: z.literal('hnsw'), m: z.int(), efConstruction: z.int() }),
+        z.object({ type: z.literal('ivfflat'), lists: z.int().optional() }),
+        z.object({ type: z.literal('none') }),
+      ]),
+      metadataIndex: z.literal(true).optional(),
+      textSearch: z
+        .union([
+          z.object({ field: z.string(), language: z.string() }),
+          z.object({ column: z.string(), language: z.string() }),
+        ])
+        .optional(),
+      attached: z
+        .object({
+          embedding: z.string().nullable(),
+          metadata: z.string().nullable(),
+          updatedAt: z.string().nullable(),
+        })
+        .optional(),
+    })
+    .meta({ id: 'CollectionDefinition' }),
+);
+
+const fields = { name: z.string(), definition, shards: httpOnly(z.int()), createdAt: time };
+export const collection = z.object(fields).meta({ id: 'Collection' });
+export const changedCollection = z
+  .object({
+    ...fields,
+    job: briefJob.optional().describe('The job that builds the indexes, if the change needs any.'),
+  })
+  .meta({ id: 'ChangedCollection' });
+export const measuredCollection = z
+  .object({ ...fields, rows: z.int().describe('Counted on one node.'), bytes: z.int() })
+  .meta({ id: 'MeasuredCollection' });
+
+export const attachedTable = z
+  .object({
+    job: briefJob,
+    created: z.array(z.string()).describe('Nodes on which the table was created.'),
+    warnings: z.array(z.string()),
+  })
+  .meta({ id: 'AttachedTable' });
+
+export const attachPreview = shows<AttachPreview>()(
+  z
+    .object({
+      created: z.array(z.string()),
+      warnings: z.array(z.string()),
+      rows: z
+        .object({
+          nodes: z.array(
+            z.object({
+              node: z.string(),
+              rows: z.int(),
+              onlyHere: z.int().describe('Number of rows that only this node has.'),
+              wins: z.int().describe('Number of different rows for which the row of this node would win.'),
+            }),
+          ),
+          shared: z.int().describe('Number of keys that several nodes have.'),
+          differing: z.int().describe('How many of these have different rows.'),
+          samples: z.array(z.object({ key: z.string(), nodes: z.array(z.string()), winner: z.string() })),
+        })
+        .nullable(),
+    })
+    .meta({ id: 'AttachPreview' }),
+);
+
+const putResult = z.object({
+  created: z.boolean().describe('False if it existed with this definition.'),
+  collection,
+});
+
+// In a change, an empty text search removes it. Elsewhere, an empty value counts as left out.
+const unlessEmpty = (sent: object) => (Object.keys(sent).length === 0 ? undefined : sent);
+wire(changeRequest.shape.textSearch, { read: (sent: object) => unlessEmpty(sent) ?? null });
+const { consistency, writes } = changeRequest.shape;
+for (const field of [definitionRequest.shape.textSearch, consistency, writes, detachRequest.shape.losers])
+  wire(field, { read: unlessEmpty });
+
+export const collectionOperations = operations('collections', {
+  listCollections: {
+    summary: 'All collections.',
+    http: 'GET /v1/collections',
+    rpc: 'Collections/List',
+    client: { itemsOf: 'collections.list' },
+    // Lists only the collections on which the caller has a right.
+    needs: 'any key',
+    query: shortPageQuery,
+    answers: answer('By name.', shortPage(collection).meta({ id: 'CollectionPage' })),
+  },
+  getCollection: {
+    summary: 'A collection, with its number of rows and bytes.',
+    http: 'GET /v1/collections/{name}',
+    rpc: 'Collections/Get',
+    client: 'collections.get',
+    needs: ['vectors:read', 'vectors:write', 'conflicts:write', 'collections:admin'],
+    on: 'name',
+    params: named,
+    answers: answer('The collection.', measuredCollection),
+  },
+  putCollection: {
+    summary: 'Creates a collection on every node. A node that is down gets it when it is back.',
+    http: 'PUT /v1/collections/{name}',
+    rpc: 'Collections/Put',
+    bodyField: 'definition',
+    client: 'collections.put',
+    repeatable: true,
+    needs: ['collections:admin'],
+    on: 'name',
+    audit: { action: 'collections.put', fields: ['name'] },
+    params: named,
+    body: definitionRequest.meta({ id: 'CollectionRequest' }),
+    answers: {
+      200: { description: 'The collection already existed, with this definition.', schema: collection },
+      201: { description: 'The collection was created.', schema: collection },
+    },
+    result: putResult,
+    toHttp: ({ created, collection }: z.output<typeof putResult>) => [created ? 201 : 200, collection],
+  },
+  changeCollection: {
+    summary: 'Changes the definition of a collection on all nodes. A job builds the indexes.',
+    http: 'PATCH /v1/collections/{name}',
+    rpc: 'Collections/Change',
+    client: { byHand: 'collections.change' },
+    needs: ['collections:admin'],
+    on: 'name',
+    audit: { action: 'collections.change', fields: ['name'] },
+    params: named,
+    body: changeRequest.meta({ id: 'CollectionChange' }),
+    answers: {
+      200: { description: 'The changed collection.', schema: changedCollection },
+      202: { description: 'The changed collection. A job builds its indexes.', schema: changedCollection },
+    },
+  },
+  dropCollection: {
+    summary: 'Drops a collection with its rows.',
+    http: 'DELETE /v1/collections/{name}',
+    rpc: 'Collections/Delete',
+    client: 'collections.drop',
+    needs: ['collections:admin'],
+    on: 'name',
+    audit: { action: 'collections.drop', fields: ['name'] },
+    params: named,
+    answers: nothing,
+  },
+  attachTable: {
+    summary: 'Makes an existing table a collection. A job copies its rows to all nodes.',
+    guide: 'guides/existing-tables.md',
+    http: 'POST /v1/collections/{name}/attach',
+    rpc: 'Collections/Attach',
+    client: { byHand: 'collections.attach' },
+    needs: ['collections:admin'],
+    on: 'name',
+    audit: { action: 'collections.attach', fields: ['name'] },
+    params: named,
+    body: attachRequest.meta({ id: 'AttachRequest' }),
+    answers: {
+      200: { description: 'With dryRun: what the request would do.', schema: attachPreview },
+      202: {
+        description: 'The table is now a collection. A job copies its rows to all nodes.',
+        schema: attachedTable,
+      },
+    },
+  },
+  detachTable: {
+    summary:
+      'Detaches a table once all nodes have the same rows. First resolve open conflicts, or name a table for losers.',
+    http: 'POST /v1/collections/{name}/detach',
+    rpc: 'Collections/Detach',
+    client: { byHand: 'collections.detach' },
+    needs: ['collections:admin'],
+    on: 'name',
+    audit: { action: 'collections.detach', fields: ['name'] },
+    params: named,
+    body: detachRequest.meta({ id: 'DetachRequest' }),
+    bodyOptional: true,
+    answers: nothing,
+  },
+  alterTable: {
+    summary: 'Runs `alter table`, `create index` or `drop index` on all nodes, in a safe order.',
+    guide: 'operating/tables.md#altering-a-table-on-all-nodes',
+    http: 'POST /v1/collections/{name}/ddl',
+    rpc: 'Collections/Ddl',
+    client: { byHand: 'collections.ddl' },
+    // A default or a conversion in the statement can call any function with the rights of pgquorum's role.
+    needs: ['cluster:admin'],
+    audit: { action: 'collections.ddl', fields: ['name'] },
+    params: named,
+    body: z.strictObject({ statement: z.string().min(1) }),
+    answers: accepted,
+  },
+});

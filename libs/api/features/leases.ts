@@ -1,0 +1,220 @@
+/** Leases, and the writers of leased collections. */
+import { z } from 'zod';
+import {
+  epochPattern,
+  resourcePattern,
+  ttlMsRange,
+  type LeaseInfo,
+} from '#core/cluster/topology/lease-names.ts';
+import type { WriterView } from '#core/shards/writers/requests.pg.ts';
+import { nodeAddress } from '#core/platform/config/settings.ts';
+import { operations } from '../operation.ts';
+import {
+  answer,
+  filters,
+  inCollection,
+  nothing,
+  page,
+  pageQuery,
+  seesCluster,
+  shows,
+  time,
+  waitMs,
+  waitTimeout,
+} from '../schemas.ts';
+import { writeHeaders } from './vectors.ts';
+
+const holderName = z.string().min(1).max(200);
+const epochRule = 'must be the epoch with which the lease was granted';
+const epoch = z.string(epochRule).regex(epochPattern);
+const epochGiven = z
+  .union([epoch, z.int().min(1)], epochRule)
+  .describe('The epoch with which the lease was granted.');
+
+const acquireRequest = z.strictObject({
+  holder: holderName.describe('A name for people. Two callers with the same name do not share a lease.'),
+  ttlMs: z
+    .int()
+    .min(ttlMsRange.min)
+    .max(ttlMsRange.max)
+    .optional()
+    .describe(`The lease ends if it is not renewed for this long. Default: ${ttlMsRange.usual}.`),
+  waitMs: z
+    .int()
+    .min(0)
+    .max(waitMs.max)
+    .optional()
+    .describe('How long to wait in line while somebody else holds the lease. Default: 0.'),
+});
+const renewRequest = z.strictObject({ epoch: epochGiven });
+const releaseRequest = renewRequest.partial();
+const leaseTransferRequest = renewRequest.extend({
+  to: holderName.describe('A holder that waits for the lease.'),
+});
+
+const writerTransferRequest = z.strictObject({
+  to: nodeAddress.shape.name.nullable().describe('Null: the order of placement decides again.'),
+  shards: z.array(z.int().min(0)).min(1).optional().describe('Default: all shards that the node holds.'),
+  timeoutMs: waitTimeout,
+});
+
+const waiting = z
+  .array(z.string())
+  .describe('The holders that wait in line. The first one gets the lease next.');
+const lease = shows<LeaseInfo>()(
+  z
+    .object({
+      resource: z.string(),
+      holder: z.string(),
+      epoch: z.string().describe('Higher than that of every earlier holder. Writes name it.'),
+      since: time,
+      ttlMs: z.int(),
+      waiting,
+    })
+    .meta({ id: 'LeaseInfo' }),
+);
+const resourceState = z
+  .object({
+    resource: z.string(),
+    holder: z.string().nullable().describe('Null while the resource is free.'),
+    epoch: z.string().nullable(),
+    since: time.nullable(),
+    ttlMs: z.int().nullable(),
+    waiting,
+  })
+  .meta({ id: 'LeaseState' });
+const writer = shows<WriterView>()(
+  z
+    .object({
+      shard: z.int(),
+      writer: z.string().nullable().describe('Null while no node holds the lease of the shard.'),
+      epoch: z.string().nullable(),
+      since: time.nullable(),
+      open: z.boolean().describe('False while the writer catches up, hands over, or cannot be reached.'),
+      wished: z.string().nullable().describe('The node that a transfer has named.'),
+    })
+    .meta({ id: 'ShardWriter' }),
+);
+const writers = z.object({ items: z.array(writer) }).meta({ id: 'WriterPage' });
+
+const ofResource = z.object({
+  resource: z.string().regex(resourcePattern).describe('In a path, send a `/` as `%2F`.'),
+});
+
+export const leaseOperations = operations('leases', {
+  listLeases: {
+    summary: 'The leases that are held.',
+    http: 'GET /v1/leases',
+    rpc: 'Leases/List',
+    client: 'leases.list',
+    needs: ['leases:read', 'leases:write'],
+    query: z
+      .strictObject({
+        prefix: filters.text
+          .optional()
+          .describe("The beginning of the resources. `pgquorum:` lists pgquorum's own leases."),
+        ...pageQuery,
+      })
+      .meta({ id: 'LeaseQuery' }),
+    answers: answer('In the order of their resources.', page(lease).meta({ id: 'LeasePage' })),
+  },
+  getLease: {
+    summary: 'Who holds a resource.',
+    http: 'GET /v1/leases/{resource}',
+    rpc: 'Leases/Get',
+    client: { byHand: 'leases.get' },
+    needs: ['leases:read', 'leases:write'],
+    stream: true,
+    params: ofResource,
+    query: z.strictObject({
+      wait: epoch
+        .optional()
+        .describe('Waits until this epoch is over. If it lasts too long, the answer still has it.'),
+      timeoutMs: waitTimeout,
+    }),
+    answers: answer('What a majority of the nodes says.', resourceState),
+  },
+  acquireLease: {
+    summary: 'Acquires a lease. If somebody else holds it, 409 `lease_held` with the fields of that lease.',
+    http: 'POST /v1/leases/{resource}',
+    rpc: 'Leases/Acquire',
+    client: { byHand: 'leases.acquire' },
+    repeatable: true,
+    needs: ['leases:write'],
+    stream: true,
+    audit: { action: 'leases.acquire', fields: ['resource', 'holder'] },
+    params: ofResource,
+    headers: z.object({
+      'Idempotency-Key': writeHeaders.shape['Idempotency-Key'].describe(
+        'A repeated request with the same key and holder gets the lease that the first one was granted.',
+      ),
+    }),
+    body: acquireRequest.meta({ id: 'AcquireRequest' }),
+    answers: answer('The caller holds the lease.', lease),
+  },
+  renewLease: {
+    summary: 'Keeps a lease for another TTL, through any gateway. If it is over, 410 `lease_lost`.',
+    http: 'PUT /v1/leases/{resource}',
+    rpc: 'Leases/Renew',
+    client: { byHand: 'leases.renew' },
+    repeatable: true,
+    // A renewal must not wait behind slow writes, so it counts as a stream. It is too frequent for the audit log.
+    needs: ['leases:write'],
+    stream: true,
+    params: ofResource,
+    body: renewRequest,
+    answers: answer('The caller still holds the lease.', lease),
+  },
+  releaseLease: {
+    summary: 'Ends a lease. The query or the body names its epoch. If it is over, 410 `lease_lost`.',
+    http: 'DELETE /v1/leases/{resource}',
+    rpc: 'Leases/Release',
+    client: { byHand: 'leases.release' },
+    repeatable: true,
+    needs: ['leases:write'],
+    audit: { action: 'leases.release', fields: ['resource', 'epoch'] },
+    params: ofResource,
+    // Not every client can send a body with DELETE.
+    query: z.strictObject({ epoch: epoch.optional() }),
+    body: releaseRequest,
+    bodyOptional: true,
+    answers: nothing,
+  },
+  transferLease: {
+    summary: 'Hands a lease to a holder that waits for it, ahead of the others.',
+    http: 'POST /v1/leases/{resource}/transfer',
+    rpc: 'Leases/Transfer',
+    client: { byHand: 'leases.transfer' },
+    repeatable: true,
+    needs: ['leases:write'],
+    audit: { action: 'leases.transfer', fields: ['resource', 'epoch', 'to'] },
+    params: ofResource,
+    body: leaseTransferRequest,
+    answers: answer('The lease of the new holder.', lease),
+  },
+  listWriters: {
+    summary: 'The node that writes each shard of a leased collection.',
+    guide: 'reference/api.md#writers',
+    http: 'GET /v1/cluster/writers/{collection}',
+    rpc: 'Cluster/ListWriters',
+    client: { itemsOf: 'cluster.writers' },
+    needs: [...seesCluster, 'vectors:read', 'vectors:write'],
+    on: 'collection',
+    topology: true,
+    params: inCollection,
+    answers: answer('In the order of the shards.', writers),
+  },
+  transferWriters: {
+    summary: 'Lets another node write shards of a leased collection. After a 504, the wish stays.',
+    http: 'POST /v1/cluster/writers/{collection}/transfer',
+    rpc: 'Cluster/TransferWriters',
+    client: { byHand: 'cluster.transferWriters' },
+    needs: ['cluster:admin'],
+    topology: true,
+    stream: true,
+    audit: { action: 'writers.transfer', fields: ['collection', 'to'] },
+    params: inCollection,
+    body: writerTransferRequest.meta({ id: 'WriterTransfer' }),
+    answers: answer('The node writes the shards. If `to` is null, the answer does not wait.', writers),
+  },
+});

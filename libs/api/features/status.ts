@@ -1,0 +1,149 @@
+/** The state of the nodes, and of the gateway itself. */
+import { z } from 'zod';
+import { causes, problemCodes, type Health } from '#core/health/problems/problem.ts';
+import { breakerStates } from '#core/cluster/nodes/breaker.ts';
+import { operations } from '../operation.ts';
+import { answer, seesCluster, shortPage, shortPageQuery, shows, time } from '../schemas.ts';
+import { httpOnly } from '../wire.ts';
+import { conflict } from './conflicts.ts';
+import { lag } from './replication.ts';
+
+export const node = z
+  .object({
+    id: z.string(),
+    number: z.int(),
+    zone: z.string(),
+    status: z.enum(['alive', 'degraded', 'suspect', 'down', 'returning', 'joining', 'leaving']),
+    lastHeartbeat: time.nullable(),
+    shards: z.int().nullable(),
+    openConflicts: httpOnly(z.int().nullable()),
+    deadLetters: httpOnly(z.int().nullable()),
+    clockOffsetMs: z
+      .number()
+      .nullable()
+      .describe('How far the clock of the node is ahead of the median of all nodes.'),
+    problem: z.literal('clock_drift').nullable().describe('`clock_drift`, or null.'),
+    breaker: z
+      .enum(breakerStates)
+      .describe(
+        "The state of the gateway's circuit breaker for this node. If it is open, the node gets no requests.",
+      ),
+    primaryOf: z.int().nullable(),
+  })
+  .meta({ id: 'Node' });
+const healthProblem = z
+  .object({
+    code: z.enum(problemCodes),
+    node: z
+      .string()
+      .optional()
+      .describe('The node that has the problem. For an edge, the node that receives the changes.'),
+    origin: z.string().optional().describe('For an edge, the node that the changes come from.'),
+    collection: z.string().optional(),
+    what: z.string().describe('Describes the problem for people.'),
+    since: time.describe('If no database knows the time, when this gateway first saw the problem.'),
+    cause: z.enum(causes).describe('The kind of cause, for programs.'),
+    why: z.string().describe('The cause, for people.'),
+    next: z.string().describe('Tells the operator the next step.'),
+  })
+  .meta({ id: 'HealthProblem' });
+export const health = shows<Health>()(
+  z
+    .object({
+      status: z.enum(['healthy', 'degraded', 'unavailable']),
+      healthyNodes: z.int(),
+      totalNodes: z.int(),
+      problems: z.array(healthProblem),
+    })
+    .meta({ id: 'Health' }),
+);
+const text = (description: string, type: string) => ({ 200: { description, schema: z.string(), type } });
+
+export const statusOperations = operations('cluster', {
+  listNodes: {
+    summary: 'The nodes of the cluster.',
+    http: 'GET /v1/cluster/nodes',
+    rpc: 'Cluster/ListNodes',
+    client: { itemsOf: 'cluster.nodes' },
+    needs: seesCluster,
+    topology: true,
+    query: shortPageQuery,
+    answers: answer('The nodes, by number.', shortPage(node).meta({ id: 'NodePage' })),
+  },
+  getHealth: {
+    summary: 'Whether the cluster is healthy, and its problems.',
+    guide: 'operating/README.md',
+    http: 'GET /v1/cluster/health',
+    rpc: 'Cluster/GetHealth',
+    client: 'cluster.health',
+    needs: seesCluster,
+    answers: answer('The health of the cluster.', health),
+  },
+});
+
+export const gatewayOperations = operations('operating', {
+  getProcess: {
+    summary: 'Whether the process answers.',
+    http: 'GET /healthz',
+    client: { byHand: 'alive' },
+    needs: 'no key',
+    answers: answer('The process answers.', z.object({ status: z.literal('ok') })),
+  },
+  getReadiness: {
+    summary: 'Whether this gateway can serve. If not, 503 with the reasons.',
+    guide: 'operating/health.md#is-it-well',
+    http: 'GET /readyz',
+    client: { byHand: 'ready' },
+    repeatable: false,
+    needs: 'no key',
+    answers: answer('The gateway is ready.', z.object({ status: z.literal('ready') }).meta({ id: 'Ready' })),
+  },
+  getMetrics: {
+    summary: 'Metrics for Prometheus.',
+    guide: 'reference/metrics.md',
+    http: 'GET /metrics',
+    client: { byHand: 'metrics' },
+    needs: seesCluster,
+    topology: true,
+    answers: text('The metrics.', 'text/plain'),
+  },
+  getOverview: {
+    summary: 'The data of the live page at /.',
+    http: 'GET /v1/overview',
+    client: 'cluster.overview',
+    // Its list of conflicts covers all collections.
+    needs: seesCluster,
+    topology: true,
+    answers: answer(
+      'The state of all nodes.',
+      z
+        .object({
+          at: time,
+          health,
+          nodes: z.array(node),
+          lag,
+          conflicts: z.array(
+            conflict.pick({ id: true, collection: true, key: true, kind: true, foundAt: true }),
+          ),
+          written: z.int(),
+        })
+        .meta({ id: 'Overview' }),
+    ),
+  },
+  getDocument: {
+    summary: 'This OpenAPI document.',
+    http: 'GET /openapi.json',
+    client: { byHand: 'document' },
+    // Anyone who may call some routes may know which routes exist.
+    needs: 'any key',
+    answers: answer('This OpenAPI document.', z.object({ openapi: z.string() })),
+  },
+  getDashboard: {
+    summary: 'A live page for browsers.',
+    http: 'GET /',
+    client: null,
+    // The page itself contains no data. Its calls do, and need the key.
+    needs: 'no key',
+    answers: text('The page.', 'text/html'),
+  },
+});

@@ -1,0 +1,359 @@
+/** Writes, reads and searches of vectors. These are the hot paths, so their methods parse the requests themselves. */
+import { z } from 'zod';
+import { listsMax } from '#core/collections/indexes.ts';
+import type { StoredVector } from '#core/data/reads/stored-vector.ts';
+import { searchesMax } from '#core/data/search/batch.ts';
+import { efSearchMax, kMax } from '#core/data/search/request.ts';
+import type { Match, SearchResult } from '#core/data/search/result.ts';
+import { keyBytesMax } from '#core/data/writes/item.ts';
+import type { ItemResult } from '#core/data/writes/writer.pg.ts';
+import { consistencySchema } from '#core/platform/config/levels.ts';
+import { choice } from '#core/platform/requests/fields.ts';
+import { operations } from '../operation.ts';
+import {
+  answer,
+  embedding,
+  embeddingInput,
+  ifMatch,
+  inCollection,
+  integer,
+  itemProblem,
+  leaseHeader,
+  metadata,
+  shows,
+  sibling,
+  version,
+} from '../schemas.ts';
+
+export const key = z.string().min(1).max(keyBytesMax);
+const timeoutMs = integer(1, 300_000)
+  .optional()
+  .describe('How long the gateway tries before it fails with timeout.');
+const consistency = consistencySchema.optional();
+
+/** Query parameters of all routes that write. */
+export const levelQuery = z.strictObject({
+  consistency,
+  timeoutMs,
+  onTimeout: choice(['fail', 'degrade']).optional(),
+});
+export const writeQuery = levelQuery
+  .extend({ coordinator: z.enum(['primary', 'nearest']).optional() })
+  .meta({ id: 'WriteQuery' });
+export const token = z
+  .string()
+  .describe('The token from the answer to a write. The answer then includes that write.');
+const readQuery = z
+  .strictObject({
+    consistency,
+    timeoutMs,
+    include: z.enum(['siblings']).optional().describe('Also returns the open conflicts of the keys.'),
+    token: token.optional(),
+  })
+  .meta({ id: 'ReadQuery' });
+
+export const writeHeaders = leaseHeader.extend({
+  'Idempotency-Key': z
+    .string()
+    .min(1)
+    .max(255)
+    .optional()
+    .describe(
+      'A repeated request with the same key and body writes nothing again, and gets the first answer.',
+    ),
+});
+
+export const reached = consistencySchema
+  .optional()
+  .describe('The consistency level that was reached in time. Only with `onTimeout=degrade`.');
+const writtenFields = {
+  id: z.string(),
+  shard: z.int(),
+  version,
+  operation: z
+    .object({ origin: z.string(), counter: z.string() })
+    .optional()
+    .describe('The dot of the operation, if a patch changed CRDT fields.'),
+  coordinator: z.string(),
+  acks: z.array(z.string()),
+  reached,
+};
+/** Fields that every answer to a write has, beside its results. */
+const writtenWith = {
+  consistency: consistencySchema,
+  token: z
+    .string()
+    .nullable()
+    .describe(
+      'A read or search with this token sees the write. Null if a node does not report its position.',
+    ),
+};
+export const written = shows<Exclude<ItemResult, { error: unknown }>>()(
+  z.object(writtenFields).meta({ id: 'WrittenItem' }),
+);
+export const failedItem = z
+  .object({ id: z.string().nullable(), error: itemProblem })
+  .meta({ id: 'FailedItem' });
+
+export const writeAnswer = z
+  .object({ results: z.array(z.union([written, failedItem])), ...writtenWith })
+  .meta({ id: 'WriteAnswer' });
+export const writtenOne = z.object({ ...writtenFields, ...writtenWith }).meta({ id: 'WrittenVector' });
+
+export const storedVector = shows<StoredVector>()(
+  z
+    .object({
+      id: z.string(),
+      embedding: embedding.nullable(),
+      metadata: z.unknown(),
+      version: version.nullable(),
+      node: z.string(),
+      crdt: z.unknown().optional(),
+      model: z.string().nullable().optional(),
+      siblings: z.array(sibling).optional(),
+    })
+    .meta({ id: 'StoredVector' }),
+);
+
+const match = shows<Match>()(
+  z
+    .object({
+      id: z.string(),
+      distance: z.number(),
+      score: z.number().describe('The score of a nearer match is greater.'),
+      embedding: embedding.optional(),
+      metadata: z.unknown().optional(),
+      crdt: z.unknown().optional(),
+      version: version.nullable().optional(),
+    })
+    .meta({ id: 'Match' }),
+);
+export const searchAnswer = shows<SearchResult>()(
+  z
+    .object({
+      matches: z.array(match),
+      shardsSearched: z.int(),
+      shardsTotal: z.int(),
+      partial: z.boolean(),
+      nodes: z.array(z.string()),
+      explain: z
+        .array(
+          z.object({
+            node: z.string(),
+            way: z
+              .enum(['nearest', 'index', 'all', 'text'])
+              .describe('docs/guides/search.md explains the values.'),
+            rowsMatching: z
+              .int()
+              .nullable()
+              .describe('Estimated number of rows that match the filter. Null if no estimate was needed.'),
+            ms: z.number(),
+          }),
+        )
+        .optional(),
+    })
+    .meta({ id: 'SearchAnswer' }),
+);
+
+export const failedSearch = z.object({ error: itemProblem }).meta({ id: 'FailedSearch' });
+
+export const vectorItem = z
+  .strictObject({
+    id: key,
+    embedding: embeddingInput.nullable(),
+    metadata: metadata.optional(),
+    model: z.string().optional(),
+  })
+  .meta({ id: 'VectorItem' });
+export const upsertRequest = z.strictObject({ vectors: z.array(vectorItem) });
+/** Accepts any text. An invalid id is an error of this id only, and the others still get their results. */
+export const idsRequest = z.strictObject({ ids: z.array(z.string()) });
+
+const amount = z.int().min(0);
+const operation = z
+  .union([
+    z.strictObject({ increment: amount }),
+    z.strictObject({ decrement: amount }),
+    z.strictObject({ add: z.union([z.string(), z.number(), z.boolean()]) }),
+    z.strictObject({ remove: z.union([z.string(), z.number(), z.boolean()]) }),
+    z.strictObject({ set: z.unknown() }),
+  ])
+  .meta({ id: 'CrdtOperation' });
+export const patchRequest = z
+  .strictObject({
+    metadata: metadata.optional().describe('A JSON merge patch.'),
+    embedding: embeddingInput.nullable().optional(),
+    model: z.string().optional(),
+    crdt: z.record(z.string(), operation).optional(),
+  })
+  .meta({ id: 'VectorPatch', minProperties: 1 });
+
+export const searchRequest = z
+  .strictObject({
+    embedding: embeddingInput.optional(),
+    id: key.optional(),
+    k: integer(1, kMax).optional(),
+    filter: z.record(z.string(), z.unknown()).nullable().optional(),
+    exact: z.boolean().optional(),
+    efSearch: integer(1, efSearchMax).optional(),
+    probes: integer(1, listsMax).optional(),
+    include: z.array(z.enum(['embedding', 'metadata', 'version', 'crdt'])).optional(),
+    maxDistance: z.number().optional(),
+    text: z
+      .string()
+      .min(1)
+      .optional()
+      .describe(
+        'Also searches the text of `textSearch` for these words. The ranks of both searches are combined.',
+      ),
+    explain: z.boolean().optional().describe('The answer then says how each node found its matches.'),
+    consistency: z
+      .enum(['one', 'all-shards'])
+      .optional()
+      .describe('With `all-shards`, the search fails if a shard is missing, even with `allowPartial`.'),
+    allowPartial: z
+      .boolean()
+      .optional()
+      .describe('Searches only the shards with an available replica, instead of failing.'),
+    token: token.optional(),
+  })
+  .meta({
+    id: 'SearchRequest',
+    description: 'Searches near an embedding, or near the vector with this id. Send exactly one of them.',
+  });
+
+const one = inCollection.extend({ id: key });
+
+export const vectorOperations = operations('vectors', {
+  upsertVectors: {
+    summary:
+      'Writes vectors. Each item has its own result. If all items fail, the answer is the error of the first.',
+    http: 'POST /v1/collections/{collection}/vectors',
+    rpc: 'Vectors/Upsert',
+    ownMessages: {
+      request: 'UpsertRequest',
+      response: 'WriteResponse',
+      comment: 'Inserts or replaces vectors. Atomic per node. Each item has its own result.',
+    },
+    client: { byHand: 'vectors.upsert' },
+    needs: ['vectors:write'],
+    on: 'collection',
+    query: writeQuery,
+    params: inCollection,
+    headers: writeHeaders,
+    body: upsertRequest,
+    answers: answer('One result for each item, in the order of the items.', writeAnswer),
+  },
+  deleteVectors: {
+    summary: 'Deletes vectors by their ids.',
+    http: 'POST /v1/collections/{collection}/vectors/delete',
+    rpc: 'Vectors/Delete',
+    ownMessages: { request: 'DeleteRequest', response: 'WriteResponse' },
+    client: { byHand: 'vectors.deleteAll' },
+    needs: ['vectors:write'],
+    on: 'collection',
+    query: writeQuery,
+    params: inCollection,
+    headers: writeHeaders,
+    body: idsRequest,
+    answers: answer('One result for each id, in the order of the ids.', writeAnswer),
+  },
+  getVectors: {
+    summary: 'Reads vectors by their ids.',
+    http: 'POST /v1/collections/{collection}/vectors/get',
+    rpc: 'Vectors/Get',
+    ownMessages: { request: 'GetRequest', response: 'GetResponse' },
+    client: { byHand: 'vectors.getAll' },
+    repeatable: true,
+    needs: ['vectors:read'],
+    on: 'collection',
+    query: readQuery,
+    params: inCollection,
+    body: idsRequest,
+    answers: answer(
+      'The vectors, in the order of the ids.',
+      z.object({ items: z.array(z.union([storedVector, failedItem])) }).meta({ id: 'StoredVectors' }),
+    ),
+  },
+  getVector: {
+    summary: 'Reads a vector. `ETag` is its version.',
+    http: 'GET /v1/collections/{collection}/vectors/{id}',
+    client: { byHand: 'vectors.get' },
+    needs: ['vectors:read'],
+    on: 'collection',
+    query: readQuery,
+    params: one,
+    answers: answer('The vector.', storedVector),
+  },
+  patchVector: {
+    summary: 'Merges new metadata into a vector, replaces its embedding, or changes its CRDT fields.',
+    guide: 'concepts/crdt.md#patches',
+    http: 'PATCH /v1/collections/{collection}/vectors/{id}',
+    rpc: 'Vectors/Patch',
+    ownMessages: {
+      request: 'PatchRequest',
+      response: 'WriteResponse',
+      comment:
+        'Changes parts of one vector: the row and its CRDT fields, in one transaction. The answer has one ' +
+        'result.',
+    },
+    client: { byHand: 'vectors.patch' },
+    needs: ['vectors:write'],
+    on: 'collection',
+    query: writeQuery,
+    params: one,
+    headers: writeHeaders.extend(ifMatch.shape),
+    body: patchRequest,
+    answers: answer('The changed vector.', writtenOne),
+  },
+  deleteVector: {
+    summary: 'Deletes a vector.',
+    http: 'DELETE /v1/collections/{collection}/vectors/{id}',
+    client: { byHand: 'vectors.delete' },
+    needs: ['vectors:write'],
+    on: 'collection',
+    query: writeQuery,
+    params: one,
+    headers: writeHeaders,
+    answers: answer('The version of the deletion.', writtenOne),
+  },
+});
+
+export const searchOperations = operations('search', {
+  search: {
+    summary: 'The k nearest vectors.',
+    guide: 'guides/search.md',
+    http: 'POST /v1/collections/{collection}/search',
+    rpc: 'Vectors/Search',
+    ownMessages: { request: 'SearchRequest', response: 'SearchResponse' },
+    client: { byHand: 'vectors.search' },
+    repeatable: true,
+    needs: ['vectors:read'],
+    on: 'collection',
+    params: inCollection,
+    query: z.strictObject({ timeoutMs }),
+    body: searchRequest,
+    answers: answer('The matches, nearest first.', searchAnswer),
+  },
+  searchBatch: {
+    summary: `Several searches in one request, at most ${searchesMax}. Each has its own result.`,
+    http: 'POST /v1/collections/{collection}/search/batch',
+    rpc: 'Vectors/SearchBatch',
+    ownMessages: {
+      request: 'SearchBatchRequest',
+      response: 'SearchBatchResponse',
+      comment: 'Several searches in one collection, each with its own result.',
+    },
+    client: { byHand: 'vectors.searchAll' },
+    repeatable: true,
+    needs: ['vectors:read'],
+    on: 'collection',
+    params: inCollection,
+    query: z.strictObject({ timeoutMs }),
+    body: z.strictObject({ searches: z.array(searchRequest) }),
+    answers: answer(
+      'One result for each search, in the order of the searches.',
+      z.object({ results: z.array(z.union([searchAnswer, failedSearch])) }).meta({ id: 'SearchBatchAnswer' }),
+    ),
+  },
+});

@@ -1,0 +1,80 @@
+/**
+ * Checks a request against its declaration, and makes the input of the method. Every transport comes through here.
+ *
+ * Parameters of the path and headers are passed on as texts. They name things, such as a job or a version, and the
+ * method that looks for the thing knows the right error: a malformed id of a job is `job_not_found`.
+ */
+import { z } from 'zod';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { checkFields, invalid, isObject, parseWith } from '#core/platform/requests/fields.ts';
+import { fieldOfHeader, type InputOf, type Operation } from './operation.ts';
+import { formOf } from './wire.ts';
+
+type Fields = Readonly<Record<string, unknown>>;
+
+export interface HttpParts {
+  readonly params: Fields;
+  readonly query: Fields;
+  /** With names in lower case. */
+  readonly headers: Fields;
+  readonly body: unknown;
+}
+
+export function inputOfHttp(operation: Operation, { params, query, headers, body }: HttpParts): Fields {
+  const shape = operation.query?.shape ?? {};
+  checkFields(query, '', Object.keys(shape));
+  const typed = Object.entries(query).map(([name, text]) => [name, valueOfText(text, shape[name])]);
+  const inQuery = parsed(operation.query, Object.fromEntries(typed));
+  if (operation.body !== undefined && body === undefined && operation.bodyOptional !== true)
+    throw new PgquorumError('malformed_json', 'the body is empty');
+  const inBody = parsed(operation.body, body === undefined ? {} : body);
+  for (const name of Object.keys(inQuery))
+    if (inBody[name] !== undefined && String(inBody[name]) !== String(inQuery[name]))
+      throw invalid(`${name}: the query and the body name different values`);
+  const named = headersOf(operation).map((header) => [fieldOfHeader(header), headers[header.toLowerCase()]]);
+  return { ...inBody, ...inQuery, ...Object.fromEntries(named), ...params };
+}
+
+/** For callers that give all fields in one object: gRPC, and the library. */
+export function parseInput<T extends Operation>(operation: T, fields: object): InputOf<T> {
+  const { params, query, body } = operation;
+  const texts = [...Object.keys(params?.shape ?? {}), ...headersOf(operation).map(fieldOfHeader)];
+  const places = Object.groupBy(Object.entries(fields), ([name]) =>
+    texts.includes(name) ? 'texts' : body === undefined || name in (query?.shape ?? {}) ? 'query' : 'body',
+  );
+  const at = (place: keyof typeof places): Fields => Object.fromEntries(places[place] ?? []);
+  checkFields(at('query'), '', Object.keys(query?.shape ?? {}));
+  return { ...parsed(body, at('body')), ...parsed(query, at('query')), ...at('texts') } as InputOf<T>;
+}
+
+const headersOf = ({ headers }: Operation): string[] => Object.keys(headers?.shape ?? {});
+
+/** In a query, all values are texts. A text that does not fit is left for the schema to refuse. */
+function valueOfText(text: unknown, schema: z.ZodType): unknown {
+  const { core } = formOf(schema);
+  if (typeof text !== 'string') return text;
+  if (core instanceof z.ZodNumber && /^-?\d{1,15}(\.\d+)?$/.test(text)) return Number(text);
+  if (core instanceof z.ZodBoolean && /^(true|false)$/.test(text)) return text === 'true';
+  return text;
+}
+
+const unchecked = new WeakSet<z.ZodType>();
+
+/**
+ * Marks a field that is passed on as it was sent, because only the collection can tell whether it is valid. Embeddings
+ * and metadata have errors of their own, and are checked by the parsers of the hot path.
+ */
+export function checkedByCollection<T extends z.ZodOptional>(field: T): T {
+  unchecked.add(field);
+  return field;
+}
+
+function parsed(schema: z.ZodObject | undefined, value: unknown): Fields {
+  if (schema === undefined) return {};
+  if (!isObject(value)) throw invalid('the body: must be an object');
+  checkFields(value, '', Object.keys(schema.shape));
+  const { passed = [], checked = [] } = Object.groupBy(Object.entries(value), ([name]) =>
+    unchecked.has(schema.shape[name]) ? 'passed' : 'checked',
+  );
+  return { ...parseWith(schema, Object.fromEntries(checked)), ...Object.fromEntries(passed) };
+}

@@ -1,0 +1,134 @@
+/**
+ * What the declaration of an operation says. The route, the gRPC method and its messages, the OpenAPI document, the
+ * rights, the audit log, the method of the client and the reference page all follow from it. The recipe is in
+ * docs/internals/operations.md.
+ */
+import type { z } from 'zod';
+import type { JobView } from '#core/jobs/job.ts';
+import type { Capability } from '#core/platform/access/rights.ts';
+
+export interface Answer {
+  readonly description: string;
+  readonly schema?: z.ZodType;
+  /** Default: JSON. */
+  readonly type?: string;
+}
+
+export interface Declaration {
+  readonly summary: string;
+  /** The page that explains the subject, below docs/. */
+  readonly guide?: string;
+
+  /** Parameters of the path have the form `{name}`. */
+  readonly http: `${'GET' | 'PUT' | 'POST' | 'PATCH' | 'DELETE'} /${string}`;
+  /** `<service>/<method>`. Left out if the operation is served by HTTP only. */
+  readonly rpc?: `${string}/${string}`;
+  /** For hot paths and streams, whose messages are written by hand. A name may begin with `stream `. */
+  readonly ownMessages?: { readonly request: string; readonly response: string; readonly comment?: string };
+  /** The request message has the body in a field of this name, instead of beside the parameters. */
+  readonly bodyField?: string;
+  /**
+   * `<group>.<method>` in clients. The method is generated, unless it is written by hand. With `itemsOf`, it asks for
+   * the whole list and returns its items.
+   */
+  readonly client: string | { readonly itemsOf: string } | { readonly byHand: string } | null;
+  /** Whether a second call has no further effect, so that clients may retry. Default: only for GET. */
+  readonly repeatable?: boolean;
+
+  /** The caller needs one of these capabilities. */
+  readonly needs: readonly Capability[] | 'any key' | 'no key';
+  /**
+   * The capability on one collection is enough. This parameter of the path or the query names the collection. With
+   * `conflict`, the parameter `id` names a conflict record, and the record names the collection.
+   */
+  readonly on?: 'collection' | 'name' | 'conflict';
+  /** The capability on any collection is enough: the id cannot be guessed, or the method checks the rest. */
+  readonly anywhere?: true;
+  /** The call is about nodes by name, so it also needs `topology:read`. */
+  readonly topology?: true;
+  /** This is an administrative call. The audit log shows it under this action, with these fields of the request. */
+  readonly audit?: { readonly action: string; readonly fields: readonly string[] };
+  /** Lasts as long as the caller wants. It takes no place among the running requests, so its method must limit it. */
+  readonly stream?: true;
+  /** This administrative call checks the lease that the request names, as writes of vectors do. */
+  readonly fenced?: true;
+
+  readonly params?: z.ZodObject;
+  readonly query?: z.ZodObject;
+  readonly headers?: z.ZodObject;
+  readonly body?: z.ZodObject;
+  /** Default: JSON. */
+  readonly bodyType?: string;
+  /** If not set, the body is required. */
+  readonly bodyOptional?: true;
+  /** By status. A result with a `job` is answered with 202. Errors are the same everywhere and are not listed. */
+  readonly answers: Readonly<Record<number, Answer>>;
+  /** What the method returns, if that is not one of the answers. */
+  readonly result?: z.ZodType;
+  /** Makes the status and the body of the answer from such a result. */
+  readonly toHttp?: (result: never) => readonly [status: number, body: unknown];
+}
+
+/** What follows from a declaration and from its place. */
+export interface Derived {
+  /** The name in OpenAPI, and in `api`. */
+  readonly id: string;
+  readonly tag: string;
+  readonly method: 'get' | 'put' | 'post' | 'patch' | 'delete';
+  readonly path: string;
+}
+
+export type Operation = Declaration & Derived;
+
+/** Declares operations. Their keys are their ids. `tag` groups them in the OpenAPI document and the reference. */
+export function operations<const T extends Record<string, Declaration>>(
+  tag: string,
+  declarations: T,
+): { readonly [Id in keyof T]: T[Id] & Derived } {
+  const entries = Object.entries(declarations).map(([id, declaration]) => {
+    const [method, path] = declaration.http.split(' ');
+    return [id, { ...declaration, id, tag, method: method!.toLowerCase(), path }];
+  });
+  return Object.fromEntries(entries);
+}
+
+/** A call that changes something and cannot check a lease must not seem to have checked it. */
+export const refusesLease = ({ audit, fenced }: Operation): boolean => audit !== undefined && fenced !== true;
+
+/** The name of a header in the input of a method, and in messages: `If-Match` becomes `ifMatch`. */
+export const fieldOfHeader = (header: string): string =>
+  header.toLowerCase().replaceAll(/-(.)/g, (_, letter: string) => letter.toUpperCase());
+
+type FieldOfHeader<Header> = Header extends `${infer First}-${infer Rest}`
+  ? `${Lowercase<First>}${Rest}`
+  : Lowercase<Header & string>;
+
+type Part<T, Key extends string> = T extends { readonly [Name in Key]: z.ZodType }
+  ? keyof z.output<T[Key]> extends never
+    ? unknown
+    : string extends keyof z.output<T[Key]>
+      ? unknown
+      : z.output<T[Key]>
+  : unknown;
+
+/** The parameters, the headers and the fields of the body, in one object. */
+export type InputOf<T> = Part<T, 'params'> &
+  Part<T, 'query'> &
+  Part<T, 'body'> & {
+    readonly [Header in keyof Part<T, 'headers'> as FieldOfHeader<Header>]?: string;
+  };
+
+/** A method returns the whole job. Each transport shows as much of it as its contract says. */
+type Returned<T> = unknown extends T
+  ? unknown
+  : T extends readonly (infer Item)[]
+    ? readonly Returned<Item>[]
+    : T extends object
+      ? { readonly [Key in keyof T]: Key extends 'job' ? JobView : Returned<T[Key]> }
+      : T;
+
+type BodyOf<A> = A extends { readonly schema: z.ZodType } ? Returned<z.output<A['schema']>> : void;
+
+export type ResultOf<T extends Declaration> = T extends { readonly result: z.ZodType }
+  ? Returned<z.output<T['result']>>
+  : BodyOf<T['answers'][keyof T['answers']]>;

@@ -1,0 +1,190 @@
+/**
+ * How values travel in gRPC messages. The generator of the .proto files and the gateway follow the same rules:
+ *
+ * - An object is a message, a list is a repeated field, and a record is a map. Enumerations and times are texts.
+ * - Any JSON is a text in a field whose name ends in `_json`.
+ * - Null is not sent. In a request, a field with its zero value counts as left out, unless the field is `optional` in
+ *   the .proto file. If the field must be given and may be null, it then is null.
+ *
+ * `wire` declares exceptions. In a message as the loader gives and takes it, names are camelCase, 64-bit integers are
+ * texts, and absent fields are missing.
+ */
+import type { FieldBase, Type } from 'protobufjs';
+import { z } from 'zod';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { parseLossless } from '#core/platform/requests/lossless-json.ts';
+import { fieldOfHeader, type Operation } from './operation.ts';
+
+export interface Wire<Value = never> {
+  /** Messages do not have this field. */
+  readonly httpOnly?: true;
+  /** The name of the field in messages. */
+  readonly field?: string;
+  /** The value travels in this form. */
+  readonly as?: z.ZodType;
+  /** The value travels as this message, which is written by hand. */
+  readonly own?: string;
+  /** Makes the value from what has arrived. Undefined leaves the field out. */
+  readonly read?: (sent: never) => unknown;
+  /** Makes what is sent from the value. */
+  readonly write?: (value: Value) => unknown;
+}
+
+const exceptions = new WeakMap<z.ZodType, Wire>();
+
+/** Applies wherever this very schema is used. For a single field, pass its `.optional()`. */
+export function wire<T extends z.ZodType, Value = NonNullable<z.output<T>>>(schema: T, how: Wire<Value>): T {
+  exceptions.set(schema, how as Wire);
+  return schema;
+}
+
+export const httpOnly = <T extends z.ZodType>(schema: T): T => wire(schema, { httpOnly: true });
+
+export interface Form extends Wire {
+  /** The schema without `optional`, `nullable` and `default`. */
+  readonly core: z.ZodType;
+  readonly isOptional: boolean;
+  readonly isNullable: boolean;
+  readonly description: string | undefined;
+}
+
+export function formOf(schema: z.ZodType): Form {
+  const isOptional = schema instanceof z.ZodOptional || schema instanceof z.ZodDefault;
+  const isNullable = schema instanceof z.ZodNullable;
+  const inner: Form =
+    isOptional || isNullable
+      ? formOf(schema.unwrap() as z.ZodType)
+      : { core: schema, isOptional, isNullable, description: undefined };
+  return {
+    ...inner,
+    isOptional: isOptional || inner.isOptional,
+    isNullable: isNullable || inner.isNullable,
+    description: schema.description ?? inner.description,
+    ...exceptions.get(schema),
+  };
+}
+
+export const isJson = ({ core }: Form): boolean =>
+  core instanceof z.ZodUnknown || (core instanceof z.ZodRecord && core.valueType instanceof z.ZodUnknown);
+
+/** The fields of an object. A union of objects is one message with the fields of all. Null for other schemas. */
+export function shapeOf(core: z.ZodType): Record<string, z.ZodType> | null {
+  if (core instanceof z.ZodObject) return core.shape;
+  const shapes = core instanceof z.ZodUnion ? (core.options as z.ZodType[]).map(shapeOf) : [null];
+  return shapes.includes(null) ? null : Object.assign({}, ...shapes);
+}
+
+export interface MessageField {
+  /** The name in JSON. */
+  readonly name: string;
+  /** The name in messages, in camelCase. */
+  readonly sentAs: string;
+  readonly schema: z.ZodType;
+  readonly form: Form;
+}
+
+export const messageFields = (core: z.ZodType): MessageField[] =>
+  Object.entries(shapeOf(core) ?? {}).flatMap(([name, schema]) => {
+    const form = formOf(schema);
+    return form.httpOnly
+      ? []
+      : { name, sentAs: form.field ?? (isJson(form) ? `${name}Json` : name), schema, form };
+  });
+
+export const snakeCase = (name: string): string =>
+  name.replaceAll(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+
+/** The request message has the parameters, the headers and the fields of the body. */
+export function requestOf({ params, query, headers, body, bodyField }: Operation): z.ZodObject {
+  const named = Object.entries(headers?.shape ?? {}).map(([name, schema]) => [fieldOfHeader(name), schema]);
+  const inBody = bodyField === undefined ? body?.shape : { [bodyField]: body };
+  return z.object({ ...params?.shape, ...inBody, ...query?.shape, ...Object.fromEntries(named) });
+}
+
+/** If there are several answers, the response message has the fields of all. */
+export function responseOf({ result, answers }: Operation): z.ZodType {
+  const schemas = [...new Set(Object.values(answers).flatMap(({ schema }) => schema ?? []))];
+  return result ?? (schemas.length > 1 ? z.union(schemas) : (schemas[0] ?? z.object({})));
+}
+
+type Fields = Readonly<Record<string, unknown>>;
+
+/** Converts a request message to the form of JSON. The result is not checked yet. */
+export function readRequest(operation: Operation, message: Fields, type: Type): Fields {
+  const fields = readMessage(message, requestOf(operation), type);
+  if (operation.bodyField === undefined) return fields;
+  const { [operation.bodyField]: body, ...others } = fields;
+  return { ...others, ...(body as Fields) };
+}
+
+function readMessage(message: Fields, core: z.ZodType, type: Type): Fields {
+  // Fields that the schema does not have stay, so that they are refused. Several methods may share one message.
+  const given = new Map(Object.entries(message).filter(([name, sent]) => isGiven(sent, type.fields[name]!)));
+  const read = messageFields(core).map(({ name, sentAs, form }) => {
+    const field = type.fields[sentAs]!;
+    const sent = given.get(sentAs);
+    given.delete(sentAs);
+    if (sent !== undefined) return [name, readValue(sent, form, field)] as const;
+    if (form.isOptional) return [name, undefined] as const;
+    if (form.isNullable) return [name, null] as const;
+    return [name, field.partOf ? undefined : readValue(zeroOf(field), form, field)] as const;
+  });
+  return Object.fromEntries([...read, ...given].filter(([, value]) => value !== undefined));
+}
+
+function isGiven(sent: unknown, field: FieldBase): boolean {
+  if (field.repeated || field.map) return Object.keys(sent as object).length > 0;
+  return field.partOf !== null || (field.long ? sent !== '0' : Boolean(sent) || Number.isNaN(sent));
+}
+
+const zeroOf = ({ repeated, map, resolvedType, long, typeDefault }: FieldBase): unknown =>
+  repeated ? [] : map || resolvedType !== null ? {} : long ? '0' : typeDefault;
+
+function readValue(sent: unknown, form: Form, field: FieldBase): unknown {
+  const { core, as, own, read = (value) => value } = form;
+  const inner = (one: unknown, schema: unknown) => readValue(one, formOf(schema as z.ZodType), field);
+  const convert = (): unknown => {
+    if (own !== undefined) return sent;
+    if (as !== undefined) return inner(sent, as);
+    if (isJson(form)) return readJson(snakeCase(field.name), sent as string);
+    if (core instanceof z.ZodArray) return (sent as unknown[]).map((one) => inner(one, core.element));
+    if (core instanceof z.ZodRecord) return mapValues(sent as Fields, (one) => inner(one, core.valueType));
+    if (shapeOf(core) !== null) return readMessage(sent as Fields, core, field.resolvedType as Type);
+    return core instanceof z.ZodNumber ? Number(sent) : core instanceof z.ZodString ? String(sent) : sent;
+  };
+  return read(convert() as never);
+}
+
+export function readJson(field: string, text: string | undefined): unknown {
+  if (text === undefined || text === '') return undefined;
+  try {
+    return parseLossless(text);
+  } catch (cause) {
+    throw new PgquorumError('malformed_json', `${field}: is not valid JSON`, { cause });
+  }
+}
+
+/** Converts a value in the form of JSON to what a message has for it. */
+export function writeValue(value: unknown, schema: z.ZodType): unknown {
+  const form = formOf(schema);
+  const { core, as, own, write = (same) => same } = form;
+  if (isJson(form)) return JSON.stringify(value);
+  if (value === undefined || value === null) return undefined;
+  const sent = write(value as never);
+  if (own !== undefined) return sent;
+  if (as !== undefined) return writeValue(sent, as);
+  if (core instanceof z.ZodArray)
+    return (sent as unknown[]).map((one) => writeValue(one, core.element as z.ZodType));
+  if (core instanceof z.ZodRecord)
+    return mapValues(sent as Fields, (one) => writeValue(one, core.valueType as z.ZodType));
+  if (shapeOf(core) === null) return sent;
+  return Object.fromEntries(
+    messageFields(core).map(({ name, sentAs, schema }) => [
+      sentAs,
+      writeValue((sent as Fields)[name], schema),
+    ]),
+  );
+}
+
+const mapValues = (fields: Fields, convert: (value: unknown) => unknown): Fields =>
+  Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, convert(value)]));

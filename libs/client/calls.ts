@@ -1,0 +1,323 @@
+/** The routes, and the methods that follow from them. `npm run generate` makes this file from libs/api. */
+import { Calls, requestTo, type CallOptions, type Transport } from './transport.ts';
+import type * as Api from './types.ts';
+
+export const routes = {
+  listCollections: { method: 'GET', path: '/v1/collections', repeatable: true },
+  getCollection: { method: 'GET', path: '/v1/collections/{name}', repeatable: true },
+  putCollection: { method: 'PUT', path: '/v1/collections/{name}', repeatable: true },
+  changeCollection: { method: 'PATCH', path: '/v1/collections/{name}', repeatable: false },
+  dropCollection: { method: 'DELETE', path: '/v1/collections/{name}', repeatable: false },
+  attachTable: { method: 'POST', path: '/v1/collections/{name}/attach', repeatable: false },
+  detachTable: { method: 'POST', path: '/v1/collections/{name}/detach', repeatable: false },
+  alterTable: { method: 'POST', path: '/v1/collections/{name}/ddl', repeatable: false },
+  upsertVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors', repeatable: false },
+  deleteVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/delete', repeatable: false },
+  getVectors: { method: 'POST', path: '/v1/collections/{collection}/vectors/get', repeatable: true },
+  getVector: { method: 'GET', path: '/v1/collections/{collection}/vectors/{id}', repeatable: true },
+  patchVector: { method: 'PATCH', path: '/v1/collections/{collection}/vectors/{id}', repeatable: false },
+  deleteVector: { method: 'DELETE', path: '/v1/collections/{collection}/vectors/{id}', repeatable: false },
+  search: { method: 'POST', path: '/v1/collections/{collection}/search', repeatable: true },
+  searchBatch: { method: 'POST', path: '/v1/collections/{collection}/search/batch', repeatable: true },
+  importVectors: { method: 'POST', path: '/v1/collections/{collection}/import', repeatable: false },
+  exportVectors: { method: 'GET', path: '/v1/collections/{collection}/export', repeatable: true },
+  listConflicts: { method: 'GET', path: '/v1/conflicts', repeatable: true },
+  countConflicts: { method: 'GET', path: '/v1/conflicts/count', repeatable: true },
+  restoreConflicts: { method: 'POST', path: '/v1/conflicts/restore', repeatable: false },
+  resolveConflicts: { method: 'POST', path: '/v1/conflicts/resolve', repeatable: false },
+  getConflict: { method: 'GET', path: '/v1/conflicts/{id}', repeatable: true },
+  restoreConflict: { method: 'POST', path: '/v1/conflicts/{id}/restore', repeatable: false },
+  resolveConflict: { method: 'POST', path: '/v1/conflicts/{id}/resolve', repeatable: false },
+  listDeadLetters: { method: 'GET', path: '/v1/dead-letters', repeatable: true },
+  getDeadLetter: { method: 'GET', path: '/v1/dead-letters/{id}', repeatable: true },
+  replayDeadLetter: { method: 'POST', path: '/v1/dead-letters/{id}/replay', repeatable: false },
+  discardDeadLetter: { method: 'DELETE', path: '/v1/dead-letters/{id}', repeatable: false },
+  getLag: { method: 'GET', path: '/v1/replication/lag', repeatable: true },
+  listReplicas: { method: 'GET', path: '/v1/replication/replicas', repeatable: true },
+  getThrottle: { method: 'GET', path: '/v1/replication/throttle', repeatable: true },
+  setThrottle: { method: 'PUT', path: '/v1/replication/throttle', repeatable: false },
+  addReplica: { method: 'POST', path: '/v1/replication/replicas', repeatable: false },
+  removeReplica: { method: 'DELETE', path: '/v1/replication/replicas/{node}', repeatable: false },
+  syncReplica: { method: 'POST', path: '/v1/replication/replicas/{node}/sync', repeatable: false },
+  verify: { method: 'POST', path: '/v1/verify', repeatable: false },
+  preflight: { method: 'POST', path: '/v1/preflight', repeatable: false },
+  streamEvents: { method: 'GET', path: '/v1/events', repeatable: true },
+  streamChanges: { method: 'GET', path: '/v1/changes/{collection}', repeatable: true },
+  getLeader: { method: 'GET', path: '/v1/cluster/leader', repeatable: true },
+  transferLeader: { method: 'POST', path: '/v1/cluster/leader/transfer', repeatable: false },
+  resumeVoters: { method: 'POST', path: '/v1/cluster/resume', repeatable: true },
+  getTopology: { method: 'GET', path: '/v1/cluster/topology', repeatable: true },
+  listDecisions: { method: 'GET', path: '/v1/cluster/history', repeatable: true },
+  waitForStable: { method: 'GET', path: '/v1/cluster/stable', repeatable: false },
+  addLearner: { method: 'POST', path: '/v1/cluster/learners', repeatable: false },
+  removeLearner: { method: 'DELETE', path: '/v1/cluster/learners/{name}', repeatable: true },
+  addWitness: { method: 'POST', path: '/v1/cluster/witness', repeatable: true },
+  removeWitness: { method: 'DELETE', path: '/v1/cluster/witness/{name}', repeatable: false },
+  listLeases: { method: 'GET', path: '/v1/leases', repeatable: true },
+  getLease: { method: 'GET', path: '/v1/leases/{resource}', repeatable: true },
+  acquireLease: { method: 'POST', path: '/v1/leases/{resource}', repeatable: true },
+  renewLease: { method: 'PUT', path: '/v1/leases/{resource}', repeatable: true },
+  releaseLease: { method: 'DELETE', path: '/v1/leases/{resource}', repeatable: true },
+  transferLease: { method: 'POST', path: '/v1/leases/{resource}/transfer', repeatable: true },
+  listWriters: { method: 'GET', path: '/v1/cluster/writers/{collection}', repeatable: true },
+  transferWriters: { method: 'POST', path: '/v1/cluster/writers/{collection}/transfer', repeatable: false },
+  listShards: { method: 'GET', path: '/v1/cluster/shards/{collection}', repeatable: true },
+  getShardOfKey: { method: 'GET', path: '/v1/cluster/shards/{collection}/of/{key}', repeatable: true },
+  moveShard: { method: 'POST', path: '/v1/cluster/shards/{collection}/{shard}/move', repeatable: false },
+  rebalance: { method: 'POST', path: '/v1/cluster/rebalance', repeatable: false },
+  getRebalanceMode: { method: 'GET', path: '/v1/cluster/rebalance/mode', repeatable: true },
+  setRebalanceMode: { method: 'PUT', path: '/v1/cluster/rebalance/mode', repeatable: true },
+  listHotShards: { method: 'GET', path: '/v1/cluster/hot-shards', repeatable: true },
+  listNodes: { method: 'GET', path: '/v1/cluster/nodes', repeatable: true },
+  getHealth: { method: 'GET', path: '/v1/cluster/health', repeatable: true },
+  listJobs: { method: 'GET', path: '/v1/jobs', repeatable: true },
+  getJob: { method: 'GET', path: '/v1/jobs/{id}', repeatable: true },
+  cancelJob: { method: 'DELETE', path: '/v1/jobs/{id}', repeatable: true },
+  getProcess: { method: 'GET', path: '/healthz', repeatable: true },
+  getReadiness: { method: 'GET', path: '/readyz', repeatable: false },
+  getMetrics: { method: 'GET', path: '/metrics', repeatable: true },
+  getOverview: { method: 'GET', path: '/v1/overview', repeatable: true },
+  getDocument: { method: 'GET', path: '/openapi.json', repeatable: true },
+  getDashboard: { method: 'GET', path: '/', repeatable: true },
+} as const;
+
+export class CollectionsCalls extends Calls {
+  /** All collections. */
+  async list(options?: CallOptions): Promise<Api.CollectionPage['items']> {
+    return (await this.transport.json<Api.CollectionPage>(requestTo(routes.listCollections), options)).items;
+  }
+
+  /** A collection, with its number of rows and bytes. */
+  get(name: string, options?: CallOptions): Promise<Api.MeasuredCollection> {
+    return this.transport.json(requestTo(routes.getCollection, { name }), options);
+  }
+
+  /** Creates a collection on every node. A node that is down gets it when it is back. */
+  put(name: string, body: Api.CollectionRequest, options?: CallOptions): Promise<Api.Collection> {
+    return this.transport.json(requestTo(routes.putCollection, { name }, { body }), options);
+  }
+
+  /** Drops a collection with its rows. */
+  drop(name: string, options?: CallOptions): Promise<void> {
+    return this.transport.json(requestTo(routes.dropCollection, { name }), options);
+  }
+}
+
+export class ConflictsCalls extends Calls {
+  /** Conflict records, newest first. */
+  list(query: Api.ConflictQuery = {}, options?: CallOptions): Promise<Api.ConflictPage> {
+    return this.transport.json(requestTo(routes.listConflicts, {}, { query }), options);
+  }
+
+  /** The number of conflict records. */
+  count(
+    query: {
+      readonly collection?: string;
+      readonly key?: string;
+      readonly state?: Api.ConflictState;
+      readonly kind?: Api.ConflictKind;
+      /** The node that accepted the losing write. */
+      readonly origin?: string;
+      /** Selects conflicts that were found at or after this time. */
+      readonly since?: string;
+      /** Selects conflicts that were found before this time. */
+      readonly until?: string;
+      readonly noise?: boolean;
+    } = {},
+    options?: CallOptions,
+  ): Promise<Api.ConflictCounts> {
+    return this.transport.json(requestTo(routes.countConflicts, {}, { query }), options);
+  }
+
+  /** Restores many conflicts of a collection: for each key, the latest losing row. */
+  restoreMany(body: Api.ConflictSelection, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.restoreConflicts, {}, { body }), options);
+  }
+
+  /** Resolves many open conflicts of a collection. The rows do not change. */
+  resolveMany(body: Api.ConflictSelection, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.resolveConflicts, {}, { body }), options);
+  }
+
+  /** A conflict record. */
+  get(id: string, options?: CallOptions): Promise<Api.Conflict> {
+    return this.transport.json(requestTo(routes.getConflict, { id }), options);
+  }
+}
+
+export class DeadLettersCalls extends Calls {
+  /** Changes that could not be applied, newest first. */
+  list(query: Api.DeadLetterQuery = {}, options?: CallOptions): Promise<Api.DeadLetterPage> {
+    return this.transport.json(requestTo(routes.listDeadLetters, {}, { query }), options);
+  }
+
+  /** A dead letter with its change. */
+  get(id: string, options?: CallOptions): Promise<Api.InspectedDeadLetter> {
+    return this.transport.json(requestTo(routes.getDeadLetter, { id }), options);
+  }
+
+  /** Tries to apply the change again. */
+  replay(id: string, options?: CallOptions): Promise<Api.ReplayedDeadLetter> {
+    return this.transport.json(requestTo(routes.replayDeadLetter, { id }), options);
+  }
+
+  /** Discards the dead letter. Its change is not applied. */
+  discard(id: string, options?: CallOptions): Promise<void> {
+    return this.transport.json(requestTo(routes.discardDeadLetter, { id }), options);
+  }
+}
+
+export class ReplicationCalls extends Calls {
+  /** How far each edge is behind. */
+  lag(options?: CallOptions): Promise<Api.Lag> {
+    return this.transport.json(requestTo(routes.getLag), options);
+  }
+
+  /** The replicas. */
+  async replicas(options?: CallOptions): Promise<Api.ReplicaPage['items']> {
+    return (await this.transport.json<Api.ReplicaPage>(requestTo(routes.listReplicas), options)).items;
+  }
+
+  /** The bandwidth limits of edges. */
+  throttle(options?: CallOptions): Promise<Api.Throttle> {
+    return this.transport.json(requestTo(routes.getThrottle), options);
+  }
+
+  /** Adds a node to the running cluster. */
+  addReplica(body: Api.NewReplica, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.addReplica, {}, { body }), options);
+  }
+
+  /** Copies the states of all keys from all other nodes to a node. */
+  syncReplica(node: string, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.syncReplica, { node }), options);
+  }
+
+  /** Compares the nodes, and repairs differences if asked to. */
+  verify(body: Api.VerifyRequest = {}, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.verify, {}, { body }), options);
+  }
+
+  /** Checks whether the databases have what replication needs. */
+  preflight(options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.preflight), options);
+  }
+}
+
+export class ClusterCalls extends Calls {
+  /** The node that leads the decisions of the cluster. */
+  leader(options?: CallOptions): Promise<Api.Leader> {
+    return this.transport.json(requestTo(routes.getLeader), options);
+  }
+
+  /** Hands the leadership to another voter. */
+  transferLeader(body: Api.TransferRequest = {}, options?: CallOptions): Promise<Api.Leader> {
+    return this.transport.json(requestTo(routes.transferLeader, {}, { body }), options);
+  }
+
+  /** Lets voters that wait after a restart take part without the missing ones. All leases end then. */
+  resumeVoters(options?: CallOptions): Promise<Api.Resumed> {
+    return this.transport.json(requestTo(routes.resumeVoters), options);
+  }
+
+  /** Lets a learner vote again. It stays in the cluster. */
+  removeLearner(name: string, options?: CallOptions): Promise<Api.NodeRole> {
+    return this.transport.json(requestTo(routes.removeLearner, { name }), options);
+  }
+
+  /** Adds a database that votes and holds no rows. */
+  addWitness(body: Api.NewWitness, options?: CallOptions): Promise<Api.NodeRole> {
+    return this.transport.json(requestTo(routes.addWitness, {}, { body }), options);
+  }
+
+  /** Removes a witness, also one that cannot be reached. */
+  removeWitness(name: string, options?: CallOptions): Promise<void> {
+    return this.transport.json(requestTo(routes.removeWitness, { name }), options);
+  }
+
+  /** The node that writes each shard of a leased collection. */
+  async writers(collection: string, options?: CallOptions): Promise<Api.WriterPage['items']> {
+    return (await this.transport.json<Api.WriterPage>(requestTo(routes.listWriters, { collection }), options))
+      .items;
+  }
+
+  /** The shards of a collection, their replicas, and the number of rows. */
+  async shards(collection: string, options?: CallOptions): Promise<Api.ShardPage['items']> {
+    return (await this.transport.json<Api.ShardPage>(requestTo(routes.listShards, { collection }), options))
+      .items;
+  }
+
+  /** The shard of a key. */
+  shardOf(collection: string, key: string, options?: CallOptions): Promise<Api.ShardOfKey> {
+    return this.transport.json(requestTo(routes.getShardOfKey, { collection, key }), options);
+  }
+
+  /** Whether the cluster rebalances by itself. */
+  rebalanceMode(options?: CallOptions): Promise<Api.RebalanceMode> {
+    return this.transport.json(requestTo(routes.getRebalanceMode), options);
+  }
+
+  /** The shards that get far more requests than the others of their collection. */
+  async hotShards(options?: CallOptions): Promise<Api.HotShardPage['items']> {
+    return (await this.transport.json<Api.HotShardPage>(requestTo(routes.listHotShards), options)).items;
+  }
+
+  /** The nodes of the cluster. */
+  async nodes(options?: CallOptions): Promise<Api.NodePage['items']> {
+    return (await this.transport.json<Api.NodePage>(requestTo(routes.listNodes), options)).items;
+  }
+
+  /** Whether the cluster is healthy, and its problems. */
+  health(options?: CallOptions): Promise<Api.Health> {
+    return this.transport.json(requestTo(routes.getHealth), options);
+  }
+
+  /** The data of the live page at /. */
+  overview(options?: CallOptions): Promise<Api.Overview> {
+    return this.transport.json(requestTo(routes.getOverview), options);
+  }
+}
+
+export class LeasesCalls extends Calls {
+  /** The leases that are held. */
+  list(query: Api.LeaseQuery = {}, options?: CallOptions): Promise<Api.LeasePage> {
+    return this.transport.json(requestTo(routes.listLeases, {}, { query }), options);
+  }
+}
+
+export class JobsCalls extends Calls {
+  /** Jobs, newest first. */
+  list(query: Api.JobQuery = {}, options?: CallOptions): Promise<Api.JobPage> {
+    return this.transport.json(requestTo(routes.listJobs, {}, { query }), options);
+  }
+
+  /** A job, with its progress and its result. */
+  get(id: string, options?: CallOptions): Promise<Api.Job> {
+    return this.transport.json(requestTo(routes.getJob, { id }), options);
+  }
+
+  /** Cancels a job. */
+  cancel(id: string, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.cancelJob, { id }), options);
+  }
+}
+
+export class Groups {
+  readonly collections: CollectionsCalls;
+  readonly conflicts: ConflictsCalls;
+  readonly deadLetters: DeadLettersCalls;
+  readonly replication: ReplicationCalls;
+  readonly cluster: ClusterCalls;
+  readonly leases: LeasesCalls;
+  readonly jobs: JobsCalls;
+
+  constructor(transport: Transport) {
+    this.collections = new CollectionsCalls(transport);
+    this.conflicts = new ConflictsCalls(transport);
+    this.deadLetters = new DeadLettersCalls(transport);
+    this.replication = new ReplicationCalls(transport);
+    this.cluster = new ClusterCalls(transport);
+    this.leases = new LeasesCalls(transport);
+    this.jobs = new JobsCalls(transport);
+  }
+}
