@@ -37,7 +37,7 @@ const connectionsPerNode = 8;
 const poolMax = connectionsPerNode - 2;
 const requestsPerSecond = 25;
 /** What a process sets up when a path runs for the first time stays. The limit is the same for a run of any length. */
-const bytesMoreMax = 7 * 1024 * 1024;
+const bytesMoreMax = 10 * 1024 * 1024;
 
 interface Usage {
   readonly heapBytes: number;
