@@ -30,9 +30,9 @@ export const api = {
   ...gatewayOperations,
 };
 
-/** What the method that serves an operation gets. */
+/** The first argument of the method that serves an operation. */
 export type Input<Id extends keyof typeof api> = InputOf<(typeof api)[Id]>;
-/** What it returns. */
+/** The return value of the method that serves an operation. */
 export type Result<Id extends keyof typeof api> = ResultOf<(typeof api)[Id]>;
 
 export const allOperations: readonly Operation[] = Object.values(api);

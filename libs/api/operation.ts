@@ -1,5 +1,5 @@
 /**
- * What the declaration of an operation says. The route, the gRPC method and its messages, the OpenAPI document, the
+ * The type of an operation's declaration. The route, the gRPC method and its messages, the OpenAPI document, the
  * rights, the audit log, the method of the client and the reference page all follow from it. The recipe is in
  * docs/internals/operations.md.
  */
@@ -63,13 +63,13 @@ export interface Declaration {
   readonly bodyOptional?: true;
   /** By status. A result with a `job` is answered with 202. Errors are the same everywhere and are not listed. */
   readonly answers: Readonly<Record<number, Answer>>;
-  /** What the method returns, if that is not one of the answers. */
+  /** The schema of the method's return value. Set it only if that value is not one of the answers. */
   readonly result?: z.ZodType;
   /** Makes the status and the body of the answer from such a result. */
   readonly toHttp?: (result: never) => readonly [status: number, body: unknown];
 }
 
-/** What follows from a declaration and from its place. */
+/** These fields are not written by hand. They are derived from the declaration, its key and its feature. */
 export interface Derived {
   /** The name in OpenAPI, and in `api`. */
   readonly id: string;

@@ -22,7 +22,7 @@ export interface Replication {
   readonly paces: Paces;
   /** The Raft members that this process runs now. */
   readonly members: Set<ControlMember>;
-  /** What these members have written last, by the name of their node. */
+  /** Each member notes its last write here, so that it can recognize its database after a restart. By node name. */
   readonly memories: Map<string, RaftMemory>;
   /** The options with which this process found its cluster. */
   readonly opening: FoundOptions;

@@ -27,7 +27,9 @@ def django(url: str, *words: str) -> dict:
     from django.db import connection
 
     if not settings.configured:
-        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql"}}, INSTALLED_APPS=["ledger"])
+        settings.configure(
+            DATABASES={"default": {"ENGINE": "django.db.backends.postgresql"}}, INSTALLED_APPS=["ledger"]
+        )
         setup()
     at = urlsplit(url)
     connection.close()

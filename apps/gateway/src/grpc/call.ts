@@ -156,7 +156,7 @@ export class RpcCall {
     return this.#ended();
   }
 
-  /** What Nest expects of a stream that is over. It waits for one value if the requests are a stream. */
+  /** Tells Nest that the stream is over. If the requests are a stream too, Nest waits for one value first. */
   #ended(): Observable<null> {
     return this.others === null ? EMPTY : of(null);
   }

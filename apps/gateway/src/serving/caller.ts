@@ -8,7 +8,7 @@ export interface Caller {
   readonly signal?: AbortSignal;
 }
 
-/** What a method that serves an operation knows beside its input. */
+/** The gateway passes this to the method that serves an operation, as its second argument. */
 export interface Call extends Caller {
   readonly rights: Rights;
   /** Derived from the deadline of a gRPC call. */
