@@ -4,10 +4,10 @@
  *
  *   npm test                 the daily run: under ten minutes on two cores
  *   npm run test:all         every test, once; searches are tested with 100,000 rows
- *   npm run test:rest        what the daily run leaves out
+ *   npm run test:rest        the files named *.slow.test.ts, which the daily run leaves out
  *   npm run test:long        every test; random ones go on for hours and try all combinations
  *   npm run test:delayed     capture and apply, with random pauses before each statement
- *   npm test ddl kafka-log   the test files whose path has one of these words
+ *   npm test ddl kafka/      the test files whose path has one of these words
  *
  * `npm test -- --watch ddl` runs them again when a source changes. `--coverage` writes to coverage/ what has run.
  */
@@ -25,40 +25,13 @@ import {
 } from './prepare.mjs';
 import { runWatching } from './watch.mjs';
 
-/** The folder of a test file decides in which run it is. */
-const folders = {
-  daily: {
-    'libs/': 'units, beside their source',
-    'apps/': 'units, beside their source',
-    'test/[^/]+$': 'the repository: house rules, documents, packages',
-    'test/contract/': 'what every implementation of a port must do',
-    'test/integration/': 'each feature on real servers, in seconds',
-  },
-  rest: {
-    'test/corner-cases/': 'what is rare in each feature, what takes long, and clients of others',
-    'test/endurance/': 'random histories, processes and nodes that are killed, come and go',
-    'test/simulation/': 'thousands of random histories against a model',
-    'test/fuzz/': 'random tables and transactions',
-    'libs/.*\\.property\\.test\\.ts$': 'the laws of the model, with five times as many histories',
-    'test/containers/': 'the services of docker-compose.yml',
-  },
-};
-/**
- * `test:rest` runs these tests again with random pauses before each statement. The long form does this with both
- * folders completely.
- */
-const delayed =
-  'test/(integration|corner-cases)/(capture-reread|apply-batches|apply-commit|feed)\\.test\\.ts$';
-
-/**
- * While other tests run, a server may be too slow for a test. So if a file fails, it runs again alone. If it passes
- * then, it is reported as unsteady. In the folders below the first failure counts, because it may show a bug that loses
- * writes only rarely. An exception is a test that only waited too long, and not for data.
- */
-const countsAtOnce = /^test\/(endurance|simulation|fuzz)\//;
-const waitedTooLong = /^(Error: )?(not within \d+ ms|thrown: "Exceeded timeout of)/;
-const forData = /\b(has|have) it\b|everywhere|applied|each key|the same|equal|\brows?\b/;
-const againMax = 3;
+/** The name of a test file decides in which run it is. */
+const daily = '.*(?<!\\.slow)\\.test\\.ts$';
+/** The laws of the model run again, with five times as many histories. */
+const rest = '.*\\.(slow|property)\\.test\\.ts$';
+/** `test:rest` runs these files again with random pauses before each statement. The long form does so with more. */
+const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|changelog/feed)\\.test\\.ts$';
+const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|tidy)';
 
 /**
  * There is one worker more than there are processors, because tests spend part of their time waiting for servers.
@@ -90,9 +63,8 @@ await buildWhatIsOld();
 const missing = whatIsMissing();
 const results = mkdtempSync(join(tmpdir(), 'pgquorum-results-'));
 const files = [];
-const unsteady = [];
 try {
-  for (const run of runsOf()) files.push(...(await runAndRepeat(run)));
+  for (const run of runsOf()) files.push(...(await runFiles(run)));
 } finally {
   rmSync(results, { recursive: true, force: true });
 }
@@ -102,11 +74,11 @@ function runsOf() {
   if (words.length > 0) return [{ name: 'tests', patterns: words, isDelayed: options.includes('--delayed') }];
   const again = {
     name: 'delayed',
-    patterns: [isLong ? 'test/(integration|corner-cases)/' : delayed],
+    patterns: [isLong ? delayedLong : delayed],
     isDelayed: true,
   };
   if (options.includes('--delayed')) return [again];
-  const of = (name) => ({ name, patterns: Object.keys(folders[name]) });
+  const of = (name) => ({ name, patterns: [{ daily, rest }[name]] });
   if (options.includes('--rest')) return [of('rest'), again];
   return options.includes('--all') || isLong ? [of('daily'), of('rest'), again] : [of('daily')];
 }
@@ -144,28 +116,14 @@ function kafkaProblem() {
   );
 }
 
-/** Returns the results of all test files. If a file passed when it ran again, its second result is used. */
-async function runAndRepeat(run) {
+/** Returns the results of the test files. A file runs once, so every failure counts. */
+function runFiles(run) {
   const root = projectRoot.replaceAll(/[.*+?^${}()|[\]\\]/g, '\\$&');
   const paths = run.patterns.map((pattern) => `^${root}/${words.length > 0 ? '.*' : ''}${pattern}`);
   const coverage = options.includes('--coverage')
     ? ['--coverage', `--coverageDirectory=coverage/${run.name}`]
     : [];
-  const first = await runJest(run, [`--maxWorkers=${workers}`, ...coverage, '--testPathPatterns', ...paths]);
-  const failed = first.filter(({ failed: names }) => names.length > 0);
-  if (failed.length > againMax) return first;
-  const passed = new Map();
-  for (const { path, reasons } of failed) {
-    const isOfTime = reasons.every(
-      (reason) => waitedTooLong.test(reason) && !forData.test(reason.split('\n')[0]),
-    );
-    if (!existsSync(path) || (countsAtOnce.test(path) && !isOfTime)) continue;
-    process.stderr.write(`\n=== ${path} once more, alone\n`);
-    const [again] = await runJest(run, ['--runTestsByPath', path]);
-    if (again?.failed.length === 0) passed.set(path, again);
-  }
-  unsteady.push(...passed.keys());
-  return first.map((file) => passed.get(file.path) ?? file);
+  return runJest(run, [`--maxWorkers=${workers}`, ...coverage, '--testPathPatterns', ...paths]);
 }
 
 async function runJest({ name, isDelayed }, selection) {
@@ -184,7 +142,7 @@ async function runJest({ name, isDelayed }, selection) {
   };
   const code = await runHere(projectNode, [...jest, ...selection], { env, stdio: ['ignore', 2, 2] });
   const ended = `${name}: Jest ended with code ${code}`;
-  const broken = { path: name, passed: 0, failed: [ended], reasons: [ended], skipped: [] };
+  const broken = { path: name, passed: 0, failed: [ended], skipped: [] };
   if (!existsSync(output)) return [broken];
   const { testResults } = JSON.parse(readFileSync(output, 'utf8'));
   tellTimes(name, testResults);
@@ -214,9 +172,6 @@ function resultOf(file) {
     passed: namesOf('passed').length,
     // If a file could not be loaded, it has no failed tests.
     failed: failed.length === 0 && file.status === 'failed' ? [path] : failed,
-    reasons: [file.message ?? '', ...file.assertionResults.flatMap((one) => one.failureMessages ?? [])].slice(
-      file.assertionResults.some(({ status }) => status === 'failed') ? 1 : 0,
-    ),
     skipped: namesOf('pending', 'todo'),
   };
 }
@@ -236,11 +191,8 @@ function report() {
   out('');
   for (const [name, reason] of missing) out(`left out: ${name}, because ${reason}`);
   for (const name of all('skipped')) out(`skipped: ${name}`);
-  for (const path of unsteady) out(`unsteady: ${path} failed beside others and passed alone`);
   for (const name of all('failed')) out(`failed: ${name}`);
-  if (isDaily)
-    for (const [folder, what] of Object.entries(folders.rest))
-      out(`left for npm run test:all: ${folder} (${what})`);
+  if (isDaily) out('left for npm run test:rest: the files named *.slow.test.ts');
   const passed = files.reduce((sum, file) => sum + file.passed, 0);
   out(`${passed} passed, ${all('failed').length} failed, ${all('skipped').length} skipped`);
   process.exitCode = all('failed').length > 0 ? 1 : 0;

@@ -4,16 +4,16 @@
  * last run, which a new clone does not have. If a long test is missing in this list, the run only takes longer.
  */
 const longest = `
-  containers/cluster starvation convergence mixed foreign-clients shard-membership failpoints-replication
-  shard-removal fuzz shard-filling failpoints-membership api-fuzzer shard-moves history network-faults replica-lost
-  replica-remove kafka-outage simulation kafka-identity identity replicator-standby kafka-gaps went-back-collections
+  containers/cluster simulation/leases guarantees/mixed leases/leased-collections shards/membership gateway/starvation
+  guarantees/convergence cluster/unwritable-node shards/rebalance guarantees/failpoints-membership cluster/liveness
+  cluster/control-plane health/control attach/foreign-clients shards/filling shards/cleaning cluster/witness
 `
   .trim()
   .split(/\s+/);
 
 const placeOf = (path) => {
-  if (!/\/test\/\w+\//.test(path)) return -1;
-  const place = longest.findIndex((name) => path.endsWith(`/${name}.test.ts`));
+  if (!/\/test\/[a-z]+\//.test(path)) return -1;
+  const place = longest.findIndex((name) => path.replace('.slow.', '.').endsWith(`/${name}.test.ts`));
   return place < 0 ? longest.length : place;
 };
 

@@ -3,7 +3,7 @@
  * again before the next fault.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { dropSlot } from '../integration/mixed/faults.ts';
+import { dropSlot } from '../guarantees/mixed/faults.ts';
 import type { Choice } from './choice.ts';
 import type { FuzzCluster } from './cluster.ts';
 

@@ -4,7 +4,7 @@
 import type { TestServer } from '#testing/servers.pg.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { query } from '#testing/query.pg.ts';
-import { Ledger } from '../integration/convergence/ledger.ts';
+import { Ledger } from '../guarantees/convergence/ledger.ts';
 import type { FuzzCluster } from './cluster.ts';
 import type { Journal } from './journal.ts';
 import { finalState, statesOf, troublesOf } from './states.ts';

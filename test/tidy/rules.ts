@@ -152,7 +152,7 @@ const suffixes: readonly (readonly [where: RegExp, allowed: RegExp])[] = [
   [/^libs\//, /^(pg|kafka|s3|testing|property)$/],
   [/^apps\//, /^(pg|controller|filter|guard|module|runner|server)$/],
   [/^bench\//, /^bench$/],
-  [/^test\//, /^property$/],
+  [/^test\//, /^(slow|property)$/],
 ];
 
 const names: Rule = {

@@ -1,7 +1,7 @@
 /**
  * The interface of a change log of one origin. It has three implementations: the WAL of the origin (wal/log.pg.ts),
  * Kafka (kafka/reader.kafka.ts and kafka/writer.kafka.ts) and memory (memory.ts, for simulation).
- * test/contract/change-log.ts tests this contract with each of them.
+ * test/changelog/change-log.ts tests this contract with each of them.
  */
 import type { NodeNumber } from '../model/clocks/dot.ts';
 import type { LogBatch, Position } from '../model/changes/change.ts';

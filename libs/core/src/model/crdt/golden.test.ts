@@ -1,4 +1,4 @@
-/** The golden cases in TypeScript; test/integration/crdt-sql.test.ts runs them in SQL. */
+/** The golden cases in TypeScript; test/crdt/sql.test.ts runs them in SQL. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';

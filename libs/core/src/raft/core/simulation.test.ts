@@ -1,6 +1,6 @@
 /**
- * Plays random histories of a Raft group (simulation/world.testing.ts). test/simulation/consensus.test.ts plays many
- * more.
+ * Plays random histories of a Raft group (simulation/world.testing.ts). test/simulation/consensus.slow.test.ts plays
+ * many more.
  */
 import { expect, test } from '@jest/globals';
 import { Prng } from '../../../../../test/simulation/prng.ts';

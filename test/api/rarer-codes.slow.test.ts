@@ -1,0 +1,168 @@
+/** Errors that no other test causes. */
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { Paces } from '#core/platform/bandwidth/pace.ts';
+import { openDataFolder } from '#embedded/data-folder.ts';
+import { findPostgres } from '#embedded/find-postgres.ts';
+import type { Installation } from '#embedded/installation.ts';
+import { isHeld, tryLock } from '#embedded/lock.ts';
+import { runJob } from '#core/jobs/run-job.pg.ts';
+import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
+import { removeReplicaWork } from '#core/membership/leaving/remove-work.pg.ts';
+import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { testInstallation } from '#testing/template.pg.ts';
+import { up } from '../../apps/cli/src/commands/up.ts';
+import { attach, runAttachJob, startAttachJob } from '../attach/attaching.ts';
+import { freshGateway, settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+
+let gateway: TestGateway;
+/** A cluster without replication between its two nodes. */
+let cluster: TestCluster;
+let folder: string;
+const say = () => undefined;
+
+beforeAll(async () => {
+  folder = mkdtempSync(join(tmpdir(), 'pgquorum-codes-'));
+  gateway = await freshGateway({ count: 1 });
+  cluster = await foundTestCluster({ count: 2 });
+});
+afterAll(async () => {
+  await cluster[Symbol.asyncDispose]();
+  await gateway[Symbol.asyncDispose]();
+  rmSync(folder, { recursive: true });
+});
+
+test('a page of another origin is refused', async () => {
+  const headers = { origin: 'http://elsewhere.example' };
+  expect(await gateway.send('GET', '/v1/collections', { headers })).toMatchObject({
+    status: 403,
+    body: { code: 'host_not_allowed' },
+  });
+});
+
+test('a collection does not take a table that is there', async () => {
+  await gateway.sql(0, 'create table public.taken (a int)');
+  expect(await gateway.send('PUT', '/v1/collections/taken', { body: { dimension: 1 } })).toMatchObject({
+    status: 409,
+    body: { code: 'table_exists' },
+  });
+});
+
+test('an answer that would take the memory of everybody', async () => {
+  await gateway.send('PUT', '/v1/collections/heavy', { body: { dimension: 1, index: { type: 'none' } } });
+  await gateway.sql(
+    0,
+    `insert into heavy select i, '[1]', jsonb_build_object('a', repeat('x', 1000000)) from generate_series(1, 150) i`,
+  );
+  const search = { embedding: [1], k: 150 };
+  expect(await gateway.send('POST', '/v1/collections/heavy/search', { body: search })).toMatchObject({
+    status: 400,
+    body: { code: 'answer_too_large' },
+  });
+  const light = { ...search, include: [] };
+  expect(await gateway.send('POST', '/v1/collections/heavy/search', { body: light })).toMatchObject({
+    status: 200,
+  });
+});
+
+test('a folder that is said to have Postgres and has none', async () => {
+  const options = { pgBin: folder, major: 18, cacheDirs: [], image: 'none', account: undefined, say };
+  await expect(findPostgres(options)).rejects.toMatchObject({ code: 'postgres_missing' });
+});
+
+/** Searches without the Python wheel, and with only the programs in `folders`. */
+async function findIn(folders: string): Promise<Installation> {
+  const path = process.env['PATH'];
+  process.env['PATH'] = folders;
+  try {
+    return await findPostgres({
+      pgBin: undefined,
+      major: 18,
+      cacheDirs: [],
+      image: 'none',
+      account: undefined,
+      say,
+    });
+  } finally {
+    process.env['PATH'] = path;
+  }
+}
+
+test('without the wheel the Postgres of the machine is taken, and without that it is said what was tried', async () => {
+  const wheel = (await testInstallation(18)).folder!;
+  expect(await findIn(wheel)).toMatchObject({
+    source: `the Postgres of this machine (${wheel})`,
+    major: 18,
+  });
+  const found = await findIn(folder).catch((cause: unknown) => cause);
+  if (!(found instanceof Error)) {
+    // A packaged Postgres is found independently of PATH.
+    const { source } = found as Installation;
+    expect(source).toMatch(/^the Postgres of this machine \(\/(usr|opt|Applications)\//);
+    process.stderr.write(`skipped: a machine without Postgres (this has ${source})\n`);
+    return;
+  }
+  expect(found).toMatchObject({
+    code: 'postgres_missing',
+    detail: expect.stringMatching(
+      /^Postgres with pgvector was not found on .+\n {2}- the wheel .+\n {2}- a Postgres of this machine: .+\n {2}- Docker: docker is not installed\nInstall pip .+apt-get install python3-pip/,
+    ),
+  });
+});
+
+test('a data folder that can not be one', () => {
+  writeFileSync(join(folder, 'file'), '');
+  expect(() => openDataFolder(join(folder, 'file', 'data'), undefined, say)).toThrow(/^embedded_failed: /);
+});
+
+test('a second cluster in one data folder', async () => {
+  const path = join(folder, 'data');
+  const lock = tryLock(openDataFolder(path, undefined, say).lockFile);
+  process.env['PGQUORUM_DATA_DIR'] = path;
+  try {
+    await expect(up([])).rejects.toMatchObject({ code: 'already_running' });
+  } finally {
+    delete process.env['PGQUORUM_DATA_DIR'];
+    if (isHeld(lock)) lock.release();
+  }
+});
+
+test('an attached table whose rows reach nobody', async () => {
+  await cluster.query(0, 'create table items (id text primary key, v vector(3))');
+  await cluster.query(0, `insert into items values ('a', '[1,2,3]')`);
+  await attach(cluster, 'items', { table: 'public.items' });
+  const job = await runAttachJob(cluster, await startAttachJob(cluster, 'items'), { stillMs: 200 });
+  expect(job).toMatchObject({ state: 'failed', error: { code: 'attach_incomplete' } });
+});
+
+test('a node that another process has removed already is not removed again', async () => {
+  const [home, other] = cluster.nodes;
+  const client = await cluster.client(0);
+  {
+    await using store = new TopologyStore(cluster.nodes);
+    const removal = { name: other!.name, job: 'another job' };
+    await store.decide({ kind: 'begin-removal', ...removal, lost: false });
+    await store.untilNoVoter(other!.number);
+    await store.decide({ kind: 'remove-node', ...removal });
+  }
+  const { id } = await startJob(client, {
+    kind: removeReplicaJob,
+    arguments: { node: other!.name, lost: false, topics: 'keep' },
+  });
+  const logger = createLogger({ app: 'test', level: 'silent' });
+  const work = removeReplicaWork({
+    cluster: cluster.cluster,
+    logger,
+    paces: new Paces({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now()),
+    placement: settingsFor(cluster.servers, cluster.cluster),
+    keysPerSecond: 1000,
+  });
+  const works = { [removeReplicaJob]: work };
+  await runJob({ id, home: home!, nodes: cluster.nodes, works, logger }, new AbortController().signal);
+  expect(await readJob(client, id)).toMatchObject({ state: 'failed', error: { code: 'node_removed' } });
+});

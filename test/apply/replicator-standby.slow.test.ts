@@ -1,0 +1,221 @@
+/**
+ * Two replicators serve the same nodes. One works, and the other takes over when the first one ends, dies or freezes.
+ * With Kafka there are two parts: the feed of the topic and the edge that reads it.
+ */
+import { readFileSync } from 'node:fs';
+import { mkdtemp, rm } from 'node:fs/promises';
+import { availableParallelism, loadavg, tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { describe, expect, test } from '@jest/globals';
+import { sharedKafka } from '#testing/broker.kafka.ts';
+import { changeLogs, type LogName } from '#testing/change-logs.ts';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { freePorts } from '#embedded/ports.ts';
+import { nodeLockKeySql } from '#core/postgres/node-lock.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { AppProcess } from '../guarantees/convergence/processes.ts';
+
+const logs = await changeLogs(['wal']);
+
+interface Pair extends AsyncDisposable {
+  readonly cluster: TestCluster;
+  readonly log: LogName;
+  /** `first` works and `second` is the standby. */
+  readonly first: AppProcess;
+  readonly second: AppProcess;
+  told(name: 'first' | 'second'): string;
+  /** The metrics ports of both. */
+  readonly ports: readonly number[];
+}
+
+interface HeldLock {
+  /** The index of the node on which the lock is held. */
+  readonly place: number;
+  readonly resource: string;
+}
+
+/** The locks that are needed to copy a change from n1 to n2. The lock that is needed last comes last. */
+const locksOf = (log: LogName): readonly HeldLock[] => [
+  ...(log === 'kafka' ? [{ place: 0, resource: 'feed' }] : []),
+  { place: 1, resource: `edge ${log} 1` },
+];
+
+/** The backends that hold a lock or wait for it. */
+const sessions = (cluster: TestCluster, lock: HeldLock, granted: boolean): Promise<{ pid: number }[]> =>
+  cluster.query<{ pid: number }>(
+    lock.place,
+    `select l.pid from pg_locks l join pg_stat_activity a on a.pid = l.pid where l.locktype = 'advisory'
+      and a.datname = current_database()
+       and ((l.classid::bigint << 32) | l.objid::bigint) = ${nodeLockKeySql('$1')} and l.granted = $2 order by l.pid`,
+    [lock.resource, granted],
+  );
+
+/** The backends that hold the locks, in the order of locksOf. */
+const holders = async ({ cluster, log }: Pick<Pair, 'cluster' | 'log'>): Promise<(number | undefined)[]> =>
+  Promise.all(locksOf(log).map(async (lock) => (await sessions(cluster, lock, true))[0]?.pid));
+
+const standsBy = async ({ cluster, log }: Pick<Pair, 'cluster' | 'log'>): Promise<void> => {
+  for (const lock of locksOf(log))
+    await eventually(`one is at work and another one waits for ${lock.resource}`, async () => {
+      const [held, waiting] = await Promise.all([
+        sessions(cluster, lock, true),
+        sessions(cluster, lock, false),
+      ]);
+      return held.length === 1 && waiting.length === 1;
+    });
+};
+
+async function startPair(log: LogName): Promise<Pair> {
+  const cluster = await foundTestCluster({ count: 2, collections: ['docs'], log });
+  const folder = await mkdtemp(join(tmpdir(), 'pgquorum-standby-'));
+  const env = {
+    PGQUORUM_NODES: JSON.stringify(cluster.servers.map(({ name, url, zone }) => ({ name, url, zone }))),
+    PGQUORUM_CLUSTER: cluster.cluster,
+    PGQUORUM_HEARTBEAT_INTERVAL_MS: '100',
+    ...(log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') } : {}),
+  };
+  const file = (name: string) => join(folder, `${name}.log`);
+  const ports = await freePorts(2);
+  const [first, second] = ['first', 'second'].map(
+    (name, at) =>
+      new AppProcess('replicator', { ...env, PGQUORUM_METRICS_PORT: String(ports[at]) }, file(name)),
+  );
+  first!.start();
+  await arrives(cluster, 'before the standby');
+  second!.start();
+  await standsBy({ cluster, log });
+  return {
+    cluster,
+    log,
+    first: first!,
+    second: second!,
+    told: (name) => readFileSync(file(name), 'utf8'),
+    ports,
+    [Symbol.asyncDispose]: async () => {
+      await Promise.all([first!.kill('SIGKILL'), second!.kill('SIGKILL')]);
+      await cluster[Symbol.asyncDispose]();
+      await rm(folder, { recursive: true });
+    },
+  };
+}
+
+/** Writes a row on n1 and returns how long it took to arrive on n2. */
+async function arrives(cluster: TestCluster, key: string): Promise<number> {
+  const started = performance.now();
+  await cluster.query(0, `insert into docs values ($1, '[1,2,3]')`, [key]);
+  await eventually(
+    `${key} is on the other node`,
+    async () => (await cluster.query(1, 'select from docs where id = $1', [key])).length === 1,
+    { everyMs: 10 },
+  );
+  return performance.now() - started;
+}
+
+/** Containers are restarted and updates are delayed depending on this readiness. */
+const bothReady = async ({ ports }: Pair): Promise<void> => {
+  for (const port of ports)
+    await eventually('it is ready', async () => {
+      const answer = await fetch(`http://127.0.0.1:${port}/readyz`);
+      expect(await answer.json()).toEqual({ status: 'ok', waiting: [], resyncs: [] });
+      return answer.status === 200;
+    });
+};
+
+/** Checks that no change was missed, skipped or treated as a conflict, and that no process assumed so. */
+async function expectUnharmed(pair: Pair): Promise<void> {
+  const { cluster } = pair;
+  await eventually(
+    'both nodes hold the same',
+    async () => {
+      const [one, other] = await cluster.states('docs');
+      return JSON.stringify(one) === JSON.stringify(other);
+    },
+    { everyMs: 100 },
+  );
+  for (const place of [0, 1]) {
+    expect(await cluster.query(place, 'select kind from pgquorum.conflict')).toEqual([]);
+    expect(await cluster.query(place, `select body from pgquorum.event where type = 'resync'`)).toEqual([]);
+  }
+  for (const name of ['first', 'second'] as const) expect(pair.told(name)).not.toContain('position_lost');
+}
+
+const takeoverGoalMs = { killed: 5000, stopped: 1000 };
+/** The limit for an overloaded machine. */
+const takeoverMsMax = 10_000;
+const loadOfBusy = 2;
+
+/**
+ * The goals apply to a machine that only runs tests. If processes wait for each other most of the time, a missed goal
+ * is only printed.
+ */
+function expectQuick(log: LogName, when: string, ms: number, goalMs: number): void {
+  const load = loadavg()[0]! / availableParallelism();
+  const busy = load > loadOfBusy;
+  if (busy && ms >= goalMs)
+    process.stderr.write(
+      `slow: taking over ${when} through ${log} took ${Math.round(ms)} ms, more than ${goalMs}, at a load of ` +
+        `${load.toFixed(1)} a core\n`,
+    );
+  expect(ms).toBeLessThan(busy ? takeoverMsMax : goalMs);
+}
+
+describe.each(logs)('through %s', (log) => {
+  test('a standby takes over within 5 seconds after the other one was killed', async () => {
+    await using pair = await startPair(log);
+    const took: Record<'first' | 'second', number> = { first: Infinity, second: Infinity };
+    // Test both directions; a restarted replicator becomes the standby. Other tests may slow down the machine, so each
+    // direction has three attempts.
+    const slow = () => Math.max(...Object.values(took)) >= takeoverGoalMs.killed;
+    for (let round = 0; round < 6 && (round < 2 || slow()); round += 1) {
+      const [active, other] =
+        round % 2 === 0 ? (['first', 'second'] as const) : (['second', 'first'] as const);
+      await pair[active].kill('SIGKILL');
+      took[other] = Math.min(took[other], await arrives(pair.cluster, `after kill ${round}`));
+      pair[active].start();
+      await standsBy(pair);
+    }
+    expectQuick(log, 'after a kill', Math.max(...Object.values(took)), takeoverGoalMs.killed);
+    await expectUnharmed(pair);
+  });
+
+  test('a standby takes over within a second after the other one was stopped', async () => {
+    await using pair = await startPair(log);
+    const took: number[] = [];
+    // Other tests may slow down the machine, so there are three attempts.
+    for (let round = 0; round < 3 && !took.some((ms) => ms < takeoverGoalMs.stopped); round += 1) {
+      const [active, other] = round % 2 === 0 ? [pair.first, pair.second] : [pair.second, pair.first];
+      expect(await active.kill('SIGTERM')).toBe(0);
+      took.push(await arrives(pair.cluster, `after stop ${round}`));
+      expect(other.pid).toBeDefined();
+      active.start();
+      await standsBy(pair);
+    }
+    expectQuick(log, 'after a stop', Math.min(...took), takeoverGoalMs.stopped);
+    await expectUnharmed(pair);
+  });
+
+  test('a standby ends the sessions of one that froze, which stands by when it wakes and does no harm', async () => {
+    await using pair = await startPair(log);
+    const { cluster, first, second } = pair;
+    await bothReady(pair);
+    const frozen = await holders(pair);
+    // It freezes while changes are applied but not confirmed yet, or sent but not committed yet.
+    await cluster.query(0, `insert into docs select 'bulk ' || i, '[1,2,3]' from generate_series(1, 3000) i`);
+    first.signal('SIGSTOP');
+    await cluster.query(0, `update docs set metadata = '{"late":true}' where id like 'bulk 1%'`);
+    await arrives(cluster, 'while it is frozen');
+    const now = await holders(pair);
+    for (const [at, pid] of frozen.entries()) expect(now[at]).not.toBe(pid);
+    first.signal('SIGCONT');
+    await standsBy(pair);
+    expect(await holders(pair)).toEqual(now);
+    await cluster.query(0, `delete from docs where id like 'bulk 2%'`);
+    await arrives(cluster, 'after it woke');
+    await expectUnharmed(pair);
+    // The first loop that wakes up finds that the lock or its own connection is lost.
+    expect(pair.told('first')).toMatch(/lock_lost|connection error|terminat/);
+    await second.kill('SIGKILL');
+    await arrives(cluster, 'by the one that had been frozen');
+    await expectUnharmed(pair);
+  });
+});

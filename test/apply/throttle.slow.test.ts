@@ -1,0 +1,112 @@
+/** An edge keeps its speed limit, with both change logs. */
+import { randomUUID } from 'node:crypto';
+import { describe, expect, test } from '@jest/globals';
+import { sharedKafka } from '#testing/broker.kafka.ts';
+import { changeLogs } from '#testing/change-logs.ts';
+import { listeningLogger } from '#testing/cluster.pg.ts';
+import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { metricIn, metricsAt } from '../support/metric-lines.ts';
+
+const logs = await changeLogs();
+const path = '/v1/replication/throttle';
+const rowBytes = 8000;
+const limit = 400_000;
+
+const put = (gateway: TestGateway, body: unknown, headers: Record<string, string> = {}) =>
+  gateway.send('PUT', path, { body, headers });
+const arrived = async (gateway: TestGateway): Promise<number> =>
+  (await gateway.sql<{ n: number }>(1, 'select count(*)::int as n from docs'))[0]!.n;
+const write = (gateway: TestGateway, prefix: string, rows: number) =>
+  gateway.sql(
+    0,
+    `insert into docs (id, metadata)
+      select '${prefix}' || i, jsonb_build_object('text', repeat(md5(i::text), ${rowBytes / 32}))
+      from generate_series(1, ${rows}) i`,
+  );
+const happened = async (gateway: TestGateway): Promise<string[]> =>
+  (
+    await gateway.sql<{ happened: string }>(
+      1,
+      `select body ->> 'happened' as happened from pgquorum.event where type = 'throttled' order by xid, arrival`,
+    )
+  ).map((row) => row.happened);
+
+describe.each(logs)('through %s', (log) => {
+  test('an edge reads no faster than its limit, which can be changed while it runs and survives restarts', async () => {
+    await using fresh: FreshNodes = await freshNodes({ count: 2 });
+    const brokers = log === 'kafka' ? (await sharedKafka()).brokers : null;
+    const cluster = `throttle-${randomUUID().slice(0, 8)}`;
+    const env = {
+      PGQUORUM_METRICS_PORT: '0',
+      PGQUORUM_KAFKA_PARTITIONS: '2',
+      ...(brokers === null ? {} : { PGQUORUM_KAFKA_BROKERS: brokers.join(',') }),
+    };
+    await using gateway = await startGateway({ nodes: fresh.nodes, cluster, env });
+    await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1, index: { type: 'none' } } });
+    const start = async () => {
+      const { logger, lines } = listeningLogger();
+      const app = await startReplicator(settingsFor(fresh.nodes, cluster, env), logger);
+      const port = lines.find((line) => line.msg === 'metrics are served')!['port'] as number;
+      const metric = async (name: string, labels: Record<string, string>): Promise<number | null> =>
+        metricIn(await metricsAt(port), `pgquorum_${name}`, labels);
+      return { app, metric };
+    };
+    let replicator = await start();
+    const edge = { origin: 'n1', target: 'n2' };
+    const limited = () =>
+      eventually(
+        'the limit has reached the replicator',
+        async () => (await replicator.metric('bandwidth_limit_bytes_per_second', { of: 'edge' })) === limit,
+      );
+    try {
+      await write(gateway, 'free', 1);
+      await eventually('the edge moves', async () => (await arrived(gateway)) === 1);
+      expect((await put(gateway, { bytesPerSecond: limit })).status).toBe(200);
+      await limited();
+      // A broker returns complete batches. For each of the two partitions this can be one batch more than requested.
+      const ahead = log === 'kafka' ? 2 * 512 * 1024 : 0;
+      const rows = 130 + 2 * Math.ceil(ahead / rowBytes);
+      const started = performance.now();
+      await write(gateway, 'a', rows);
+      await eventually('all have arrived', async () => (await arrived(gateway)) === rows + 1);
+      const seconds = (performance.now() - started) / 1000;
+      // Allows 10 % more, plus the bytes that may be saved up from the idle time before.
+      expect((rows * rowBytes - ahead) / seconds).toBeLessThan(limit * 1.1 + (limit * 0.25) / seconds);
+      await eventually(
+        'what was read is counted',
+        async () => (await replicator.metric('edge_read_bytes_total', edge))! > rows * rowBytes,
+      );
+      if (log === 'kafka') {
+        const beats = (await replicator.metric('changes_fed_total', { origin: 'n1' }))! - (rows + 1);
+        expect(beats).toBeGreaterThanOrEqual(0);
+        // One heartbeat per second, and some more that show verification that nodes have caught up.
+        expect(beats).toBeLessThan(rows / 4);
+      }
+      await eventually('it is told', async () => {
+        const told = await happened(gateway);
+        return told.includes('began') && told.at(-1) === 'ended';
+      });
+      expect(await happened(gateway)).toEqual(['limit-set', 'began', 'ended']);
+      const held = await eventually('it is counted', async () => {
+        const counted = (await replicator.metric('edge_throttled_seconds_total', edge))!;
+        return counted > 1 && counted;
+      });
+      // The edge also waits for its last batch, after the rows have arrived.
+      expect(held).toBeLessThan((performance.now() - started) / 1000);
+      // The limit survives a restart. When it is removed, a reader that waits continues immediately.
+      await replicator.app.close();
+      replicator = await start();
+      await limited();
+      await write(gateway, 'b', 6 * rows);
+      expect((await put(gateway, { bytesPerSecond: null })).status).toBe(200);
+      const lifted = performance.now();
+      await eventually('the rest has arrived', async () => (await arrived(gateway)) === 7 * rows + 1);
+      expect((performance.now() - lifted) / 1000).toBeLessThan((6 * rows * rowBytes) / limit);
+    } finally {
+      await replicator.app.close();
+    }
+  });
+});

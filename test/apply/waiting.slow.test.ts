@@ -1,0 +1,230 @@
+/**
+ * Changes that wait for a locked row or for another row. They are applied when they can be, or become dead letters if
+ * that never happens.
+ */
+import { expect, test } from '@jest/globals';
+import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { retireNumbers } from '#core/cluster/control/retire.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';
+import { nodeNamed } from '#core/cluster/topology/topology.ts';
+import { newestTopology } from '#core/cluster/control/store.pg.ts';
+
+test('a change that waits for a locked row is applied once the row is free, even if its origin is away', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  const edge = cluster.edge(0, 1);
+  await cluster.query(0, `insert into docs values ('k', '[1,2,3]')`);
+  await cluster.caughtUp();
+  const user = await cluster.client(1);
+  await user.query(`begin; select from docs where id = 'k' for update`);
+  await cluster.query(0, `update docs set embedding = '[4,5,6]'`);
+  await cluster.caughtUp();
+  expect(await parked(cluster)).toBe(1);
+  await edge.stop();
+  await user.query('commit');
+  await unpaused(cluster);
+  await expectAlike(cluster, 'docs');
+});
+
+test('an edge that stops finishes what it has read, even behind a locked row', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  let queued = 0;
+  const edge = cluster.edge(0, 1, { lanes: 1, onQueued: (changes) => void (queued = changes) });
+  await cluster.query(0, `insert into docs values ('held', '[1,2,3]')`);
+  await cluster.caughtUp();
+  const user = await cluster.client(1);
+  await user.query(`begin; select from docs where id = 'held' for update`);
+  await cluster.query(0, `update docs set embedding = '[4,5,6]'`);
+  await eventually('the edge waits for the row', async () => {
+    const waiting = await cluster.query(
+      1,
+      `select from pg_stat_activity where application_name like 'pgquorum apply%' and wait_event_type = 'Lock'`,
+    );
+    return waiting.length > 0;
+  });
+  await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`);
+  await eventually('the others wait behind it', () => queued >= 50);
+  const stopped = edge.stop();
+  await user.query('commit');
+  await stopped;
+  await unpaused(cluster); // if this took long, the change was parked, which counts as applied for the origin
+  await expectAlike(cluster, 'docs');
+  expect(await ids(cluster, 1, 'docs')).toHaveLength(51);
+  const left = await eventually('the slot is free', () =>
+    cluster.query(
+      0,
+      `select encode(c.data, 'escape') as message from pg_replication_slots s,
+         pg_logical_slot_peek_binary_changes(s.slot_name, null, null, 'proto_version', '1',
+         'publication_names', 'pgquorum') c
+       where s.database = current_database() and s.slot_name like '%\\_1\\_2'`,
+    ),
+  );
+  expect(left).toEqual([]);
+});
+
+test('what a removed node has left is a dead letter where a table differs: nothing else would come of it', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  const edge = cluster.edge(0, 1);
+  await cluster.query(0, 'alter table docs add lang text');
+  await cluster.query(0, `insert into docs (id) values ('a'), ('b')`);
+  await cluster.caughtUp();
+  expect(await pauses(cluster)).toHaveLength(1);
+  await edge.stop();
+  await retireNumbers(await cluster.client(1), {
+    ...nodeNamed(await newestTopology(cluster.nodes), 'n1')!,
+    change: 'lost',
+  });
+  await unpaused(cluster);
+  expect(await deadLetters(cluster)).toMatchObject([{ key: 'a' }, { key: 'b' }]);
+});
+
+test('a row that a unique index refuses waits for the other row to move, or becomes a dead letter', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await cluster.everywhere('alter table docs add slug text unique');
+  cluster.replicate();
+  await cluster.query(1, `insert into docs (id, slug) values ('theirs', 'x')`);
+  await cluster.caughtUp();
+  await cluster.query(0, `delete from docs where id = 'theirs'`);
+  await cluster.query(0, `insert into docs (id, slug) values ('ours', 'x')`);
+  await cluster.caughtUp();
+  // Different lanes may apply these in the other order. Either order must not create a dead letter.
+  await unpaused(cluster);
+  await expectAlike(cluster, 'docs');
+  // Two nodes give the same slug to different rows, so neither change can be applied.
+  await cluster.stopEdges();
+  await cluster.query(0, `insert into docs (id, slug) values ('one', 'same')`);
+  await cluster.query(1, `insert into docs (id, slug) values ('two', 'same')`);
+  cluster.replicate();
+  await cluster.query(0, `insert into docs (id) values ('after')`);
+  await cluster.caughtUp();
+  expect(await ids(cluster, 1, 'docs')).toEqual(['after', 'ours', 'two']);
+  expect(await parked(cluster)).toBe(1);
+  expect(await deadLetters(cluster)).toEqual([]);
+  // On this edge, the waiting time is over immediately instead of after a minute.
+  await cluster.stopEdges();
+  cluster.edge(0, 1, { otherWithinMs: 0 });
+  cluster.edge(1, 0);
+  const [letter] = await eventually('the dead letter', async () => {
+    const found = await deadLetters(cluster);
+    return found.length > 0 && found;
+  });
+  expect(letter).toMatchObject({
+    key: 'one',
+    sqlstate: '23505',
+    message: expect.stringMatching(
+      /"docs_slug_key": the row with key "two" exists here, and conflicts with the replicated row with key "one"$/,
+    ),
+  });
+  // The other node sets another slug, so the waiting row can be applied there.
+  await cluster.query(0, `update docs set slug = 'other' where id = 'one'`);
+  await cluster.caughtUp();
+  await eventually('it arrived', async () => (await ids(cluster, 0, 'docs')).includes('two'));
+  await eventually(
+    'the nodes agree',
+    async () =>
+      JSON.stringify(await cluster.state(0, 'docs')) === JSON.stringify(await cluster.state(1, 'docs')),
+  );
+});
+
+test('a row whose foreign key waits for the parent arrives with it', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['parents', 'docs'] });
+  await cluster.everywhere('alter table docs add parent text references parents');
+  cluster.edge(0, 1, { lanes: 1, batchSize: 1 });
+  const held = await cluster.client(1);
+  await held.query(`begin; insert into parents
+    values ('p', '[9,9,9]')`); // the parent cannot be applied before this ends
+  await cluster.query(0, `insert into parents values ('p', '[1,2,3]')`);
+  await cluster.query(0, `insert into docs (id, parent) values ('child', 'p')`);
+  await cluster.caughtUp();
+  expect(await ids(cluster, 1, 'docs')).toEqual([]);
+  await held.query('rollback');
+  await unpaused(cluster);
+  expect(await ids(cluster, 1, 'docs')).toEqual(['child']);
+  expect(await deadLetters(cluster)).toEqual([]);
+});
+
+test('a row whose parent is kept from coming waits for as long as that takes', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['parents', 'docs'] });
+  await cluster.everywhere('alter table docs add parent text references parents');
+  cluster.edge(0, 1, { otherWithinMs: 0 });
+  await cluster.query(0, 'alter table parents add lang text');
+  await cluster.query(0, `insert into parents (id) values ('p')`);
+  await cluster.query(0, `insert into docs (id, parent) values ('child', 'p')`);
+  await cluster.caughtUp();
+  const tries = async () =>
+    (
+      await cluster.query<{ tries: string }>(
+        1,
+        `select xmin::text as tries from pgquorum.pause where collection = 'parents'`,
+      )
+    )[0]!.tries;
+  for (let round = 0; round < 3; round += 1) {
+    const before = await tries();
+    await eventually('it is tried again', async () => (await tries()) !== before);
+  }
+  expect(await parked(cluster)).toBe(2);
+  await cluster.query(1, 'alter table parents add lang text');
+  await unpaused(cluster);
+  expect(await ids(cluster, 1, 'docs')).toEqual(['child']);
+  expect(await deadLetters(cluster)).toEqual([]);
+});
+
+test('the time that a row waited before its collection went on does not count', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['parents', 'docs'] });
+  await cluster.everywhere('alter table docs add parent text references parents');
+  cluster.edge(0, 1, { lanes: 1 });
+  for (const table of ['parents', 'docs']) await cluster.query(0, `alter table ${table} add lang text`);
+  await cluster.query(0, `insert into docs (id) values ('first')`);
+  await cluster.query(0, `insert into parents (id) values ('p')`);
+  await cluster.query(0, `insert into docs (id, parent) values ('child', 'p')`);
+  await cluster.caughtUp();
+  await cluster.query(1, `update pgquorum.parked set at = at - interval '10 minutes'`);
+  await cluster.query(1, 'begin; alter table parents add lang text; alter table docs add lang text; commit');
+  await unpaused(cluster);
+  expect(await ids(cluster, 1, 'docs')).toEqual(['child', 'first']);
+  expect(await deadLetters(cluster)).toEqual([]);
+});
+
+test.each([false, true])(
+  'rows that exchange unique values arrive, whichever lanes apply them (others refer to them: %s)',
+  async (referred) => {
+    await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+    await cluster.everywhere(
+      `alter table docs add place int not null default 0, add turn int unique deferrable initially deferred;
+        create unique index places on docs (place)`,
+    );
+    // Deleting a row for a moment would also delete the rows that refer to it.
+    if (referred)
+      await cluster.everywhere(
+        'create table marks (doc text references docs on delete cascade on update cascade)',
+      );
+    cluster.replicate({ lanes: 3 });
+    await cluster.query(
+      0,
+      `insert into docs (id, place, turn) select 'k' || i, i, i from generate_series(1, 300) i`,
+    );
+    await cluster.caughtUp();
+    if (referred) await cluster.query(1, 'insert into marks select id from docs');
+    const agreed = async (): Promise<void> => {
+      await cluster.caughtUp();
+      await unpaused(cluster);
+      await expectAlike(cluster, 'docs');
+      expect(await deadLetters(cluster)).toEqual([]);
+      if (referred) expect(await cluster.query(1, 'select from marks')).toHaveLength(300);
+    };
+    await cluster.query(
+      0,
+      `begin; update docs set place = -1 where id = 'k1'; update docs set place = 1 where id = 'k2';
+        update docs set place = 2 where id = 'k1'; commit`,
+    );
+    await agreed();
+    await cluster.query(0, 'update docs set turn = turn + 1');
+    await agreed();
+    // Moves all places in a circle.
+    await cluster.query(
+      0,
+      'begin; update docs set place = -place; update docs set place = 1 - place % 300; commit',
+    );
+    await agreed();
+  },
+);

@@ -1,0 +1,152 @@
+/**
+ * If attach creates a table, it builds the vector indexes after the rows were copied. Inserting rows one after the
+ * other into an existing index takes many times longer.
+ */
+import { expect, test } from '@jest/globals';
+import { readCollection } from '#core/collections/catalog.pg.ts';
+import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { detachStatements } from '#core/collections/install.ts';
+import { buildLaterIndexes } from '#core/schema/tables/later-indexes.pg.ts';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { attach, attachAll, runAttachJob, startAttachJob } from './attaching.ts';
+
+const rows = 300;
+const request = { table: 'public.papers', allow: { uniqueConstraints: true } };
+
+/**
+ * Creates the table on the second node only. So the first node, which is normally used as the example for the others,
+ * does not have it.
+ */
+async function existing(cluster: TestCluster, name: string): Promise<void> {
+  await cluster.query(
+    1,
+    `create table ${name} (id integer primary key, title text, v vector(3), half halfvec(3))`,
+  );
+  for (const index of [
+    `create unique index ${name}_title on ${name} (title)`,
+    `create index ${name}_hnsw on ${name} using hnsw (v vector_l2_ops) with (m = 8) where id > 0`,
+    `create index ${name}_ivf on ${name} using ivfflat (half halfvec_l2_ops) with (lists = 2)`,
+    `create index "${name} HNSW" on ${name} using hnsw (v vector_l2_ops) with (m = 9)`,
+  ])
+    await cluster.query(1, index);
+  await cluster.query(
+    1,
+    `insert into ${name} select i, 'title ' || i, array[i, 1, 2]::vector, array[i, 1, 2]::halfvec
+      from generate_series(1, ${rows}) i`,
+  );
+}
+
+const indexesOf = async (cluster: TestCluster, place: number, name: string): Promise<string[]> =>
+  (
+    await cluster.query<{ line: string }>(
+      place,
+      `select pg_get_indexdef(indexrelid) || case when indisvalid then '' else ' (invalid)' end as line
+        from pg_index where indrelid = $1::regclass order by 1`,
+      [name],
+    )
+  ).map(({ line }) => line);
+
+test('a table that attach creates has its vector indexes when the job is done, even if the job is killed', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  cluster.replicate();
+  await existing(cluster, 'papers');
+  const { definition, created } = await attach(cluster, 'papers', request);
+  expect(created).toEqual(['n1']);
+  expect(definition).toMatchObject({ metric: 'l2', index: { type: 'hnsw', m: 8 } });
+  const wanted = await indexesOf(cluster, 1, 'papers');
+  const bare = wanted.filter((line) => line.includes(' USING btree '));
+  expect(bare).toHaveLength(2);
+  expect(await indexesOf(cluster, 0, 'papers')).toEqual(bare);
+
+  // `create index concurrently` waits for this transaction.
+  const user = await cluster.client(0);
+  await user.query(`begin; insert into papers (id) values (-1)`);
+  const id = await startAttachJob(cluster, 'papers');
+  const stop = new AbortController();
+  const running = runAttachJob(cluster, id, { stop: stop.signal });
+  const begun = await eventually('the first index is begun', async () => {
+    const [found] = await cluster.query<{ rows: number }>(
+      0,
+      `select (select count(*)::int from papers) as rows from pg_index where indrelid = 'papers'::regclass
+        and not indisvalid`,
+    );
+    return found ?? null;
+  });
+  expect(begun).toEqual({ rows });
+  stop.abort();
+  expect(await running).toMatchObject({ state: 'waiting' });
+  await eventually('the server has noticed', async () => {
+    const building = `select from pg_stat_activity where datname = current_database()
+      and pid <> pg_backend_pid() and query ilike 'create index concurrently%'`;
+    return (await cluster.query(0, building)).length === 0;
+  });
+  await user.query('rollback');
+  expect((await indexesOf(cluster, 0, 'papers')).filter((line) => line.endsWith(' (invalid)'))).toHaveLength(
+    1,
+  );
+  expect(await attach(cluster, 'papers', request)).toMatchObject({
+    attached: false,
+    definition,
+  });
+  expect(await runAttachJob(cluster, id)).toMatchObject({ state: 'done' });
+  expect(await indexesOf(cluster, 0, 'papers')).toEqual(wanted);
+  expect(await cluster.query(0, 'select from pgquorum.later_index')).toEqual([]);
+});
+
+test('a table that was detached has its indexes again after attach, and keeps those of its owner', async () => {
+  await using cluster = await foundTestCluster({ count: 3 });
+  cluster.replicate();
+  await existing(cluster, 'papers');
+  await cluster.query(
+    2,
+    'create table papers (id integer primary key, title text, v vector(3), half halfvec(3))',
+  );
+  await attach(cluster, 'papers', request);
+  await cluster.query(1, `insert into papers (id) values (0)`);
+  await cluster.caughtUp();
+  const nodes = cluster.nodes.map((node) => node.address);
+  // No job has sent the rows to the other nodes.
+  await detachCollection({ nodes, name: 'papers', force: true });
+  expect(await indexesOf(cluster, 0, 'papers')).toHaveLength(2);
+  await attachAll(cluster, 'papers', { ...request, merge: 'all' });
+  expect(await indexesOf(cluster, 0, 'papers')).toEqual(await indexesOf(cluster, 1, 'papers'));
+  expect(await indexesOf(cluster, 2, 'papers')).toHaveLength(1);
+});
+
+test('an attach that was cut off between two nodes is finished with all indexes', async () => {
+  await using cluster = await foundTestCluster({ count: 3 });
+  await existing(cluster, 'papers');
+  await attach(cluster, 'papers', request);
+  // Simulates that the third node had not committed.
+  const third = await cluster.client(2);
+  const { table } = (await readCollection(third, 'papers'))!;
+  for (const statement of [...detachStatements(table), 'drop table papers']) await third.query(statement);
+  expect(await attach(cluster, 'papers', request)).toMatchObject({ attached: true, created: ['n3'] });
+  const later = (place: number) =>
+    cluster.query(place, 'select name, definition from pgquorum.later_index order by name');
+  expect(await later(2)).toHaveLength(3);
+  expect(await later(2)).toEqual(await later(0));
+});
+
+test('an index whose column somebody has dropped meanwhile keeps the others from nothing', async () => {
+  await using cluster = await foundTestCluster({ count: 1 });
+  await cluster.query(0, 'create table sheets (id integer primary key, v vector(3))');
+  for (const [name, column] of [
+    ['first', 'gone'],
+    ['second', 'v'],
+  ])
+    await cluster.query(
+      0,
+      `insert into pgquorum.later_index (relation, name, definition)
+        values ('sheets'::regclass, $1,
+        format('CREATE INDEX %I ON public.sheets USING hnsw (%I public.vector_l2_ops)', $1::text, $2::text))`,
+      [name, column],
+    );
+  await buildLaterIndexes(await cluster.client(0), { schema: 'public', name: 'sheets' });
+  expect(await indexesOf(cluster, 0, 'sheets')).toEqual([
+    expect.stringContaining('second'),
+    expect.stringContaining('sheets_pkey'),
+  ]);
+  expect(await cluster.query(0, 'select from pgquorum.later_index')).toEqual([]);
+});

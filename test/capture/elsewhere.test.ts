@@ -1,0 +1,41 @@
+/** Changes whose rows are gone from their origin with a shard, while no replica of the shard can be reached. */
+import { expect, test } from '@jest/globals';
+import { Elsewhere } from '#core/changelog/wal/cleaned.pg.ts';
+import type { Reread } from '#core/changelog/wal/join.ts';
+import type { Version } from '#core/model/versioning/version.ts';
+import { eventually } from '#testing/wait.ts';
+import { shardedCluster } from '../shards/cluster.ts';
+
+test('a log that nodes read too goes on without them, and has them again when a replica is back', async () => {
+  await using cluster = await shardedCluster();
+  const [client] = cluster.clients;
+  await cluster.create('docs', { shards: 1 });
+  await client!.query(`insert into docs values ('k', '[1,2,3]')`);
+  await cluster.settled('docs');
+  const { rows } = await client!.query<{ origin: number; counter: string }>(
+    'select origin, counter::text from pgquorum.version_docs',
+  );
+  const dot = { origin: rows[0]!.origin, counter: Number(rows[0]!.counter) };
+  const version = { dot, clock: { [dot.origin]: dot.counter } } as unknown as Version;
+  const wanted: Reread[] = [{ collection: 'docs', key: ['k'], version, seen: null }];
+  const missed: string[] = [];
+  const addresses = cluster.nodes.map(({ address }) => ({ ...address }));
+  const urls = addresses.map(({ url }) => url);
+  for (const address of addresses) address.url = 'postgres://nobody@127.0.0.1:1/none';
+  const elsewhere = new Elsewhere({
+    nodes: addresses,
+    onMissed: (collection, keys) => void missed.push(`${collection} ${keys.join()}`),
+  });
+  const read = () => elsewhere.read(client!, { collection: 'docs', wanted }, new AbortController().signal);
+  expect(await read()).toEqual([]);
+  expect(missed).toEqual(['docs k']);
+  const before = performance.now();
+  expect(await read()).toEqual([]);
+  expect(performance.now() - before).toBeLessThan(4000); // it waits for them only once
+  for (const [at, address] of addresses.entries()) address.url = urls[at]!;
+  const found = await eventually('a replica tells', async () => {
+    const changes = await read();
+    return changes.length > 0 ? changes : null;
+  });
+  expect(found.map(({ key, version: { dot: told } }) => [key, told])).toEqual([[['k'], dot]]);
+});

@@ -1,0 +1,198 @@
+/**
+ * n1 leads the cluster and writes a leased collection. Then it goes on answering, but cannot write. The other nodes
+ * must take over, and n1 must come back when the advice of health is followed.
+ */
+import { existsSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { join } from 'node:path';
+import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
+import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
+import type { HealthProblem } from '#core/health/problems/problem.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { listeningLogger } from '#testing/cluster.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { followAdvice, healthOf, untilHealthy, untilProblem } from '../health/health-fixture.ts';
+
+const long = process.env['PGQUORUM_TEST_LONG'] === '1';
+const cluster = 'unwritable';
+const ttlMs = 3000;
+const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: '300', PGQUORUM_FAILURE_TIMEOUT_MS: String(ttlMs) };
+const definition = { dimension: 1, shards: 4, index: { type: 'none' } };
+const stack = new AsyncDisposableStack();
+let servers: Servers;
+let gateway: TestGateway;
+
+const asSuper = <R extends object>(sql: string, place = 0) =>
+  query<R>({ url: servers.nodes[place]!.superUrl }, sql);
+async function alterSystem(change: string): Promise<void> {
+  await asSuper(`alter system ${change}`);
+  await asSuper('select pg_reload_conf()');
+}
+const create = (name: string, more: object = {}) =>
+  gateway.send('PUT', `/v1/collections/${name}`, { body: { ...definition, ...more } });
+
+beforeAll(async () => {
+  servers = stack.use(await startServers({ count: 3 }));
+  gateway = stack.use(await startGateway({ nodes: servers.nodes, cluster, env }));
+  const replicator = await startReplicator(
+    settingsFor(servers.nodes, cluster, env),
+    listeningLogger().logger,
+  );
+  stack.defer(() => replicator.close());
+  await create('plain');
+  await create('orders', { writes: 'leased' });
+  await gateway.send('POST', '/v1/cluster/writers/orders/transfer', { body: { to: 'n1' } });
+});
+afterAll(() => stack.disposeAsync());
+
+/** Returns the nodes that have taken the writes. */
+async function write(collection: string, round: string): Promise<string[]> {
+  const vectors = Array.from({ length: 20 }, (_, at) => ({ id: `${round}${at}`, embedding: [1] }));
+  const path = `/v1/collections/${collection}/vectors?consistency=quorum&timeoutMs=60000`;
+  const { status, body } = await gateway.send('POST', path, { body: { vectors } });
+  expect({ status, body }).toMatchObject({ status: 200 });
+  return [...new Set((body as { results: { coordinator: string }[] }).results.map((one) => one.coordinator))];
+}
+
+const shardsOfFirst = async (): Promise<number> =>
+  (await gateway.sql(1, `select from pgquorum.lease where holder = 'n1' and resource ~ '^pgquorum:shard'`))
+    .length;
+
+beforeEach(async () => {
+  await untilHealthy(gateway);
+  await eventually('n1 has all shards', async () => (await shardsOfFirst()) === definition.shards);
+  await eventually('n1 writes them', async () => (await write('orders', 'before')).join() === 'n1');
+  await eventually(
+    'n1 leads',
+    async () =>
+      (await gateway.send('POST', '/v1/cluster/leader/transfer', { body: { to: 'n1' } })).status === 200,
+  );
+});
+
+/** Call this right after n1 has lost the ability to write. */
+async function othersTakeOver(round: string, { code, cause }: Pick<HealthProblem, 'code' | 'cause'>) {
+  // Nothing is written meanwhile: the node must find out by itself. An election and a busy machine take time too.
+  await eventually('n1 has no shards', async () => (await shardsOfFirst()) === 0, { withinMs: 10 * ttlMs });
+  expect(await gateway.sql(0, 'select from pgquorum.shard_writer')).toEqual([]);
+  await untilProblem(gateway, { code, node: 'n1', cause });
+  expect(await create(round)).toMatchObject({ status: 201 });
+  for (const collection of ['orders', 'plain', round])
+    expect(await write(collection, round)).not.toContain('n1');
+  const mode = await gateway.send('PUT', '/v1/cluster/rebalance/mode', { body: { mode: 'off' } });
+  expect(mode).toMatchObject({ status: 200 });
+  const lease = await gateway.send('POST', `/v1/leases/${round}`, { body: { holder: 'a' } });
+  expect(lease.body).toMatchObject({ holder: 'a' });
+  const all = await gateway.send('POST', '/v1/collections/plain/vectors?consistency=all', {
+    body: { vectors: [{ id: 'all', embedding: [1] }] },
+  });
+  expect(JSON.stringify(all.body)).toContain('replicas_unavailable');
+  await using another = await startGateway({ nodes: servers.nodes, cluster, env });
+  expect(await another.send('GET', '/readyz')).toMatchObject({ status: 200 });
+  await eventually('the leader has declared n1 down', async () => {
+    const { liveness } = await newestTopology(settingsFor(servers.nodes, cluster).nodes!);
+    return liveness.get('1')?.state === 'down';
+  });
+  await eventually('health has one problem for all this', async () => {
+    expect((await healthOf(gateway)).problems).toMatchObject([{ code, node: 'n1', cause }]);
+    return true;
+  });
+}
+
+async function isBack(round: string): Promise<void> {
+  await untilHealthy(gateway);
+  await eventually('n1 has all that it has missed', async () => {
+    for (const table of ['orders', 'plain', round])
+      expect(await gateway.sql(0, `select from ${table} where id like '${round}%'`)).toHaveLength(20);
+    return true;
+  });
+  await eventually(
+    'n1 writes its shards again',
+    async () => (await write('orders', 'after')).join() === 'n1',
+  );
+}
+
+test('a read-only node counts as down until it is writable again', async () => {
+  await alterSystem('set default_transaction_read_only = on');
+  // Before anybody has noticed.
+  expect(await create('early')).toMatchObject({ status: 201 });
+  await othersTakeOver('readonly', { code: 'node_read_only', cause: 'read_only' });
+  await followAdvice(gateway, { code: 'node_read_only', node: 'n1' }, ({ says }) =>
+    alterSystem(`set ${says(/turn (\w+) off/)} = off`),
+  );
+  await isBack('readonly');
+});
+
+test('so does a database that is read-only for new sessions, and these sessions do not outlast that', async () => {
+  await asSuper('alter database pgquorum set default_transaction_read_only = on');
+  await asSuper(
+    `select pg_terminate_backend(pid) from pg_stat_activity where application_name ~ '^pgquorum gateway'`,
+  );
+  await othersTakeOver('fordatabase', { code: 'node_read_only', cause: 'read_only' });
+  await followAdvice(gateway, { code: 'node_read_only', node: 'n1' }, ({ says }) =>
+    asSuper(`begin read write; alter database pgquorum set ${says(/turn (\w+) off/)} = off; commit`),
+  );
+  await isBack('fordatabase');
+});
+
+test('a node whose commits hang counts as down, and its sessions do not pile up', async () => {
+  await alterSystem(`set synchronous_standby_names = 'gone'`);
+  await othersTakeOver('hanging', { code: 'node_commits_hang', cause: 'commits_hang' });
+  // Loops give up and try again. Each attempt of one of them is a line in the log.
+  await eventually('many attempts have ended', () => {
+    const log = readFileSync(servers.nodes[0]!.logFile, 'utf8');
+    return log.split('canceling statement due to lock timeout').length > (long ? 30 : 4);
+  });
+  const piled = await asSuper(`select application_name, wait_event, count(*) from pg_stat_activity
+    where wait_event in ('SyncRep', 'transactionid', 'tuple') group by 1, 2 having count(*) > 3`);
+  expect(piled).toEqual([]);
+  await followAdvice(gateway, { code: 'node_commits_hang', node: 'n1' }, async ({ says }) => {
+    await asSuper(says(/alter system set synchronous_standby_names = ''/));
+    await asSuper(says(/select pg_reload_conf\(\)/));
+  });
+  await isBack('hanging');
+});
+
+/** From now on, Postgres gets "no space left on device" when this table grows. */
+async function fill(table: string, place: number): Promise<void> {
+  const { superUrl: url, dataDir } = servers.nodes[place]!;
+  await withConnection({ url }, { application: 'a test' }, async (client) => {
+    // A new file, which no other session has opened yet.
+    await client.query(`begin; truncate ${table}`);
+    const { rows } = await client.query<{ path: string }>(`select pg_relation_filepath('${table}') as path`);
+    rmSync(join(dataDir, rows[0]!.path));
+    symlinkSync('/dev/full', join(dataDir, rows[0]!.path));
+    await client.query('commit');
+  });
+}
+const diskTest = 'pgquorum.disk_test';
+const fullDevice = existsSync('/dev/full') ? 'available' : 'missing';
+const withFullDevice = fullDevice === 'available' ? test : test.skip;
+
+withFullDevice('a node whose disk is full counts as down until there is space again', async () => {
+  await fill(diskTest, 0);
+  await othersTakeOver('diskfull', { code: 'node_disk_full', cause: 'disk_full' });
+  await followAdvice(gateway, { code: 'node_disk_full', node: 'n1' }, ({ says }) => {
+    says(/free space/);
+    return asSuper(`truncate ${diskTest}`);
+  });
+  await isBack('diskfull');
+  await eventually(
+    'the space for the test is given back',
+    async () => (await asSuper(`select where pg_relation_size('${diskTest}') < 4000000`)).length === 1,
+  );
+});
+
+withFullDevice('when all disks are full, a collection can still be dropped', async () => {
+  for (const place of [0, 1, 2]) await fill(diskTest, place);
+  await untilProblem(gateway, { code: 'no_writable_node', cause: 'disk_full' });
+  await eventually('no replicator takes part in decisions', async () => {
+    await using store = new TopologyStore(settingsFor(servers.nodes, cluster).nodes!);
+    return (await store.members()).every(({ isRunning }) => !isRunning);
+  });
+  expect(await gateway.send('DELETE', '/v1/collections/plain')).toMatchObject({ status: 204 });
+  for (const place of [0, 1, 2])
+    expect(await asSuper(`select to_regclass('plain') as found`, place)).toEqual([{ found: null }]);
+});

@@ -1,0 +1,175 @@
+/**
+ * Two gateways start statements for all nodes at the same moment, and the replicators of two nodes run them. All nodes
+ * must get the same schema, whichever statement was first.
+ */
+import type { INestApplicationContext } from '@nestjs/common';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import type { JobView } from '#core/jobs/job.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { whileWriting } from './ddl/users.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { decideOn } from '#core/cluster/control/store.pg.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { carryOutCollection } from '#core/schema/create/carry-out.pg.ts';
+import { collectionNamed } from '#core/cluster/topology/topology.ts';
+
+let fresh: FreshNodes;
+let gateways: readonly TestGateway[];
+let replicator: INestApplicationContext | null = null;
+
+const replicate = async (): Promise<void> => {
+  replicator = await startReplicator(
+    settingsFor(fresh.nodes, fresh.cluster, { PGQUORUM_HEARTBEAT_INTERVAL_MS: '100' }),
+    createLogger({ app: 'test', level: 'silent' }),
+  );
+};
+const stopReplicator = async (): Promise<void> => {
+  await replicator?.close();
+  replicator = null;
+};
+
+beforeAll(async () => {
+  fresh = await freshNodes({ count: 2 });
+  const { nodes, cluster } = fresh;
+  // Each gateway uses the node in its own zone, where its job is then stored.
+  const gatewayIn = ({ zone }: { readonly zone: string }): Promise<TestGateway> =>
+    startGateway({ nodes, cluster, env: { PGQUORUM_ZONE: zone } });
+  gateways = [await gatewayIn(nodes[0]!), await gatewayIn(nodes[1]!)];
+  await replicate();
+});
+
+afterAll(async () => {
+  await stopReplicator();
+  for (const gateway of gateways) await gateway[Symbol.asyncDispose]();
+  await fresh[Symbol.asyncDispose]();
+});
+
+async function create(name: string): Promise<void> {
+  const body = { dimension: 3, index: { type: 'none' } };
+  expect((await gateways[0]!.send('PUT', `/v1/collections/${name}`, { body })).status).toBe(201);
+}
+
+interface Asked {
+  readonly collection: string;
+  readonly statement: string;
+}
+
+async function start(at: number, { collection, statement }: Asked): Promise<string> {
+  const answer = await gateways[at]!.send('POST', `/v1/collections/${collection}/ddl`, {
+    body: { statement },
+  });
+  expect(answer).toMatchObject({ status: 202 });
+  return (answer.body as { job: { id: string } }).job.id;
+}
+
+const ends = (id: string): Promise<JobView> =>
+  eventually('the job has ended', async () => {
+    const job = (await gateways[0]!.send('GET', `/v1/jobs/${id}`)).body as JobView;
+    return ['done', 'failed', 'cancelled'].includes(job.state) ? job : null;
+  });
+
+/** Starts one statement at each gateway at the same time. */
+async function together(statements: readonly [Asked, Asked]): Promise<JobView[]> {
+  const ids = await Promise.all(statements.map((asked, at) => start(at, asked)));
+  const ended = await Promise.all(ids.map(ends));
+  expect(ended.map(({ home }) => home)).toEqual(['n1', 'n2']);
+  return ended;
+}
+
+/** Describes the columns with types and defaults, and the indexes. It must be the same on both nodes. */
+async function shape(collection: string): Promise<string> {
+  const [one, other] = await Promise.all(
+    fresh.nodes.map((node) =>
+      query<{ shape: string }>(
+        node,
+        `select concat_ws('; ', (select string_agg(concat_ws(' ', a.attname,
+          format_type(a.atttypid, a.atttypmod), pg_get_expr(d.adbin, d.adrelid)), ', ' order by a.attname)
+             from pg_attribute a left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
+             where a.attrelid = t.oid and a.attnum > 0 and not a.attisdropped),
+           (select string_agg(i.indexrelid::regclass || case when i.indisvalid then '' else ' invalid' end, ', '
+           order by i.indexrelid::regclass::text) from pg_index i where i.indrelid = t.oid)) as shape
+         from pg_class t where t.oid = $1::regclass`,
+        [collection],
+      ),
+    ),
+  );
+  expect(other).toEqual(one);
+  return one![0]!.shape;
+}
+
+test('of two statements at the same time both or one take effect on all nodes, and writes continue', async () => {
+  for (const name of ['docs', 'others']) await create(name);
+  const on = (collection: string, rest: string): Asked => ({
+    collection,
+    statement: `alter table ${collection} ${rest}`,
+  });
+  const states = (jobs: readonly JobView[]): string[] => jobs.map(({ state }) => state).toSorted();
+  await whileWriting(fresh.nodes, 'docs', async () => {
+    expect(states(await together([on('docs', 'add a integer default 1'), on('docs', 'add b text')]))).toEqual(
+      ['done', 'done'],
+    );
+    expect(states(await together([on('docs', 'alter a type bigint'), on('others', 'add a text')]))).toEqual([
+      'done',
+      'done',
+    ]);
+    const rivals = await together([on('docs', 'add c integer'), on('docs', 'add c text')]);
+    expect(states(rivals)).toEqual(['done', 'failed']);
+    expect(['ddl_failed', 'ddl_refused']).toContain(
+      rivals.find(({ state }) => state === 'failed')!.error!.code,
+    );
+    const index = (column: string): Asked => ({
+      collection: 'docs',
+      statement: `create index by_${column} on docs (${column})`,
+    });
+    expect(states(await together([index('a'), index('b')]))).toEqual(['done', 'done']);
+  });
+  expect(await shape('docs')).toMatch(
+    /^a bigint 1, b text, c (integer|text), embedding vector\(3\), id text, metadata jsonb.*; by_a, by_b, docs_pkey$/,
+  );
+  expect(await shape('others')).toContain('a text');
+  await query(fresh.nodes[0]!, `insert into docs (id, a, b) values ('last', 2, 'new')`);
+  await convergedServers(fresh.nodes, 'docs');
+});
+
+test('a statement waits for one that stands on some nodes only, so both come in one order everywhere', async () => {
+  await create('half');
+  await stopReplicator();
+  const first = await start(0, {
+    collection: 'half',
+    statement: `alter table half alter metadata set default '{"by": 1}'`,
+  });
+  // The state after a runner died between its first and second commit. The job must continue after the other one.
+  const statement = { job: first, sql: `alter table public.half alter metadata set default '{"by": 1}'` };
+  const addresses = fresh.nodes.map((node) => ({ ...node, weight: 1 }));
+  const topology = await decideOn(addresses, { kind: 'alter-table', name: 'half', revision: 1, statement });
+  await withConnection(addresses[0]!, { application: 'a runner' }, (client) =>
+    carryOutCollection(client, collectionNamed(topology, 'half'), { node: 'n1', when: 'late' }),
+  );
+  for (const node of fresh.nodes)
+    await query(
+      node,
+      `update pgquorum.job set due_at = clock_timestamp() + interval '3 seconds' where id = $1`,
+      [first],
+    );
+  const second = await start(1, {
+    collection: 'half',
+    statement: `alter table half alter metadata set default '{"by": 2}'`,
+  });
+  await replicate();
+  for (const id of [first, second]) expect(await ends(id)).toMatchObject({ state: 'done' });
+  const isEverywhere = async () =>
+    (
+      await Promise.all(
+        fresh.nodes.map((node) =>
+          query(node, `select from pgquorum.carried_out where collection = 'half' and statements = 2`),
+        ),
+      )
+    ).flat().length === fresh.nodes.length;
+  await eventually('all nodes have run both', isEverywhere);
+  expect(await shape('half')).toContain(`{"by": 2}`);
+});

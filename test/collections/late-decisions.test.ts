@@ -1,0 +1,172 @@
+/** Decisions whose proposer died before any node had committed, and which each node carries out by itself. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import type { NodeAddress } from '#core/platform/config/settings.ts';
+import type { CollectionChange } from '#core/cluster/topology/collection-commands.ts';
+import { decideOn, newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { collectionNamed } from '#core/cluster/topology/topology.ts';
+import { carryOutAll } from '#core/schema/upkeep/upkeep.pg.ts';
+import { attachRequest, parseAttach } from '#core/schema/attach/attach-request.ts';
+import { ownTable } from '#core/collections/definition.ts';
+import { attachCollection, previewAttach } from '#core/schema/attach/attach.pg.ts';
+import { newestEntry } from '#core/shards/moves/change.pg.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { dropCollection } from '#core/schema/create/change.pg.ts';
+import { keepMissed } from '#core/replication/apply/parking/parking.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startGateway } from '../support/gateway-fixture.ts';
+import { parseWith } from '#core/platform/requests/fields.ts';
+
+let cluster: TestCluster;
+let nodes: NodeAddress[];
+
+beforeAll(async () => {
+  cluster = await foundTestCluster({ count: 2 });
+  nodes = cluster.nodes.map(({ address }) => address);
+});
+afterAll(() => cluster[Symbol.asyncDispose]());
+
+/** Decides a change, and carries it out nowhere. */
+async function decideOnly(name: string, change: (epoch: number) => CollectionChange): Promise<void> {
+  await using store = new TopologyStore(nodes);
+  const topology = await store.read();
+  await store.propose({
+    ...change(topology.index + 1),
+    name,
+    revision: collectionNamed(topology, name).revision,
+  });
+}
+
+const catchUp = async (place: number): Promise<boolean> =>
+  carryOutAll(await cluster.client(place), await newestTopology(nodes), {
+    peers: [nodes[1 - place]!],
+    logger: listeningLogger().logger,
+  });
+const drop = (epoch: number): CollectionChange => ({ kind: 'drop-collection', epoch });
+const request = (body: object) => parseAttach(parseWith(attachRequest, body), { shards: 8, strategy: 'lww' });
+
+function attaching(name: string, epoch?: number): CollectionChange {
+  const attached = { embedding: 'embedding', metadata: null, updatedAt: null };
+  const definition = { ...testDefinition, attached };
+  const table = { ...ownTable(name, definition), attached };
+  return {
+    kind: 'create-collection',
+    table,
+    definition,
+    replicas: [],
+    ...(epoch === undefined ? {} : { epoch }),
+  };
+}
+
+test('a late drop leaves a table alone that a user has put in the place of ours', async () => {
+  await cluster.create('late');
+  await decideOnly('late', drop);
+  await cluster.query(
+    1,
+    'alter table late rename to former; create table late (x int); insert into late values (1)',
+  );
+  expect([await catchUp(0), await catchUp(1)]).toEqual([true, true]);
+  await expect(cluster.query(0, 'select from late')).rejects.toMatchObject({ code: '42P01' });
+  expect(await cluster.query(1, 'select x from late')).toEqual([{ x: 1 }]);
+});
+
+test('a late statement does not alter a table that a user has put in the place of ours', async () => {
+  await cluster.create('swapped');
+  const statement = { job: 'a job', sql: 'alter table public.swapped add n integer' };
+  await decideOnly('swapped', () => ({ kind: 'alter-table', statement }));
+  await cluster.query(1, 'alter table swapped rename to aside; create table swapped (x int)');
+  expect([await catchUp(0), await catchUp(1)]).toEqual([true, false]);
+  await cluster.query(1, 'drop table swapped; alter table aside rename to swapped');
+  expect(await catchUp(1)).toBe(true);
+  await cluster.everywhere('select n from swapped');
+});
+
+test('a late detach keeps the losing rows where the request wanted them', async () => {
+  await cluster.everywhere('create table items (id text primary key, embedding vector(3))');
+  await attachCollection({ nodes, name: 'items', request: request({ table: 'public.items' }) });
+  for (const place of [0, 1]) await cluster.query(place, `insert into items values ('k', '[1,1,${place}]')`);
+  cluster.replicate();
+  await cluster.caughtUp();
+  await cluster.stopEdges();
+  await decideOnly('items', (epoch) => ({
+    kind: 'drop-collection',
+    epoch,
+    losers: { schema: 'public', name: 'kept' },
+  }));
+  for (const place of [0, 1]) {
+    expect(await catchUp(place)).toBe(true);
+    expect(await cluster.query(place, 'select from kept')).toHaveLength(1);
+  }
+});
+
+test('a node that creates a collection late joins a shard that is moving to it', async () => {
+  const definition = { ...testDefinition, shards: 1, replicationFactor: 1 };
+  const table = ownTable('mapped', definition);
+  await decideOnly('mapped', () => ({ kind: 'create-collection', table, definition, replicas: [['n1']] }));
+  const entry = await newestEntry(cluster.nodes, { collection: 'mapped', shard: 0 as ShardNumber });
+  await decideOn(nodes, { ...entry, kind: 'change-shard', next: ['n2'] });
+  expect([await catchUp(0), await catchUp(1)]).toEqual([true, true]);
+  expect(await cluster.query(1, `select role from pgquorum.shard_role where collection = 'mapped'`)).toEqual([
+    { role: 'joining' },
+  ]);
+});
+
+test('nothing is left to copy of a dropped collection', async () => {
+  await cluster.create('gone');
+  await dropCollection({ nodes, name: 'gone' });
+  await keepMissed(await cluster.client(0), {
+    collection: 'gone',
+    origin: cluster.nodes[1]!.number,
+    reason: 'a gap',
+  });
+  cluster.copier(1, 0);
+  await eventually(
+    'the pause ends',
+    async () => (await cluster.query(0, `select from pgquorum.pause where collection = 'gone'`)).length === 0,
+  );
+  await cluster.stopEdges();
+});
+
+test('a write into a dropped collection is not acknowledged by a node that has the next one', async () => {
+  await cluster.create('reborn');
+  await using gateway = await startGateway({ nodes, cluster: cluster.cluster });
+  // Only n2 gets to the next collection, and nothing shows that to the gateway.
+  await cluster.query(1, `update pgquorum.carried_out set epoch = 1000 where collection = 'reborn'`);
+  const vectors = Array.from({ length: 20 }, (_, at) => ({ id: `k${at}`, embedding: [1, 2, 3] }));
+  const answer = await gateway.send('POST', '/v1/collections/reborn/vectors?consistency=all&timeoutMs=2000', {
+    body: { vectors },
+  });
+  const { results } = answer.body as { results: { id: string; coordinator?: string; error?: object }[] };
+  const failed = results.filter(({ error }) => error !== undefined).map(({ id }) => id);
+  expect(results.filter(({ coordinator, error }) => coordinator === 'n1' && error === undefined)).toEqual([]);
+  // They were written on n1, and n2 has refused them.
+  expect(failed).not.toEqual([]);
+  expect(await cluster.query(0, 'select from reborn where id = any($1)', [failed])).toHaveLength(
+    failed.length,
+  );
+});
+
+test('an interrupted attach can be repeated only with the definition that was decided', async () => {
+  await cluster.everywhere(
+    `create table two (id text primary key, embedding vector(3)); insert into two values ('a')`,
+  );
+  await decideOnly('two', () => attaching('two'));
+  expect(await catchUp(0)).toBe(false);
+  await expect(
+    attachCollection({ nodes, name: 'two', request: request({ table: 'public.two', shards: 32 }) }),
+  ).rejects.toMatchObject({ code: 'collection_exists' });
+  await attachCollection({ nodes, name: 'two', request: request({ table: 'public.two' }) });
+  expect([await catchUp(0), await catchUp(1)]).toEqual([true, true]);
+});
+
+test('an interrupted attach of a table that has replaced ours does not drop it', async () => {
+  await cluster.create('mine');
+  await cluster.everywhere(`drop table mine; create table mine (id text primary key, embedding vector(3));
+    insert into mine values ('a')`);
+  await decideOnly('mine', (epoch) => attaching('mine', epoch));
+  expect(await catchUp(0)).toBe(false);
+  await previewAttach({ nodes, name: 'mine', request: request({ table: 'public.mine', dryRun: true }) });
+  await attachCollection({ nodes, name: 'mine', request: request({ table: 'public.mine' }) });
+  for (const place of [0, 1])
+    expect(await cluster.query(place, 'select id from mine')).toEqual([{ id: 'a' }]);
+});

@@ -1,0 +1,63 @@
+/**
+ * Compares documents with the code. Some files are generated from tables and schemas in the code (`npm run generate`
+ * writes them again). Some reference pages are written by hand and must be complete.
+ */
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from '@jest/globals';
+import { format, resolveConfig } from 'prettier';
+import { settingsDocument } from '#core/platform/config/document.ts';
+import { causes, problemCodes } from '#core/health/problems/problem.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { errorsDocument } from '#core/platform/errors/document.ts';
+import { projectFiles } from '../tidy/tree.ts';
+import { allOperations } from '#api/catalog.ts';
+import { clientCalls, clientTypes } from '#api/generate/client.ts';
+import { operationsDocument } from '#api/generate/reference.ts';
+import { protoFiles } from '#api/generate/proto.ts';
+
+const protoFolder = 'libs/core/proto/';
+const protos = protoFiles(
+  new Map(
+    readdirSync(join(projectRoot, protoFolder), { recursive: true, encoding: 'utf8' })
+      .filter((file) => file.endsWith('.proto'))
+      .map((file) => [file, readFileSync(join(projectRoot, protoFolder, file), 'utf8')]),
+  ),
+);
+
+test.each<[string, () => string]>([
+  ['docs/reference/errors.md', errorsDocument],
+  ['docs/reference/settings.md', settingsDocument],
+  ['docs/reference/operations.md', operationsDocument],
+  ['libs/client/types.ts', clientTypes],
+  ['libs/client/calls.ts', clientCalls],
+  ...[...protos].map(([file, text]): [string, () => string] => [protoFolder + file, () => text]),
+])('%s says what the code says', async (file, make) => {
+  const path = join(projectRoot, file);
+  const options = { ...(await resolveConfig(path)), filepath: path };
+  const text = file.endsWith('.ts') ? await format(make(), options) : make();
+  if (process.env['PGQUORUM_TEST_WRITE'] === '1') writeFileSync(path, text);
+  expect(readFileSync(path, 'utf8')).toBe(text);
+});
+
+const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
+
+test('the page of the interface names every route and every method', () => {
+  const text = page('docs/reference/operations.md');
+  const names = allOperations.flatMap(({ http, rpc }) => (rpc === undefined ? [http] : [http, rpc]));
+  expect(names.filter((name) => !text.includes(`\`${name}\``))).toEqual([]);
+});
+
+test('the page of the metrics names every metric', () => {
+  const text = page('docs/reference/metrics.md');
+  const names = projectFiles(projectRoot)
+    .filter(({ path }) => /^apps\/.*metrics\.ts$|health\/metrics/.test(path))
+    .flatMap((file) => [...file.text.matchAll(/'pgquorum_(\w+)'/g)].map(([, name]) => name!));
+  expect(names.length).toBeGreaterThan(30);
+  expect(names.filter((name) => !new RegExp(`^\\| \`${name}\\{`, 'm').test(text))).toEqual([]);
+});
+
+test('the page of health names every problem and every cause', () => {
+  const text = page('docs/operating/health.md');
+  expect([...problemCodes, ...causes].filter((code) => !text.includes(`\`${code}\``))).toEqual([]);
+});

@@ -1,0 +1,80 @@
+/**
+ * Two nodes with a replicator and a gateway. The examples of the documents run against them exactly as a reader copies
+ * them.
+ */
+import { execFile } from 'node:child_process';
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { machineCacheDir } from '#embedded/find-postgres.ts';
+import { wheelBinDir } from '#embedded/wheel.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { Replicator } from '../../libs/library/replicator.ts';
+import { startGateway } from '../support/gateway-fixture.ts';
+
+const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
+export const readme = page('README.md');
+export const firstSteps = page('docs/start/first-steps.md');
+export const pythonGuide = page('docs/guides/python.md');
+
+const run = promisify(execFile);
+/** Uses the psql of this machine, or else the one that comes with the embedded nodes. */
+const env = { ...process.env, PATH: `${process.env['PATH']}:${wheelBinDir(machineCacheDir(), 18)}` };
+export const psqlAvailable = (): Promise<boolean> =>
+  run('psql', ['--version'], { env }).then(
+    () => true,
+    () => false,
+  );
+
+export interface ReadmeCluster extends AsyncDisposable {
+  readonly grpcAddress: string;
+  /** Returns the command that contains `part`, with its continuation lines. */
+  command(part: string, text?: string): string;
+  /**
+   * Runs commands as in the folder of `npm start`, which has the file with the addresses of the nodes. Returns their
+   * output.
+   */
+  shell(...commands: string[]): Promise<string>;
+  /** Returns the first example in this language. */
+  block(language: string, text: string): string;
+}
+
+export async function readmeCluster(): Promise<ReadmeCluster> {
+  const folder = mkdtempSync(join(tmpdir(), 'pgquorum-readme-'));
+  const fresh = await freshNodes({ count: 2 });
+  const nodes = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone }));
+  mkdirSync(join(folder, '.pgquorum'));
+  writeFileSync(join(folder, '.pgquorum/cluster.json'), JSON.stringify({ nodes }));
+  const replicator = new Replicator({ cluster: fresh.cluster, nodes });
+  await replicator.start();
+  const gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster });
+  const grpcAddress = `127.0.0.1:${gateway.gateway.grpcPort}`;
+  const here = (text: string): string =>
+    text
+      .replaceAll('localhost:8080', `127.0.0.1:${gateway.gateway.httpPort}`)
+      .replaceAll('localhost:50051', grpcAddress);
+  return {
+    grpcAddress,
+    command: (part, text = readme) => here(commandIn(text, part)),
+    shell: async (...commands) =>
+      (await run('bash', ['-c', commands.join('\n')], { cwd: folder, env })).stdout,
+    block: (language, text) => here(new RegExp(`\`\`\`${language}\\n([\\s\\S]*?)\`\`\``).exec(text)![1]!),
+    [Symbol.asyncDispose]: async () => {
+      await gateway[Symbol.asyncDispose]();
+      await replicator.stop();
+      await fresh[Symbol.asyncDispose]();
+      rmSync(folder, { recursive: true });
+    },
+  };
+}
+
+function commandIn(text: string, part: string): string {
+  const lines = text.split('\n');
+  let at = lines.findIndex((line) => line.startsWith('$ ') && line.includes(part));
+  if (at < 0) throw new Error(`no command has ${part}`);
+  let found = lines[at]!.slice(2);
+  while (found.endsWith('\\')) found = `${found.slice(0, -1)}${lines[++at]!.trim()}`;
+  return found;
+}

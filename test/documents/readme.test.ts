@@ -1,0 +1,60 @@
+/**
+ * Runs the examples of the README and of the first steps exactly as a reader copies them, one after the other in one
+ * cluster: curl, psql and TypeScript. For Python, see test/documents/readme-python.slow.test.ts.
+ */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { eventually } from '#testing/wait.ts';
+import { print } from './examples.ts';
+import { firstSteps, psqlAvailable, readmeCluster, type ReadmeCluster } from './readme-cluster.ts';
+
+const available = await psqlAvailable();
+if (!available) process.stderr.write(`skipped: the README's psql (there is none on this machine)\n`);
+const testWithPsql = available ? test : test.skip;
+
+let cluster: ReadmeCluster;
+beforeAll(async () => {
+  cluster = await readmeCluster();
+});
+afterAll(async () => cluster?.[Symbol.asyncDispose]());
+
+test('curl', async () => {
+  expect(await cluster.shell(cluster.command('curl -X PUT localhost:8080/v1/collections/docs'))).toContain(
+    '"name":"docs"',
+  );
+  expect(await cluster.shell(cluster.command('curl localhost:8080/v1/collections/docs/vectors'))).toContain(
+    '"id":"a"',
+  );
+});
+
+testWithPsql('psql on a node', async () => {
+  const n1 = cluster.command('n1=');
+  await eventually('the row is on n1', async () =>
+    (await cluster.shell(n1, cluster.command('-c "select * from docs"'))).includes('[1,0,0]'),
+  );
+  expect(await cluster.shell(n1, cluster.command('insert into docs'))).toContain('INSERT 0 1');
+  await eventually('what psql wrote is found', async () =>
+    (await cluster.shell(cluster.command('curl localhost:8080/v1/collections/docs/search'))).includes(
+      '"id":"b"',
+    ),
+  );
+});
+
+testWithPsql('two nodes that change one row at the same time, and the loser restored', async () => {
+  const step = (part: string): string => cluster.command(part, firstSteps);
+  const meet = ['n1=', 'n2=', 'change()', 'change "$n1"'].map(step);
+  let id: string | undefined;
+  await eventually('a conflict', async () => {
+    await cluster.shell(...meet);
+    const { items } = JSON.parse(await cluster.shell(step('v1/conflicts?state=open'))) as {
+      items: { id: string }[];
+    };
+    id = items[0]?.id;
+    return id !== undefined;
+  });
+  const restored = await cluster.shell(step('/restore').replace(/[^/]+(?=\/restore$)/, id!));
+  expect(JSON.parse(restored)).toMatchObject({ id, key: 'a', replaced: expect.any(String) });
+});
+
+test('TypeScript', async () => {
+  expect(await print(cluster.block('ts', firstSteps))).toEqual(['c']);
+});

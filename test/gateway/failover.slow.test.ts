@@ -1,0 +1,294 @@
+/** A gateway while nodes stop and return. */
+import { setTimeout as delay } from 'node:timers/promises';
+import { expect, test } from '@jest/globals';
+import pg from 'pg';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { startServers } from '#testing/servers.pg.ts';
+import { createGateway } from '../../apps/gateway/src/gateway.ts';
+import { FaultProxy } from '../support/fault-proxy.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { eventually } from '#testing/wait.ts';
+import { followAdvice } from '../health/health-fixture.ts';
+
+const vectors = '/v1/collections/docs/vectors';
+
+interface Result {
+  id: string;
+  coordinator: string;
+  version: { text: string };
+  error?: { code: string };
+}
+
+const upsert = async (
+  gateway: TestGateway,
+  ids: string[],
+  options: { query?: string; key?: string } = {},
+) => {
+  const headers: Record<string, string> = options.key === undefined ? {} : { 'idempotency-key': options.key };
+  const answer = await gateway.send('POST', `${vectors}${options.query ?? ''}`, {
+    body: { vectors: ids.map((id) => ({ id, embedding: [1, 2, 3] })) },
+    headers,
+  });
+  return { status: answer.status, body: answer.body as { results: Result[]; code?: string } };
+};
+const breakerOf = async (gateway: TestGateway, name: string): Promise<string | undefined> => {
+  const { items } = (await gateway.send('GET', '/v1/cluster/nodes')).body as {
+    items: { id: string; breaker: string }[];
+  };
+  return items.find(({ id }) => id === name)?.breaker;
+};
+/** All versions on a node, with their keys. */
+const dotsOf = async (gateway: TestGateway, node: number): Promise<string[]> =>
+  (
+    await gateway.sql<{ dot: string }>(
+      node,
+      `select id || ' ' || origin || '.' || counter as dot from pgquorum.version_docs order by 1`,
+    )
+  ).map(({ dot }) => dot);
+const idsOf = (prefix: string, count: number) => Array.from({ length: count }, (_, at) => `${prefix}-${at}`);
+
+test('writes and reads go on while a node is down, and it is used again when it is back', async () => {
+  await using servers = await startServers();
+  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'failover' });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  const ids = idsOf('key', 40);
+  const before = await upsert(gateway, ids, { key: 'repeat' });
+  expect(new Set(before.body.results.map((result) => result.coordinator)).size).toBe(3);
+
+  await servers.nodes[1]!.kill9();
+  const during = await upsert(gateway, idsOf('during', 40));
+  expect(during.status).toBe(200);
+  expect(new Set(during.body.results.map((result) => result.coordinator))).toEqual(new Set(['n1', 'n3']));
+  // Shards of the other nodes keep their coordinator.
+  const moved = (await upsert(gateway, ids)).body.results;
+  for (const [at, result] of before.body.results.entries())
+    if (result.coordinator !== 'n2') expect(moved[at]!.coordinator).toBe(result.coordinator);
+  expect(
+    (await gateway.send('POST', '/v1/collections/docs/search', { body: { embedding: [1, 2, 3] } })).status,
+  ).toBe(200);
+  expect((await gateway.send('GET', '/v1/cluster/nodes')).body).toMatchObject({
+    items: [{ id: 'n1' }, { id: 'n2', status: 'down' }, { id: 'n3' }],
+  });
+  expect((await gateway.send('GET', '/v1/cluster/health')).body).toMatchObject({
+    status: 'degraded',
+    totalNodes: 3,
+  });
+  // The other two are a majority.
+  expect(await gateway.send('PUT', '/v1/collections/half', { body: { dimension: 3 } })).toMatchObject({
+    status: 201,
+  });
+  expect((await gateway.send('GET', '/v1/collections/half')).status).toBe(200);
+
+  await servers.nodes[1]!.start();
+  await eventually('n2 is used again', async () =>
+    (await upsert(gateway, ids)).body.results.some((result) => result.coordinator === 'n2'),
+  );
+});
+
+test('a repeat on another node under the same key carries the same request', async () => {
+  await using servers = await startServers({ count: 2 });
+  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'repeat' });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  const ids = idsOf('key', 20);
+  const first = await upsert(gateway, ids, { key: 'k' });
+  const onSecond = first.body.results
+    .filter((result) => result.coordinator === 'n2')
+    .map((result) => result.id);
+  expect(onSecond.length).toBeGreaterThan(0);
+  await servers.nodes[1]!.stop();
+  const repeated = await upsert(gateway, ids, { key: 'k' });
+  expect(repeated.status).toBe(200);
+  expect(repeated.body.results.every((result) => result.coordinator === 'n1')).toBe(true);
+  await servers.nodes[1]!.start();
+  const requests = async (node: number) =>
+    gateway.sql<{ request: string }>(
+      node,
+      'select distinct request::text from pgquorum.version_docs where id = any($1)',
+      [onSecond],
+    );
+  expect(await requests(1)).toEqual(await requests(0));
+  expect(await requests(0)).toHaveLength(1);
+  // A node that answers now remembers the request, so it is not written a third time.
+  const dots = async () => [await dotsOf(gateway, 0), await dotsOf(gateway, 1)];
+  const before = await dots();
+  const third = await upsert(gateway, ids, { key: 'k' });
+  expect(third.status).toBe(200);
+  expect(await dots()).toEqual(before);
+  expect(
+    (await gateway.sql<{ count: number }>(0, 'select count(*)::int as count from pgquorum.request'))[0]!
+      .count,
+  ).toBe(20);
+});
+
+test('a node whose commits do not come back gets writes last until they do, and is read all the while', async () => {
+  await using servers = await startServers();
+  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'stalled' });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  const ids = idsOf('key', 40);
+  const homes = new Map((await upsert(gateway, ids)).body.results.map((one) => [one.id, one.coordinator]));
+  const ofSecond = ids.filter((id) => homes.get(id) === 'n2');
+  const set = async (standbys: string) => {
+    const client = new pg.Client(servers.nodes[1]!.superUrl);
+    await client.connect();
+    await client.query(`alter system set synchronous_standby_names = '${standbys}'`);
+    await client.query('select pg_reload_conf()');
+    await client.end();
+  };
+  await set('nobody');
+  await eventually('a commit takes long', async () => {
+    await upsert(gateway, [ofSecond[0]!], { query: '?timeoutMs=1700' });
+    return (await breakerOf(gateway, 'n2')) === 'stalled';
+  });
+  const began = performance.now();
+  const during = await upsert(gateway, ids);
+  expect(performance.now() - began).toBeLessThan(1000);
+  expect(new Set(during.body.results.map(({ coordinator }) => coordinator))).toEqual(new Set(['n1', 'n3']));
+  // Each request with a key is first stored on one of the nodes.
+  for (const key of ['a', 'b', 'c', 'd', 'e', 'f'])
+    expect((await upsert(gateway, [ofSecond[1]!], { query: '?timeoutMs=1000', key })).status).toBe(200);
+  expect((await gateway.send('GET', `${vectors}/${ofSecond[1]}`)).status).toBe(200);
+  // Only one connection tests the node, however long that takes.
+  await delay(3000);
+  const trials = await gateway.sql(1, `select from pg_stat_activity where application_name like '%commits'`);
+  expect(trials).toHaveLength(1);
+  await set('');
+  await eventually('it is written to again', async () =>
+    (await upsert(gateway, ofSecond)).body.results.every(({ coordinator }) => coordinator === 'n2'),
+  );
+  expect(await breakerOf(gateway, 'n2')).toBe('closed');
+});
+
+test('without any node nothing is written and it says so, and the gateway stays up', async () => {
+  await using servers = await startServers({ count: 2 });
+  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'none' });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  await upsert(gateway, ['a']);
+  await Promise.all(servers.nodes.map((node) => node.stop()));
+  expect(await upsert(gateway, ['b'])).toMatchObject({ status: 503, body: { code: 'replicas_unavailable' } });
+  expect(await gateway.send('GET', `${vectors}/a`)).toMatchObject({
+    status: 503,
+    body: { code: 'replicas_unavailable' },
+  });
+  expect((await gateway.send('GET', '/healthz')).status).toBe(200);
+  expect(await gateway.send('GET', '/readyz')).toMatchObject({
+    status: 503,
+    body: { code: 'not_ready', reasons: ['no node accepts writes'] },
+  });
+  expect((await gateway.send('GET', '/v1/cluster/health')).body).toMatchObject({
+    status: 'unavailable',
+    healthyNodes: 0,
+  });
+  expect((await gateway.send('GET', '/metrics')).status).toBe(200);
+  await followAdvice(gateway, { code: 'no_writable_node' }, async ({ says }) => {
+    says(/repair any one of the nodes, as its own problem says/);
+    await followAdvice(gateway, { code: 'node_unreachable', node: 'n1' }, (own) => {
+      own.says(/^start the server/);
+      return servers.nodes[0]!.start();
+    });
+  });
+  await eventually('writes work again', async () => (await upsert(gateway, ['b'])).status === 200);
+});
+
+test('a gateway starts without a node that was there when the cluster was founded, and not before', async () => {
+  await using servers = await startServers();
+  const settings = settingsFor(servers.nodes, 'degraded');
+  const logger = createLogger({ app: 'test', level: 'silent' });
+  await servers.nodes[2]!.stop();
+  await expect(createGateway(settings, logger)).rejects.toMatchObject({
+    code: 'node_unreachable',
+    detail: expect.stringContaining('n3'),
+  });
+  await servers.nodes[2]!.start();
+  await (await createGateway(settings, logger)).close();
+  await servers.nodes[2]!.stop();
+  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'degraded' });
+  expect((await gateway.send('GET', '/v1/cluster/nodes')).body).toMatchObject({
+    items: [{ number: 1 }, { number: 2 }, { id: 'n3', number: 3, status: 'down' }],
+  });
+  await expect(createGateway(settingsFor(servers.nodes, 'another'), logger)).rejects.toBeInstanceOf(
+    PgquorumError,
+  );
+});
+
+test('a commit without an answer is repeated elsewhere under the same request, or is unknown', async () => {
+  await using servers = await startServers({ count: 2 });
+  const proxy = await FaultProxy.beforeUrl(servers.nodes[0]!.url);
+  try {
+    const nodes = [{ name: 'n1', zone: 'z', url: proxy.through(servers.nodes[0]!.url) }, servers.nodes[1]!];
+    await using gateway = await startGateway({ nodes, cluster: 'lost' });
+    await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+    const [id] = (await upsert(gateway, idsOf('find', 30))).body.results
+      .filter((result) => result.coordinator === 'n1')
+      .map((result) => result.id);
+    proxy.toClient.cutWithin = (piece) => piece.includes('COMMIT\0');
+    const written = await upsert(gateway, [id!]);
+    expect(written).toMatchObject({ status: 200, body: { results: [{ coordinator: 'n2' }] } });
+    proxy.heal();
+    const direct = { ...gateway, nodes: servers.nodes };
+    const request = (node: number) =>
+      direct.sql<{ request: string }>(node, 'select request::text from pgquorum.version_docs where id = $1', [
+        id,
+      ]);
+    expect(await request(0)).toEqual(await request(1));
+    await servers.nodes[1]!.stop();
+    await eventually('n1 is up', async () => (await upsert(gateway, [id!])).status === 200);
+    proxy.toClient.cutWithin = (piece) => piece.includes('COMMIT\0');
+    expect(await upsert(gateway, [id!])).toMatchObject({
+      status: 504,
+      body: { code: 'write_outcome_unknown' },
+    });
+  } finally {
+    await proxy[Symbol.asyncDispose]();
+  }
+});
+
+test('a node that answers nothing any more holds a write up only until it is found out', async () => {
+  await using servers = await startServers({ count: 2 });
+  const proxy = await FaultProxy.beforeUrl(servers.nodes[0]!.url);
+  try {
+    await using gateway = await startGateway({
+      nodes: [{ name: 'n1', zone: 'z', url: proxy.through(servers.nodes[0]!.url) }, servers.nodes[1]!],
+      cluster: 'silent',
+    });
+    await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+    const ids = idsOf('key', 20);
+    await upsert(gateway, ids);
+    proxy.blackHole();
+    const written = await upsert(gateway, ids);
+    expect(written.status).toBe(200);
+    expect(written.body.results.every((result) => result.coordinator === 'n2')).toBe(true);
+    const startedAt = performance.now();
+    await upsert(gateway, ids);
+    expect(performance.now() - startedAt).toBeLessThan(1000);
+  } finally {
+    await proxy[Symbol.asyncDispose]();
+  }
+});
+
+test('a write that reached a frozen node is not done when the node continues', async () => {
+  await using servers = await startServers({ count: 2 });
+  await using gateway = await startGateway({ nodes: servers.nodes, cluster: 'frozen' });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3 } });
+  const ids = idsOf('key', 20);
+  await upsert(gateway, ids);
+  const before = await dotsOf(gateway, 0);
+  const sessions = async (): Promise<number[]> =>
+    (
+      await gateway.sql<{ pid: number }>(
+        0,
+        `select pid from pg_stat_activity where application_name = 'pgquorum gateway'`,
+      )
+    ).map(({ pid }) => pid);
+  const old = await sessions();
+  servers.nodes[0]!.signal('SIGSTOP');
+  const written = await upsert(gateway, ids, { query: '?timeoutMs=60000' });
+  servers.nodes[0]!.signal('SIGCONT');
+  expect(written.body.results.every((result) => result.coordinator === 'n2')).toBe(true);
+  // It has read everything that it was sent when it finds that the gateway has gone.
+  await eventually('the session of the write has ended', async () => {
+    const left = await sessions();
+    return old.some((pid) => !left.includes(pid));
+  });
+  expect(await dotsOf(gateway, 0)).toEqual(before);
+});

@@ -1,0 +1,87 @@
+/**
+ * A node that was away answers immediately when it is back, but does not have the writes that the others took
+ * meanwhile.
+ */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+
+const vectors = '/v1/collections/docs/vectors';
+const cluster = 'returned';
+
+let servers: Servers;
+let gateway: TestGateway;
+const running = new Map<string, { close(): Promise<void> }>();
+
+async function replicate(name: string): Promise<void> {
+  const env = { PGQUORUM_REPLICATOR_NODES: name, PGQUORUM_HEARTBEAT_INTERVAL_MS: '100' };
+  const logger = createLogger({ app: 'test', level: 'silent' });
+  running.set(name, await startReplicator(settingsFor(servers.nodes, cluster, env), logger));
+}
+
+beforeAll(async () => {
+  servers = await startServers();
+  gateway = await startGateway({
+    nodes: servers.nodes,
+    cluster,
+    env: { PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
+  });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 2, index: { type: 'none' } } });
+  await Promise.all(servers.nodes.map(({ name }) => replicate(name)));
+});
+afterAll(async () => {
+  await gateway?.[Symbol.asyncDispose]();
+  await Promise.all([...running.values()].map((one) => one.close()));
+  await servers?.[Symbol.asyncDispose]();
+});
+
+const patch = async (id: string, metadata: object): Promise<string> => {
+  const { status, body } = await gateway.send('PATCH', `${vectors}/${id}`, { body: { metadata } });
+  expect({ status, body }).toMatchObject({ status: 200 });
+  return (body as { coordinator: string }).coordinator;
+};
+const coordinators = async (ids: readonly string[]): Promise<string[]> => {
+  const { body } = await gateway.send('POST', vectors, {
+    body: { vectors: ids.map((id) => ({ id, embedding: [1, 2] })) },
+  });
+  return (body as { results: { coordinator: string }[] }).results.map(({ coordinator }) => coordinator);
+};
+
+test('until it has caught up, it is written and read last, and patches lose nothing', async () => {
+  const ids = Array.from({ length: 40 }, (_, at) => `k${at}`);
+  let homes: string[] = [];
+  await eventually('each node has its shards', async () => {
+    homes = await coordinators(ids);
+    return new Set(homes).size === 3;
+  });
+  const ofSecond = ids.filter((_, at) => homes[at] === 'n2').slice(0, 4);
+  await running.get('n2')!.close();
+  for (const id of ofSecond) await patch(id, { a: 1 });
+  // The node that takes over may lack the last patches, which only one of the other nodes has.
+  await servers.nodes[1]!.kill9();
+  for (const id of ofSecond) expect(await patch(id, { b: 1 })).not.toBe('n2');
+
+  await servers.nodes[1]!.start();
+  await eventually('n2 counts as up', async () => {
+    const { body } = await gateway.send('GET', '/v1/cluster/nodes');
+    const { items } = body as { items: { id: string; breaker: string }[] };
+    return items.find(({ id }) => id === 'n2')!.breaker === 'closed';
+  });
+  for (const id of ofSecond) {
+    expect(await patch(id, { c: 1 })).not.toBe('n2');
+    const { body } = await gateway.send('GET', `${vectors}/${id}`);
+    expect(body).toMatchObject({ metadata: { a: 1, b: 1, c: 1 } });
+  }
+
+  await replicate('n2');
+  for (const id of ofSecond)
+    await eventually('n2 is written to again', async () => (await patch(id, { d: 1 })) === 'n2');
+  for (const id of ofSecond) {
+    const { body } = await gateway.send('GET', `${vectors}/${id}?consistency=all`);
+    expect(body).toMatchObject({ metadata: { a: 1, b: 1, c: 1, d: 1 } });
+  }
+  expect((await gateway.send('GET', '/v1/conflicts')).body).toMatchObject({ items: [] });
+});

@@ -1,0 +1,203 @@
+/**
+ * Starves a gateway and two replicators: the smallest pools, locked tables, frozen servers and processes, servers
+ * without a free connection, callers that leave, and deadlines of a few milliseconds, all at random. Requests may fail.
+ * But no process may end, no answer may be a 500, and nothing but log lines may be printed. Afterwards the cluster is
+ * healthy, has every acknowledged write, and the processes have given back their connections and their memory.
+ *
+ * The starving takes two minutes, and twenty for each change log in the long form.
+ *
+ *   PGQUORUM_TEST_SEED=<seed>               repeats the random choices, but not the timing
+ *   PGQUORUM_TEST_STARVATION_SECONDS=<n>    how long the starving takes
+ *   PGQUORUM_TEST_STARVATION_LOG=kafka      the change log
+ */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from '@jest/globals';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
+import { query } from '#testing/query.pg.ts';
+import { withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { Prng } from '../simulation/prng.ts';
+import { Callers, collections, definitionOf } from './starvation/callers.ts';
+import { hardshipNames, starve } from './starvation/hardships.ts';
+
+const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
+const seconds = Number(process.env['PGQUORUM_TEST_STARVATION_SECONDS'] ?? (isLong ? 1200 : 120));
+const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
+const hasKafka = !(process.env['PGQUORUM_TEST_SKIP'] ?? '').includes('kafka');
+const logs =
+  process.env['PGQUORUM_TEST_STARVATION_LOG']?.split(',') ??
+  (isLong && hasKafka ? ['wal', 'kafka'] : ['wal']);
+
+const connectionsPerNode = 8;
+/** Two of the connections are only for probes. */
+const poolMax = connectionsPerNode - 2;
+const requestsPerSecond = 25;
+/** What a process sets up when a path runs for the first time stays. The limit is the same for a run of any length. */
+const bytesMoreMax = 10 * 1024 * 1024;
+
+interface Usage {
+  readonly heapBytes: number;
+  readonly bufferBytes: number;
+  readonly sockets: number;
+  readonly timers: number;
+}
+
+test.each(logs)(
+  `processes survive ${seconds} seconds of starvation and give everything back (%s)`,
+  async (log) => {
+    process.stderr.write(`starvation: PGQUORUM_TEST_SEED=${seed}\n`);
+    await using broker = log === 'kafka' ? await startKafka() : null;
+    await withServers({ count: 3, major: [18, 16, 18] }, async (servers) => {
+      const apps = createApps(servers, broker);
+      try {
+        await run(servers, apps);
+      } catch (cause) {
+        const printed = [...apps.keys()].flatMap((name) => complaintsIn(logOf(servers, name)));
+        throw new Error(['starvation did harm', ...printed].join('\n'), { cause });
+      } finally {
+        await Promise.all([...apps.values()].map((app) => app.kill('SIGKILL')));
+      }
+    });
+  },
+);
+
+async function run(servers: Servers, named: ReadonlyMap<string, AppProcess>): Promise<void> {
+  const apps = [...named.values()];
+  for (const app of apps) app.start();
+  const gateway = await named.get('gateway')!.listening();
+  const { http } = gateway;
+  await createCollections(http);
+  await healthy(http);
+  const before = await Promise.all(apps.map(usageOf));
+
+  const prng = new Prng(seed);
+  const callers = new Callers(gateway, prng);
+  const end = new AbortController();
+  // A slow machine may get nothing done during the hardships. There must be writes that could be lost.
+  const starving = eventually('some writes are acknowledged', () => callers.acknowledged.length >= 5)
+    .then(() => starve({ servers: servers.nodes, apps }, prng, AbortSignal.timeout(seconds * 1000)))
+    .finally(() => end.abort());
+  const [hardships] = await Promise.all([starving, callers.run(requestsPerSecond, end.signal)]);
+  callers[Symbol.dispose]();
+  process.stderr.write(`starvation: ${JSON.stringify({ hardships, outcomes: callers.outcomes })}\n`);
+
+  for (const app of apps) app.checkRunning();
+  expect(callers.wrong.slice(0, 20)).toEqual([]);
+  expect([...named.keys()].flatMap((name) => complaintsIn(logOf(servers, name)))).toEqual([]);
+  // The run was hard enough.
+  expect(Object.keys(hardships).sort()).toEqual(hardshipNames.toSorted());
+  expect(Object.keys(callers.outcomes)).toEqual(expect.arrayContaining(['200', 'left', 'timeout']));
+
+  await healthy(http);
+  for (const name of ['docs', 'leased', 'tallies']) await convergedServers(servers.nodes, name);
+  const lost = 'select id from unnest($1::text[]) id except select id from docs';
+  expect(await query(servers.nodes[0]!, lost, [callers.acknowledged])).toEqual([]);
+
+  await nothingIsBusy(http, servers.nodes);
+  for (const [at, [name, app]] of [...named].entries()) await holdsNoMoreThan(before[at]!, name, app);
+  expect(await Promise.all(apps.map((app) => app.kill('SIGTERM')))).toEqual([0, 0, 0]);
+  expect([...named.keys()].flatMap((name) => complaintsIn(logOf(servers, name)))).toEqual([]);
+}
+
+const logOf = ({ folder }: Servers, name: string): string => join(folder, `${name}.log`);
+
+function createApps(servers: Servers, broker: KafkaBroker | null): ReadonlyMap<string, AppProcess> {
+  const usage = JSON.stringify(join(projectRoot, 'test/gateway/starvation/usage.mjs'));
+  const shared = {
+    PGQUORUM_NODES: JSON.stringify(servers.nodes.map(({ name, url, zone }) => ({ name, url, zone }))),
+    PGQUORUM_CONNECTIONS_PER_NODE: String(connectionsPerNode),
+    ...(broker === null ? {} : { PGQUORUM_KAFKA_BROKERS: broker.brokers.join(',') }),
+    NODE_OPTIONS: `--trace-warnings --expose-gc --import=${usage}`,
+  };
+  const create = (kind: 'gateway' | 'replicator', name: string, own: Record<string, string>) =>
+    [name, new AppProcess(kind, { ...shared, ...own }, logOf(servers, name))] as const;
+  return new Map([
+    create('gateway', 'gateway', {
+      PGQUORUM_HTTP_PORT: '0',
+      PGQUORUM_GRPC_PORT: '0',
+      PGQUORUM_REQUESTS_MAX: '64',
+      PGQUORUM_REQUESTS_WAITING_MAX: '16',
+    }),
+    create('replicator', 'replicator-n1', { PGQUORUM_REPLICATOR_NODES: 'n1' }),
+    create('replicator', 'replicator-n2-n3', { PGQUORUM_REPLICATOR_NODES: 'n2,n3' }),
+  ]);
+}
+
+async function createCollections(http: string): Promise<void> {
+  for (const [name, more] of Object.entries(collections))
+    await eventually(`collection ${name} is created`, async () => {
+      const answer = await fetch(`${http}/v1/collections/${name}`, {
+        method: 'PUT',
+        headers: { 'content-type': 'application/json' },
+        body: JSON.stringify(definitionOf(more)),
+      });
+      if (!answer.ok) throw new Error(await answer.text());
+      return true;
+    });
+}
+
+/** Waits until `check` no longer throws, and fails with what it threw last. */
+async function passes(what: string, check: () => Promise<void>): Promise<void> {
+  await eventually(what, () => check().then(() => true), { everyMs: 1000, withinMs: 180_000 }).catch(
+    (error: unknown) => {
+      throw new Error(`${(error as Error).message}\n${String((error as Error).cause)}`, { cause: error });
+    },
+  );
+}
+
+const healthy = (http: string): Promise<void> =>
+  passes('the cluster is healthy', async () => {
+    const health = (await (await fetch(`${http}/v1/cluster/health`)).json()) as { problems: unknown };
+    expect(health.problems).toEqual([]);
+  });
+
+/** Lines that are not log lines, such as warnings of Node, and errors that only a mistake of ours can cause. */
+function complaintsIn(logFile: string): string[] {
+  const mistake = /"type":"(Type|Range|Reference)Error"|"msg":"request failed"|^\{"level":60/;
+  const lines = readFileSync(logFile, 'utf8').split('\n').slice(0, -1);
+  const found = lines.filter((line) => !line.startsWith('{"level":') || mistake.test(line));
+  return found.slice(0, 40).map((line) => `${logFile}: ${line.slice(0, 2500)}`);
+}
+
+/**
+ * No request keeps its place or its connection, no pool has become smaller, and no session is left in a transaction or
+ * behind a lock.
+ */
+const nothingIsBusy = (http: string, servers: readonly TestServer[]): Promise<void> =>
+  passes('nothing is busy', async () => {
+    const metrics = (await (await fetch(`${http}/metrics`)).text()).split('\n');
+    const held = /^pgquorum_(requests|client_leases|pool_connections)\{(?!.*state="(idle|other|unopened)")/;
+    const gauges = metrics.filter((line) => held.test(line));
+    expect(gauges.length).toBeGreaterThan(6);
+    // The request for the metrics counts itself.
+    expect(gauges.filter((line) => !line.endsWith(line.includes('"running"') ? ' 1' : ' 0'))).toEqual([]);
+    for (const { name } of servers) {
+      const places = metrics.filter((line) => line.startsWith(`pgquorum_pool_connections{node="${name}"`));
+      expect(places.reduce((sum, line) => sum + Number(line.split(' ').at(-1)), 0)).toBe(poolMax);
+    }
+    for (const server of servers)
+      expect(
+        await query(
+          server,
+          `select application_name, state, query from pg_stat_activity
+           where backend_type = 'client backend' and xact_start < now() - interval '3 seconds'`,
+        ),
+      ).toEqual([]);
+  });
+
+const usageOf = (app: AppProcess): Promise<Usage> => app.ask<Usage>('usage');
+
+/** Pools close their idle connections after half a minute. A few may be opened for a moment at any time. */
+const holdsNoMoreThan = (before: Usage, name: string, app: AppProcess): Promise<void> =>
+  passes(`the ${name} has given back its connections and its memory`, async () => {
+    const after = await usageOf(app);
+    expect(after.sockets).toBeLessThanOrEqual(before.sockets + 6);
+    expect(after.timers).toBeLessThanOrEqual(before.timers + 10);
+    expect(after.heapBytes).toBeLessThanOrEqual(before.heapBytes + bytesMoreMax);
+    expect(after.bufferBytes).toBeLessThanOrEqual(before.bufferBytes + bytesMoreMax);
+    process.stderr.write(`starvation: ${name} ${JSON.stringify({ before, after })}\n`);
+  });

@@ -1,0 +1,274 @@
+/**
+ * What a node does with its earlier writes when it takes another number. Writes that other nodes know keep their dots.
+ * Only writes that they cannot know get new ones.
+ */
+import { randomUUID } from 'node:crypto';
+import { rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, jest, test } from '@jest/globals';
+import pg from 'pg';
+import { WalBudget } from '#core/changelog/wal/wal-budget.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { foundTestCluster, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { startServers, withServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { rememberSql } from '#core/membership/identity/identity.pg.ts';
+import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import { copying } from '#testing/copier.pg.ts';
+import { confirming } from './confirming.ts';
+import { baseBackup, copyFolder, identityOf, promote } from './scene.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import { startGateway } from '../support/gateway-fixture.ts';
+import { followAdvice } from '../health/health-fixture.ts';
+
+const cluster = `renumbering-${Math.random().toString(36).slice(2, 8)}`;
+const logger = createLogger({ app: 'test', level: 'silent' });
+
+/** Creates two nodes with a collection that has counters. */
+async function withTwo(
+  work: (scene: { servers: Servers; first: ClusterNode; second: ClusterNode }) => Promise<void>,
+): Promise<void> {
+  await withServers({ count: 2 }, async (servers) => {
+    const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
+    const [first, second] = (await foundCluster({ nodes, cluster, log: 'wal' })) as [
+      ClusterNode,
+      ClusterNode,
+    ];
+    await createCollection({
+      nodes,
+      name: 'docs',
+      definition: {
+        ...testDefinition,
+        shards: 1,
+        conflicts: { strategy: 'crdt', crdt: { hits: 'g-counter' } },
+      },
+    });
+    await work({ servers, first, second });
+  });
+}
+
+const insert = (server: TestServer, id: string) =>
+  query(server, `insert into docs (id, embedding) values ($1, '[1,2,3]')`, [id]);
+const count = (server: TestServer, id: string) =>
+  query(server, `select from pgquorum.crdt_change('docs', $1, '{"hits": {"increment": 1}}', null)`, [id]);
+const counted = (server: TestServer) =>
+  query(
+    server,
+    `select v.id, pgquorum.crdt_value(v.crdt, 'hits', 'g-counter') as hits from pgquorum.version_docs v order by v.id`,
+  );
+
+/** Copies everything from one node, as a resync does. */
+async function copyAll(source: ClusterNode, target: ClusterNode): Promise<void> {
+  const signal = new AbortController().signal;
+  for await (const _ of copying({ cluster, source, target, logger, signal }, (copy) =>
+    copy.from('docs', { shard: 0, after: null }),
+  ));
+}
+
+/** Lets a node switch to its spare number. */
+async function renumber(
+  cluster: TestCluster,
+  place: number,
+  meanwhile: () => Promise<unknown> = () => Promise.resolve(),
+): Promise<void> {
+  const { name, number, spare, address } = cluster.nodes[place]!;
+  const client = await cluster.client(place);
+  const own = { name, number, spare, zone: address.zone };
+  await startRenumbering(client, own, { number: spare!, former: [], reason: 'a test' });
+  await meanwhile();
+  await finishRenumbering(client, AbortSignal.timeout(20_000), () => Promise.resolve());
+}
+
+const renumbered = (server: TestServer, number: number) =>
+  eventually(`it is confirmed as ${number}`, async () => {
+    const identity = await identityOf(server);
+    return identity.confirmed && identity.number === number;
+  });
+
+test('a standby that followed for long is promoted: what it was sent keeps its names, and counts once', async () => {
+  await withTwo(async ({ servers, first, second }) => {
+    const [before, other] = servers.nodes as [TestServer, TestServer];
+    await using more = await startServers({ count: 1 });
+    const [standby] = more.nodes as [TestServer];
+    await standby.stop('immediate');
+    await baseBackup(before, join(servers.folder, 'copy'), ['-R']);
+    rmSync(standby.dataDir, { recursive: true, force: true });
+    await copyFolder(join(servers.folder, 'copy'), standby.dataDir);
+    await standby.start();
+
+    for (const id of ['a', 'b']) {
+      await insert(before, id);
+      await count(before, id);
+    }
+    await copyAll(first, second);
+    await eventually('the standby has it', async () => {
+      const rows = await counted(standby);
+      return rows.length === 2 && JSON.stringify(rows) === JSON.stringify(await counted(before));
+    });
+    const { spare } = await identityOf(before);
+    await before.stop('immediate');
+    await promote(standby);
+    await eventually('it is promoted', async () => {
+      await insert(standby, 'promoted');
+      return true;
+    });
+    await count(standby, 'a');
+
+    const promoted: ClusterNode = { ...first, address: { ...first.address, url: standby.url } };
+    await using _ = confirming(promoted, [second]);
+    await renumbered(standby, spare!);
+    await copyAll({ ...promoted, number: spare as NodeNumber }, second);
+    expect(await query(other, 'select key, kind from pgquorum.conflict')).toEqual([]);
+    expect(await counted(other)).toEqual([
+      { id: 'a', hits: 2 },
+      { id: 'b', hits: 1 },
+      { id: 'promoted', hits: 0 },
+    ]);
+  });
+});
+
+test('writes of a confirmed node keep their dots, and later writes have others, whatever their snapshot', async () => {
+  await using cluster = await foundTestCluster({ collections: ['docs'] });
+  const node = cluster.nodes[0]!;
+  const insert = `insert into docs (id, embedding) values ($1, '[1,2,3]')`;
+  const write = (id: string) => cluster.query(0, insert, [id]);
+  await write('before');
+  const older = await cluster.client(0);
+  await older.query('begin isolation level repeatable read');
+  await older.query('select from docs');
+  await renumber(cluster, 0, () => write('meanwhile'));
+  await older.query(insert, ['older snapshot']);
+  expect((await older.query('select number from pgquorum.identity')).rows).toEqual([{ number: node.spare }]);
+  await older.query('commit');
+  expect(await cluster.query(0, 'select id, origin from pgquorum.version_docs order by id')).toEqual([
+    { id: 'before', origin: node.number },
+    { id: 'meanwhile', origin: node.spare },
+    { id: 'older snapshot', origin: node.spare },
+  ]);
+});
+
+test('health names the open transaction for which a new number waits', async () => {
+  await withTwo(async ({ servers, second }) => {
+    const env = { PGQUORUM_FAILURE_TIMEOUT_MS: '600000' }; // no replicator runs
+    await using gateway = await startGateway({ nodes: servers.nodes, cluster, env });
+    const [user, worker] = [new pg.Client(second.address.url), new pg.Client(second.address.url)];
+    user.on('error', () => undefined); // the advice ends it
+    await Promise.all([user.connect(), worker.connect()]);
+    try {
+      await user.query('begin; select pg_current_xact_id()');
+      const { name, number, spare, address } = second;
+      const next = { number: spare!, former: [], reason: 'it was restored' };
+      await startRenumbering(worker, { name, number, spare, zone: address.zone }, next);
+      const finished = finishRenumbering(worker, new AbortController().signal, () => Promise.resolve());
+      await followAdvice(gateway, { code: 'edge_down', node: 'n2', cause: 'lock' }, async ({ says, why }) => {
+        expect(why).toContain('on node n2');
+        await gateway.sql(1, says(/select pg_terminate_backend\(\d+\)/));
+        await finished;
+      });
+      expect(await gateway.sql(1, 'select reason from pgquorum.resync')).toEqual([{ reason: next.reason }]);
+    } finally {
+      await Promise.all([user.end(), worker.end()]);
+    }
+  });
+});
+
+test('a node that is put back to one copy again and again takes a number that nobody has had each time', async () => {
+  await withTwo(async ({ servers, first, second }) => {
+    const [server, other] = servers.nodes as [TestServer, TestServer];
+    const copy = join(servers.folder, 'copy');
+    await server.stop();
+    await copyFolder(server.dataDir, copy);
+    await server.start();
+    await using _ = confirming(second, [first]);
+    {
+      await using __ = confirming(first, [second]);
+      const remembered = () => query(other, 'select from pgquorum.remembered');
+      await eventually('the other one remembers it', async () => (await remembered()).length > 0);
+    }
+    await server.kill9();
+    const known = async (on = other) => {
+      const sql = 'select number from pgquorum.member where name = $1 and not spare order by number';
+      return (await query<{ number: number }>(on, sql, [server.name])).map(({ number }) => number);
+    };
+    for (const writesUnder of ['its number', 'its spare number, which is used', 'its number']) {
+      await copyFolder(copy, server.dataDir);
+      const isPromoted = writesUnder !== 'its number';
+      if (isPromoted) writeFileSync(join(server.dataDir, 'standby.signal'), '');
+      await server.start();
+      if (isPromoted) await promote(server);
+      const { number, spare } = await identityOf(server);
+      await eventually('it takes writes', () => insert(server, 'unconfirmed'));
+      const origin = async () =>
+        (await query<{ origin: number }>(server, 'select origin from pgquorum.version_docs'))[0]!.origin;
+      expect(await origin()).toBe(isPromoted ? spare : number);
+
+      const before = await known();
+      {
+        await using __ = confirming(first, [second], { aliveMs: 1 });
+        await eventually('it goes on', async () => {
+          const now = await identityOf(server);
+          return now.confirmed && now.number !== number;
+        });
+        await eventually('the other one knows', async () => (await known()).length > before.length);
+      }
+      const taken = (await identityOf(server)).number;
+      expect(before).not.toContain(taken);
+      expect(await origin()).toBe(taken);
+      expect(await known(server)).toEqual(await known());
+      await server.kill9();
+    }
+  });
+});
+
+test('a token that reaches another node late does not take the place of a newer one', async () => {
+  await using cluster = await foundTestCluster();
+  const [first, second] = cluster.nodes as [ClusterNode, ClusterNode];
+  const remembered = async () =>
+    (await cluster.query<{ token: string }>(1, 'select token from pgquorum.remembered'))[0];
+  await using _ = confirming(first, [second], { aliveMs: 1 });
+  const before = await eventually('it is remembered', remembered);
+  const late = randomUUID();
+  await cluster.query(1, rememberSql, [first.name, first.number, late, '1']);
+  expect((await remembered())!.token).not.toBe(late);
+  await eventually('it is remembered anew', async () => (await remembered())!.token !== before.token);
+  expect(await cluster.query(0, 'select number from pgquorum.node')).toEqual([{ number: first.number }]);
+});
+
+test('what feeds the topic of a node keeps its slot, and no other one is made', async () => {
+  await using cluster = await foundTestCluster({ log: 'kafka' });
+  const slots = () =>
+    cluster.query(
+      0,
+      'select slot_name as slot from pg_replication_slots where database = current_database() order by 1',
+    );
+  const before = await slots();
+  await renumber(cluster, 0);
+  await cluster.found('kafka');
+  expect(cluster.nodes[0]!.number).not.toBe(1);
+  expect(await slots()).toEqual(before);
+  expect(await cluster.query(0, `select slot from pgquorum.source where log = 'capture'`)).toEqual(before);
+});
+
+test('the slot of a peer that has another number is let go beyond the budget as well', async () => {
+  await using cluster = await foundTestCluster();
+  await renumber(cluster, 1);
+  await cluster.found();
+  const [origin, target] = cluster.nodes as [ClusterNode, ClusterNode];
+  const budget = new WalBudget({ cluster: cluster.cluster, origin, nodes: cluster.nodes, budgetBytes: 1000 });
+  const client = await cluster.client(0);
+  await client.query(`select pg_logical_emit_message(false, 'test', repeat('x', 100000))`);
+  expect(await budget.release(client)).toEqual([]);
+  const later = performance.now() + 60_000;
+  const clock = jest.spyOn(performance, 'now').mockReturnValue(later);
+  try {
+    expect(await budget.release(client)).toMatchObject([
+      { target: target.number, slot: expect.stringMatching(/_1_2$/) },
+    ]);
+  } finally {
+    clock.mockRestore();
+  }
+});

@@ -1,0 +1,195 @@
+/** Imports and exports that are ended from outside, that are too large for memory, or that are too many. */
+import { createHash } from 'node:crypto';
+import { setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
+import { gzipSync } from 'node:zlib';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { FaultProxy } from '../support/fault-proxy.ts';
+import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { allOf, importLines, linesOf, openExport, openImport, type Report } from './line-client.ts';
+
+const key = (name: string, grants = ''): string =>
+  `${name}=sha256:${createHash('sha256').update(name).digest('hex')}${grants}`;
+const as = (name: string) => ({ authorization: `Bearer ${name}` });
+
+let fresh: FreshNodes;
+let proxy: FaultProxy;
+let gateway: TestGateway;
+
+const start = () =>
+  startGateway({
+    nodes: [{ ...fresh.nodes[0]!, url: proxy.through(fresh.nodes[0]!.url) }, fresh.nodes[1]!],
+    cluster: fresh.cluster,
+    env: {
+      PGQUORUM_API_KEYS: [key('root'), key('reader', ':vectors:read'), key('writer', ':vectors:write')].join(
+        ',',
+      ),
+    },
+  });
+
+beforeAll(async () => {
+  fresh = await freshNodes({ count: 2 });
+  proxy = await FaultProxy.beforeUrl(fresh.nodes[0]!.url);
+  gateway = await start();
+  const body = { dimension: 2, index: { type: 'none' } };
+  for (const name of ['docs', 'large'])
+    expect((await gateway.send('PUT', `/v1/collections/${name}`, { body, headers: as('root') })).status).toBe(
+      201,
+    );
+});
+afterAll(async () => {
+  await gateway[Symbol.asyncDispose]();
+  await proxy[Symbol.asyncDispose]();
+  await fresh[Symbol.asyncDispose]();
+});
+
+const lines = (count: number, filler = ''): string =>
+  Array.from({ length: count }, (_, at) => `{"id":"k${at}","embedding":[1,2]${filler}}\n`).join('');
+
+/** Sends some lines, then nothing more while the connection stays open. */
+const stuck = async function* (text: string) {
+  yield text;
+  await new Promise(() => undefined);
+};
+
+test('a body of 100 MB, and a small one that becomes as large, are never held', async () => {
+  const part = Buffer.from(lines(50, ' '.repeat(100_000)));
+  const member = gzipSync(part, { level: 1 });
+  const packed = Buffer.concat(Array.from({ length: 20 }, () => member));
+  expect(packed.length).toBeLessThan(part.length);
+  const plain = async function* () {
+    for (let sent = 0; sent < 20; sent += 1) yield part;
+  };
+  setFlagsFromString('--expose-gc');
+  const collectGarbage = runInNewContext('gc') as () => void;
+  const held = (): number => {
+    collectGarbage();
+    const { heapUsed, external } = process.memoryUsage();
+    return heapUsed + external;
+  };
+  for (const [body, headers] of [
+    [plain(), {}],
+    [packed, { 'content-encoding': 'gzip' }],
+  ] as const) {
+    const before = held();
+    let most = 0;
+    let timer: NodeJS.Timeout;
+    // Measuring takes time itself, so it uses at most a tenth of the time.
+    const look = (): void => {
+      const beganAt = performance.now();
+      most = Math.max(most, held());
+      timer = setTimeout(look, 10 * (performance.now() - beganAt));
+    };
+    timer = setTimeout(look, 20);
+    const reports = await importLines(gateway, 'docs', body, { headers: { ...as('writer'), ...headers } });
+    clearTimeout(timer);
+    expect(most).toBeGreaterThan(0);
+    expect(reports.at(-1)).toMatchObject({ line: 1000, written: 1000, done: true });
+    expect(most - before).toBeLessThan(40e6);
+  }
+});
+
+test('without live replicas an import ends with a code, and goes on when they are back', async () => {
+  const query = '?consistency=all&timeoutMs=3000';
+  proxy.refuse = true;
+  proxy.reset();
+  const cut = await importLines(gateway, 'docs', lines(1200), { headers: as('root'), query });
+  expect(cut.at(-1)).toMatchObject({
+    line: 0,
+    done: false,
+    // Whether anything was written depends on when the gateway notices that the node is gone.
+    error: { code: expect.stringMatching(/^(replicas_unavailable|consistency_not_met)$/) },
+  });
+  const patient = importLines(gateway, 'docs', lines(1200), {
+    headers: as('root'),
+    query: '?consistency=all',
+  });
+  proxy.heal();
+  expect((await patient).at(-1)).toMatchObject({ line: 1200, written: 1200, done: true });
+});
+
+test('while a node is away an import names what it has written itself, and nothing of an earlier try', async () => {
+  const send = async (query: string) =>
+    (
+      await importLines(gateway, 'docs', lines(1200), {
+        headers: as('root'),
+        query: `?consistency=one${query}`,
+      })
+    ).at(-1)!;
+  proxy.refuse = true;
+  proxy.reset();
+  const { token, ...report } = await send('');
+  expect(report).toMatchObject({ written: 1200, done: true });
+  expect(await send('&from=600')).toMatchObject({ written: 600, done: true, token: null });
+  proxy.heal();
+  const exported = await openExport(gateway, 'docs', { headers: as('root'), query: `?token=${token}` });
+  const ids = (await allOf(linesOf<{ id?: string }>(exported))).map(({ id }) => id);
+  expect(ids).toEqual(expect.arrayContaining(Array.from({ length: 1200 }, (_, at) => `k${at}`)));
+  await eventually(
+    'the node is back, and all is named',
+    async () => typeof (await send('&from=600')).token === 'string',
+  );
+});
+
+test('each needs its capability', async () => {
+  const statuses = async (name: string) => [
+    (await openImport(gateway, 'docs', lines(1), { headers: as(name) })).status,
+    (await openExport(gateway, 'docs', { headers: as(name) })).status,
+  ];
+  expect(await statuses('reader')).toEqual([403, 200]);
+  expect(await statuses('writer')).toEqual([200, 403]);
+  expect(await statuses('nobody')).toEqual([401, 401]);
+  const answer = await openExport(gateway, 'docs', { headers: as('reader'), query: '?include=version' });
+  const { value } = await linesOf<{ version: object }>(answer).next();
+  expect(value!.version).toEqual({
+    text: expect.any(String),
+    counter: expect.any(String),
+    hlc: expect.any(String),
+    clock: expect.any(Object),
+  });
+});
+
+test('requests have a limit, half of it per caller, and a client that left does not count', async () => {
+  const gone = new AbortController();
+  for (const caller of ['root', 'writer']) {
+    const open = () =>
+      openImport(gateway, 'docs', stuck(lines(1)), { headers: as(caller), signal: gone.signal });
+    const answers = await Promise.all(Array.from({ length: 8 }, open));
+    expect(answers.map(({ status }) => status)).toEqual(answers.map(() => 200));
+    const refused = await openImport(gateway, 'docs', lines(1), { headers: as(caller) });
+    expect([refused.status, ((await refused.json()) as { code: string }).code]).toEqual([503, 'overloaded']);
+  }
+  gone.abort();
+  await eventually('there is a place', async () => {
+    const { status, body } = await openImport(gateway, 'docs', lines(1), { headers: as('root') });
+    await body?.cancel();
+    return status === 200;
+  });
+});
+
+test('a gateway that ends tells its imports and exports, and another one goes on', async () => {
+  const filler = `,"metadata":{"a":"${'x'.repeat(100_000)}"}`;
+  // Written on every node, because another gateway may read from other nodes, and nothing replicates in this test.
+  await importLines(gateway, 'large', lines(400, filler), { headers: as('root'), query: '?consistency=all' });
+  const reports = linesOf<Report>(
+    await openImport(gateway, 'docs', stuck(lines(700)), { headers: as('root') }),
+  );
+  await eventually('a block is written', async () => (await reports.next()).value?.line === 500);
+  const rows = linesOf<{ id?: string }>(await openExport(gateway, 'large', { headers: as('root') }));
+  const first = await rows.next();
+  const closing = gateway[Symbol.asyncDispose]();
+  const report = (await allOf(reports)).at(-1);
+  expect(report).toMatchObject({ line: 500, done: false, error: { code: 'shutting_down', status: 503 } });
+  const told: unknown[] = [first.value, ...(await allOf(rows))];
+  expect(told.at(-1)).toMatchObject({
+    export: { complete: false, rows: told.length - 1, error: { code: 'shutting_down' } },
+  });
+  await closing;
+  gateway = await start();
+  const { id } = told.at(-2) as { id: string };
+  const again = await openExport(gateway, 'large', { headers: as('root'), query: `?after=${id}` });
+  const rest = await allOf(linesOf(again));
+  expect(told.length - 1 + rest.length - 1).toBe(400);
+});

@@ -1,0 +1,114 @@
+/** The Kafka change log while its broker dies, stops and returns, with all its messages and without the last ones. */
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { randomUUID } from 'node:crypto';
+import { setTimeout as delay } from 'node:timers/promises';
+import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
+import type { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { startKafka, type KafkaBroker } from '#testing/broker.kafka.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { BatchSource } from '../changelog/log-batches.ts';
+import { beginning, heldAfter, keysOf, openReader, openWriter, read, type Log } from './kafka-log-fixture.ts';
+
+const availability = await kafkaAvailable();
+if (availability.kind === 'unavailable')
+  process.stderr.write(`skipped: outages of Kafka (${availability.reason})\n`);
+const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+
+describeWithKafka('while the broker is killed and comes back', () => {
+  let broker: KafkaBroker;
+  beforeAll(async () => {
+    broker = await startKafka();
+  });
+  afterAll(() => broker?.[Symbol.asyncDispose]());
+  const newLog = (): Log => ({
+    kafka: { brokers: broker.brokers },
+    topic: `pgquorum.test.${randomUUID()}`,
+    source: new BatchSource(),
+  });
+
+  test('no change is lost, none overtakes another one of its key, and both sides tell of it', async () => {
+    const log = newLog();
+    const failed = new Set<string>();
+    const recovered = new Set<string>();
+    const observer: KafkaObserver = {
+      failed: ({ doing }) => failed.add(doing),
+      recovered: ({ doing }) => recovered.add(doing),
+    };
+    const writer = await openWriter(log, { observer });
+    const rounds = 300;
+    const keys = Array.from({ length: 10 }, (_, at) => `k${at}`);
+    const counters = new Map<string, number[]>();
+    const reading = (async () => {
+      for await (const { changes } of openReader(log, { observer }).read({
+        from: beginning,
+        signal: AbortSignal.timeout(110_000),
+      })) {
+        for (const change of changes) {
+          if (change.kind !== 'write') continue;
+          const found = counters.get(change.key[0]!) ?? [];
+          found.push(change.version.dot.counter);
+          counters.set(change.key[0]!, found);
+        }
+        if (keys.every((key) => new Set(counters.get(key)).size >= rounds)) return;
+      }
+    })();
+
+    const appends: Promise<void>[] = [];
+    for (let round = 0; round < rounds; round += 1) {
+      appends.push(writer.append([log.source.batch(keys.map((key) => ({ key, kind: 'put', size: 500 })))]));
+      await delay(5);
+      if (round === 100) await broker.kill9();
+      if (round === 150) await broker.start();
+      if (round === 220) {
+        await broker.stop();
+        await broker.start();
+      }
+    }
+    await Promise.all(appends);
+    await reading;
+    for (const key of keys) {
+      const found = counters.get(key)!;
+      const first = found.filter((counter, at) => found.indexOf(counter) === at);
+      expect(first).toEqual(first.toSorted((a, b) => a - b));
+      expect(first.length).toBe(rounds);
+    }
+    expect(failed).toEqual(new Set(['reading', 'appending']));
+    expect(recovered).toEqual(new Set(['reading', 'appending']));
+  });
+
+  test('the writer notices lost messages before it appends more, and readers go back to that point', async () => {
+    const log = newLog();
+    const keys = (name: string, count: number) => Array.from({ length: count }, (_, at) => `${name}${at}`);
+    const put = (writer: KafkaLogWriter, names: readonly string[]) =>
+      writer.append([log.source.batch(names.map((key) => ({ key, kind: 'put', size: 500 })))]);
+    const wentBack: number[] = [];
+    const observer: KafkaObserver = { wentBack: ({ partition }) => wentBack.push(partition) };
+
+    const writer = await openWriter(log);
+    await put(writer, keys('kept', 40));
+    const kept = writer.end;
+    const first = openReader(log);
+    const behind = heldAfter(await read(first, 40));
+    const { generation } = first;
+    const sizes = broker.logSizes(log.topic);
+    await put(writer, keys('lost', 100));
+    const upToDate = heldAfter(await read(openReader(log, { generation }), 100, behind));
+    const lost = writer.end;
+    await broker.kill9();
+    broker.loseSince(sizes);
+    await broker.start();
+
+    await expect(put(writer, ['later'])).rejects.toThrow(
+      /not_ready: the topic .* has lost messages at its end/,
+    );
+    const next = await openWriter(log);
+    expect([next.lacks(kept), next.lacks(lost)]).toEqual([false, true]);
+    const after = [...keys('lost', 100), ...keys('later', 400)];
+    await put(next, after);
+    for (const from of [behind, upToDate]) {
+      const found = keysOf(await read(openReader(log, { generation, observer }), after.length, from));
+      expect(found.toSorted()).toEqual(after.toSorted());
+    }
+    expect(wentBack.toSorted((a, b) => a - b)).toEqual([0, 1, 2, 3]);
+  });
+});

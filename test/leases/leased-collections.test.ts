@@ -1,0 +1,259 @@
+/** Collections with `writes: leased`, on three nodes without faults. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { readWriters, wishWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { granted, leaseScene, type LeaseScene } from './scene.ts';
+
+let scene: LeaseScene;
+let leases: RenewedLeases;
+const addresses = () => scene.fresh.nodes.map((node) => ({ ...node, weight: 1 }));
+
+beforeAll(async () => {
+  scene = await leaseScene();
+  leases = new RenewedLeases(new PostgresLeaseNetwork(scene.fresh.cluster, addresses()));
+});
+afterAll(async () => {
+  await leases.close();
+  await scene[Symbol.asyncDispose]();
+});
+
+const about = (collection: string): WriterRequest => ({
+  nodes: addresses().map((address) => ({ name: address.name, address })),
+  reader: leases.reader,
+  collection,
+  waitMs: 60_000,
+});
+async function handTo(collection: string, to: string, shards?: number[]): Promise<void> {
+  expect(await wishWriter({ ...about(collection), to, shards, by: 'a test' })).toMatchObject({
+    isReached: true,
+  });
+}
+async function create(name: string, more: object = {}): Promise<void> {
+  const body = { dimension: 2, shards: 8, index: { type: 'none' }, writes: 'leased', ...more };
+  expect(await scene.gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({ status: 201 });
+}
+const write = (name: string, id: string, metadata: object = {}, level = 'quorum') =>
+  scene.gateway.send('POST', `/v1/collections/${name}/vectors?consistency=${level}&timeoutMs=60000`, {
+    body: { vectors: [{ id, embedding: [1, 2], metadata }] },
+  });
+const insert = (place: number, name: string, id: string) =>
+  scene.gateway.sql(place, `insert into ${name} (id) values ($1)`, [id]);
+const conflictsOf = async (name: string) =>
+  (
+    await Promise.all(
+      [0, 1, 2].map((place) =>
+        scene.gateway.sql(place, 'select key from pgquorum.conflict where collection = $1', [name]),
+      ),
+    )
+  ).flat();
+
+/** Each client counts one key up, and expects every request to succeed. Returns how far each has counted. */
+async function underLoad(name: string, work: () => Promise<void>): Promise<number[]> {
+  let isOver = false;
+  const clients = ['quorum', 'one', 'all', 'quorum'].map(async (level, at) => {
+    let count = 0;
+    while (!isOver)
+      expect(await write(name, `k${at}`, { count: (count += 1) }, level)).toMatchObject({ status: 200 });
+    return count;
+  });
+  const [counts] = await Promise.all([Promise.all(clients), work().finally(() => (isOver = true))]);
+  return counts;
+}
+const hasCounts = (name: string, counts: readonly number[]) =>
+  eventually('all nodes have the last writes', async () => {
+    for (const place of [0, 1, 2])
+      expect(
+        await scene.gateway.sql(place, `select metadata from ${name} where id like 'k%' order by id`),
+      ).toEqual(counts.map((count) => ({ metadata: { count } })));
+    return true;
+  });
+
+test('each shard has one writer, and SQL on another node is told which', async () => {
+  await create('named');
+  // The gateway waits for the first writer.
+  expect(await write('named', 'first')).toMatchObject({ status: 200 });
+  await handTo('named', 'n2');
+  await insert(1, 'named', 'a');
+  await expect(insert(0, 'named', 'b')).rejects.toMatchObject({
+    code: 'PQ022',
+    message: expect.stringMatching(/^shard \d of collection named is written on node n2$/),
+    hint: 'Write on node n2, or through the gateway.',
+  });
+  await eventually(
+    'n1 has the row',
+    async () => (await scene.gateway.sql(0, `select from named where id = 'a'`)).length,
+  );
+  for (const statement of [`update named set metadata = '{}'`, 'delete from named', 'truncate named'])
+    await expect(scene.gateway.sql(0, statement)).rejects.toMatchObject({ code: 'PQ022' });
+  await scene.gateway.sql(0, 'delete from named where false');
+  const nearest = await scene.gateway.send('POST', '/v1/collections/named/vectors?coordinator=nearest', {
+    body: { vectors: ['c', 'd', 'e', 'f'].map((id) => ({ id, embedding: [1, 2] })) },
+  });
+  expect(nearest.body).toMatchObject({ results: Array.from({ length: 4 }, () => ({ coordinator: 'n2' })) });
+  await handTo('named', 'n3', [1, 2]);
+  const { writers } = await readWriters(about('named'));
+  expect(writers.map(({ writer }) => writer).join()).toBe('n2,n3,n3,n2,n2,n2,n2,n2');
+});
+
+test('shards are handed over under load without a failed request or a conflict', async () => {
+  await create('handed', { conflicts: { strategy: 'vector-clock' } });
+  const counts = await underLoad('handed', async () => {
+    for (const to of ['n1', 'n2', 'n3', 'n1']) await handTo('handed', to);
+  });
+  await hasCounts('handed', counts);
+  expect(await conflictsOf('handed')).toEqual([]);
+});
+
+test('a hand-over waits for a transaction that has written', async () => {
+  await create('patient');
+  await handTo('patient', 'n1');
+  await withConnection(scene.fresh.nodes[0]!, { application: 'a test' }, async (client) => {
+    await client.query(`begin; insert into patient (id) values ('open')`);
+    const handing = handTo('patient', 'n2');
+    await eventually('the hand-over is put off', () =>
+      scene.log.some((line) => line.includes('is still open')),
+    );
+    await client.query('commit');
+    await handing;
+  });
+  expect(await scene.gateway.sql(1, 'select id from patient')).toEqual([{ id: 'open' }]);
+});
+
+test('a session that keeps the turn of the writers without writing does not stop a hand-over', async () => {
+  await create('kept');
+  await handTo('kept', 'n1');
+  await withConnection(scene.fresh.nodes[0]!, { application: 'a test' }, async (client) => {
+    await client.query(`select pg_advisory_lock_shared(pgquorum.writer_turn_key('kept'))`);
+    await handTo('kept', 'n2');
+  });
+});
+
+test('a transaction with an old snapshot cannot write a shard that was handed over', async () => {
+  await create('snapshot');
+  await handTo('snapshot', 'n1');
+  await withConnection(scene.fresh.nodes[0]!, { application: 'a test' }, async (client) => {
+    await client.query('begin isolation level repeatable read; select from snapshot');
+    await handTo('snapshot', 'n2');
+    await expect(client.query(`insert into snapshot (id) values ('late')`)).rejects.toMatchObject({
+      code: '40001',
+    });
+  });
+});
+
+test('a collection becomes leased and free again while it is written', async () => {
+  await create('switched', { writes: 'any' });
+  const set = async (writes: string) =>
+    expect(await scene.gateway.send('PATCH', '/v1/collections/switched', { body: { writes } })).toMatchObject(
+      {
+        status: 200,
+      },
+    );
+  const counts = await underLoad('switched', async () => {
+    await set('leased');
+    await handTo('switched', 'n3');
+    await expect(insert(0, 'switched', 'refused')).rejects.toMatchObject({ code: 'PQ022' });
+    await set('any');
+    await insert(0, 'switched', 'taken');
+    await eventually('the leases are released', async () => {
+      return (
+        (await leases.reader.list({ prefix: 'pgquorum:shard:switched:', after: '', limit: 1 })).length === 0
+      );
+    });
+  });
+  await hasCounts('switched', counts);
+});
+
+test('a write waits for a locked table on the writer, and is then told who holds the lock', async () => {
+  await create('locked');
+  await handTo('locked', 'n2');
+  await withConnection(scene.fresh.nodes[1]!, { application: 'a migration' }, async (client) => {
+    await client.query('begin; lock table locked in share mode');
+    const body = { vectors: [{ id: 'a', embedding: [1, 2] }] };
+    const detail = expect.stringMatching(
+      /^on node n2, session \d+ .*"a migration".* table (public.)?locked in SHARE mode/,
+    );
+    expect(
+      await scene.gateway.send('POST', '/v1/collections/locked/vectors?timeoutMs=2000', { body }),
+    ).toMatchObject({
+      status: 503,
+      body: { code: 'table_busy', detail },
+    });
+    const waiting = write('locked', 'a');
+    await client.query('commit');
+    expect(await waiting).toMatchObject({ status: 200, body: { results: [{ coordinator: 'n2' }] } });
+  });
+});
+
+test('a version that only the writer has is no reason for 412 at QUORUM: it may still be lost', async () => {
+  await create('refusing', { shards: 1 });
+  await handTo('refusing', 'n1');
+  const { results } = (await write('refusing', 'a', {}, 'all')).body as {
+    results: { version: { text: string } }[];
+  };
+  const compare = (timeoutMs: number) =>
+    scene.gateway.send(
+      'PATCH',
+      `/v1/collections/refusing/vectors/a?consistency=quorum&timeoutMs=${timeoutMs}`,
+      {
+        body: { metadata: { n: 2 } },
+        headers: { 'if-match': results[0]!.version.text },
+      },
+    );
+  const whileLocked = (place: number, work: () => Promise<void>) =>
+    withConnection(scene.fresh.nodes[place]!, { application: 'a test' }, async (client) => {
+      await client.query('begin; select from refusing for update');
+      await work();
+    });
+  await whileLocked(1, () =>
+    whileLocked(2, async () => {
+      expect(await write('refusing', 'a', { n: 1 }, 'one')).toMatchObject({ status: 200 });
+      expect(await compare(2000)).toMatchObject({ status: 503, body: { code: 'replicas_unavailable' } });
+    }),
+  );
+  expect(await compare(60_000)).toMatchObject({ status: 412 });
+});
+
+test('operations on CRDT fields are writes too', async () => {
+  await create('counted', { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
+  await handTo('counted', 'n1');
+  expect(await write('counted', 'a', {}, 'all')).toMatchObject({ status: 200 });
+  const body = { crdt: { views: { increment: 1 } } };
+  expect(await scene.gateway.send('PATCH', '/v1/collections/counted/vectors/a', { body })).toMatchObject({
+    body: { coordinator: 'n1' },
+  });
+  const increment = `select pgquorum.counter_add('counted', 'a', 'views', 1)`;
+  await scene.gateway.sql(0, increment);
+  await expect(scene.gateway.sql(1, increment)).rejects.toMatchObject({ code: 'PQ022' });
+});
+
+test('a leased collection that is dropped and created again has new writers', async () => {
+  for (const id of ['old', 'new']) {
+    await create('again', { replicationFactor: 2 });
+    expect(await write('again', id)).toMatchObject({ status: 200 });
+    expect((await scene.gateway.send('GET', '/v1/collections/again')).body).toMatchObject({ rows: 1 });
+    expect(await scene.gateway.send('DELETE', '/v1/collections/again')).toMatchObject({ status: 204 });
+  }
+});
+
+test('a new Raft group ends all leases, and its writers come after those of the old one', async () => {
+  await create('regrouped');
+  const keys = Array.from({ length: 24 }, (_, at) => `r${at}`);
+  const writeAll = async (): Promise<{ low: string; high: string }> => {
+    for (const key of keys) expect(await write('regrouped', key, {}, 'all')).toMatchObject({ status: 200 });
+    const text = 'select min(epoch) as low, max(epoch) as high from pgquorum.version_regrouped';
+    return (await scene.gateway.sql<{ low: string; high: string }>(0, text))[0]!;
+  };
+  const before = await writeAll();
+  const store = scene.store('a', { ttlMs: 8000 });
+  const lease = await granted(store.acquire('regrouped'));
+  await using topology = new TopologyStore(addresses());
+  await topology.decideWithoutMajority({ kind: 'set', name: 'regrouped', revision: 0, value: true });
+  await eventually('the lease has ended', () => lease.signal.aborted);
+  expect(Number((await granted(store.acquire('regrouped'))).epoch)).toBeGreaterThan(Number(lease.epoch));
+  expect(await readWriters(about('regrouped'))).toMatchObject({ isReached: true });
+  expect(Number((await writeAll()).low)).toBeGreaterThan(Number(before.high));
+});

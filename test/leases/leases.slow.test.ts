@@ -1,0 +1,278 @@
+/**
+ * Three processes wait in line for one lease, and its holder counts through the gateway and by SQL (leases/holder.ts).
+ * In each round the holder, a node or both fail. PGQUORUM_TEST_ROUNDS sets the number of rounds. The long form has 200,
+ * and also checks the goals for the time of a takeover, which needs a quiet machine.
+ */
+import { spawn, type ChildProcess } from 'node:child_process';
+import { once } from 'node:events';
+import { join } from 'node:path';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { query } from '#testing/query.pg.ts';
+import type { TestServer } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { clusterName, FaultyCluster, partition } from './holders/cluster.ts';
+import type { Grant, HolderOptions, Write } from './holders/holder.ts';
+import { nowMs, Times } from './holders/times.ts';
+
+const long = process.env['PGQUORUM_TEST_LONG'] === '1';
+const rounds = Number(process.env['PGQUORUM_TEST_ROUNDS'] ?? (long ? 200 : 14));
+/** On a busy machine, only a long TTL can be told from a takeover at once. */
+const ttlMs = long ? 2000 : 6000;
+const resource = 'counting';
+
+let cluster: FaultyCluster;
+const holders = new Map<string, Holder>();
+const grants: Grant[] = [];
+const writes: Write[] = [];
+/** Rejects when a holder ends by itself. */
+const broken = Promise.withResolvers<never>();
+const takeovers = new Times();
+const began: { readonly fault: string; readonly atMs: number }[] = [];
+
+class Holder {
+  readonly #options: HolderOptions;
+  #child!: ChildProcess;
+
+  constructor(options: HolderOptions) {
+    this.#options = options;
+  }
+
+  get proxies() {
+    return cluster.proxies((from) => from === this.#options.holder);
+  }
+
+  start(): void {
+    const program = join(projectRoot, 'test/leases/holders/holder.ts');
+    this.#child = spawn(process.execPath, [program, JSON.stringify(this.#options)], {
+      env: cleanEnvironment({}),
+      stdio: ['ignore', 'ignore', 'inherit', 'ipc'],
+    });
+    this.#child.on('exit', (code) => {
+      if (code !== null) broken.reject(new Error(`${this.#options.holder} ended with code ${code}`));
+    });
+    this.#child.on('message', (event: Grant | Write) => {
+      if (event.kind === 'write') return void writes.push(event);
+      grants.push(event);
+      // A holder that was just killed needs no news.
+      for (const other of holders.values()) other.#child.send(event.epoch, () => undefined);
+    });
+  }
+
+  signal(signal: 'SIGSTOP' | 'SIGCONT'): void {
+    this.#child.kill(signal);
+  }
+
+  async kill(): Promise<void> {
+    if (this.#child.kill('SIGKILL')) await once(this.#child, 'exit');
+  }
+}
+
+beforeAll(async () => {
+  cluster = await FaultyCluster.start();
+  await cluster.create('counters', { shards: 4 });
+  const ids = ['gateway', ...cluster.nodes.map(({ name }) => name)];
+  const body = { vectors: ids.map((id) => ({ id, embedding: [1, 2], metadata: { count: 0 } })) };
+  const path = '/v1/collections/counters';
+  expect(
+    await cluster.gateway.send('POST', `${path}/vectors?consistency=all&timeoutMs=60000`, { body }),
+  ).toMatchObject({ status: 200 });
+  const counters = `http://127.0.0.1:${cluster.gateway.gateway.httpPort}${path}`;
+  const common = { cluster: clusterName, resource, ttlMs, nodes: cluster.addresses, counters };
+  for (const holder of ['h1', 'h2', 'h3'])
+    holders.set(holder, new Holder({ ...common, holder, leaseNodes: await cluster.through(holder) }));
+  for (const holder of holders.values()) holder.start();
+});
+
+afterAll(async () => {
+  await Promise.all([...holders.values()].map((holder) => holder.kill()));
+  await cluster[Symbol.asyncDispose]();
+});
+
+interface Fault {
+  readonly name: string;
+  /** What becomes of the holder. One that `stays` may still lose its lease on a busy machine. */
+  readonly holder: 'dies' | 'goes on' | 'stays';
+  /** Returns a function that ends the fault. */
+  readonly begin: (holder: Holder, node: TestServer) => Promise<() => unknown> | (() => unknown);
+}
+
+const killed: Fault = {
+  name: 'the holder is killed',
+  holder: 'dies',
+  begin: async (holder) => {
+    await holder.kill();
+    return () => holder.start();
+  },
+};
+const reset: Fault = {
+  name: 'its connections are reset',
+  holder: 'goes on',
+  begin: ({ proxies }) => {
+    for (const proxy of proxies) proxy.reset();
+    return () => undefined;
+  },
+};
+const frozen: Fault = {
+  name: 'it is frozen',
+  holder: 'goes on',
+  begin: (holder) => {
+    holder.signal('SIGSTOP');
+    return () => holder.signal('SIGCONT');
+  },
+};
+const cutOff: Fault = {
+  name: 'it is cut off',
+  holder: 'goes on',
+  begin: ({ proxies }) => partition(proxies),
+};
+const faults: readonly Fault[] = [
+  killed,
+  reset,
+  frozen,
+  cutOff,
+  {
+    name: 'a node restarts',
+    holder: 'stays',
+    begin: async (_, node) => {
+      await node.stop();
+      return () => node.start();
+    },
+  },
+  {
+    name: 'a server and the holder are killed',
+    holder: 'dies',
+    begin: async (holder, node) => {
+      await Promise.all([node.kill9(), holder.kill()]);
+      return () => node.start().then(() => holder.start());
+    },
+  },
+  {
+    // The node of this replicator does not learn of the next holder.
+    name: 'a replicator is frozen, and the connections are reset',
+    holder: 'goes on',
+    begin: async (holder, node) => {
+      const replicator = cluster.replicators.get(node.name)!;
+      replicator.signal('SIGSTOP');
+      await reset.begin(holder, node);
+      return () => replicator.signal('SIGCONT');
+    },
+  },
+];
+
+const newest = (): Grant => grants.reduce((a, b) => (b.epoch > a.epoch ? b : a));
+/** When the first later holder learned of its lease. */
+const supersededAtMs = (epoch: number): number =>
+  Math.min(...grants.flatMap((grant) => (grant.epoch > epoch ? grant.atMs : [])));
+const acknowledged = (through: string): Write[] =>
+  writes.filter((write) => write.through === through && write.outcome === 'acknowledged');
+const countsAfter = (atMs: number): Promise<Write> =>
+  eventually('the holder counts through the gateway', () =>
+    acknowledged('gateway').find(({ epoch, beganMs }) => epoch === newest().epoch && beganMs > atMs),
+  );
+
+async function allInLine(): Promise<void> {
+  await cluster.isWhole();
+  await eventually('one holds the lease, and the others wait', async () => {
+    const found = await query(
+      cluster.nodes[0]!,
+      `select from pgquorum.lease where resource = $1 and epoch = $2 and jsonb_array_length(details -> 'waiting') = $3`,
+      [resource, newest().epoch, holders.size - 1],
+    );
+    return found.length === 1;
+  });
+  await countsAfter(nowMs());
+}
+
+async function round(fault: Fault, node: TestServer): Promise<void> {
+  await allInLine();
+  const old = newest();
+  const atMs = nowMs();
+  began.push({ fault: fault.name, atMs });
+  const mend = await fault.begin(holders.get(old.holder)!, node);
+  try {
+    if (fault.holder !== 'stays') {
+      await eventually('the next holder has the lease', () => newest().epoch > old.epoch);
+      takeovers.add(fault.name, supersededAtMs(old.epoch) - atMs);
+    }
+    await countsAfter(nowMs());
+  } finally {
+    await mend();
+  }
+  if (fault.holder !== 'goes on') return;
+  for (const through of ['gateway', ...cluster.nodes.map(({ name }) => name)])
+    await eventually(`the old holder is refused by ${through}`, () =>
+      writes.some(
+        (write) =>
+          write.epoch === old.epoch &&
+          write.through === through &&
+          write.outcome === 'refused' &&
+          write.beganMs > supersededAtMs(old.epoch),
+      ),
+    );
+}
+
+const isLate = ({ epoch, beganMs }: Write): boolean => beganMs > supersededAtMs(epoch);
+
+/** Each acknowledged write has counted further than the one before it, and none has an older epoch. */
+function outOfOrder(through: string): Write[][] {
+  const all = acknowledged(through).toSorted((a, b) => a.epoch - b.epoch || a.beganMs - b.beganMs);
+  return all.slice(1).flatMap((write, at) => (write.count! > all[at]!.count! ? [] : [[all[at]!, write]]));
+}
+
+function printLateSql(): void {
+  const late = cluster.nodes.flatMap(({ name }) => acknowledged(name)).filter(isLate);
+  const lateness = new Times();
+  for (const { epoch, beganMs } of late)
+    lateness.add(
+      began.findLast(({ atMs }) => atMs < beganMs)?.fault ?? 'none',
+      beganMs - supersededAtMs(epoch),
+    );
+  lateness.print('SQL commits of old holders on nodes that lag: the time since the next grant');
+}
+
+test(`in ${rounds} rounds of faults, no write of an old holder is acknowledged`, async () => {
+  const all = async (): Promise<void> => {
+    for (let at = 0; at < rounds; at += 1)
+      await round(faults[at % faults.length]!, cluster.nodes[at % cluster.nodes.length]!);
+    await allInLine();
+  };
+  await Promise.race([all(), broken.promise]);
+  await Promise.all([...holders.values()].map((holder) => holder.kill()));
+  takeovers.print(`Takeovers with a TTL of ${ttlMs} ms`);
+  printLateSql();
+  const outcomes = Object.entries(Object.groupBy(writes, ({ outcome }) => outcome));
+  process.stderr.write(
+    `Writes: ${outcomes.map(([outcome, { length }]) => `${length} ${outcome}`).join(', ')}\n`,
+  );
+
+  expect(acknowledged('gateway').filter(isLate)).toEqual([]);
+  // SQL asks only its own node. So it may commit late, but not when that node has the end of the lease.
+  for (const { name } of cluster.nodes)
+    expect(acknowledged(name).filter(({ epoch, known }) => known! > epoch)).toEqual([]);
+  await convergedServers(cluster.nodes, 'counters');
+  const counters = await query<{ id: string; count: number }>(
+    cluster.nodes[0]!,
+    `select id, (metadata ->> 'count')::int as count from counters`,
+  );
+  expect(counters).toHaveLength(1 + cluster.nodes.length);
+  for (const { id, count } of counters) {
+    expect(outOfOrder(id)).toEqual([]);
+    expect(acknowledged(id).filter((write) => write.count! > count)).toEqual([]);
+  }
+});
+
+test('the next holder follows at once after a crash, and after the TTL when the holder is silent', () => {
+  for (const { name } of [killed, reset]) {
+    expect(takeovers.percentile(name, 0)).toBeLessThan(ttlMs / 2);
+    if (long) expect(takeovers.percentile(name, 99)).toBeLessThan(1000);
+  }
+  for (const { name } of [frozen, cutOff]) {
+    // The holder has used its connections at most a quarter of the TTL before the fault.
+    expect(takeovers.percentile(name, 100)).toBeGreaterThan(ttlMs / 2);
+    expect(takeovers.percentile(name, 0)).toBeLessThan(2 * ttlMs);
+    if (long) expect(takeovers.percentile(name, 100)).toBeLessThanOrEqual(ttlMs + 1000);
+  }
+});

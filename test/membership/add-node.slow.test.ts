@@ -1,0 +1,172 @@
+/**
+ * Adds a node while everything runs and users write. Processes that were started with a node list without it must start
+ * to use it. The process that runs the job and copies the data is killed on the way.
+ */
+import { expect, test } from '@jest/globals';
+import { changeLogs, type LogName } from '#testing/change-logs.ts';
+import { eventually } from '#testing/wait.ts';
+import { Scene } from './scene.ts';
+
+const logs = await changeLogs(['kafka']);
+
+async function prepared(log: LogName): Promise<Scene> {
+  const scene = await Scene.start({
+    log,
+    databases: 3,
+    members: 2,
+    env: { PGQUORUM_RESYNC_KEYS_PER_S: '400' },
+  });
+  scene.replicator.start();
+  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  // Columns, constraints and indexes that users add to the table of a collection belong to it.
+  for (const statement of [
+    `alter table docs add column note text default 'none'`,
+    'alter table docs add constraint short check (length(note) < 20)',
+    'create index docs_note on docs (note)',
+    'create unique index docs_both on docs (id, note)',
+  ]) {
+    const { job } = await scene.call<{ job: { id: string } }>('POST', '/v1/collections/docs/ddl', {
+      statement,
+    });
+    expect(await scene.finished(job.id)).toMatchObject({ state: 'done' });
+  }
+  await scene.query(
+    0,
+    `insert into docs (id, embedding, note) select 'k' || n, array[n, 1, 1]::vector, 'note ' || n
+      from generate_series(1, 300) n`,
+  );
+  await scene.call('PUT', '/v1/collections/chunks', { dimension: 3, shards: 4 });
+  await scene.converged([0, 1], 'docs');
+  for (const node of [0, 1]) {
+    // Older rows may violate this constraint, and must be copied too.
+    await scene.query(node, `alter table docs add constraint newer check (id <> 'k7') not valid`);
+    await scene.query(node, 'alter table chunks add column doc text references docs (id)');
+  }
+  await scene.query(0, `insert into chunks (id, doc) values ('c', 'k9')`);
+  return scene;
+}
+
+const shapeOf = (scene: Scene, node: number) =>
+  scene.query(
+    node,
+    `select 'index' as kind, indexdef as definition from pg_indexes where tablename in ('docs', 'chunks')
+     union all select 'constraint', conname || pg_get_constraintdef(oid) from pg_constraint
+     where conrelid in ('docs'::regclass, 'chunks'::regclass)
+     union all select 'column', attname || format_type(atttypid, atttypmod) from pg_attribute
+     where attrelid in ('docs'::regclass, 'chunks'::regclass) and attnum > 0
+     order by 1, 2`,
+  );
+
+async function add(log: LogName): Promise<void> {
+  await using scene = await prepared(log);
+  const { name, url, zone } = scene.fresh.nodes[2]!;
+  const users = scene.users('docs', [0, 1]);
+  const accepted = await scene.gateway.send('POST', '/v1/replication/replicas', {
+    body: { name, url, zone },
+  });
+  expect(accepted.status).toBe(202);
+  const { id } = (accepted.body as { job: { id: string } }).job;
+  // Only one membership change can run at a time.
+  expect(
+    await scene.gateway.send('POST', '/v1/replication/replicas', { body: { name: 'other', url } }),
+  ).toMatchObject({ status: 409, body: { code: 'membership_busy' } });
+  await eventually(
+    'it is being filled',
+    async () =>
+      (
+        await scene
+          .query<{ copied: number }>(2, 'select sum(copied)::int as copied from pgquorum.resync')
+          .catch(() => [])
+      ).some(({ copied }) => copied > 0),
+    { everyMs: 5 },
+  );
+  await scene.replicator.kill('SIGKILL');
+  const replicas = await scene.call<{ items: { id: string; status: string }[] }>(
+    'GET',
+    '/v1/replication/replicas',
+  );
+  expect(replicas.items.find((one) => one.id === name)?.status).toBe('joining');
+  scene.replicator.start();
+  const job = await scene.finished(id);
+  expect(job).toMatchObject({ state: 'done', result: { node: name } });
+  await users.stop();
+  expect(users.refused).toEqual([]);
+  expect(users.refusedSql).toEqual([]);
+  expect(users.written.length).toBeGreaterThan(10);
+  await scene.converged([0, 1, 2], 'docs');
+  expect(await shapeOf(scene, 2)).toEqual(await shapeOf(scene, 0));
+  expect(await scene.query(2, 'select id, doc from chunks')).toEqual([{ id: 'c', doc: 'k9' }]);
+  expect(await scene.query(2, 'select from pgquorum.dead_letter')).toEqual([]);
+  // Only processes that must connect to the node know its address.
+  expect(JSON.stringify([job, scene.gateway.log, scene.log])).not.toContain(new URL(url).password);
+  expect(await scene.query(0, 'select secret from pgquorum.job where secret is not null')).toEqual([]);
+  const [kept] = await scene.query<{ url: string }>(
+    0,
+    'select url from pgquorum.member where url is not null',
+  );
+  expect(kept!.url).toContain('sealed-');
+  expect(kept!.url).not.toContain(new URL(url).password);
+  // It is a node like the others: the gateway reads from it, and it accepts writes.
+  await eventually('the gateway takes it in', async () => {
+    const nodes = await scene.call<{ items: { id: string; status: string }[] }>('GET', '/v1/cluster/nodes');
+    return nodes.items.find((one) => one.id === name)?.status === 'alive';
+  });
+  await scene.query(2, `insert into docs (id, embedding) values ('third', '[1,2,3]')`);
+  await scene.converged([0, 1, 2], 'docs');
+  expect(await scene.gateway.send('POST', '/v1/replication/replicas', { body: { name, url } })).toMatchObject(
+    {
+      status: 409,
+      body: { code: 'node_exists' },
+    },
+  );
+}
+
+test.each(logs)('a node is added through %s while users write, and the replicator is killed on the way', add);
+
+test('a node is no node before it has what was written while its indexes were built', async () => {
+  await using scene = await Scene.start({ log: 'wal', databases: 3, members: 2 });
+  scene.replicator.start();
+  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  // On the new node, the index makes each copied row slow, which takes two seconds in total.
+  for (const [node, seconds] of [0, 0, 0.01].entries())
+    await scene.query(
+      node,
+      `create function slowly(text) returns text immutable language sql return case
+        when pg_sleep(${seconds}) is null then '' else $1 end`,
+    );
+  for (const node of [0, 1]) await scene.query(node, 'create index docs_slow on docs (slowly(id))');
+  await scene.query(
+    0,
+    `insert into docs (id, embedding) select 'k' || n, '[1,2,3]' from generate_series(1, 200) n`,
+  );
+  const { name, url, zone } = scene.fresh.nodes[2]!;
+  await scene.call('POST', '/v1/replication/replicas', { name, url, zone });
+  await eventually(
+    'the index is being built',
+    async () =>
+      (
+        await scene.query(
+          2,
+          `select from pg_stat_activity where datname = current_database() and state = 'active'
+            and query ~* '^create index.* docs_slow '`,
+        )
+      ).length > 0,
+  );
+  await scene.query(
+    0,
+    `insert into docs (id, embedding) select 'late' || n, '[1,2,3]' from generate_series(1, 50) n`,
+  );
+  const late = await eventually(
+    'it is a node',
+    async () => {
+      const [found] = await scene.query<{ joining: boolean; late: number }>(
+        2,
+        `select joining_since is not null as joining, (select count(*)::int from docs
+          where id like 'late%') as late from pgquorum.node`,
+      );
+      return found!.joining ? null : found!.late;
+    },
+    { everyMs: 5 },
+  );
+  expect(late).toBe(50);
+});

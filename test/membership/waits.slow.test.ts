@@ -1,0 +1,112 @@
+/**
+ * A node is added while a long statement on a large table holds the lock of the collections. Only the job may wait for
+ * it. And joins that are cancelled.
+ */
+import { expect, test } from '@jest/globals';
+import pg from 'pg';
+import { decideOn } from '#core/cluster/control/store.pg.ts';
+import { locks } from '#core/postgres/locks.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { startServers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { Cluster } from '../../libs/library/cluster.ts';
+import { startGateway } from '../support/gateway-fixture.ts';
+import { followAdvice, healthOf, untilHealthy, untilProblem } from '../health/health-fixture.ts';
+import { Scene, type JobBody } from './scene.ts';
+
+/** Starts the job while the lock of the collections on n1 is held, and starts a gateway meanwhile. */
+async function changeWhileHeld(scene: Scene, method: string, path: string, body?: object): Promise<void> {
+  const holder = new pg.Client(scene.fresh.nodes[0]!.url);
+  await holder.connect();
+  try {
+    await holder.query(`begin; select pg_advisory_xact_lock(${locks.collections})`);
+    const { job } = await scene.call<{ job: { id: string } }>(method, path, body);
+    await eventually('it waits', async () => (await scene.job(job.id)).error?.code === 'not_ready');
+    const nodes = scene.fresh.nodes.slice(0, 2);
+    await using gateway = await startGateway({ nodes, cluster: scene.fresh.cluster });
+    expect((await gateway.send('GET', '/readyz')).status).toBe(200);
+    expect((await scene.job(job.id)).state).not.toBe('done');
+    await holder.query('commit');
+    expect(await scene.finished(job.id)).toMatchObject({ state: 'done' });
+  } finally {
+    await holder.end();
+  }
+}
+
+test('a gateway starts while a node waits to be added', async () => {
+  await using scene = await Scene.start({ log: 'wal', databases: 3, members: 2 });
+  scene.replicator.start();
+  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  const { name, url, zone } = scene.fresh.nodes[2]!;
+  await changeWhileHeld(scene, 'POST', '/v1/replication/replicas', { name, url, zone });
+});
+
+test('a join that is cancelled while it waits for a lock registers no node', async () => {
+  await using scene = await Scene.start({ log: 'wal', databases: 3, members: 2 });
+  scene.replicator.start();
+  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  await eventually(
+    'the replicator has started',
+    async () => (await healthOf(scene.gateway)).status === 'healthy',
+  );
+  const { name, url, zone } = scene.fresh.nodes[2]!;
+  const holder = new pg.Client(scene.fresh.nodes[0]!.url);
+  await holder.connect();
+  let id: string;
+  try {
+    await holder.query(`select pg_advisory_lock(${locks.membership})`);
+    ({ id } = (
+      await scene.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', { name, url, zone })
+    ).job);
+    const waitsSql = `select from pg_stat_activity
+      where datname = current_database() and application_name = 'pgquorum founding' and wait_event = 'advisory'`;
+    await eventually('the job waits for the lock', async () => (await scene.query(0, waitsSql)).length > 0);
+    await scene.call('DELETE', `/v1/jobs/${id}`);
+  } finally {
+    await holder.end();
+  }
+  expect(await scene.finished(id)).toMatchObject({ state: 'cancelled' });
+  // A runner that was frozen proposes the node only now.
+  const late = { kind: 'add-node', name, url, zone, weight: 1, role: 'voter', attempt: id } as const;
+  const nodes = scene.fresh.nodes.slice(0, 2).map((node) => ({ ...node, weight: 1 }));
+  expect(await scene.query(0, `select from pgquorum.topology_node where name = 'n3'`)).toEqual([]);
+  await expect(decideOn(nodes, late)).rejects.toMatchObject({ code: 'job_cancelled' });
+});
+
+test('a node whose join was cancelled does not count for leases, and health tells how to remove it', async () => {
+  await using servers = await startServers({ count: 1 });
+  await using fourth = await freshNodes({ count: 1 });
+  await using others = await freshNodes({ count: 2 });
+  const nodes = [...others.nodes, { name: 'n3', url: servers.nodes[0]!.url, zone: 'z3' }].map(
+    ({ name, url, zone }) => ({
+      name,
+      url,
+      zone,
+    }),
+  );
+  const { cluster } = others;
+  await using gateway = await startGateway({ nodes, cluster });
+  await using replicator = new Cluster({ cluster, nodes, serves: ['n1', 'n2', 'n3'] });
+  await replicator.start();
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 3, shards: 4 } });
+  const { body } = await gateway.send('POST', '/v1/replication/replicas', {
+    body: { name: 'n4', url: fourth.nodes[0]!.url },
+  });
+  const job = `/v1/jobs/${(body as { job: JobBody }).job.id}`;
+  await untilProblem(gateway, { code: 'node_silent', node: 'n4' });
+  await gateway.send('DELETE', job);
+  await eventually(
+    'it is cancelled',
+    async () => ((await gateway.send('GET', job)).body as JobBody).state === 'cancelled',
+  );
+
+  await servers.nodes[0]!.stop();
+  await eventually('two of three voters grant a lease', async () => {
+    const answer = await gateway.send('POST', '/v1/leases/job', { body: { holder: 'a' } });
+    expect(answer.body).toMatchObject({ holder: 'a' });
+    return true;
+  });
+  await servers.nodes[0]!.start();
+  await followAdvice(gateway, { code: 'node_silent', node: 'n4' }, ({ call }) => call());
+  await untilHealthy(gateway);
+});

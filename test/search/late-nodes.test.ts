@@ -1,0 +1,126 @@
+/**
+ * Searches while a node is slow or does not answer. Another node must answer soon, and no query may continue when
+ * nobody waits for it any more.
+ */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import pg from 'pg';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { FaultProxy } from '../support/fault-proxy.ts';
+import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+
+/** A node counts as down after two seconds without an answer, so a request that waits for it takes longer than this. */
+const soonMs = 1500;
+
+let gateway: TestGateway;
+let proxy: FaultProxy;
+let direct: string;
+
+beforeAll(async () => {
+  const fresh = await freshNodes({ count: 2 });
+  const [first, second] = fresh.nodes;
+  direct = first!.url;
+  proxy = await FaultProxy.beforeUrl(direct);
+  gateway = await startGateway({
+    nodes: [{ ...first!, url: proxy.through(direct) }, second!],
+    cluster: fresh.cluster,
+    below: fresh,
+  });
+  await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 2 } });
+  for (const node of [0, 1]) await gateway.sql(node, `insert into docs values ('a', '[1,2]')`);
+});
+afterAll(async () => {
+  await gateway?.[Symbol.asyncDispose]();
+  await proxy?.[Symbol.asyncDispose]();
+});
+
+/** Returns which nodes answered, and the longest time. */
+async function searchOften(times: number): Promise<{ nodes: string[]; slowestMs: number }> {
+  const nodes: string[] = [];
+  let slowestMs = 0;
+  for (let done = 0; done < times; done += 1) {
+    const startedAt = performance.now();
+    const { status, body } = await gateway.send('POST', '/v1/collections/docs/search', {
+      body: { embedding: [1, 2] },
+    });
+    slowestMs = Math.max(slowestMs, performance.now() - startedAt);
+    expect({ status, body }).toMatchObject({ status: 200, body: { matches: [{ id: 'a' }] } });
+    nodes.push(...(body as { nodes: string[] }).nodes);
+  }
+  return { nodes, slowestMs };
+}
+
+const won = async (): Promise<number> => {
+  const metrics = (await gateway.send('GET', '/metrics')).body as string;
+  return Number(/^pgquorum_second_reads_total\{node="n1",outcome="won",.*\} (\d+)$/m.exec(metrics)?.[1] ?? 0);
+};
+
+test('a search that one node lets wait is answered by another, and ends where it waited', async () => {
+  expect(new Set((await searchOften(20)).nodes)).toEqual(new Set(['n1', 'n2']));
+  const user = new pg.Client(direct);
+  await user.connect();
+  try {
+    await user.query('begin; lock table docs in access exclusive mode');
+    const { nodes, slowestMs } = await searchOften(20);
+    expect(new Set(nodes)).toEqual(new Set(['n2']));
+    expect(slowestMs).toBeLessThan(soonMs);
+    expect(await won()).toBeGreaterThan(0);
+    await eventually('nothing waits for the table any more', async () => {
+      const { rows } = await user.query(
+        `select from pg_locks l where not l.granted and l.relation = 'docs'::regclass
+          and l.database = (select oid from pg_database where datname = current_database())`,
+      );
+      return rows.length === 0;
+    });
+  } finally {
+    await user.end();
+  }
+  await eventually('the node is asked again', async () => (await searchOften(2)).nodes.includes('n1'));
+});
+
+test('a node that stands still costs a search little', async () => {
+  const before = await won();
+  proxy.blackHole();
+  const { nodes, slowestMs } = await searchOften(40);
+  expect(new Set(nodes)).toEqual(new Set(['n2']));
+  expect(slowestMs).toBeLessThan(soonMs);
+  expect(await won()).toBeGreaterThan(before);
+  proxy.heal();
+  // Closes the connections on which data was lost. Otherwise requests would wait for answers to it.
+  proxy.reset();
+  await eventually('the node is asked again', async () => (await searchOften(2)).nodes.includes('n1'));
+});
+
+test('a vector is read by its id from its primary, however slow, and elsewhere soon if that is stuck', async () => {
+  const primaries = new Map<string, string>();
+  const read = async (id: string): Promise<{ ms: number; status: number; embedding: unknown }> => {
+    const startedAt = performance.now();
+    const { status, body } = await gateway.send('GET', `/v1/collections/docs/vectors/${id}`);
+    return {
+      ms: performance.now() - startedAt,
+      status,
+      embedding: (body as { embedding?: unknown }).embedding,
+    };
+  };
+  for (let number = 0; !new Set(primaries.values()).has('n1'); number += 1) {
+    const { body } = await gateway.send('GET', `/v1/cluster/shards/docs/of/k${number}`);
+    primaries.set(`k${number}`, (body as { primary: string }).primary);
+  }
+  const id = [...primaries].find(([, primary]) => primary === 'n1')![0];
+  await gateway.sql(1, `insert into docs values ('${id}', '[1,2]'), ('elsewhere', '[1,2]')`);
+  await gateway.sql(0, `insert into docs values ('${id}', '[3,4]')`);
+
+  // This policy delays the read, but the server still answers other queries.
+  await gateway.sql(0, `create policy slow on docs using ((select pg_sleep(1.2)::text) = '')`);
+  await gateway.sql(0, 'alter table docs enable row level security, force row level security');
+  const slow = await read(id);
+  await gateway.sql(0, 'alter table docs disable row level security, no force row level security');
+  expect(slow).toMatchObject({ status: 200, embedding: [3, 4] });
+  expect(slow.ms).toBeGreaterThan(1000);
+
+  proxy.blackHole();
+  const { ms, ...found } = await read(id);
+  expect(found).toEqual({ status: 200, embedding: [1, 2] });
+  expect(ms).toBeLessThan(soonMs);
+  proxy.heal();
+});

@@ -1,0 +1,136 @@
+/**
+ * Rows on a node that does not hold their shard. They must reach the replicas, and are then deleted on this node. No
+ * other node or reader may lose anything.
+ */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { switchShard } from '#core/shards/moves/move.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { listen } from '../changelog/change-listener.ts';
+import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { moveOnce, movingOptions } from './moving.ts';
+
+let cluster: ShardedCluster;
+beforeAll(async () => {
+  cluster = await shardedCluster({ originPrivileges: true });
+});
+afterAll(async () => cluster?.[Symbol.asyncDispose]());
+
+const given = (collection: string) => ({ collection, shard: 0, from: 'n1', to: 'n3' });
+const count = async (at: number, table: string): Promise<number> =>
+  (await cluster.clients[at]!.query(`select from ${table}`)).rows.length;
+
+test("cleaning is no deletion of a user: users' triggers are not fired", async () => {
+  const { clients, gateway } = cluster;
+  await cluster.create('parents', { shards: 1 });
+  const body = { dimension: 3, shards: 1 };
+  expect((await gateway.send('PUT', '/v1/collections/notes', { body })).status).toBe(201);
+  for (const client of clients)
+    await client.query(
+      `create function drop_notes() returns trigger language plpgsql as $$ begin delete from notes
+        where id = old.id; return null; end $$;
+       create trigger drop_notes after delete on parents for each row execute function drop_notes()`,
+    );
+  await clients[0]!.query(
+    `insert into parents values ('k', '[1,2,3]'); insert into notes values ('k', '[1,2,3]')`,
+  );
+  const notes = () => Promise.all(clients.map((_, at) => count(at, 'notes')));
+  await eventually('all have the note', async () => (await notes()).join() === '1,1,1,1');
+  await cluster.settled('parents');
+  await moveOnce(cluster, given('parents'));
+  await cluster.settled('parents');
+  expect(await notes()).toEqual([1, 1, 1, 1]);
+});
+
+test('a row that a foreign key names keeps neither its shard nor any other from being cleaned away', async () => {
+  const { clients } = cluster;
+  for (const name of ['named', 'other']) {
+    await cluster.create(name, { shards: 1 });
+    await clients[0]!.query(`insert into ${name} values ('k', '[1,2,3]')`);
+  }
+  await clients[0]!.query(
+    `create table links (doc text references named (id)); insert into links values ('k')`,
+  );
+  for (const name of ['named', 'other']) {
+    await cluster.settled(name);
+    await switchShard(movingOptions(cluster, given(name)));
+  }
+  for (const name of ['named', 'other'])
+    await eventually(`${name} is cleaned`, async () => (await count(0, name)) === 0);
+});
+
+test('a deep verification finds rows that were written with triggers off, and sends them to the replicas', async () => {
+  const { clients, gateway } = cluster;
+  await cluster.create('hidden', { shards: 1 });
+  const keys = 1000; // exactly one page
+  await clients[2]!.query(
+    `begin; set local pgquorum.apply = 'on';
+      insert into hidden select 'k' || i, '[1,2,3]' from generate_series(1, ${keys}) i; commit`,
+  );
+  const asked = await gateway.send('POST', '/v1/verify', {
+    body: { collection: 'hidden', deep: true, repair: 'merge' },
+  });
+  const { id } = (asked.body as { job: { id: string } }).job;
+  const job = await eventually(
+    'the verification ends',
+    async () => {
+      const found = (await gateway.send('GET', `/v1/jobs/${id}`)).body as { state: string };
+      return ['done', 'failed'].includes(found.state) ? found : null;
+    },
+    { everyMs: 200 },
+  );
+  expect(job).toMatchObject({ state: 'done' });
+  expect([await count(0, 'hidden'), await count(1, 'hidden')]).toEqual([keys, keys]);
+  await cluster.settled('hidden');
+});
+
+test('who follows the changes is told of an update whose row has moved away since, with its shard', async () => {
+  const { clients, gateway } = cluster;
+  const base = `http://127.0.0.1:${gateway.gateway.httpPort}`;
+  await cluster.create('docs', { shards: 1, dimension: 1000 });
+  const vector = `[${Array.from({ length: 1000 }, (_, at) => Math.sin(at)).join(',')}]`;
+  const listener = await listen(base);
+  await clients[0]!.query(`insert into docs values ('k', $1, '{"at": 1}')`, [vector]);
+  await eventually('the insert is told', () => listener.keys.includes('k'));
+  const { last } = listener;
+  await listener.close();
+  // The embedding does not change, so the WAL does not have it.
+  await clients[0]!.query(`update docs set metadata = '{"at": 2}' where id = 'k'`);
+  await cluster.settled('docs');
+  await moveOnce(cluster, given('docs'));
+  await cluster.settled('docs');
+  await clients[0]!.query(`insert into docs values ('later', $1, '{}')`, [vector]);
+  await using again = await listen(base, { from: last });
+  await eventually('what came later is told', () => again.keys.includes('later'));
+  expect(again.changes.filter(({ key }) => key === 'k').map(({ row }) => row?.['metadata'])).toContainEqual({
+    at: 2,
+  });
+});
+
+// After a node has deleted the rows of a shard, it no longer knows their versions. Its next write could then have a
+// lower rank than an earlier write that it has seen.
+test('a collection that ranks its models takes writes only where their shard is held', async () => {
+  const { gateway, clients } = cluster;
+  const definition = { dimension: 3, shards: 1, replicationFactor: 1, index: { type: 'none' } };
+  const put = (name: string, more: object) =>
+    gateway.send('PUT', `/v1/collections/${name}`, { body: { ...definition, ...more } });
+  const conflicts = { models: ['small', 'large'] };
+  expect(await put('accepting', { conflicts, nonHostWrites: 'accept' })).toMatchObject({
+    status: 400,
+    body: { code: 'not_supported' },
+  });
+  expect(await put('ranked', { conflicts })).toMatchObject({
+    status: 201,
+    body: { definition: { nonHostWrites: 'refuse' } },
+  });
+  expect((await put('later', {})).status).toBe(201);
+  const changed = await gateway.send('PATCH', '/v1/collections/later', { body: { conflicts } });
+  expect(changed).toMatchObject({ status: 200, body: { definition: { nonHostWrites: 'refuse' } } });
+  for (const name of ['ranked', 'later']) {
+    const [entry] = await cluster.map(name);
+    for (const [at, { name: node }] of cluster.nodes.entries()) {
+      const written = clients[at]!.query(`insert into ${name} values ('k', '[1,2,3]')`);
+      if (entry!.replicas.includes(node)) await written;
+      else await expect(written).rejects.toMatchObject({ code: 'PQ021' });
+    }
+  }
+});

@@ -1,0 +1,250 @@
+/**
+ * While a new replica of a shard receives its data, the other replicas must answer requests. Rows that were not copied
+ * yet must not be treated as lost.
+ */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { readCollection } from '#core/collections/catalog.pg.ts';
+import { askCounter, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
+import { changeEntry, newestEntry } from '#core/shards/moves/change.pg.ts';
+import { moveShard, type MovePhase } from '#core/shards/moves/move.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import type { Clock } from '#core/model/clocks/clock.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { moveOnce, movingOptions } from './moving.ts';
+import { readMap } from '#core/collections/shard-map.pg.ts';
+
+let cluster: ShardedCluster;
+beforeAll(async () => {
+  cluster = await shardedCluster({ env: { PGQUORUM_RESYNC_KEYS_PER_S: '200', PGQUORUM_ZONE: 'z3' } });
+});
+afterAll(async () => cluster?.[Symbol.asyncDispose]());
+
+const first = (collection: string) => ({ collection, shard: 0 as ShardNumber });
+const fill = async (name: string, rows: number): Promise<void> => {
+  await cluster.clients[1]!.query(
+    `insert into ${name} select 'k' || i, '[1,2,3]' from generate_series(1, ${rows}) i`,
+  );
+  await cluster.settled(name);
+};
+const isJoining = async (at: number, { collection, shard }: ReturnType<typeof first>): Promise<boolean> =>
+  (
+    await cluster.clients[at]!.query(
+      `select from pgquorum.shard_role where collection = $1 and shard = $2 and role = 'joining'`,
+      [collection, shard],
+    )
+  ).rows.length > 0;
+
+const written = { results: [{ version: {} }] };
+const write = async (name: string) =>
+  (
+    await cluster.gateway.send('POST', `/v1/collections/${name}/vectors`, {
+      body: { vectors: [{ id: 'new', embedding: [1, 2, 3] }] },
+    })
+  ).body;
+
+test('a repeated request is acknowledged by the replicas, even if the gateway had an old shard map', async () => {
+  await cluster.create('repeated', { shards: 1 });
+  const { gateway, nodes } = cluster;
+  const send = () =>
+    gateway.send('POST', '/v1/collections/repeated/vectors?consistency=quorum', {
+      body: { vectors: [{ id: 'a', embedding: [1, 2, 3] }] },
+      headers: { 'idempotency-key': 'once' },
+    });
+  const acknowledged = {
+    status: 200,
+    body: { results: [{ acks: expect.arrayContaining(['n1', 'n2']) as unknown as string[] }] },
+  };
+  expect(await send()).toMatchObject(acknowledged);
+  const place = first('repeated');
+  const from = await newestEntry(nodes, place);
+  await send();
+  const to = { replicas: from.replicas, next: null };
+  await changeEntry({ nodes, from, to });
+  expect(await send()).toMatchObject(acknowledged);
+});
+
+test('a row that is not copied yet is read at quorum in a cluster that has purged tombstones before', async () => {
+  const { clients, nodes, gateway } = cluster;
+  await cluster.create('purged', { shards: 1 });
+  await fill('purged', 3000);
+  // Purging does this on every node, after all nodes have merged these writes and the grace period is over. It does not
+  // require a tombstone.
+  const { signal } = new AbortController();
+  const clock: Clock = Object.fromEntries(
+    await Promise.all(
+      clients.map(async (client, at) => [String(nodes[at]!.number), await askCounter(client, signal)]),
+    ),
+  );
+  for (const client of clients) {
+    const { table } = (await readCollection(client, 'purged'))!;
+    await raiseHorizon(client, { table, shard: 0 as ShardNumber }, clock);
+  }
+  let phase: MovePhase | null = null;
+  const stop = new AbortController();
+  const moving = moveShard({
+    ...movingOptions(cluster, { ...first('purged'), from: 'n1', to: 'n3' }),
+    signal: stop.signal,
+    keysPerSecond: 200,
+    onPhase: async (now) => void (phase = now),
+  });
+  moving.catch(() => undefined);
+  try {
+    await eventually(
+      'some is copied',
+      async () => phase === 'copying' && (await clients[2]!.query('select from purged')).rows.length > 0,
+    );
+    // On a very slow machine a node may not answer in time. That proves nothing about the row.
+    const read = await eventually('the replicas answer', async () => {
+      const { status } = await gateway.send('GET', '/v1/collections/purged/vectors/k999?consistency=quorum');
+      return status === 503 || status === 504 ? null : [phase, status];
+    });
+    expect(read).toEqual(['copying', 200]);
+    const records = await clients[2]!.query(
+      `select key, kind, state from pgquorum.conflict where collection = 'purged'`,
+    );
+    expect(records.rows).toEqual([]);
+  } finally {
+    stop.abort();
+    await moving.catch(() => undefined);
+  }
+});
+
+test('a replica that the map names and that has nothing stops nobody, and the shard gets another one', async () => {
+  await cluster.create('docs', { shards: 1 });
+  await fill('docs', 1000);
+  const { gateway, clients, nodes } = cluster;
+  const place = first('docs');
+  const now = await newestEntry(nodes, place);
+  expect(now.replicas).toEqual(['n1', 'n2']);
+  // As if n3 had copied the shard and was then restored from a backup.
+  const entry = await changeEntry({ nodes, from: now, to: { replicas: ['n3', 'n2'], next: null } });
+  const isKnown = async () => (await readMap(clients[2]!, 'docs'))[0]!.epoch >= entry.epoch;
+  await eventually('n3 has the entry', isKnown, { everyMs: 20 });
+  const read = async (id: string) => (await gateway.send('GET', `/v1/collections/docs/vectors/${id}`)).status;
+  const body = { embedding: [1, 2, 3], k: 1 };
+  const search = () => gateway.send('POST', '/v1/collections/docs/search', { body });
+  expect([await read('k1'), await read('none'), (await search()).status]).toEqual([200, 404, 200]);
+  expect(await write('docs')).toMatchObject(written);
+  const replicas = async () => (await newestEntry(nodes, place)).replicas.length;
+  const atFormer = async () =>
+    (await clients[0]!.query<{ rows: number }>('select count(*)::int as rows from docs')).rows[0]!.rows;
+  await eventually('it has two replicas again', async () => {
+    const rows = await atFormer();
+    const isWhole = (await replicas()) === 2;
+    // Until then, the old replica has the only second copy.
+    if (!isWhole) expect(rows).toBeGreaterThanOrEqual(1000);
+    return isWhole;
+  });
+  await cluster.settled('docs');
+});
+
+test('a move whose target refuses a row fails, and leaves the map as it was', async () => {
+  await cluster.create('refused', { shards: 1 });
+  await fill('refused', 20);
+  const { gateway, clients, nodes } = cluster;
+  const { replicas } = await newestEntry(nodes, first('refused'));
+  const to = nodes.findIndex(({ name }) => !replicas.includes(name));
+  await clients[to]!.query('create unique index alone on refused ((embedding::text))');
+  const asked = await gateway.send('POST', '/v1/cluster/shards/refused/0/move', {
+    body: { from: replicas[0], to: nodes[to]!.name },
+  });
+  const { job } = asked.body as { job: { id: string } };
+  await eventually(
+    'the job has failed',
+    async () =>
+      ((await gateway.send('GET', `/v1/jobs/${job.id}`)).body as { state: string }).state === 'failed',
+    { everyMs: 100 },
+  );
+  expect(await newestEntry(nodes, first('refused'))).toMatchObject({ replicas, next: null });
+});
+
+test('a replica that is no member any more makes room for one that is', async () => {
+  await cluster.create('orphaned', { shards: 1 });
+  await fill('orphaned', 20);
+  const { nodes } = cluster;
+  const place = first('orphaned');
+  const from = await newestEntry(nodes, place);
+  const to = { replicas: [from.replicas[0]!, 'n9'], next: null };
+  await changeEntry({ nodes, from, to });
+  await eventually('another one has its place', async () => {
+    const { replicas, next } = await newestEntry(nodes, place);
+    return next === null && replicas.length === 2 && !replicas.includes('n9');
+  });
+  await cluster.settled('orphaned');
+});
+
+test('a shard of which one replica is being filled can be moved from the other one', async () => {
+  await cluster.create('moved', { shards: 1 });
+  await fill('moved', 50);
+  const { nodes } = cluster;
+  const from = await newestEntry(nodes, first('moved'));
+  const to = { replicas: ['n3', 'n2'], next: null };
+  await changeEntry({
+    nodes,
+    from,
+    to,
+  });
+  const move = { ...first('moved'), from: 'n2', to: 'n4' };
+  let last: unknown;
+  // Like the job, start again if someone else is changing the map.
+  await eventually(
+    'the shard is moved',
+    () =>
+      moveOnce(cluster, move).then(
+        () => true,
+        (cause: unknown) => {
+          last = cause;
+          return false;
+        },
+      ),
+    { everyMs: 1000 },
+  ).catch((cause: unknown) => {
+    throw new Error(String(last), { cause });
+  });
+});
+
+test('if the role must keep foreign keys, a referenced row stays, but delays no other row and no move', async () => {
+  await cluster.create('named', { shards: 1 });
+  await fill('named', 20);
+  const rows = async () =>
+    (await cluster.clients[0]!.query<{ id: string }>('select id from named')).rows.map(({ id }) => id);
+  expect(await rows()).toHaveLength(20);
+  await cluster.clients[0]!.query(
+    `create table links (doc text references named (id)); insert into links values ('k7')`,
+  );
+  await moveOnce(cluster, { ...first('named'), from: 'n1', to: 'n3' });
+  expect(await rows()).toEqual(['k7']);
+});
+
+test('a replica that missed a change of the map learns of it even while it copies another shard', async () => {
+  const { nodes } = cluster;
+  await cluster.create('big', { shards: 1 });
+  await fill('big', 30_000);
+  const big = await newestEntry(nodes, first('big'));
+  const less = { replicas: big.replicas.slice(0, 1), next: null };
+  await changeEntry({ nodes, from: big, to: less });
+  const busy = await eventually('another node is being filled with it', async () => {
+    const joining = await Promise.all(nodes.map((_, at) => isJoining(at, big)));
+    return nodes.find((_, at) => joining[at]) ?? null;
+  });
+  // The node cannot be reached for a moment while the map entry of one of its shards is changed.
+  await cluster.create('small', { shards: 4 });
+  const at = nodes.indexOf(busy);
+  const place = { collection: 'small', shard: at as ShardNumber };
+  const from = await newestEntry(nodes, place);
+  expect(from.replicas).toContain(busy.name);
+  const cut = nodes.map((node) =>
+    node === busy
+      ? { ...node, address: { ...node.address, url: 'postgres://nobody@127.0.0.1:1/none' } }
+      : node,
+  );
+  const to = { replicas: from.replicas, next: null };
+
+  const { epoch } = await changeEntry({ nodes: cut, from, to });
+  await eventually(
+    'it has the new entry',
+    async () => (await readMap(cluster.clients[at]!, 'small'))[at]!.epoch === epoch,
+  );
+  expect(await isJoining(at, big)).toBe(true);
+});

@@ -1,0 +1,162 @@
+/**
+ * Nodes are added, removed and lost while users write on all of them, with a collection of which no node has all
+ * shards. A new node must get its share, and no other shard may move. A node that leaves first hands over its shards.
+ * The shards of a lost node are copied again. At the end everything is compared: each key must be only on the replicas
+ * of its shard, with the same data.
+ */
+import { expect, test } from '@jest/globals';
+import { withServers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+import type { NodeNumber } from '#core/model/clocks/dot.ts';
+import { Scene, type JobBody } from '../membership/scene.ts';
+import { placedExactly } from './placed.ts';
+import { ShardUsers } from './users.ts';
+
+const definition = { dimension: 8, shards: 6, replicationFactor: 2, index: { type: 'none' } };
+
+interface Shards {
+  readonly items: readonly { readonly id: number; readonly replicas: readonly string[] }[];
+}
+
+const replicasOf = async (scene: Scene): Promise<(readonly string[])[]> =>
+  (await scene.call<Shards>('GET', '/v1/cluster/shards/docs')).items.map(({ replicas }) => replicas);
+
+/** Moves open many connections, and on a busy machine each takes some time. */
+const ended = async (scene: Scene, id: string): Promise<JobBody> =>
+  eventually(
+    'the job ends',
+    async () => {
+      const job = await scene.job(id);
+      return ['done', 'failed', 'cancelled'].includes(job.state) ? job : null;
+    },
+    { everyMs: 200 },
+  ).catch(async (cause: unknown) => {
+    throw new Error(await scene.explain(id), { cause });
+  });
+
+const removing = async (scene: Scene, path: string): Promise<string> =>
+  eventually('the removal begins', async () => {
+    const { status, body } = await scene.gateway.send('DELETE', `/v1/replication/replicas/${path}`);
+    return status === 202 ? (body as { job: { id: string } }).job.id : null;
+  });
+
+const weights = [1, 4, 2, 3];
+
+/**
+ * The placement on which the gateway and the replicators must agree for the first `count` nodes. It uses a setting that
+ * is not the default.
+ */
+const placedByRendezvous = (scene: Scene, count: number): string[] => {
+  const nodes = scene.fresh.nodes.slice(0, count).map(({ name, zone }, at) => ({
+    name,
+    number: (at + 1) as NodeNumber,
+    address: { zone, weight: weights[at]! },
+  }));
+  const placement = new ShardPlacement(nodes, { placement: 'rendezvous', virtualNodes: 150 });
+  return Array.from({ length: definition.shards }, (_, shard) =>
+    setOf(placement.nodesOf('docs', shard as ShardNumber).slice(0, definition.replicationFactor)),
+  );
+};
+const setOf = (replicas: readonly string[]): string => replicas.toSorted().join();
+
+test('a joining node takes its share by placement and weight, and a leaving node hands its shards over', async () => {
+  await using scene = await Scene.start({
+    log: 'wal',
+    databases: 4,
+    members: 3,
+    weights: weights.slice(0, 3),
+    env: { PGQUORUM_PLACEMENT: 'rendezvous' },
+  });
+  scene.replicator.start();
+  const makeThem = async (): Promise<void> => {
+    await scene.call('PUT', '/v1/collections/docs', definition);
+    await scene.call('PUT', '/v1/collections/whole', { ...definition, replicationFactor: 3 });
+  };
+  await makeThem();
+  await scene.query(
+    0,
+    `insert into docs (id, embedding) select 'k' || i, array_fill(i, array[8])::vector from generate_series(1, 100) i`,
+  );
+  const before = await replicasOf(scene);
+  expect(before.map(setOf)).toEqual(placedByRendezvous(scene, 3));
+  const users = new ShardUsers(scene.fresh.nodes.slice(0, 3), 'docs');
+  try {
+    const { name, url, zone } = scene.fresh.nodes[3]!;
+    const added = await scene.call<{ job: { id: string } }>('POST', '/v1/replication/replicas', {
+      name,
+      url,
+      zone,
+      weight: weights[3],
+    });
+    expect(await ended(scene, added.job.id)).toMatchObject({ state: 'done' });
+    const taken = await eventually('it has its shards', async () => {
+      const { items } = await scene.call<{ items: { state: string; result?: { shards: number } }[] }>(
+        'GET',
+        '/v1/jobs?kind=take-shards',
+      );
+      return items[0]?.state === 'done' ? items[0].result! : null;
+    });
+    const grown = await replicasOf(scene);
+    expect(grown.map(setOf)).toEqual(placedByRendezvous(scene, 4));
+    expect(grown.filter((replicas) => replicas.includes(name))).toHaveLength(taken.shards);
+    for (const [shard, replicas] of grown.entries())
+      expect(replicas.filter((one) => one !== name && !before[shard]!.includes(one))).toEqual([]);
+
+    // The same request to create the collection must still succeed after nodes were added.
+    await makeThem();
+
+    const id = await removing(scene, 'n1');
+    await eventually(
+      'it has handed something over',
+      async () =>
+        (await replicasOf(scene)).flat().filter((one) => one === 'n1').length <
+        grown.flat().filter((one) => one === 'n1').length,
+      { everyMs: 100 },
+    ).catch(async (cause: unknown) => {
+      throw new Error(await scene.explain(id), { cause });
+    });
+    await scene.replicator.kill('SIGKILL');
+    scene.replicator.start();
+    expect(await ended(scene, id)).toMatchObject({ state: 'done' });
+  } finally {
+    await users.stop();
+  }
+  await makeThem();
+  expect(users.refused.filter((code) => code !== 'PQ013' && code !== '40P01')).toEqual([]);
+  const states = await placedExactly(scene.fresh.nodes.slice(1), 'docs', definition);
+  expect(users.missing(states)).toEqual([]);
+  expect([...states.keys()].filter((key) => key.startsWith('k'))).toHaveLength(100);
+  // Its rows were moved to the right nodes and deleted here.
+  expect(await scene.query(0, 'select count(*)::int as rows from docs')).toEqual([{ rows: 0 }]);
+});
+
+test('what a lost node held is filled anew from those that are left', async () => {
+  await withServers({ count: 3 }, async (servers) => {
+    await using scene = await Scene.start({ log: 'wal', databases: 3, members: 3, servers, each: true });
+    for (const replicator of scene.replicators) replicator.start();
+    await scene.call('PUT', '/v1/collections/docs', definition);
+    await scene.query(
+      2,
+      `insert into docs (id, embedding) select 'k' || i, array_fill(i, array[8])::vector
+        from generate_series(1, 100) i`,
+    );
+    await placedExactly(scene.fresh.nodes, 'docs', definition);
+    const users = new ShardUsers(scene.fresh.nodes.slice(0, 2), 'docs');
+    try {
+      await eventually('users write', () => Promise.resolve(users.written.size > 40));
+      await servers.nodes[2]!.kill9();
+      await scene.replicators[2]!.kill('SIGKILL');
+      expect(await ended(scene, await removing(scene, 'n3?lost=true'))).toMatchObject({ state: 'done' });
+    } finally {
+      await users.stop();
+    }
+    const states = await placedExactly(scene.fresh.nodes.slice(0, 2), 'docs', definition);
+    expect(users.missing(states)).toEqual([]);
+    expect([...states.keys()].filter((key) => key.startsWith('k'))).toHaveLength(100);
+    expect((await replicasOf(scene)).map((replicas) => replicas.toSorted())).toEqual(
+      Array.from({ length: definition.shards }, () => ['n1', 'n2']),
+    );
+  });
+});

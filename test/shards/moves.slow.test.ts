@@ -1,0 +1,249 @@
+/**
+ * Shards move between nodes while clients write all the time, while the move is interrupted, and while two processes
+ * change the same shard.
+ */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { changeEntry, newestEntry } from '#core/shards/moves/change.pg.ts';
+import type { ShardEntry } from '#core/model/shards/entry.ts';
+import type { MoveArguments } from '#core/shards/moves/move-request.ts';
+import { cancelMove, moveShard, type MovePhase } from '#core/shards/moves/move.pg.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { movingOptions } from './moving.ts';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { entryOf } from '#core/cluster/topology/collection-commands.ts';
+
+let cluster: ShardedCluster;
+beforeAll(async () => {
+  cluster = await shardedCluster();
+});
+afterAll(async () => cluster?.[Symbol.asyncDispose]());
+
+interface Moved {
+  readonly phases: MovePhase[];
+}
+
+/**
+ * Repeats the move after a temporary error, like its job does. On a busy machine, connecting may take longer than the
+ * timeout.
+ */
+async function move(...given: Parameters<typeof moveOnce>): Promise<Moved> {
+  for (let tries = 1; ; tries += 1) {
+    try {
+      return await moveOnce(...given);
+    } catch (cause) {
+      if (!isPgquorumError(cause) || cause.code !== 'node_unreachable' || tries === 5) throw cause;
+    }
+  }
+}
+
+async function moveOnce(
+  args: MoveArguments,
+  options: { readonly signal?: AbortSignal; readonly onPhase?: (phase: MovePhase) => void } = {},
+): Promise<Moved> {
+  const phases: MovePhase[] = [];
+  const given = movingOptions(cluster, args);
+  await moveShard({
+    ...given,
+    signal: options.signal ?? given.signal,
+    onPhase: async (phase) => {
+      if (phases.at(-1) !== phase) phases.push(phase);
+      options.onPhase?.(phase);
+    },
+  });
+  return { phases };
+}
+
+const elsewhere = (entry: ShardEntry): string =>
+  cluster.nodes.find(({ name }) => !entry.replicas.includes(name))!.name;
+
+test('nothing that was acknowledged is lost while shards move, and each row ends on its replicas alone', async () => {
+  await cluster.create('busy', { shards: 2 });
+  const { gateway, clients } = cluster;
+  const acknowledged = new Map<string, number>();
+  const stop = new AbortController();
+  const throughGateway = async (): Promise<void> => {
+    for (let at = 0; !stop.signal.aborted; at += 1) {
+      const ids = Array.from({ length: 5 }, (_, one) => `g${(at * 5 + one) % 100}`);
+      const vectors = ids.map((id) => ({ id, embedding: [at + 1, 1, 1], metadata: { at } }));
+      const { status, body } = await gateway.send('POST', '/v1/collections/busy/vectors?consistency=one', {
+        body: { vectors },
+      });
+      // On a very slow machine, a request may time out or a node may not answer a probe. The request is then refused
+      // and nothing is acknowledged.
+      if (status === 503 || status === 504) continue;
+      expect({ status, body }).toMatchObject({ status: 200 });
+      for (const { id, error } of (body as { results: { id: string; error?: { status: number } }[] }).results)
+        if (error === undefined) acknowledged.set(id, at);
+        else expect([503, 504]).toContain(error.status);
+      await new Promise((resolve) => setTimeout(resolve, 20));
+    }
+  };
+  const bySql = async (place: number): Promise<void> => {
+    for (let at = 0; !stop.signal.aborted; at += 1) {
+      const id = `s${place}-${at % 40}`;
+      await clients[place]!.query(
+        `insert into busy values ($1, '[1,2,3]', $2) on conflict (id) do update set metadata = excluded.metadata`,
+        [id, JSON.stringify({ at })],
+      );
+      acknowledged.set(id, at);
+      await new Promise((resolve) => setTimeout(resolve, 20));
+    }
+  };
+  const searching = async (): Promise<void> => {
+    while (!stop.signal.aborted) {
+      const { status, body } = await gateway.send('POST', '/v1/collections/busy/search', {
+        body: { embedding: [1, 1, 1], k: 500 },
+      });
+      if (status === 503 || status === 504) continue;
+      expect({ status, body }).toMatchObject({ status: 200, body: { shardsSearched: 2, partial: false } });
+      const ids = (body as { matches: { id: string }[] }).matches.map(({ id }) => id);
+      expect(new Set(ids).size).toBe(ids.length);
+      await new Promise((resolve) => setTimeout(resolve, 50));
+    }
+  };
+  const writing = Promise.all([throughGateway(), ...clients.map((_, place) => bySql(place)), searching()]);
+  writing.catch(() => stop.abort());
+  try {
+    await eventually('there is something to move', () => acknowledged.size > 100);
+    const map = await cluster.map('busy');
+    const moves = map.map((entry) =>
+      move({
+        collection: 'busy',
+        shard: entry.shard,
+        from: entry.replicas[entry.shard]!,
+        to: elsewhere(entry),
+      }),
+    );
+    for (const { phases } of await Promise.all(moves))
+      expect(phases).toEqual(['planned', 'copying', 'verifying', 'switching', 'cleaning', 'done']);
+  } finally {
+    stop.abort();
+    await writing;
+  }
+  await cluster.settled('busy');
+  // For each key, only its last write may remain, or one that was concurrent to it.
+  const map = await cluster.map('busy');
+  const places = await cluster.places('busy');
+  for (const id of acknowledged.keys()) {
+    expect([id, places.get(id)?.rows.length]).toEqual([id, 2]);
+    const { replicas } = map[shardOf(id, { ...testDefinition, shards: 2 })]!;
+    const states = await Promise.all(
+      replicas.map(async (name) => {
+        const at = cluster.nodes.findIndex((node) => node.name === name);
+        const { rows } = await clients[at]!.query<{ state: string }>(
+          `select jsonb_build_object('row', t.metadata, 'hlc', v.hlc, 'dot',
+            v.origin || '.' || v.counter)::text as state from busy t join pgquorum.version_busy v
+            using (id) where id = $1`,
+          [id],
+        );
+        return rows[0]!.state;
+      }),
+    );
+    expect(states[0]).toBe(states[1]);
+    // The gateway writes a key on one node at a time, so its last write dominates.
+    if (id.startsWith('g'))
+      expect((JSON.parse(states[0]!) as { row: { at: number } }).row.at).toBeGreaterThanOrEqual(
+        acknowledged.get(id)!,
+      );
+  }
+});
+
+// For moves that are killed with SIGKILL at each step, see failpoints.slow.test.ts.
+const cutAt: readonly MovePhase[] =
+  process.env['PGQUORUM_TEST_LONG'] === '1'
+    ? ['planned', 'copying', 'verifying', 'switching', 'cleaning']
+    : ['switching'];
+
+test.each(cutAt)('a move that ends while it is %s goes on from there', async (at) => {
+  const name = `again_${at}`;
+  await cluster.create(name, { shards: 1 });
+  await cluster.clients[0]!.query(
+    `insert into ${name} select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`,
+  );
+  await cluster.settled(name);
+  const [entry] = await cluster.map(name);
+  const args = { collection: name, shard: 0, from: entry!.replicas[0]!, to: elsewhere(entry!) };
+  const killed = new Error('killed');
+  await expect(
+    move(args, {
+      onPhase: (phase) => {
+        if (phase === at) throw killed;
+      },
+    }),
+  ).rejects.toBe(killed);
+  await cluster.clients[1]!.query(`update ${name} set embedding = '[3,2,1]'`);
+  await move(args);
+  await cluster.settled(name);
+  const places = [...(await cluster.places(name)).values()];
+  expect(places).toHaveLength(50);
+  for (const { rows } of places) expect(rows.toSorted()).toEqual([args.to, entry!.replicas[1]!].toSorted());
+  const [{ replicas }] = (await cluster.map(name)) as [ShardEntry];
+  for (const client of cluster.clients) {
+    const told = await client.query(
+      `select body from pgquorum.event where type = 'shard-moved' and body ->> 'collection' = $1`,
+      [name],
+    );
+    expect(told.rows).toEqual([{ body: { collection: name, shard: 0, before: entry!.replicas, replicas } }]);
+  }
+});
+
+test('a move that is cancelled leaves the map as it was, and nothing on the node that it was for', async () => {
+  await cluster.create('cancelled', { shards: 1 });
+  await cluster.clients[0]!.query(
+    `insert into cancelled select 'k' || i, '[1,2,3]' from generate_series(1, 50) i`,
+  );
+  await cluster.settled('cancelled');
+  const [entry] = await cluster.map('cancelled');
+  const args = { collection: 'cancelled', shard: 0, from: entry!.replicas[0]!, to: elsewhere(entry!) };
+  const killed = new Error('killed');
+  const ending = move(args, {
+    onPhase: (phase) => {
+      if (phase === 'verifying') throw killed;
+    },
+  });
+  await expect(ending).rejects.toBe(killed);
+  await cancelMove({ nodes: cluster.nodes, move: args });
+  await cluster.settled('cancelled');
+  const [after] = await cluster.map('cancelled');
+  expect(after).toMatchObject({ replicas: entry!.replicas, next: null });
+  expect(after!.epoch).toBeGreaterThan(entry!.epoch);
+});
+
+test('of two changes of one entry one is done, and a node that was left out takes the newest', async () => {
+  await cluster.create('raced', { shards: 1 });
+  const place = { collection: 'raced', shard: 0 as ShardNumber };
+  const from = await newestEntry(cluster.nodes, place);
+  const change = () =>
+    changeEntry({
+      nodes: cluster.nodes,
+      from,
+      to: { replicas: from.replicas, next: null },
+    });
+  const done = await Promise.allSettled([change(), change()]);
+  expect(done.map(({ status }) => status).toSorted()).toEqual(['fulfilled', 'rejected']);
+  expect(done.find(({ status }) => status === 'rejected')).toMatchObject({
+    reason: { code: 'stale_shard_map' },
+  });
+  const newest = await newestEntry(cluster.nodes, place);
+  // The proposer of an even newer entry died before it had told any node.
+  await using store = new TopologyStore(cluster.nodes);
+  const alone = entryOf(await store.propose({ ...newest, kind: 'change-shard' }), place);
+  await eventually('all nodes have it', async () => {
+    const epochs = await Promise.all(
+      cluster.clients.map(
+        async (client) =>
+          (
+            await client.query<{ epoch: string }>(
+              `select epoch::text as epoch from pgquorum.shard_map where collection = 'raced'`,
+            )
+          ).rows[0]!.epoch,
+      ),
+    );
+    return epochs.every((epoch) => Number(epoch) === alone.epoch);
+  });
+});

@@ -1,0 +1,92 @@
+/**
+ * Moves shards from node to node through the API. For moves under load and interrupted moves, see
+ * test/shards/moves.slow.test.ts.
+ */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import type { ShardEntry } from '#core/model/shards/entry.ts';
+import { eventually } from '#testing/wait.ts';
+import { GrpcClient } from '../support/grpc-client.ts';
+import { shardedCluster, type ShardedCluster } from './cluster.ts';
+
+let cluster: ShardedCluster;
+beforeAll(async () => {
+  cluster = await shardedCluster();
+});
+afterAll(async () => cluster?.[Symbol.asyncDispose]());
+
+const elsewhere = (entry: ShardEntry): string =>
+  cluster.nodes.find(({ name }) => !entry.replicas.includes(name))!.name;
+
+test('a write by SQL where the shard is not held reaches the replicas, and then is theirs alone', async () => {
+  await cluster.create('guests');
+  for (const [place, client] of cluster.clients.entries())
+    for (let at = 0; at < 10; at += 1)
+      await client.query(`insert into guests values ($1, '[1,2,3]')`, [`n${place}-${at}`]);
+  await cluster.clients[0]!.query(`delete from guests where id = 'n0-0'`);
+  await cluster.settled('guests');
+  const places = await cluster.places('guests');
+  expect([...places.values()].filter(({ rows }) => rows.length === 2).length).toBeGreaterThanOrEqual(39);
+});
+
+test('a gateway makes such collections and moves their shards, and refuses what makes no sense', async () => {
+  const { gateway, clients } = cluster;
+  const body = { dimension: 3, shards: 2, replicationFactor: 2, index: { type: 'none' } };
+  expect(await gateway.send('PUT', '/v1/collections/asked', { body })).toMatchObject({
+    status: 201,
+    body: { definition: { replicationFactor: 2 } },
+  });
+  expect((await gateway.send('PUT', '/v1/collections/asked', { body })).status).toBe(200);
+  await clients[0]!.query(`insert into asked values ('a', '[1,2,3]'), ('b', '[1,2,3]')`);
+  const [entry] = await cluster.map('asked');
+  expect(entry!.replicas).toHaveLength(2);
+  const args = { from: entry!.replicas[0]!, to: elsewhere(entry!) };
+  const move = (path: string, given: object) =>
+    gateway.send('POST', `/v1/cluster/shards/${path}/move`, { body: given });
+  const asked = await move('asked/0', args);
+  expect(asked.status).toBe(202);
+  const finished = async (id: string) =>
+    eventually(
+      'the job has ended',
+      async () => {
+        const job = (await gateway.send('GET', `/v1/jobs/${id}`)).body as { state: string };
+        return ['done', 'failed'].includes(job.state) ? job : null;
+      },
+      { everyMs: 100 },
+    );
+  expect(await finished((asked.body as { job: { id: string } }).job.id)).toMatchObject({
+    state: 'done',
+    result: { collection: 'asked', shard: 0, ...args },
+  });
+  await cluster.settled('asked');
+  const shards = (await gateway.send('GET', '/v1/cluster/shards/asked')).body as {
+    items: { rows: number; writesPerSecond: number }[];
+  };
+  expect(shards).toMatchObject({
+    items: [{ replicas: [args.to, entry!.replicas[1]], status: 'active' }, { status: 'active' }],
+  });
+  expect(shards.items.reduce((sum, { rows }) => sum + rows, 0)).toBe(2);
+  using client = new GrpcClient(gateway.gateway.grpcPort);
+  const again = await client.call('Cluster', 'MoveShard', { collection: 'asked', shard: 0, ...args });
+  expect(again).toMatchObject({ kind: 'move-shard', home: expect.stringMatching(/^n\d$/) });
+  expect(await finished(again['id'] as string)).toMatchObject({
+    state: 'done',
+    arguments: { collection: 'asked', shard: 0, ...args },
+  });
+  const wrong = await move('asked/0', { from: args.to, to: entry!.replicas[1] });
+  expect(await finished((wrong.body as { job: { id: string } }).job.id)).toMatchObject({
+    state: 'failed',
+    error: { code: 'invalid_request' },
+  });
+  expect(await move('asked/2', args)).toMatchObject({ status: 400, body: { code: 'invalid_request' } });
+  expect(await move('asked/0', { ...args, to: 'n9' })).toMatchObject({
+    status: 404,
+    body: { code: 'node_not_found' },
+  });
+  await gateway.send('PUT', '/v1/collections/whole', { body: { dimension: 3 } });
+  expect(await move('whole/0', args)).toMatchObject({ status: 400, body: { code: 'invalid_request' } });
+  expect(
+    await gateway.send('PATCH', '/v1/collections/asked', {
+      body: { conflicts: { strategy: 'crdt', crdt: { seen: 'g-counter' } } },
+    }),
+  ).toMatchObject({ status: 400, body: { code: 'not_supported' } });
+});

@@ -1,0 +1,256 @@
+/**
+ * Tests for the house rules. If a rule is broken for a good reason, the exception is in a list here or in the rule.
+ * These lists may only become shorter.
+ */
+import { existsSync, readFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { describe, expect, test } from '@jest/globals';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { longFunctions } from './functions.ts';
+import { circlesOfFiles, circlesOfFolders } from './rooms.ts';
+import { rules } from './rules.ts';
+import { projectFiles, withoutComments } from './tree.ts';
+
+const files = projectFiles(projectRoot);
+const textOf = (path: string): string => files.find((file) => file.path === path)!.text;
+
+/**
+ * Maps a file and a function to the number of lines that the function may have. Remove entries that are within the
+ * general limit again. No number may grow.
+ */
+const longerFunctions: Readonly<Record<string, number>> = {
+  'libs/embedded/docker.ts dockerInstallation': 73,
+};
+const functionLinesMax = 60;
+
+describe('a rule sees what breaks it:', () => {
+  test.each(rules.map(({ name, check, broken }) => ({ name, check, broken })))(
+    '$name',
+    ({ check, broken }) => {
+      expect(check(broken)).not.toEqual([]);
+    },
+  );
+});
+
+describe('in this project', () => {
+  test.each(rules.map(({ name, check }) => ({ name, check })))('$name', ({ check }) => {
+    expect(files.flatMap(check)).toEqual([]);
+  });
+});
+
+/**
+ * Returns entries that exceed the limit and are not listed, that are longer than listed, or that are listed but no
+ * longer exceed the limit.
+ */
+function compare(found: ReadonlyMap<string, number>, listed: Readonly<Record<string, number>>): string[] {
+  return [
+    ...[...found].flatMap(([name, lines]) =>
+      listed[name] === undefined || lines > listed[name] ? [`${name}: ${lines} lines, split it`] : [],
+    ),
+    ...Object.keys(listed).flatMap((name) =>
+      found.has(name) ? [] : [`${name}: is short enough now, take it off the list`],
+    ),
+  ];
+}
+
+describe('circles of imports', () => {
+  test('no files are in one', () => {
+    expect(circlesOfFiles(files)).toEqual([]);
+  });
+
+  test('no folders of the core are in one', () => {
+    expect(circlesOfFolders(files)).toEqual([]);
+  });
+
+  test('are seen, also if only the folders are in one, and if only types are imported', () => {
+    const file = (path: string, from: string) => ({
+      path: `libs/core/src/data/${path}`,
+      text: `import type { A } from '${from}';`,
+    });
+    const folders = [file('a/x.ts', '../b/x.ts'), file('b/y.ts', '../a/y.ts')];
+    expect(circlesOfFiles(folders)).toEqual([]);
+    expect(circlesOfFolders(folders)).toHaveLength(1);
+    expect(
+      circlesOfFiles([file('x.ts', './y.ts'), file('y.ts', './z.ts'), file('z.ts', './x.ts')]),
+    ).toHaveLength(1);
+  });
+});
+
+describe('sizes', () => {
+  test(`no function of the product or the benchmarks has more than ${functionLinesMax} lines`, () => {
+    const long = files
+      .filter(({ path }) => /^(apps|libs|bench)\/.*\.ts$/.test(path) && !path.endsWith('.test.ts'))
+      .flatMap((file) =>
+        longFunctions(file, functionLinesMax).map(
+          ({ name, lines }) => [`${file.path} ${name}`, lines] as const,
+        ),
+      );
+    expect(compare(new Map(long), longerFunctions)).toEqual([]);
+  });
+
+  test('a function that is too long is seen, and so is a list that is too generous', () => {
+    const text = `export class A {\n  b(): void {\n${'    f();\n'.repeat(70)}  }\n}\n`;
+    expect(longFunctions({ path: 'a.ts', text }, 60)).toEqual([{ name: 'b', lines: 72 }]);
+    expect(compare(new Map([['a', 401]]), {})).toHaveLength(1);
+    expect(compare(new Map(), { a: 401 })).toHaveLength(1);
+    expect(compare(new Map([['a', 411]]), { a: 410 })).toHaveLength(1);
+    expect(compare(new Map([['a', 410]]), { a: 410 })).toEqual([]);
+  });
+});
+
+describe('migrations', () => {
+  const migrations = files.filter(({ path }) => path.startsWith('migrations/'));
+
+  test('are numbered one after the other and say what they do', () => {
+    expect(migrations.length).toBeGreaterThan(0);
+    for (const [at, { path }] of migrations.entries()) {
+      expect(path).toMatch(/^migrations\/\d{6}_[a-z][a-z0-9_]*\.sql$/);
+      expect(Number(path.slice('migrations/'.length, 'migrations/'.length + 6))).toBe(at + 1);
+    }
+  });
+
+  test('name the schema and every constraint, comment every table, and are in lower case', () => {
+    for (const { path, text } of migrations) {
+      const code = text.replaceAll(/--.*$/gm, '').replaceAll(/'[^']*'/g, "''");
+      expect([path, code.match(/\b(SELECT|INSERT|UPDATE|DELETE|CREATE|ALTER|FROM|WHERE|TABLE)\b/)]).toEqual([
+        path,
+        null,
+      ]);
+      for (const [, table] of code.matchAll(/create table (?:if not exists )?(\S+)/g)) {
+        expect(table).toMatch(/^pgquorum\./);
+        expect(text).toContain(`comment on table ${table} is`);
+      }
+      expect([path, code.match(/^\s*(primary key|unique|check|foreign key)\b.*$/m)]).toEqual([path, null]);
+      const unnamed = code
+        .split('\n')
+        .filter(
+          (line) =>
+            /^\s+\w+ .*\b(primary key|unique|references|check \()/.test(line) &&
+            !line.includes('constraint '),
+        );
+      expect([path, unnamed]).toEqual([path, []]);
+    }
+  });
+});
+
+describe('what runs', () => {
+  test('every test is beside its source, or in the folder of its subject', () => {
+    const tests = files.map(({ path }) => path).filter((path) => path.endsWith('.test.ts'));
+    expect(tests.filter((path) => !/^(libs|apps|test\/[a-z]+)\//.test(path))).toEqual([]);
+  });
+
+  test('the lock file does not say where packages come from', () => {
+    expect(readFileSync(join(projectRoot, 'package-lock.json'), 'utf8')).not.toContain('"resolved": "http');
+  });
+
+  test('scripts that package.json names exist', () => {
+    const { scripts } = JSON.parse(textOf('package.json')) as { scripts: Record<string, string> };
+    const missing = Object.values(scripts)
+      .flatMap((script) => [...script.matchAll(/scripts\/[a-z-]+\.mjs/g)].map(([path]) => path))
+      .filter((path) => !files.some((file) => file.path === path));
+    expect(missing).toEqual([]);
+  });
+
+  test('comments are seen as such', () => {
+    const text = '/** a\n b */\nx(); // why\n// c\ny("//d");';
+    expect(
+      withoutComments(text)
+        .split('\n')
+        .map((line) => line.trim()),
+    ).toEqual(['', '', 'x();', '', 'y("//d");']);
+  });
+});
+
+describe('documents', () => {
+  const pages = files.filter(({ path }) => path.endsWith('.md'));
+
+  test('a link that shows the name of a file leads to this file', () => {
+    const wrong = pages.flatMap(({ path, text }) =>
+      [...text.matchAll(/\[([\w./-]+\.ts)\]\(([^)#]+)\)/g)]
+        .filter(([, name, target]) => !`/${target}`.endsWith(`/${name}`))
+        .map(([link]) => `${path}: ${link}`),
+    );
+    expect(wrong).toEqual([]);
+  });
+
+  /** The anchors that GitHub creates for headings. */
+  const anchorsOf = (text: string): string[] =>
+    [...text.replaceAll(/```[\s\S]*?```/g, '').matchAll(/^#+ (.*)$/gm)].map(([, heading]) =>
+      heading!
+        .toLowerCase()
+        .replaceAll(/[^\p{L}\p{N}_ -]/gu, '')
+        .replaceAll(' ', '-'),
+    );
+
+  test('links lead to files and headings that exist', () => {
+    const broken = pages.flatMap(({ path, text }) =>
+      [...text.matchAll(/\](?:\(|: )([^)#\s]*)(?:#([^)\s]*))?\)?/g)]
+        .filter(([, to]) => !to!.includes('://'))
+        .filter(([, to, anchor]) => {
+          const file = to === '' ? path : join(dirname(path), to!);
+          if (anchor === undefined) return !existsSync(join(projectRoot, file));
+          return !anchorsOf(pages.find((page) => page.path === file)?.text ?? '').includes(anchor);
+        })
+        .map(([link]) => `${path}: ${link}`),
+    );
+    expect(broken).toEqual([]);
+  });
+
+  test('functions and classes that the tour of the code names are in the files that it names beside them', () => {
+    const steps = textOf('docs/internals/tour.md').split(/\n(?=\d+\. |- |\n)/);
+    const named = steps.flatMap((step) => {
+      const linked = [...step.matchAll(/\]\(\.\.\/\.\.\/([^)]+)\)/g)].map(
+        ([, path]) => files.find((file) => file.path === path)?.text ?? '',
+      );
+      return [...step.matchAll(/`(\w+\(\)|[A-Z][a-z]+[A-Z]\w+)`/g)].map(([, name]) => ({
+        name: name!,
+        found: linked.some((text) => new RegExp(`\\b${name!.replace('()', '')}\\b`).test(text)),
+      }));
+    });
+    expect(named.length).toBeGreaterThan(10);
+    expect(named.filter(({ found }) => !found)).toEqual([]);
+  });
+
+  test('documents that the code names exist', () => {
+    const missing = files
+      .filter(({ path }) => !path.endsWith('.md'))
+      .flatMap(({ path, text }) =>
+        [...text.matchAll(/\bdocs\/[\w/-]+\.md\b/g)]
+          .filter(([page]) => !existsSync(join(projectRoot, page)))
+          .map(([page]) => `${path}: ${page}`),
+      );
+    expect(missing).toEqual([]);
+  });
+
+  test('settings and npm scripts that are named exist', () => {
+    const { scripts } = JSON.parse(textOf('package.json')) as { scripts: Record<string, string> };
+    const settings = textOf('docs/reference/settings.md');
+    const code = files.filter(({ path }) => /^(scripts|test|libs)\//.test(path)).map(({ text }) => text);
+    const unknown = pages.flatMap(({ path, text }) =>
+      [
+        ...[...text.matchAll(/\bPGQUORUM_[A-Z_]*[A-Z]\b/g)]
+          .map(([name]) => name)
+          .filter((name) => !settings.includes(`\`${name}\``) && !code.some((one) => one.includes(name))),
+        ...[...text.matchAll(/npm run ([a-z:]+)/g)]
+          .map(([, name]) => name!)
+          .filter((name) => scripts[name] === undefined),
+      ].map((name) => `${path}: ${name}`),
+    );
+    expect(unknown).toEqual([]);
+  });
+
+  test('every dependency has a reason in docs/internals/decisions.md', () => {
+    const { dependencies, devDependencies } = JSON.parse(textOf('package.json')) as Record<
+      'dependencies' | 'devDependencies',
+      Record<string, string>
+    >;
+    const decisions = textOf('docs/internals/decisions.md');
+    const listed = /^## Dependencies$([\s\S]*?)^## /m.exec(decisions)![1]!;
+    const named = [...listed.matchAll(/^- (`[^:]+`):/gm)].flatMap(([, names]) =>
+      [...names!.matchAll(/`([^`]+)`/g)].map(([, name]) => name!),
+    );
+    expect(named.toSorted()).toEqual(
+      [...Object.keys(dependencies), ...Object.keys(devDependencies)].toSorted(),
+    );
+  });
+});

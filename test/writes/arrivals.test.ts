@@ -1,0 +1,156 @@
+/** Writes beyond ONE that the change log brings to the other replicas, while the gateway waits for them. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import type { Node } from '#core/cluster/nodes/node.pg.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startGateway } from '../support/gateway-fixture.ts';
+
+const collections = ['docs', 'other'];
+
+let cluster: TestCluster;
+let nodes: Nodes;
+let states: ReplicaStates;
+let directory: CollectionDirectory;
+
+beforeAll(async () => {
+  cluster = await foundTestCluster({ count: 2, collections });
+  nodes = new Nodes(cluster.nodes, { poolMax: 2 });
+  directory = new CollectionDirectory(nodes);
+});
+afterAll(async () => {
+  await nodes.close();
+  await cluster[Symbol.asyncDispose]();
+});
+
+/** Each test begins with a log that counts as fast. */
+async function withStates(work: () => Promise<void>): Promise<void> {
+  const logger = createLogger({ app: 'test', level: 'silent' });
+  states = new ReplicaStates({ nodes, sessionsMax: 1, logger });
+  try {
+    await work();
+  } finally {
+    await states.close();
+  }
+}
+
+const pair = (): [Node, Node] => nodes.all as unknown as [Node, Node];
+
+/** Writes a row on the first node, and waits until the log has brought it to the second one. */
+async function arrives(id: string, collection = 'docs'): Promise<boolean> {
+  await cluster.query(0, `insert into ${collection} (id, embedding) values ($1, '[1,2,3]')`, [id]);
+  const [version] = await cluster.query<VersionColumns & { shard: ShardNumber }>(
+    0,
+    `select origin, counter::text as counter, shard from pgquorum.version_${collection} where id = $1`,
+    [id],
+  );
+  const [source, target] = pair();
+  return states.arrived(target, source, {
+    collection: await directory.get(collection, deadlineIn(5000)),
+    key: [id],
+    shard: version!.shard,
+    dots: [dotOf(version!)],
+  });
+}
+
+const isThere = async (id: string): Promise<boolean> =>
+  (await cluster.query(1, 'select from docs where id = $1', [id])).length > 0;
+
+test('a write counts when the log has brought it, and one that the log does not bring does not', () =>
+  withStates(async () => {
+    const edge = cluster.edge(0, 1);
+    for (let times = 0; times < 5; times += 1) {
+      let id = '';
+      await eventually('the log brings a write in time', () => arrives((id = `row ${performance.now()}`)));
+      expect(await isThere(id)).toBe(true);
+    }
+    await edge.stop();
+    expect(await arrives('alone')).toBe(false);
+    expect(await isThere('alone')).toBe(false);
+  }));
+
+test('while the log stands still, writes do not wait for it, and they do again soon after it goes on', () =>
+  withStates(async () => {
+    const [source, target] = pair();
+    expect(states.comesByLog(source, target)).toBe(true);
+    expect(await arrives('still')).toBe(false);
+    expect(states.comesByLog(source, target)).toBe(false);
+    const edge = cluster.edge(0, 1);
+    // On a busy machine, a write may arrive so late that the log rightly counts as slow again.
+    await eventually(
+      'the log is waited for again',
+      async () => (await arrives(`again ${performance.now()}`)) && states.comesByLog(source, target),
+    );
+    await edge.stop();
+  }));
+
+test('a node that knows other members does not count, though it has the write', () =>
+  withStates(async () => {
+    const edge = cluster.edge(0, 1);
+    await eventually('the log brings a write in time', () => arrives(`first ${performance.now()}`));
+    await cluster.query(1, `insert into pgquorum.member (number, name, zone) values (900, 'stranger', 'z')`);
+    try {
+      expect(await arrives('strange')).toBe(false);
+      await eventually('the log brings it all the same', () => isThere('strange'));
+    } finally {
+      await cluster.query(1, 'delete from pgquorum.member where number = 900');
+      await edge.stop();
+    }
+  }));
+
+test('a collection that a node lacks does not hold up the writes of others', () =>
+  withStates(async () => {
+    const edge = cluster.edge(0, 1);
+    await eventually('the log brings a write in time', () => arrives(`whole ${performance.now()}`));
+    await cluster.query(1, 'alter table pgquorum.version_other rename to version_away');
+    try {
+      await eventually('one arrives, and the other does not', async () => {
+        const [other, own] = await Promise.all([
+          arrives(`lacking ${performance.now()}`, 'other'),
+          arrives(`beside ${performance.now()}`),
+        ]);
+        expect(other).toBe(false);
+        return own;
+      });
+    } finally {
+      await cluster.query(1, 'alter table pgquorum.version_away rename to version_other');
+      await edge.stop();
+    }
+  }));
+
+test('the first replica of a shard soon has the commits of others, also without the log', async () => {
+  await using own = await foundTestCluster({ count: 3, collections: ['docs'] });
+  await using gateway = await startGateway({
+    cluster: own.cluster,
+    nodes: own.servers.map(({ name, url }) => ({ name, url, zone: name })),
+    env: { PGQUORUM_ZONE: 'n2', PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
+  });
+  const write = async (id: string, query: string) => {
+    const body = { vectors: [{ id, embedding: [1, 2, 3] }] };
+    const answer = await gateway.send('POST', `/v1/collections/docs/vectors${query}`, { body });
+    return (answer.body as { results: { coordinator: string }[] }).results[0]!.coordinator;
+  };
+  // Enough for some of them to be brought by the log in time, also on a busy machine.
+  const ids: string[] = [];
+  for (let at = 0; ids.length < 60; at += 1)
+    if ((await write(`k${at}`, '?consistency=one')) === 'n1') ids.push(`k${at}`);
+  own.edge(1, 2);
+  await own.caughtUp();
+  for (const id of ids) expect(await write(id, '?coordinator=nearest')).toBe('n2');
+  const arrived = async () => {
+    const rows = await own.query(
+      0,
+      'select from pgquorum.version_docs v join pgquorum.member m on m.number = v.origin ' +
+        `where v.id = any($1) and m.name = 'n2'`,
+      [ids],
+    );
+    return rows.length === ids.length;
+  };
+  await eventually('the first replica has all of them', arrived, { withinMs: 30_000 });
+});

@@ -1,0 +1,225 @@
+/** Clients read their own writes (G7) through any gateway and from any node, with the token of a write. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { importLines } from '../imports/line-client.ts';
+
+let cluster: TestCluster;
+let gateways: TestGateway[];
+
+/** Each gateway is closest to another node. */
+beforeAll(async () => {
+  cluster = await foundTestCluster({ count: 3 });
+  gateways = await Promise.all(
+    cluster.servers.map((server) =>
+      startGateway({ nodes: cluster.servers, cluster: cluster.cluster, env: { PGQUORUM_ZONE: server.zone } }),
+    ),
+  );
+  for (const [name, extra] of [
+    ['docs', {}],
+    ['spread', { replicationFactor: 2, shards: 8 }],
+  ] as const)
+    await gateways[0]!.send('PUT', `/v1/collections/${name}`, {
+      body: { dimension: 3, index: { type: 'none' }, ...extra },
+    });
+});
+
+afterAll(async () => {
+  await Promise.all((gateways ?? []).map((gateway) => gateway[Symbol.asyncDispose]()));
+  await cluster?.[Symbol.asyncDispose]();
+});
+
+async function write(ids: readonly string[], n: number, collection = 'docs'): Promise<string> {
+  const { status, body } = await gateways[0]!.send('POST', `/v1/collections/${collection}/vectors`, {
+    body: { vectors: ids.map((id) => ({ id, embedding: [1, 2, 3], metadata: { n } })) },
+  });
+  expect(status).toBe(200);
+  return (body as { token: string }).token;
+}
+
+const get = (gateway: TestGateway, id: string, query: string, collection = 'docs') =>
+  gateway.send('GET', `/v1/collections/${collection}/vectors/${id}${query}`);
+
+const search = (gateway: TestGateway, extra: object, collection = 'docs') =>
+  gateway.send('POST', `/v1/collections/${collection}/search`, {
+    body: { embedding: [1, 2, 3], k: 200, ...extra },
+  });
+
+const idsOf = (body: unknown) => (body as { matches: { id: string }[] }).matches.map(({ id }) => id);
+
+test('nothing replicates yet: every gateway finds the one node that has it', async () => {
+  const token = await write(['a'], 1);
+  for (const gateway of gateways) {
+    expect(await get(gateway, 'a', `?token=${token}`)).toMatchObject({
+      status: 200,
+      body: { metadata: { n: 1 } },
+    });
+    expect(idsOf((await search(gateway, { token })).body)).toEqual(['a']);
+  }
+});
+
+test('a search near a stored vector begins with the one that the token names', async () => {
+  const put = (id: string, embedding: number[], query: string) =>
+    gateways[0]!.send('POST', `/v1/collections/docs/vectors${query}`, {
+      body: { vectors: [{ id, embedding }] },
+    });
+  await put('moving', [9, 0, 0], '?consistency=all');
+  await put('moving far', [0, 9, 0], '?consistency=all');
+  // Each node has the row with another embedding now, and only one node has the write that the token names.
+  const { body } = await gateways[0]!.send('GET', '/v1/collections/docs/vectors/moving');
+  const other = gateways.findIndex((_, at) => cluster.servers[at]!.name !== (body as { node: string }).node);
+  const { token } = (
+    await gateways[other]!.send('POST', '/v1/collections/docs/vectors?coordinator=nearest', {
+      body: { vectors: [{ id: 'moving', embedding: [0, 8, 0] }] },
+    })
+  ).body as { token: string };
+  for (const gateway of gateways) {
+    const near = { id: 'moving', embedding: undefined, k: 2, filter: undefined };
+    const found = await search(gateway, { ...near, token });
+    expect(idsOf(found.body).toSorted()).toEqual(['moving', 'moving far']);
+  }
+});
+
+test('an older version of the key is not what the token names, and neither is the row after a delete', async () => {
+  await gateways[0]!.send('POST', '/v1/collections/docs/vectors?consistency=all', {
+    body: { vectors: [{ id: 'b', embedding: [1, 2, 3], metadata: { n: 1 } }] },
+  });
+  const token = await write(['b'], 2);
+  for (const gateway of gateways)
+    expect((await get(gateway, 'b', `?token=${token}`)).body).toMatchObject({ metadata: { n: 2 } });
+  const removed = await gateways[0]!.send('DELETE', '/v1/collections/docs/vectors/b?consistency=one');
+  const { token: last } = removed.body as { token: string };
+  for (const gateway of gateways) {
+    expect((await get(gateway, 'b', `?token=${last}`)).status).toBe(404);
+    expect((await get(gateway, 'b', `?token=${last}&consistency=quorum`)).status).toBe(404);
+  }
+});
+
+test('where nobody has it the read says so when its time is over, and nothing else', async () => {
+  const token = await write(['c'], 1);
+  // A version that no node has: a later counter of the same origin.
+  const [, text] = /^(.*)$/.exec(Buffer.from(token, 'base64url').toString())!;
+  const later = JSON.parse(text!) as { w: [string, number, number][] };
+  later.w[0]![2] += 1_000_000;
+  const never = Buffer.from(JSON.stringify(later)).toString('base64url');
+  for (const answer of [
+    await get(gateways[0]!, 'c', `?timeoutMs=300&token=${never}`),
+    await get(gateways[0]!, 'c', `?timeoutMs=300&consistency=all&token=${never}`),
+    await gateways[0]!.send('POST', '/v1/collections/docs/search?timeoutMs=300', {
+      body: { embedding: [1, 2, 3], token: never },
+    }),
+  ])
+    expect(answer).toMatchObject({ status: 504, body: { code: 'not_yet_visible' } });
+  // A key that is not in the token is not affected.
+  expect((await get(gateways[0]!, 'a', `?token=${never}`)).status).toBe(200);
+  for (const [query, code] of [
+    ['token=x', 'invalid_token'],
+    [`token=${await write(['x'], 1, 'spread')}`, 'invalid_token'],
+  ])
+    expect(await get(gateways[0]!, 'c', `?${query}`)).toMatchObject({ status: 400, body: { code } });
+});
+
+test('what is on its way is waited for', async () => {
+  const token = await write(['d'], 1);
+  const origin = (await gateways[0]!.send('GET', '/v1/collections/docs/vectors/d')).body as { node: string };
+  const from = cluster.nodes.findIndex((node) => node.name === origin.node);
+  // This gateway does not know the node that took the write, so only the others can answer.
+  const others = cluster.servers.filter((_, place) => place !== from);
+  await using reader = await startGateway({ nodes: others, cluster: cluster.cluster });
+  const waiting = get(reader, 'd', `?timeoutMs=20000&token=${token}`);
+  const searching = search(reader, { token });
+  cluster.replicate();
+  expect(await waiting).toMatchObject({ status: 200, body: { metadata: { n: 1 } } });
+  expect(idsOf((await searching).body)).toContain('d');
+  await cluster.stopEdges();
+});
+
+test('a large batch is named by how far its nodes have written', async () => {
+  const ids = Array.from({ length: 120 }, (_, at) => `big${at}`);
+  cluster.replicate();
+  for (const collection of ['docs', 'spread']) {
+    const token = await write(ids, 7, collection);
+    expect(token.length).toBeLessThan(400);
+    for (const gateway of gateways) {
+      const found = await search(gateway, { token, filter: { n: 7 } }, collection);
+      expect(idsOf(found.body)).toHaveLength(ids.length);
+      expect(await get(gateway, ids[60]!, `?token=${token}`, collection)).toMatchObject({ status: 200 });
+    }
+  }
+  await cluster.stopEdges();
+});
+
+/**
+ * Starts replication. The inserts replace the constant traffic of replicators, because an idle log is read to its end
+ * only after some seconds.
+ */
+async function replicate(): Promise<void> {
+  cluster.replicate();
+  await cluster.everywhere(
+    `insert into docs (id) select 'beat ' || number || clock_timestamp() from pgquorum.node`,
+  );
+}
+
+test('a repeated delete of many, one of which is found elsewhere by now, is named as a whole', async () => {
+  const ids = Array.from({ length: 60 }, (_, at) => `gone${at}`);
+  await gateways[0]!.send('POST', '/v1/collections/docs/vectors?consistency=all', {
+    body: { vectors: ids.map((id) => ({ id, embedding: [1, 2, 3], metadata: { gone: true } })) },
+  });
+  const remove = async (): Promise<{ token: string | null }> => {
+    const { status, body } = await gateways[0]!.send(
+      'POST',
+      '/v1/collections/docs/vectors/delete?consistency=quorum',
+      { body: { ids: [...ids, 'late'] }, headers: { 'idempotency-key': 'gone' } },
+    );
+    expect(status).toBe(200);
+    return body as { token: string | null };
+  };
+  const primaryOf = async (id: string): Promise<number> => {
+    const { body } = await gateways[0]!.send('GET', `/v1/cluster/shards/docs/of/${id}`);
+    return cluster.nodes.findIndex(({ name }) => name === (body as { primary: string }).primary);
+  };
+  const behind = ((await primaryOf('gone0')) + 1) % 3;
+  const holder = await cluster.client(behind);
+  await holder.query(`begin; select from docs where id = 'gone0' for update`);
+  await remove();
+  const primary = await primaryOf('late');
+  for (const place of [0, 1, 2].filter((one) => one !== primary))
+    await cluster.query(place, `insert into docs (id, embedding) values ('late', '[1,2,3]')`);
+  const { token } = await remove();
+  // The row still exists on this node, but a client that has deleted it must not see it.
+  const gone = (extra: object, query = '') =>
+    gateways[behind]!.send('POST', `/v1/collections/docs/search${query}`, {
+      body: { embedding: [1, 2, 3], k: 200, filter: { gone: true }, ...extra },
+    });
+  expect(idsOf((await gone({})).body)).toContain('gone0');
+  // The node has received one of the two deletes.
+  await eventually('the late one is gone there', async () => {
+    const left = await cluster.query(behind, `select from docs where id = 'late'`);
+    return left.length === 0;
+  });
+  expect(await gone({ token }, '?timeoutMs=700')).toMatchObject({ status: 504 });
+  const seen = gone({ token });
+  await holder.query('rollback');
+  await replicate();
+  expect(idsOf((await seen).body)).toEqual([]);
+  expect((await get(gateways[behind]!, 'late', `?token=${token}`)).status).toBe(404);
+  await cluster.stopEdges();
+});
+
+test('an import in two parts ends with a token for both', async () => {
+  const lines = Array.from(
+    { length: 700 },
+    (_, at) => `{"id": "line${at}", "embedding": [1, 2, 3], "metadata": {"n": 70}}\n`,
+  );
+  const first = await importLines(gateways[0]!, 'docs', lines.slice(0, 600).join(''));
+  expect(first.at(-1)).toMatchObject({ line: 600, written: 600 });
+  const last = (await importLines(gateways[0]!, 'docs', lines.join(''), { query: '?from=600' })).at(-1)!;
+  expect(last).toMatchObject({ line: 700, written: 100, token: expect.any(String) });
+  const found = gateways.map((gateway) =>
+    search(gateway, { token: last.token, filter: { n: 70 }, k: 1000 }).then(({ body }) => idsOf(body).length),
+  );
+  await replicate();
+  expect(await Promise.all(found)).toEqual([700, 700, 700]);
+  await cluster.stopEdges();
+});
