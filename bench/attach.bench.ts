@@ -6,7 +6,7 @@
  *     npx node dist/bench/attach.bench.js [whole] [killed]
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { attachJob } from '#core/schema/attach/attach-job.pg.ts';
+import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { attachCollection } from '#core/schema/attach/attach.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
@@ -69,7 +69,7 @@ async function attach(pair: Pair, killed: boolean): Promise<Attached> {
   const request = parseAttach({ table: `public.${table}` }, { shards: 64, strategy: 'lww' });
   await attachCollection({ nodes: addresses(pair.servers.nodes), name: table, request });
   const began = performance.now();
-  const { id } = await startJob(pair.atOrigin, { kind: attachJob, arguments: { collection: table } });
+  const { id } = await startJob(pair.atOrigin, attachJob.request({ collection: table }));
   let memory = 0;
   if (killed) {
     const replicator = await start(pair);

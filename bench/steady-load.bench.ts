@@ -16,7 +16,7 @@ import http from 'node:http';
 import { Readable } from 'node:stream';
 import { setTimeout as delay } from 'node:timers/promises';
 import type pg from 'pg';
-import { attachJob } from '#core/schema/attach/attach-job.pg.ts';
+import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { attachCollection } from '#core/schema/attach/attach.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
@@ -221,7 +221,7 @@ async function attach(): Promise<void> {
     for (const batch of source.batches('row', rows, batchRows)) await upsertMany(client, collection, batch);
     const request = parseAttach({ table: `public.${collection}` }, { shards: 64, strategy: 'lww' });
     await attachCollection({ nodes, name: collection, request });
-    const { id } = await startJob(client, { kind: attachJob, arguments: { collection } });
+    const { id } = await startJob(client, attachJob.request({ collection }));
     await using replicator = await ReplicatorProcess.start({
       pair: { servers },
       serves: nodes.map(({ name }) => name),

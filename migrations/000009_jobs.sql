@@ -23,7 +23,7 @@ create table pgquorum.job (
   updated_at timestamptz not null default clock_timestamp(),
   constraint job_pkey primary key (id),
   constraint job_state check (state in ('waiting', 'running', 'done', 'failed', 'cancelled')),
-  constraint job_on_cancel check (on_cancel in ('ends', 'takes back', 'refused'))
+  constraint job_on_cancel check (on_cancel in ('ends', 'rollback', 'refused'))
 );
 create index job_unfinished on pgquorum.job (created_at, id) where state in ('waiting', 'running');
 create index job_finished on pgquorum.job (updated_at, id) where state in ('done', 'failed', 'cancelled');
@@ -33,7 +33,7 @@ comment on table pgquorum.job is
   ' that ends with its session. Kept for a time after the end, so that the result can be read.';
 comment on column pgquorum.job.secret is 'Arguments with passwords. Deleted when the job ends, and shown nowhere.';
 comment on column pgquorum.job.on_cancel is
-  'ends: the job stops. takes back: it runs once more and undoes what it has done. refused: it can no longer be'
+  'ends: the job stops. rollback: it runs once more and undoes what it has done. refused: it can no longer be'
   ' undone.';
 comment on column pgquorum.job.checkpoint is
   'Where the next runner continues. Only the kind of job knows what it means.';

@@ -3209,7 +3209,7 @@ CREATE TABLE pgquorum.job (
     due_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     created_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     updated_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    CONSTRAINT job_on_cancel CHECK ((on_cancel = ANY (ARRAY['ends'::text, 'takes back'::text, 'refused'::text]))),
+    CONSTRAINT job_on_cancel CHECK ((on_cancel = ANY (ARRAY['ends'::text, 'rollback'::text, 'refused'::text]))),
     CONSTRAINT job_state CHECK ((state = ANY (ARRAY['waiting'::text, 'running'::text, 'done'::text, 'failed'::text, 'cancelled'::text])))
 );
 
@@ -3229,7 +3229,7 @@ COMMENT ON COLUMN pgquorum.job.secret IS 'Arguments with passwords. Deleted when
 -- Name: COLUMN job.on_cancel; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.job.on_cancel IS 'ends: the job stops. takes back: it runs once more and undoes what it has done. refused: it can no longer be undone.';
+COMMENT ON COLUMN pgquorum.job.on_cancel IS 'ends: the job stops. rollback: it runs once more and undoes what it has done. refused: it can no longer be undone.';
 
 --
 -- Name: COLUMN job.checkpoint; Type: COMMENT; Schema: pgquorum; Owner: -

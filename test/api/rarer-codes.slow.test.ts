@@ -151,7 +151,7 @@ test('a node that another process has removed already is not removed again', asy
     await store.decide({ kind: 'remove-node', ...removal });
   }
   const { id } = await startJob(client, {
-    kind: removeReplicaJob,
+    kind: removeReplicaJob.kind,
     arguments: { node: other!.name, lost: false, topics: 'keep' },
   });
   const logger = createLogger({ app: 'test', level: 'silent' });
@@ -162,7 +162,7 @@ test('a node that another process has removed already is not removed again', asy
     placement: settingsFor(cluster.servers, cluster.cluster),
     keysPerSecond: 1000,
   });
-  const works = { [removeReplicaJob]: work };
+  const works = removeReplicaJob.runBy(work);
   await runJob({ id, home: home!, nodes: cluster.nodes, works, logger }, new AbortController().signal);
   expect(await readJob(client, id)).toMatchObject({ state: 'failed', error: { code: 'node_removed' } });
 });

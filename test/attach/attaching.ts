@@ -1,6 +1,7 @@
 /** Attaches tables in a test cluster. The job runs with the same code as in replicators. */
 import { attachCollection, type AttachOutcome } from '#core/schema/attach/attach.pg.ts';
-import { attachJob, attachWork, type AttachJobOptions } from '#core/schema/attach/attach-job.pg.ts';
+import { attachJob } from '#core/schema/attach/attach-progress.ts';
+import { attachWork, type AttachJobOptions } from '#core/schema/attach/attach-job.pg.ts';
 import { attachRequest, parseAttach } from '#core/schema/attach/attach-request.ts';
 import { runJob } from '#core/jobs/run-job.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
@@ -19,7 +20,7 @@ export const attach = (cluster: TestCluster, name: string, body: object): Promis
 /** Starts the job on the first node. */
 export async function startAttachJob(cluster: TestCluster, name: string): Promise<string> {
   const client = await cluster.client(0);
-  const job = await startJob(client, { kind: attachJob, arguments: { collection: name } });
+  const job = await startJob(client, { kind: attachJob.kind, arguments: { collection: name } });
   await client.end();
   return job.id;
 }
@@ -32,7 +33,7 @@ export async function runAttachJob(
 ): Promise<Job> {
   const logger = createLogger({ app: 'test', level: 'silent' });
   const { cluster: name } = cluster;
-  const works = { [attachJob]: attachWork({ cluster: name, logger, stillMs: 60_000, ...options }) };
+  const works = attachJob.runBy(attachWork({ cluster: name, logger, stillMs: 60_000, ...options }));
   await runJob(
     { id, home: cluster.nodes[0]!, nodes: cluster.nodes, works, logger },
     options.stop ?? new AbortController().signal,

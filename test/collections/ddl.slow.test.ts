@@ -227,10 +227,11 @@ test('a node that is done waits in its transaction longer than its server allows
     await alterOnAll(place, {
       job: {
         id: randomUUID(),
-        arguments: null,
+        arguments: { collection: 'uneven', statement },
         checkpoint: null,
         signal,
-        takesBack: false,
+        secret: undefined,
+        isRollback: false,
         report,
         reportLast: report,
       },

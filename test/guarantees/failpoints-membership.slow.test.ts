@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { attachCollection } from '#core/schema/attach/attach.pg.ts';
-import { attachJob } from '#core/schema/attach/attach-job.pg.ts';
+import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { parseAttach } from '#core/schema/attach/attach-request.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import type { Job } from '#core/jobs/job.ts';
@@ -105,7 +105,7 @@ test('an attach and a statement on all nodes are finished by whoever comes next'
   );
   await attachCollection({ nodes, name: 'items', request });
   await scene.write('items');
-  const attaching = await start(scene, attachJob, { collection: 'items' });
+  const attaching = await start(scene, attachJob.kind, { collection: 'items' });
   const first = scene.replicator(0);
   await scene.dies(first, 'backfill-agreed');
   await scene.dies(first, 'backfill-committed');

@@ -174,7 +174,7 @@ test('a job that must undo something runs for that after a cancel, until it is d
   const took: unknown[] = [];
   let fails = true;
   const work: JobWork = async (handle) => {
-    if (!handle.takesBack) {
+    if (!handle.isRollback) {
       await handle.report({ done: 1, unit: 'steps' }, { step: 1 });
       return untilAborted(handle);
     }
@@ -185,12 +185,12 @@ test('a job that must undo something runs for that after a cancel, until it is d
     }
     return 'nothing is left';
   };
-  const waiting = await startJob(db, { kind: 'two-sided', arguments: {}, takesBack: true });
+  const waiting = await startJob(db, { kind: 'two-sided', arguments: {}, rollsBack: true });
   expect(await cancelJob(db, waiting.id)).toMatchObject({ state: 'waiting', cancelRequested: true });
   const stop = run({ 'two-sided': work });
   expect(await reaches(waiting.id, 'cancelled')).toMatchObject({ error: null, result: null });
   expect(took).toEqual([null, null]);
-  const { id } = await startJob(db, { kind: 'two-sided', arguments: {}, takesBack: true });
+  const { id } = await startJob(db, { kind: 'two-sided', arguments: {}, rollsBack: true });
   await eventually('it has begun', async () => (await job(id)).progress.done === 1);
   expect(await cancelJob(db, id)).toMatchObject({ state: 'running', cancelRequested: true });
   expect(await reaches(id, 'cancelled')).toMatchObject({ error: null, result: null });
@@ -203,15 +203,15 @@ test('before a step that cannot be undone, either the cancel is refused or the w
   let beyond = 0;
   run({
     last: async (handle) => {
-      if (handle.takesBack) return;
+      if (handle.isRollback) return;
       if ((handle.arguments as { waits: boolean }).waits) await gate.promise;
       await handle.reportLast({ done: 1, unit: 'steps' }, { step: 'last' });
       beyond += 1;
       if (!(handle.arguments as { waits: boolean }).waits) await gate.promise;
     },
   });
-  const early = await startJob(db, { kind: 'last', arguments: { waits: true }, takesBack: true });
-  const late = await startJob(db, { kind: 'last', arguments: { waits: false }, takesBack: true });
+  const early = await startJob(db, { kind: 'last', arguments: { waits: true }, rollsBack: true });
+  const late = await startJob(db, { kind: 'last', arguments: { waits: false }, rollsBack: true });
   await reaches(early.id, 'running');
   await eventually('one is beyond it', () => Promise.resolve(beyond === 1));
   await cancelJob(db, early.id);

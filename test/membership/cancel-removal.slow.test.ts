@@ -17,7 +17,7 @@ async function startAnother(scene: Scene): Promise<string> {
     1,
     `insert into pgquorum.job (kind, arguments, progress, on_cancel)
       values ('remove-replica', '{"node":"n3","lost":false,"topics":"keep"}',
-      '{"done":0,"total":null,"unit":"steps"}', 'takes back') returning id`,
+      '{"done":0,"total":null,"unit":"steps"}', 'rollback') returning id`,
   );
   return rows[0]!.id;
 }

@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { moveJob } from '#core/shards/moves/move-request.ts';
+import { moveJob } from '#core/shards/moves/move.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { withClient } from '../guarantees/convergence/states.ts';
@@ -32,7 +32,7 @@ test('a move whose replicator dies at each step is finished by the next one', as
   try {
     const { id } = await withClient(scene.servers[0]!, (client) =>
       startJob(client, {
-        kind: moveJob,
+        kind: moveJob.kind,
         arguments: { collection: 'docs', shard: 0, from: names[0], to: names[2] },
       }),
     );

@@ -108,6 +108,13 @@ const banned: readonly Banned[] = [
     broken: inProduct('const a = b as any;'),
   },
   {
+    what: 'casts of the arguments or the checkpoint of a job',
+    pattern: /\bjob\.(arguments|secret|checkpoint) as\b/,
+    instead: 'the types of its definition: defineJob of jobs/job.ts',
+    where: product,
+    broken: inProduct('const { node } = job.arguments as Arguments;'),
+  },
+  {
     what: 'console',
     pattern: /\bconsole\.(log|error|warn|info|debug)\(/,
     instead: 'the logger of platform/observability/logger.ts',

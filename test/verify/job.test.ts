@@ -12,7 +12,7 @@ import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Report } from '#core/replication/verify/report.ts';
-import { verifyWork } from '#core/replication/verify/verify-job.pg.ts';
+import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { pretendCaughtUp, runVerify } from './run-verify.ts';
@@ -25,7 +25,7 @@ function runner(cluster: TestCluster, home = 0): () => Promise<void> {
     {
       home: cluster.nodes[home]!,
       nodes: cluster.nodes,
-      works: { verify: verifyWork({ cluster: cluster.cluster, logger }) },
+      works: verifyJob.runBy(verifyWork({ cluster: cluster.cluster, logger })),
       atOnceMax: 2,
       logger,
     },
@@ -120,7 +120,8 @@ test('a node that is down is named in the report, and the others are compared', 
     arguments: { repair: 'merge' },
     checkpoint: null,
     signal: new AbortController().signal,
-    takesBack: false,
+    secret: undefined,
+    isRollback: false,
     report: () => Promise.resolve(),
     reportLast: () => Promise.resolve(),
   };

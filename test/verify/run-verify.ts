@@ -2,7 +2,11 @@
 import type { JobHandle } from '#core/jobs/job.ts';
 import { listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import type { Report } from '#core/replication/verify/report.ts';
-import { verifyWork, type VerifyWorkOptions } from '#core/replication/verify/verify-job.pg.ts';
+import {
+  verifyWork,
+  type VerifyJob,
+  type VerifyWorkOptions,
+} from '#core/replication/verify/verify-job.pg.ts';
 
 export interface RunVerify extends Partial<VerifyWorkOptions> {
   readonly checkpoint?: unknown;
@@ -15,13 +19,14 @@ export async function runVerify(
   request: Readonly<Record<string, unknown>>,
   { checkpoint = null, signal = new AbortController().signal, onReport, ...options }: RunVerify = {},
 ): Promise<Report> {
-  const job: JobHandle = {
+  const job: JobHandle<VerifyJob> = {
     id: '00000000-0000-0000-0000-000000000000',
     arguments: request,
-    checkpoint,
+    checkpoint: checkpoint as VerifyJob['checkpoint'] | null,
     signal,
-    takesBack: false,
-    reportLast: () => Promise.reject(new Error('a verification takes nothing back')),
+    secret: undefined,
+    isRollback: false,
+    reportLast: () => Promise.reject(new Error('a verification has no irrevocable step')),
     report: (progress, kept) => {
       signal.throwIfAborted();
       // The checkpoint in the form in which the database returns it.
@@ -31,7 +36,7 @@ export async function runVerify(
   };
   const work = verifyWork({ cluster: cluster.cluster, logger: listeningLogger().logger, ...options });
   const { nodes } = cluster;
-  return (await work(job, { home: nodes[0]!, nodes })) as Report;
+  return work(job, { home: nodes[0]!, nodes });
 }
 
 /** Sets the progress as if all logs had been read to their ends without any change. */

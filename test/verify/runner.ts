@@ -2,7 +2,7 @@
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { verifyWork } from '#core/replication/verify/verify-job.pg.ts';
+import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
 
 const { cluster, nodes } = JSON.parse(process.argv[2]!) as { cluster: string; nodes: ClusterNode[] };
 const logger = createLogger({ app: 'test', level: 'error' });
@@ -12,7 +12,7 @@ await runJobs(
     home: nodes[0]!,
     nodes,
     // Pages of one key make it slow enough to be killed in the middle.
-    works: { verify: verifyWork({ cluster, logger, pageKeys: 1 }) },
+    works: verifyJob.runBy(verifyWork({ cluster, logger, pageKeys: 1 })),
     atOnceMax: 1,
     logger,
   },

@@ -130,7 +130,7 @@ export const rebalanceShards: NodeLoop =
 /** The number of jobs that one process runs at once for one node. */
 const atOnceMax = 2;
 /** These jobs may wait for an unreachable node: they continue when it is back, or removed. */
-const awaited = [removeReplicaJob];
+const awaited = [removeReplicaJob.kind];
 
 export const runNodeJobs: NodeLoop = (r) => {
   const { nodes, logger } = r;

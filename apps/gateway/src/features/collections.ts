@@ -1,10 +1,10 @@
 /** Serves the operations on collections. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { attachJob } from '#core/schema/attach/attach-job.pg.ts';
+import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { parseAttach, parseDetach } from '#core/schema/attach/attach-request.ts';
 import { indexJob, type IndexArguments } from '#core/schema/ddl/defined-index.pg.ts';
-import { ddlJob } from '#core/schema/ddl/work.pg.ts';
+import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { readWriters } from '#core/shards/writers/requests.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
@@ -116,7 +116,7 @@ export class CollectionsController {
     const asked: IndexArguments = { collection: name, parts };
     return {
       ...collection,
-      job: await this.jobs.start({ kind: indexJob, arguments: asked, unit: 'indexes' }),
+      job: await this.jobs.start(indexJob.request(asked)),
     };
   }
 
@@ -162,16 +162,20 @@ export class CollectionsController {
     if (request.dryRun) return this.directory.previewAttach(name, request);
     const { created, warnings } = await this.directory.attach(name, request, by);
     const job =
-      (await this.#attaching(name)) ??
-      (await this.jobs.start({ kind: attachJob, arguments: { collection: name }, unit: 'rows' }));
+      (await this.#attaching(name)) ?? (await this.jobs.start(attachJob.request({ collection: name })));
     return { job, created, warnings };
   }
 
   /** Returns the job that is already attaching the table, if there is one. */
   async #attaching(name: string): Promise<JobView | undefined> {
     for (const state of ['running', 'waiting'] as const) {
-      const { items } = await this.jobs.list({ state, kind: attachJob, limit: jobsSeenMax, after: null });
-      const found = items.find((job) => (job.arguments as { collection?: string }).collection === name);
+      const { items } = await this.jobs.list({
+        state,
+        kind: attachJob.kind,
+        limit: jobsSeenMax,
+        after: null,
+      });
+      const found = items.find((job) => attachJob.argumentsOf(job).collection === name);
       if (found !== undefined) return found;
     }
     return undefined;
@@ -193,7 +197,7 @@ export class CollectionsController {
   ): Promise<Result<'alterTable'>> {
     await this.directory.checkDdl(name, statement, deadlineIn(defaultTimeoutMs));
     const asked = { collection: name, statement, by };
-    return { job: await this.jobs.start({ kind: ddlJob, arguments: asked, unit: 'nodes' }) };
+    return { job: await this.jobs.start(ddlJob.request(asked)) };
   }
 
   @Serves(api.dropCollection)

@@ -80,7 +80,7 @@ export class ConflictsController {
     if (!rights.has(needed, selection.collection))
       throw new PgquorumError('permission_denied', `needs ${needed} on ${selection.collection}`);
     const asked: SettleArguments = { action, state, ...selection };
-    return { job: await this.jobs.start({ kind: settleConflictsJob, arguments: asked, unit: 'conflicts' }) };
+    return { job: await this.jobs.start(settleConflictsJob.request(asked)) };
   }
 }
 

@@ -4,9 +4,7 @@ import { api, type Input, type Result } from '#api/catalog.ts';
 import { refuseLostName } from '#core/cluster/topology/members.ts';
 import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import {
-  addJob,
   addReplicaJob,
-  removeJob,
   removeReplicaJob,
   type AddedBy,
   type AddRequest,
@@ -18,6 +16,9 @@ import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { preflightJob } from '#core/membership/preflight/preflight.pg.ts';
+import { syncJob } from '#core/replication/resync/sync-job.pg.ts';
+import { verifyJob } from '#core/replication/verify/verify-job.pg.ts';
 import { isFinished, jobQuery, type JobView } from '#core/jobs/job.ts';
 import { limitsOf } from '#core/platform/bandwidth/limits.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -45,7 +46,7 @@ export class Replicas {
   /** Makes the node copy the states of all keys from all other nodes. */
   async sync(node: string): Promise<JobView> {
     this.#check(node);
-    return this.jobs.start({ kind: 'sync', arguments: { node }, unit: 'keys' });
+    return this.jobs.start(syncJob.request({ node }));
   }
 
   /** Adds a database to the cluster as a new node. */
@@ -55,7 +56,9 @@ export class Replicas {
     refuseLostName(request.name, this.nodes.members);
     await this.#checkAlone();
     const others = this.nodes.all.map(({ address }) => address);
-    return this.jobs.start(addJob({ ...request, url: sealAddress(request.url, others) }, added));
+    const { name, zone, weight, allow } = request;
+    const secret = { url: sealAddress(request.url, others) };
+    return this.jobs.start(addReplicaJob.request({ name, zone, weight, allow, ...added }, secret));
   }
 
   /** Removes a node from the cluster. The node first hands over what it has, unless it is lost for good. */
@@ -65,7 +68,7 @@ export class Replicas {
     if (options.lost) await refuseAnswering(this.nodes.byName(node)!, options.despite);
     // A lost node is removed even while other nodes join or leave: these may be waiting for the lost one.
     if (!options.lost) await this.#checkAlone(node);
-    return this.jobs.start(removeJob({ node, ...options }), node);
+    return this.jobs.start(removeReplicaJob.request({ node, ...options }), node);
   }
 
   #check(node: string): void {
@@ -77,14 +80,15 @@ export class Replicas {
    * can be removed.
    */
   async #checkAlone(but?: string): Promise<void> {
-    for (const kind of [addReplicaJob, removeReplicaJob]) {
+    for (const { kind } of [addReplicaJob, removeReplicaJob]) {
       const { items } = await this.jobs.list(jobQuery({ kind, limit: jobsSeenMax }));
-      for (const { id, state, arguments: given } of items) {
-        const { name, node } = given as { name?: string; node?: string };
-        if (!isFinished(state) && (but === undefined || name !== but))
+      for (const job of items) {
+        const adds = kind === addReplicaJob.kind;
+        const name = adds ? addReplicaJob.argumentsOf(job).name : removeReplicaJob.argumentsOf(job).node;
+        if (!isFinished(job.state) && !(adds && name === but))
           throw new PgquorumError(
             'membership_busy',
-            `job ${id}: node ${name ?? node} is ${kind === addReplicaJob ? 'added' : 'removed'}`,
+            `job ${job.id}: node ${name} is ${adds ? 'added' : 'removed'}`,
           );
       }
     }
@@ -154,13 +158,13 @@ export class ReplicationController {
     if (request.collection !== null)
       await this.directory.get(request.collection, deadlineIn(defaultTimeoutMs));
     return {
-      job: await this.jobs.start({ kind: 'verify', arguments: verifyArguments(request), unit: 'shards' }),
+      job: await this.jobs.start(verifyJob.request(verifyArguments(request))),
     };
   }
 
   @Serves(api.preflight)
   async preflight(): Promise<Result<'preflight'>> {
-    return { job: await this.jobs.start({ kind: 'preflight', arguments: {}, unit: 'nodes' }) };
+    return { job: await this.jobs.start(preflightJob.request({})) };
   }
 }
 

@@ -7,7 +7,7 @@ import { hotShards, requestsOf } from '#core/shards/plan/hot.ts';
 import { modeOf, stored } from '#core/shards/plan/state.ts';
 import { RebalanceSurvey } from '#core/shards/rebalance/survey.pg.ts';
 import { measureShards, type ShardMeasure } from '#core/shards/moves/measure.pg.ts';
-import { moveJob, type MoveArguments } from '#core/shards/moves/move-request.ts';
+import { moveJob } from '#core/shards/moves/move.pg.ts';
 import { ReadRates } from '#core/shards/moves/read-rates.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
@@ -122,12 +122,9 @@ export class ShardsController {
       if (this.nodes.byName(node) === undefined) throw new PgquorumError('node_not_found', `node ${node}`);
     if (this.nodes.byName(to)?.isAside === true)
       throw new PgquorumError('membership_busy', `node ${to} is joining or being removed`);
-    const job = await this.jobs.start({
-      kind: moveJob,
-      arguments: { collection: name, shard: Number(shard), from, to, by } satisfies MoveArguments,
-      unit: 'keys',
-      takesBack: true,
-    });
+    const job = await this.jobs.start(
+      moveJob.request({ collection: name, shard: Number(shard), from, to, by }),
+    );
     return { job };
   }
 

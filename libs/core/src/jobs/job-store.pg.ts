@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
-import { isFinished, type Job, type JobQuery } from './job.ts';
+import { isFinished, type Job, type JobQuery, type JobRequest } from './job.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -20,21 +20,10 @@ export const jobColumns = `j.id, j.kind, j.arguments, j.state, j.cancel_requeste
   j.progress - 'furthest' as progress, j.result, j.error, j.failures,
   ${time('created_at')} as "createdAt", ${time('updated_at')} as "updatedAt"`;
 
-export interface JobRequest {
-  /** Lower case with hyphens. The replicator needs a `JobWork` with this name. */
-  readonly kind: string;
-  readonly arguments: unknown;
-  readonly unit?: string;
-  /** The part of the arguments that nobody may see. Deleted when the job has ended. */
-  readonly secret?: unknown;
-  /** After a cancellation, the job runs again to undo what it has done (JobHandle.takesBack). */
-  readonly takesBack?: boolean;
-}
-
 /** Starts a job. The node of `client` becomes its home. */
 export async function startJob(
   client: Client,
-  { kind, arguments: given, unit, secret, takesBack }: JobRequest,
+  { kind, arguments: given, unit, secret, rollsBack }: JobRequest,
 ): Promise<Job> {
   const { rows } = await client.query<Job>(
     `insert into pgquorum.job as j (kind, arguments, progress, secret, on_cancel)
@@ -44,7 +33,7 @@ export async function startJob(
       JSON.stringify(given ?? null),
       JSON.stringify({ done: 0, total: null, unit: unit ?? 'steps' }),
       secret === undefined ? null : JSON.stringify(secret),
-      takesBack === true ? 'takes back' : 'ends',
+      rollsBack === true ? 'rollback' : 'ends',
     ],
   );
   return rows[0]!;

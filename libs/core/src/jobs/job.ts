@@ -2,6 +2,9 @@
  * Long work. A user starts a job on one node, the job's home. One of the replicators that serve this node runs it.
  * State, progress and checkpoint of the job are in a row on the home. Pure.
  *
+ * Each kind of job has one definition (`defineJob`). Code that starts the job and code that runs it get their types
+ * from there.
+ *
  * Contract of a `JobWork`:
  * - It may be started again at any time, from the last stored checkpoint. So each of its steps must be safe to repeat.
  * - For a moment, two runners may run it: a runner whose connection the server has closed may not know this yet.
@@ -30,38 +33,87 @@ export interface JobProgress {
   readonly secondsLeft?: number;
 }
 
-export interface JobHandle {
-  readonly id: string;
+/** The types of one kind of job. All values are stored as JSON. */
+export interface JobTypes {
   readonly arguments: unknown;
-  /** The part of the arguments that nobody may see. */
+  /** The part of the arguments that nobody may see. It is deleted when the job has ended. */
   readonly secret?: unknown;
-  /** The last stored checkpoint. Null if there is none yet. */
+  /** The things that the progress counts. */
+  readonly unit: string;
   readonly checkpoint: unknown;
+  readonly result: unknown;
+}
+
+/** A job that is about to be stored. */
+export interface JobRequest {
+  /** Lower case with hyphens. */
+  readonly kind: string;
+  readonly arguments: unknown;
+  readonly unit?: string;
+  readonly secret?: unknown;
+  /** After a cancellation, the job runs again to undo what it has done (JobHandle.isRollback). */
+  readonly rollsBack?: boolean;
+}
+
+export interface JobDefinition<T extends JobTypes> {
+  readonly kind: string;
+  /** Makes the request that `startJob` stores. */
+  request(given: T['arguments'], ...secret: T extends { secret: infer Secret } ? [Secret] : []): JobRequest;
+  /** Returns the arguments of a stored job, which must be of this kind. */
+  argumentsOf(job: Pick<Job, 'kind' | 'arguments'>): T['arguments'];
+  /** Makes the entry for this kind in the `works` of a runner. */
+  runBy(work: JobWork<T>): JobWorks;
+}
+
+/** Stored values are not checked again: only `request` and the job's own work write them, and both are typed. */
+export function defineJob<T extends JobTypes>(definition: {
+  readonly kind: string;
+  readonly unit: T['unit'];
+  readonly rollsBack?: boolean;
+}): JobDefinition<T> {
+  const { kind } = definition;
+  return {
+    kind,
+    request: (given, secret?: unknown) => ({ ...definition, arguments: given, secret }),
+    argumentsOf(job) {
+      if (job.kind !== kind) throw new Error(`the job is of kind ${job.kind}, not ${kind}`);
+      return job.arguments;
+    },
+    runBy: (work) => ({ [kind]: (job, place) => work(job as JobHandle<T>, place) }),
+  };
+}
+
+export interface ReportedProgress<T extends JobTypes = JobTypes> {
+  readonly done: number;
+  readonly total?: number | undefined;
+  readonly unit: T['unit'];
+}
+
+export interface JobHandle<T extends JobTypes = JobTypes> {
+  readonly id: string;
+  readonly arguments: T['arguments'];
+  readonly secret: T['secret'];
+  /** The last stored checkpoint. Null if there is none yet. */
+  readonly checkpoint: T['checkpoint'] | null;
   /**
    * Aborted when the job is cancelled, its runner stops, or its lock is lost. The work must then end soon, and throw.
    */
   readonly signal: AbortSignal;
   /**
-   * The job was cancelled, and now runs to undo what it has done. This only happens to jobs that were started with this
-   * option. In such a run, the signal does not abort because of the cancellation.
+   * The job was cancelled, and now runs to undo what it has done. This only happens to jobs that are defined with
+   * `rollsBack`. In such a run, the signal does not abort because of the cancellation.
    */
-  readonly takesBack: boolean;
+  readonly isRollback: boolean;
   /**
    * Stores the progress. If there is a checkpoint, it is durable when the promise resolves. Progress without a
    * checkpoint is only stored now and then. Throws once the signal is aborted.
    */
-  report(
-    progress: { readonly done: number; readonly total?: number | undefined; readonly unit: string },
-    checkpoint?: unknown,
-  ): Promise<void>;
+  report(progress: ReportedProgress<T>, checkpoint?: T['checkpoint']): Promise<void>;
   /**
    * Like `report`. Call it before a step that cannot be undone. Throws `job_cancelled` if somebody has cancelled the
    * job. After it resolves, cancelling is refused with `job_irrevocable`.
    */
-  reportLast(
-    progress: { readonly done: number; readonly total?: number | undefined; readonly unit: string },
-    checkpoint: unknown,
-  ): Promise<void>;
+  reportLast(progress: ReportedProgress<T>, checkpoint: T['checkpoint']): Promise<void>;
 }
 
 /** The part of a ClusterNode that pure code may know. */
@@ -73,10 +125,13 @@ export interface JobNode extends FoundNode {
  * Returns the job's result, as JSON. After a temporary error, the job runs again after a pause. Any other error ends
  * the job with its code.
  */
-export type JobWork = (
-  job: JobHandle,
+export type JobWork<T extends JobTypes = JobTypes> = (
+  job: JobHandle<T>,
   place: { readonly home: JobNode; readonly nodes: readonly JobNode[] },
-) => Promise<unknown>;
+) => Promise<T['result']>;
+
+/** The work for each kind of job. */
+export type JobWorks = Readonly<Record<string, JobWork>>;
 
 export interface JobError {
   readonly code: string;

@@ -15,7 +15,7 @@ import { locks } from '../postgres/locks.ts';
 import { troubleError } from '../postgres/request-error.ts';
 import { classifySqlState, isConnectionError, sqlStateOf } from '../postgres/sqlstate.ts';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
-import { retryPauseMs, type JobError, type JobHandle, type JobWork } from './job.ts';
+import { retryPauseMs, type JobError, type JobHandle, type JobWorks, type ReportedProgress } from './job.ts';
 
 const watchEveryMs = 500;
 const answerWithinMs = 10_000;
@@ -39,7 +39,7 @@ export interface RunOptions {
   readonly id: string;
   readonly home: ClusterNode;
   readonly nodes: readonly ClusterNode[];
-  readonly works: Readonly<Record<string, JobWork>>;
+  readonly works: JobWorks;
   readonly logger: Logger;
 }
 
@@ -49,7 +49,7 @@ interface Claimed {
   readonly secret: unknown;
   readonly checkpoint: unknown;
   readonly state: string;
-  readonly takesBack: boolean;
+  readonly isRollback: boolean;
   /** The error of the last run. */
   readonly error: JobError | null;
 }
@@ -90,7 +90,7 @@ async function claim(client: pg.Client, id: string): Promise<Claimed | null> {
        and j.deaths >= ${deathsMax} then $2::jsonb else j.error end
      where j.id = $1 and (j.state = 'running' or (j.state = 'waiting' and j.due_at <= clock_timestamp()))
      returning j.kind, j.arguments, j.secret, j.checkpoint, j.state, j.cancel_requested
-     and j.on_cancel = 'takes back' as "takesBack", j.error`,
+     and j.on_cancel = 'rollback' as "isRollback", j.error`,
     [
       id,
       JSON.stringify(
@@ -162,7 +162,7 @@ class JobRun {
   async #watch(over: AbortSignal): Promise<void> {
     await every({ everyMs: watchEveryMs, signal: over }, async () => {
       try {
-        if ((await this.#isCancelled()) && !this.#claimed.takesBack && !over.aborted) this.#end('cancelled');
+        if ((await this.#isCancelled()) && !this.#claimed.isRollback && !over.aborted) this.#end('cancelled');
       } catch {
         if (!over.aborted) this.#end('lost');
       }
@@ -178,7 +178,7 @@ class JobRun {
       secret: this.#claimed.secret,
       checkpoint: this.#claimed.checkpoint,
       signal,
-      takesBack: this.#claimed.takesBack,
+      isRollback: this.#claimed.isRollback,
       report: (progress, checkpoint) => this.#report(progress, checkpoint),
       reportLast: async (progress, checkpoint) => {
         await this.#refuseCancel();
@@ -210,7 +210,7 @@ class JobRun {
    * Work without checkpoints starts from zero each time. It only counts as progress when it gets further than any run
    * before.
    */
-  async #report(progress: Parameters<JobHandle['report']>[0], checkpoint: unknown): Promise<void> {
+  async #report(progress: ReportedProgress, checkpoint: unknown): Promise<void> {
     this.#abort.signal.throwIfAborted();
     const now = performance.now();
     if (checkpoint === undefined && now - this.#reportedAt < progressEveryMs) return;
@@ -244,15 +244,15 @@ class JobRun {
     const { id } = this.#options;
     if ('result' in outcome) failpoint('job-worked');
     if ('result' in outcome)
-      return this.#claimed.takesBack
+      return this.#claimed.isRollback
         ? this.#write(`state = 'cancelled', error = null`, [])
         : this.#write(`state = 'done', error = null, result = $2::jsonb`, [
             JSON.stringify(outcome.result ?? null),
           ]);
     // A job that must undo its work runs once more. The work may have noticed the cancellation before the runner.
-    if (this.#ending === 'cancelled' || (!this.#claimed.takesBack && (await this.#isCancelled())))
+    if (this.#ending === 'cancelled' || (!this.#claimed.isRollback && (await this.#isCancelled())))
       return this.#write(
-        `state = case when j.on_cancel = 'takes back' then 'waiting' else 'cancelled' end, error = null`,
+        `state = case when j.on_cancel = 'rollback' then 'waiting' else 'cancelled' end, error = null`,
         [],
       );
     if (this.#ending === 'stopping') return this.#write(`state = 'waiting'`, []);

@@ -11,7 +11,7 @@ import { locks } from '../postgres/locks.ts';
 import { SilentHolder } from '../postgres/silent-holder.pg.ts';
 import { WorkChecks } from '../postgres/work-checks.pg.ts';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
-import type { JobWork } from './job.ts';
+import type { JobWorks } from './job.ts';
 import { runJob } from './run-job.pg.ts';
 
 const lookedAtMax = 200;
@@ -25,8 +25,8 @@ const awaitedMax = 10;
 export interface RunnerOptions {
   readonly home: ClusterNode;
   readonly nodes: readonly ClusterNode[];
-  /** The work for each kind of job. Jobs of other kinds wait for a runner that has them. */
-  readonly works: Readonly<Record<string, JobWork>>;
+  /** Jobs of other kinds wait for a runner that has them. */
+  readonly works: JobWorks;
   readonly atOnceMax: number;
   /**
    * Kinds of jobs for which other jobs may wait. They have places of their own, because the waiting jobs keep theirs.

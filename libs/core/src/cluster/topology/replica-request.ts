@@ -1,18 +1,7 @@
 /** Requests that add or remove a node, and the jobs that they start. Pure. */
 import { z } from 'zod';
 import { nodeAddress } from '../../platform/config/settings.ts';
-
-export const addReplicaJob = 'add-replica';
-export const removeReplicaJob = 'remove-replica';
-
-/** The same as JobRequest, which pure code cannot import. */
-interface StartedJob {
-  readonly kind: string;
-  readonly arguments: unknown;
-  readonly unit: string;
-  readonly secret?: unknown;
-  readonly takesBack?: boolean;
-}
+import { defineJob } from '../../jobs/job.ts';
 
 /** Who adds a node, for the history, and as what. By default it may vote. */
 export interface AddedBy {
@@ -54,20 +43,36 @@ export const addRequest = z.strictObject({
 });
 export type AddRequest = z.infer<typeof addRequest>;
 
-/** The URL must already be sealed. */
-export const addJob = ({ name, url, zone, weight, allow }: AddRequest, added: AddedBy = {}): StartedJob => ({
-  kind: addReplicaJob,
-  arguments: { name, zone, weight, allow, ...added } satisfies AddArguments,
-  secret: { url } satisfies AddSecret,
-  unit: 'keys',
-  takesBack: true,
-});
+export interface AddReplicaJob {
+  readonly arguments: AddArguments;
+  readonly secret: AddSecret;
+  readonly unit: 'keys';
+  readonly checkpoint: { readonly number: number };
+  readonly result: { readonly node: string; readonly number: number } | null;
+}
+export const addReplicaJob = defineJob<AddReplicaJob>({ kind: 'add-replica', unit: 'keys', rollsBack: true });
 
 export type RemoveOptions = Omit<RemoveArguments, 'node'>;
 
-export const removeJob = (given: RemoveArguments): StartedJob => ({
-  kind: removeReplicaJob,
-  arguments: given,
+export const removalSteps = ['move shards', 'mark', 'hand over', 'close', 'retire', 'clean', 'done'] as const;
+export type RemovalStep = (typeof removalSteps)[number];
+
+export interface RemoveReplicaJob {
+  readonly arguments: RemoveArguments;
+  readonly unit: 'steps';
+  readonly checkpoint: {
+    readonly next: RemovalStep;
+    /** Number of shards that were moved so far. It shows progress, and a job that makes progress is not given up. */
+    readonly moved?: number;
+  };
+  readonly result: {
+    readonly node: string;
+    readonly lost: boolean;
+    readonly deletedTopics?: readonly string[];
+  } | null;
+}
+export const removeReplicaJob = defineJob<RemoveReplicaJob>({
+  kind: 'remove-replica',
   unit: 'steps',
-  takesBack: true,
+  rollsBack: true,
 });

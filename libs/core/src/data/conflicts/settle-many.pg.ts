@@ -9,7 +9,7 @@
 import type pg from 'pg';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
+import { defineJob, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
@@ -22,7 +22,19 @@ import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import { resolveKey } from './resolution.pg.ts';
 import { restoreOn } from './restorer.pg.ts';
 
-export const settleConflictsJob = 'settle-conflicts';
+export interface SettleConflictsJob {
+  readonly arguments: SettleArguments;
+  readonly unit: 'conflicts';
+  readonly checkpoint: Checkpoint;
+  readonly result: Pick<Checkpoint, 'settled' | 'refused' | 'listed'> & {
+    readonly action: SettleMany['action'];
+    readonly collection: string | null;
+  };
+}
+export const settleConflictsJob = defineJob<SettleConflictsJob>({
+  kind: 'settle-conflicts',
+  unit: 'conflicts',
+});
 
 const keysPerPage = 500;
 /** A key that is locked for longer is skipped and reported. */
@@ -48,9 +60,9 @@ interface OpenNode {
 }
 
 export const settleConflictsWork =
-  (placement: PlacementSettings): JobWork =>
+  (placement: PlacementSettings): JobWork<SettleConflictsJob> =>
   async (job, { nodes }) => {
-    const { action, ...filter } = job.arguments as SettleArguments;
+    const { action, ...filter } = job.arguments;
     const wanted = { action, filter: conflictFilter(filter) };
     const open = await openNodes(nodes);
     try {
@@ -87,7 +99,7 @@ async function openNodes(nodes: readonly JobNode[]): Promise<OpenNode[]> {
 }
 
 interface Parts {
-  readonly job: JobHandle;
+  readonly job: JobHandle<SettleConflictsJob>;
   readonly open: readonly OpenNode[];
   readonly wanted: SettleMany;
   readonly collection: CollectionRow;
@@ -104,10 +116,10 @@ class Settling {
     this.#shards = new Map(
       parts.open.map(({ name }) => [name, all.filter((shard) => primaryOf(shard) === name)]),
     );
-    this.#at = (parts.job.checkpoint as Checkpoint | null) ?? beginning;
+    this.#at = parts.job.checkpoint ?? beginning;
   }
 
-  async run(): Promise<unknown> {
+  async run(): Promise<SettleConflictsJob['result']> {
     const { open, wanted, job } = this.#parts;
     if (job.checkpoint === null) {
       const counts = await Promise.all(open.map((node) => this.#count(node)));

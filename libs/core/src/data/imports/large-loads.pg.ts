@@ -11,7 +11,7 @@
  * Postgres adds the rows that arrive during a build one by one, and the next node begins with a much larger table.
  */
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { importIndexJob, type ImportIndexArguments } from '../../schema/ddl/import-index.pg.ts';
+import { importIndexJob } from '../../schema/ddl/import-index.pg.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
@@ -215,11 +215,8 @@ const jobFor = (node: Node, name: string): Promise<string> =>
     const { rows } = await client.query<{ id: string }>(
       `select j.id from pgquorum.job j where j.kind = $1 and j.state in ('waiting', 'running')
          and j.arguments ->> 'collection' = $2 order by j.created_at limit 1`,
-      [importIndexJob, name],
+      [importIndexJob.kind, name],
     );
     if (rows.length > 0) return rows[0]!.id;
-    const request: ImportIndexArguments = { collection: name };
-    return (
-      await startJob(client, { kind: importIndexJob, arguments: request, unit: 'percent', takesBack: true })
-    ).id;
+    return (await startJob(client, importIndexJob.request({ collection: name }))).id;
   });

@@ -7,8 +7,16 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { isNodeFailure, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { checkJobId, jobView, mergePages, type Job, type JobQuery, type JobView } from '../../jobs/job.ts';
-import { cancelJob, listJobs, readJob, startJob, type JobRequest } from '../../jobs/job-store.pg.ts';
+import {
+  checkJobId,
+  jobView,
+  mergePages,
+  type Job,
+  type JobQuery,
+  type JobRequest,
+  type JobView,
+} from '../../jobs/job.ts';
+import { cancelJob, listJobs, readJob, startJob } from '../../jobs/job-store.pg.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 
 const startWithinMs = 10_000;

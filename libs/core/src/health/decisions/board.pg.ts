@@ -6,9 +6,10 @@
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { addReplicaJob, removeReplicaJob } from '../../cluster/topology/replica-request.ts';
-import { moveJob, takeShardsJob } from '../../shards/moves/move-request.ts';
+import { moveJob } from '../../shards/moves/move.pg.ts';
+import { takeShardsJob } from '../../shards/moves/move-request.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { rebalanceJob } from '../../shards/plan/state.ts';
+import { rebalanceJob } from '../../shards/moves/rebalance-job.ts';
 import { ControlConnections } from '../../cluster/control/connections.pg.ts';
 import { memberStatusSql, readTopology } from '../../cluster/control/tables.pg.ts';
 import { nodeNamed, noTopology, witnessesOf, type TopologyNode } from '../../cluster/topology/topology.ts';
@@ -23,7 +24,7 @@ const reportQuery = {
     (select coalesce(json_agg(json_build_object('id', j.id, 'kind', j.kind)), '[]') from pgquorum.job j
      where j.state in ('waiting', 'running') and j.kind = any ($1)) as jobs
   from pgquorum.topology o`,
-  values: [[addReplicaJob, removeReplicaJob, moveJob, takeShardsJob, rebalanceJob]],
+  values: [[addReplicaJob, removeReplicaJob, moveJob, takeShardsJob, rebalanceJob].map(({ kind }) => kind)],
 };
 
 type Client = Pick<pg.ClientBase, 'query'>;

@@ -20,12 +20,8 @@ import { nodeNamed } from '../../cluster/topology/topology.ts';
 import { newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
 import { checkJoinable } from './joinable.pg.ts';
 import { readMembers } from '../../cluster/control/members.pg.ts';
-import type { AddArguments, AddSecret } from '../../cluster/topology/replica-request.ts';
+import type { AddReplicaJob } from '../../cluster/topology/replica-request.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
-
-interface Checkpoint {
-  readonly number: number;
-}
 
 const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
 const lookEveryMs = 500;
@@ -33,20 +29,20 @@ const lookEveryMs = 500;
 const servedWithinMs = 30_000;
 
 export const addReplicaWork =
-  (needs: PreflightNeeds): JobWork =>
+  (needs: PreflightNeeds): JobWork<AddReplicaJob> =>
   async (job, { home, nodes }) => {
-    const { name, zone, weight, allow, ...added } = job.arguments as AddArguments;
+    const { name, zone, weight, allow, ...added } = job.arguments;
     const known = nodes.filter((node) => node.name !== name);
     const others = known.map(({ address }) => address);
-    if (job.takesBack) {
+    if (job.isRollback) {
       // A proposal of an earlier run may still be on its way, or its runner may be frozen.
       await using store = new TopologyStore(known);
       await store.propose({ kind: 'cancel-join', name, attempt: job.id }, added.by);
       return null;
     }
-    const url = openAddress((job.secret as AddSecret).url, others);
+    const url = openAddress(job.secret.url, others);
     const joiner: NodeAddress = { name, zone, weight, url };
-    let checkpoint = job.checkpoint as Checkpoint | null;
+    let checkpoint = job.checkpoint;
     if (checkpoint === null) {
       const there = nodeNamed(await newestTopology(known), name);
       // Unless this job has already registered the node, and was interrupted.
@@ -68,7 +64,7 @@ export const addReplicaWork =
   };
 
 /** The signal of the job tells of a cancellation only a moment later. */
-async function refuseCancelled({ address }: JobNode, { id }: JobHandle): Promise<void> {
+async function refuseCancelled({ address }: JobNode, { id }: JobHandle<AddReplicaJob>): Promise<void> {
   const found = await withConnection(address, connection, (client) => readJob(client, id));
   if (found?.cancelRequested !== false) throw new PgquorumError('job_cancelled', `job ${id}`);
 }
@@ -76,7 +72,7 @@ async function refuseCancelled({ address }: JobNode, { id }: JobHandle): Promise
 async function joined(
   client: pg.Client,
   node: { readonly name: string; readonly number: number },
-  job: JobHandle,
+  job: JobHandle<AddReplicaJob>,
 ): Promise<void> {
   const until = performance.now() + servedWithinMs;
   const most = { done: 0, total: 0 };

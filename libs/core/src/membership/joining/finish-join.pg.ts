@@ -27,7 +27,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { isConnectionError, isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { takeShardsJob, type TakeArguments } from '../../shards/moves/move-request.ts';
+import { takeShardsJob } from '../../shards/moves/move-request.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { storeTopology } from '../../cluster/control/tables.pg.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
@@ -150,11 +150,7 @@ async function endJoining(client: pg.Client, name: string): Promise<pg.QueryResu
     );
     const parts = await client.query('select from pgquorum.shard_map limit 1');
     if (done.rowCount === 1 && parts.rowCount === 1)
-      await startJob(client, {
-        kind: takeShardsJob,
-        arguments: { node: name } satisfies TakeArguments,
-        unit: 'shards',
-      });
+      await startJob(client, takeShardsJob.request({ node: name }));
     return done;
   });
 }

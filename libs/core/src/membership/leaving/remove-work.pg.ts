@@ -63,7 +63,13 @@ import { leaveTables } from './left.pg.ts';
 import { isRemoved, joinMembers, type MemberRow } from '../../cluster/topology/members.ts';
 import { readMembers } from '../../cluster/control/members.pg.ts';
 import { refuseAnswering } from './removable.pg.ts';
-import { removeReplicaJob, type RemoveArguments } from '../../cluster/topology/replica-request.ts';
+import {
+  removeReplicaJob,
+  removalSteps,
+  type RemovalStep,
+  type RemoveArguments,
+  type RemoveReplicaJob,
+} from '../../cluster/topology/replica-request.ts';
 import { copyAnew, forgetNode } from '../../cluster/control/retire.pg.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
 
@@ -85,26 +91,21 @@ export interface RemoveWorkOptions {
   readonly deleteTopics?: (node: string) => Promise<readonly string[]>;
 }
 
-const steps = ['move shards', 'mark', 'hand over', 'close', 'retire', 'clean', 'done'] as const;
-type Step = (typeof steps)[number];
-
-interface Checkpoint {
-  readonly next: Step;
-  /** Number of shards that were moved so far. It shows progress, and a job that makes progress is not given up. */
-  readonly moved?: number;
-}
-
 export const removeReplicaWork =
-  (options: RemoveWorkOptions): JobWork =>
+  (options: RemoveWorkOptions): JobWork<RemoveReplicaJob> =>
   async (job, { nodes }) => {
     const removal = new Removal(options, job, nodes);
-    if (job.takesBack) return removal.takeBack();
-    let next: Step = (job.checkpoint as Checkpoint | null)?.next ?? 'move shards';
+    if (job.isRollback) return removal.rollBack().then(() => null);
+    let next: RemovalStep = job.checkpoint?.next ?? 'move shards';
     while (next !== 'done') {
       await removal.run(next);
-      next = steps[steps.indexOf(next) + 1]!;
-      const progress = { done: steps.indexOf(next), total: steps.length - 1, unit: 'steps' };
-      const checkpoint: Checkpoint = { next };
+      next = removalSteps[removalSteps.indexOf(next) + 1]!;
+      const progress = {
+        done: removalSteps.indexOf(next),
+        total: removalSteps.length - 1,
+        unit: 'steps',
+      } as const;
+      const checkpoint = { next };
       await (next === 'retire' ? job.reportLast(progress, checkpoint) : job.report(progress, checkpoint));
     }
     return removal.result;
@@ -112,29 +113,29 @@ export const removeReplicaWork =
 
 class Removal {
   readonly #options: RemoveWorkOptions;
-  readonly #job: JobHandle;
+  readonly #job: JobHandle<RemoveReplicaJob>;
   readonly #given: RemoveArguments;
 
   readonly #nodes: readonly ClusterNode[];
   #topics: readonly string[] = [];
-  #step: Step = 'move shards';
+  #step: RemovalStep = 'move shards';
   #moved: number;
 
-  constructor(options: RemoveWorkOptions, job: JobHandle, nodes: readonly ClusterNode[]) {
+  constructor(options: RemoveWorkOptions, job: JobHandle<RemoveReplicaJob>, nodes: readonly ClusterNode[]) {
     this.#options = options;
     this.#job = job;
-    this.#given = job.arguments as RemoveArguments;
+    this.#given = job.arguments;
 
     this.#nodes = nodes;
-    this.#moved = (job.checkpoint as Checkpoint | null)?.moved ?? 0;
+    this.#moved = job.checkpoint?.moved ?? 0;
   }
 
-  get result(): object {
+  get result(): RemoveReplicaJob['result'] {
     const { node, lost } = this.#given;
     return { node, lost, ...(this.#topics.length === 0 ? {} : { deletedTopics: this.#topics }) };
   }
 
-  async run(step: Exclude<Step, 'done'>): Promise<void> {
+  async run(step: Exclude<RemovalStep, 'done'>): Promise<void> {
     try {
       await this.#run(step);
     } catch (cause) {
@@ -144,7 +145,7 @@ class Removal {
     }
   }
 
-  #run(step: Exclude<Step, 'done'>): Promise<void> {
+  #run(step: Exclude<RemovalStep, 'done'>): Promise<void> {
     const { lost } = this.#given;
     this.#step = step;
     switch (step) {
@@ -215,10 +216,14 @@ class Removal {
 
   #spreading(nodes: readonly ClusterNode[]): SpreadOptions {
     const { signal } = this.#job;
-    const progress = { done: steps.indexOf(this.#step), total: steps.length - 1, unit: 'steps' };
+    const progress = {
+      done: removalSteps.indexOf(this.#step),
+      total: removalSteps.length - 1,
+      unit: 'steps',
+    } as const;
     const onSwitched = (): Promise<void> => {
       this.#moved += 1;
-      return this.#job.report(progress, { next: this.#step, moved: this.#moved } satisfies Checkpoint);
+      return this.#job.report(progress, { next: this.#step, moved: this.#moved });
     };
     return { ...this.#options, nodes, signal, onSwitched };
   }
@@ -249,7 +254,7 @@ class Removal {
   }
 
   /** The node may not be marked yet, neither by this job nor by another one. */
-  async takeBack(): Promise<void> {
+  async rollBack(): Promise<void> {
     const { lost, node: name } = this.#given;
     const leaver = this.#leaver;
     if (leaver === undefined) return; // another job has removed it
@@ -395,7 +400,7 @@ async function lookAt(node: ClusterNode): Promise<Look> {
       const { rows } = await client.query<{ name: string }>(
         `select j.arguments ->> 'node' as name from pgquorum.job j where j.kind = $1
           and j.state in ('waiting', 'running') and not j.cancel_requested and (j.arguments ->> 'lost')::boolean`,
-        [removeReplicaJob],
+        [removeReplicaJob.kind],
       );
       const joining = await client.query('select from pgquorum.node where joining_since is not null');
       const joins = joining.rows.length > 0;

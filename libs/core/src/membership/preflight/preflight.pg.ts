@@ -8,7 +8,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { othersSql } from './preflight-rights.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { JobWork } from '../../jobs/job.ts';
+import { defineJob, type JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import { loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import { freeDisk } from '../../postgres/free-disk.ts';
@@ -47,13 +47,21 @@ export async function preflight(options: PreflightOptions): Promise<PreflightRep
 }
 
 /** The job `preflight` checks the nodes of the cluster. */
+export interface PreflightJob {
+  readonly arguments: Record<string, never>;
+  readonly unit: 'nodes';
+  readonly checkpoint: { readonly checked: number };
+  readonly result: PreflightReport;
+}
+export const preflightJob = defineJob<PreflightJob>({ kind: 'preflight', unit: 'nodes' });
+
 export const preflightWork =
-  (needs: PreflightNeeds): JobWork =>
+  (needs: PreflightNeeds): JobWork<PreflightJob> =>
   async (job, { nodes }) => {
     const unit = 'nodes';
     await job.report({ done: 0, total: nodes.length, unit });
     const report = await preflight({ ...needs, nodes: nodes.map(({ address }) => address) });
-    await job.report({ done: nodes.length, total: nodes.length, unit }, { looked: nodes.length });
+    await job.report({ done: nodes.length, total: nodes.length, unit }, { checked: nodes.length });
     return report;
   };
 

@@ -6,14 +6,18 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
+import { defineJob, jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { beginResync } from '../../changelog/resync-state.pg.ts';
 
-export interface SyncArguments {
-  readonly node: string;
+export interface SyncJob {
+  readonly arguments: { readonly node: string };
+  readonly unit: 'keys';
+  readonly checkpoint: Checkpoint;
+  readonly result: { readonly node: string; readonly from: readonly string[] };
 }
+export const syncJob = defineJob<SyncJob>({ kind: 'sync', unit: 'keys' });
 
 interface Checkpoint {
   /** The numbers of the nodes to copy from. */
@@ -26,13 +30,13 @@ const askEveryMs = 5000;
 const connection = { application: 'pgquorum sync', answerWithinMs: 30_000 };
 
 export const syncWork =
-  (): JobWork =>
+  (): JobWork<SyncJob> =>
   async (job, { nodes }) => {
-    const { node: name } = job.arguments as SyncArguments;
+    const { node: name } = job.arguments;
     const node = nodes.find((one) => one.name === name);
     if (node === undefined) throw new PgquorumError('node_not_found', `node ${name}`);
     return withConnection(node.address, connection, async (client) => {
-      const { origins } = (job.checkpoint as Checkpoint | null) ?? (await begin(client, job));
+      const { origins } = job.checkpoint ?? (await begin(client, job));
       await finished(
         client,
         nodes.filter(({ number }) => origins.includes(number)),
@@ -43,7 +47,7 @@ export const syncWork =
   };
 
 /** An edge that is already in a resync copies everything anyway. */
-async function begin(client: pg.Client, job: JobHandle): Promise<Checkpoint> {
+async function begin(client: pg.Client, job: JobHandle<SyncJob>): Promise<Checkpoint> {
   const { rows } = await client.query<{ origin: number; log: string }>(
     `select origin, log from pgquorum.source where log <> 'capture' and state <> 'creating' order by origin`,
   );
@@ -60,7 +64,11 @@ async function begin(client: pg.Client, job: JobHandle): Promise<Checkpoint> {
   return checkpoint;
 }
 
-async function finished(client: pg.Client, origins: readonly JobNode[], job: JobHandle): Promise<void> {
+async function finished(
+  client: pg.Client,
+  origins: readonly JobNode[],
+  job: JobHandle<SyncJob>,
+): Promise<void> {
   const most = { done: 0, total: 0 };
   let askAtMs = 0;
   for (;;) {

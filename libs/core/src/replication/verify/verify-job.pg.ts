@@ -7,7 +7,7 @@ import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { noteComparedSql } from '../../collections/unversioned-writes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { JobHandle, JobWork } from '../../jobs/job.ts';
+import { defineJob, type JobHandle, type JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -15,6 +15,14 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { CollectionPass } from './collection-pass.pg.ts';
 import { emptyReport, type Report } from './report.ts';
 import { parseVerifyRequest, verifyArguments, type VerifyArguments } from './request.ts';
+
+export interface VerifyJob {
+  readonly arguments: VerifyArguments;
+  readonly unit: 'shards';
+  readonly checkpoint: Checkpoint;
+  readonly result: VerifyArguments & Report;
+}
+export const verifyJob = defineJob<VerifyJob>({ kind: 'verify', unit: 'shards' });
 
 interface Checkpoint {
   readonly collection: string;
@@ -47,17 +55,17 @@ export interface VerifyWorkOptions {
 const checkpointEvery = 16;
 
 export const verifyWork =
-  (options: VerifyWorkOptions): JobWork =>
+  (options: VerifyWorkOptions): JobWork<VerifyJob> =>
   async (job, { home, nodes }) => {
     const request = parseVerifyRequest(
-      job.arguments as VerifyArguments,
+      job.arguments,
       nodes.map((node) => node.name),
     );
     const targets = await targetsOf(home, request.collection);
-    const before = job.checkpoint as Checkpoint | null;
+    const before = job.checkpoint;
     const report = before?.report ?? emptyReport();
     const total = targets.reduce((sum, target) => sum + target.shards, 0);
-    const progress = { done: before?.done ?? 0, total, unit: 'shards' };
+    const progress = { done: before?.done ?? 0, total, unit: 'shards' as const };
     for (const target of targets) {
       if (before !== null && target.name < before.collection) continue;
       const resumed = before?.collection === target.name ? before : null;
@@ -107,7 +115,7 @@ async function verifyCollection(
   options: VerifyWorkOptions &
     Pick<ReturnType<typeof parseVerifyRequest>, 'deep' | 'repair'> & {
       readonly nodes: readonly ClusterNode[];
-      readonly job: JobHandle;
+      readonly job: JobHandle<VerifyJob>;
     },
   at: {
     readonly target: Target;
@@ -116,7 +124,7 @@ async function verifyCollection(
     readonly wasWhole: boolean;
     readonly leftBefore: number;
     readonly report: Report;
-    readonly progress: { done: number; readonly total: number; readonly unit: string };
+    readonly progress: { done: number; readonly total: number; readonly unit: 'shards' };
   },
 ): Promise<boolean> {
   const { target, first, began, leftBefore, report, progress } = at;

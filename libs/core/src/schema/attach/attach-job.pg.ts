@@ -18,7 +18,7 @@ import { until } from '../../platform/turns.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { AttachProgress } from './attach-progress.ts';
+import { type AttachJob, AttachProgress } from './attach-progress.ts';
 import { backfill } from './backfill.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
@@ -27,8 +27,6 @@ import { countOpen } from '../tables/losers-table.pg.ts';
 import { hasRows, refill } from './refill.pg.ts';
 import type { StampedTable } from '../../collections/unversioned-rows.ts';
 import { verifyAttached } from './verify-attached.pg.ts';
-
-export const attachJob = 'attach';
 
 export interface AttachJobOptions {
   readonly cluster: string;
@@ -56,9 +54,9 @@ const columnsEveryMs = 500;
 const answerWithinMs = 120_000;
 
 export const attachWork =
-  ({ batchRows = 1000, stillMs = 120_000, ...options }: AttachJobOptions): JobWork =>
+  ({ batchRows = 1000, stillMs = 120_000, ...options }: AttachJobOptions): JobWork<AttachJob> =>
   async (job, { nodes }) => {
-    const { collection } = job.arguments as { readonly collection: string };
+    const { collection } = job.arguments;
     const connection = { application: `pgquorum attach ${collection}`, answerWithinMs };
     await using sessions = new Sessions(nodes, connection);
     const clients = (await sessions.onAll()).map(({ client }) => client);
@@ -72,7 +70,7 @@ export const attachWork =
 interface Place extends AttachJobOptions {
   readonly batchRows: number;
   readonly stillMs: number;
-  readonly job: JobHandle;
+  readonly job: JobHandle<AttachJob>;
   readonly nodes: readonly JobNode[];
   readonly clients: readonly pg.Client[];
 }
@@ -88,7 +86,7 @@ class Attaching {
     this.#progress = new AttachProgress(place.job);
   }
 
-  async run(): Promise<unknown> {
+  async run(): Promise<AttachJob['result']> {
     for (let renames = 0; ;) {
       const of = await this.#versionTables();
       if (this.#progress.at.of !== of) this.#progress.begin(of);
@@ -148,7 +146,7 @@ class Attaching {
     return oids.map(({ rows }) => rows[0]!.oid ?? 'none').join(' ');
   }
 
-  async #attach(): Promise<unknown> {
+  async #attach(): Promise<AttachJob['result']> {
     const { clients } = this.#place;
     const { table, definition } = await this.#read(clients[0]!);
     const stamped: StampedTable = { ...table, updatedAt: definition.attached?.updatedAt ?? null };
@@ -193,7 +191,7 @@ class Attaching {
     return this.#result();
   }
 
-  async #result(): Promise<unknown> {
+  async #result(): Promise<AttachJob['result']> {
     const { conflicts, stamped, agreed } = this.#progress.at;
     const open = await countOpen(this.#place.clients[0]!, this.#collection);
     return {

@@ -1,5 +1,18 @@
-/** The progress of an attach job, and its checkpoints. */
-import type { JobHandle } from '../../jobs/job.ts';
+/** The definition of the job `attach`, its progress and its checkpoints. */
+import { defineJob, type JobHandle } from '../../jobs/job.ts';
+
+export interface AttachJob {
+  readonly arguments: { readonly collection: string };
+  readonly unit: 'rows';
+  readonly checkpoint: Progress;
+  readonly result: {
+    readonly collection: string;
+    readonly stamped: number;
+    readonly same: number;
+    readonly conflicts?: number;
+  };
+}
+export const attachJob = defineJob<AttachJob>({ kind: 'attach', unit: 'rows' });
 
 export interface Progress {
   /**
@@ -37,12 +50,12 @@ const beginning: Omit<Progress, 'of'> = {
 export class AttachProgress {
   /** Null while it is unknown. */
   total: number | null = null;
-  readonly #job: JobHandle;
+  readonly #job: JobHandle<AttachJob>;
   #at: Progress;
 
-  constructor(job: JobHandle) {
+  constructor(job: JobHandle<AttachJob>) {
     this.#job = job;
-    this.#at = (job.checkpoint as Progress | null) ?? { ...beginning, of: '' };
+    this.#at = job.checkpoint ?? { ...beginning, of: '' };
   }
 
   get at(): Progress {

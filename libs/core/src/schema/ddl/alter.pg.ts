@@ -11,6 +11,7 @@ import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
+import type { DdlJob } from './ddl-job.ts';
 import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
@@ -33,7 +34,7 @@ const catchUpWithinMs = 30_000;
 const awakeEveryMs = 20_000;
 
 export interface AlterOptions {
-  readonly job: JobHandle;
+  readonly job: JobHandle<DdlJob>;
   readonly collection: string;
   readonly by?: string | undefined;
   /** All members. */

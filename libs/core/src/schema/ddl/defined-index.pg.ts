@@ -9,7 +9,7 @@ import { readCollection, type CollectionRow } from '../../collections/catalog.pg
 import { createIndex, indexName, nextIndexName, type IndexPart } from '../../collections/indexes.ts';
 import { indexesHere } from '../../collections/indexes-here.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { JobWork } from '../../jobs/job.ts';
+import { defineJob, type JobWork } from '../../jobs/job.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
@@ -19,7 +19,13 @@ import { fullName } from './check.pg.ts';
 import { indexFailure } from './index.pg.ts';
 import { withCurrentNodes, waitForOthers } from './nodes.pg.ts';
 
-export const indexJob = 'index';
+export interface IndexJob {
+  readonly arguments: IndexArguments;
+  readonly unit: 'indexes';
+  readonly checkpoint: Done;
+  readonly result: IndexArguments & { readonly nodes: readonly string[] };
+}
+export const indexJob = defineJob<IndexJob>({ kind: 'index', unit: 'indexes' });
 
 export interface IndexArguments {
   readonly collection: string;
@@ -36,14 +42,14 @@ interface Done {
 /** Users have to wait behind a lock request that waits, so it must not wait long. The job tries again. */
 const lockTimeoutMs = 1000;
 
-export const indexWork: JobWork = async (job, { nodes }) => {
-  const { collection: name, parts } = job.arguments as IndexArguments;
+export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
+  const { collection: name, parts } = job.arguments;
   const decided = collectionNamed(await newestTopology(nodes), name);
   return withCurrentNodes({ nodes, decided, signal: job.signal }, async ({ open }) => {
-    let { done, built }: Done = (job.checkpoint as Done | null) ?? { done: [], built: null };
+    let { done, built }: Done = job.checkpoint ?? { done: [], built: null };
     const total = nodes.length * parts.length;
     const report = (): Promise<void> =>
-      job.report({ done: done.length, total, unit: 'indexes' }, { done, built } satisfies Done);
+      job.report({ done: done.length, total, unit: 'indexes' }, { done, built });
     for (const { name: node, client } of open)
       for (const part of parts) {
         const place = `${node} ${part}`;

@@ -18,7 +18,7 @@ import { buildIndex } from '../../collections/build-index.pg.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { indexesHere } from '../../collections/indexes-here.pg.ts';
 import { createIndex, indexName } from '../../collections/indexes.ts';
-import { jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
+import { defineJob, jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { every, until } from '../../platform/turns.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -31,11 +31,17 @@ import { fullName } from './check.pg.ts';
 import { isAlone } from './defined-index.pg.ts';
 import { failedOn, withNodes, type OpenNode } from './nodes.pg.ts';
 
-export const importIndexJob = 'import-index';
-
-export interface ImportIndexArguments {
-  readonly collection: string;
+export interface ImportIndexJob {
+  readonly arguments: { readonly collection: string };
+  readonly unit: 'percent';
+  readonly checkpoint: Checkpoint;
+  readonly result: { readonly collection: string };
 }
+export const importIndexJob = defineJob<ImportIndexJob>({
+  kind: 'import-index',
+  unit: 'percent',
+  rollsBack: true,
+});
 
 interface Checkpoint {
   /** Names of the nodes whose index was removed. */
@@ -51,7 +57,7 @@ const progressEveryMs = 1000;
 /** A transaction that does not end within this time counts as long. */
 const longMs = 5000;
 
-export const importIndexWork: JobWork = (job, { home, nodes }) =>
+export const importIndexWork: JobWork<ImportIndexJob> = (job, { home, nodes }) =>
   withNodes(nodes, job.signal, ({ open }) => new ImportIndex(job, { home, nodes, open }).run(), 'live');
 
 interface JobPlace {
@@ -62,23 +68,23 @@ interface JobPlace {
 }
 
 class ImportIndex {
-  readonly #job: JobHandle;
+  readonly #job: JobHandle<ImportIndexJob>;
   readonly #collection: string;
   readonly #place: JobPlace;
   readonly #lacking: Set<string>;
   #looks: number;
   #built = 0;
 
-  constructor(job: JobHandle, place: JobPlace) {
+  constructor(job: JobHandle<ImportIndexJob>, place: JobPlace) {
     this.#job = job;
-    this.#collection = (job.arguments as ImportIndexArguments).collection;
+    this.#collection = job.arguments.collection;
     this.#place = place;
-    const { lacking, looks } = (job.checkpoint as Checkpoint | null) ?? { lacking: [], looks: 0 };
+    const { lacking, looks } = job.checkpoint ?? { lacking: [], looks: 0 };
     this.#lacking = new Set(lacking);
     this.#looks = looks;
   }
 
-  async run(): Promise<unknown> {
+  async run(): Promise<ImportIndexJob['result']> {
     const { open, nodes } = this.#place;
     await this.#waitForImports();
     const here = open.filter(({ name }) => this.#lacking.has(name));
@@ -107,7 +113,7 @@ class ImportIndex {
 
   /** While rows are imported, this removes the index where it still is, also on a node that has come back. */
   async #waitForImports(): Promise<void> {
-    if (this.#job.takesBack) return;
+    if (this.#job.isRollback) return;
     const { home, open } = this.#place;
     const at = open.find(({ name }) => name === home.name);
     if (at === undefined) throw new PgquorumError('node_unreachable', `node ${home.name}`);
@@ -167,7 +173,7 @@ class ImportIndex {
 
   /** Rows that arrive after the build are added one by one, so most of them should be there before. */
   async #waitForRows(nodes: readonly OpenNode[]): Promise<void> {
-    if (nodes.length === 0 || this.#looks >= looksMax || this.#job.takesBack) return;
+    if (nodes.length === 0 || this.#looks >= looksMax || this.#job.isRollback) return;
     const { signal } = this.#job;
     const patience = { collection: this.#collection, keys: [], withinMs: arriveWithinMs, signal };
     const behind = await caughtUp(await markNow(this.#place.open), nodes, patience);

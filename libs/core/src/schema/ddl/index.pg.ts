@@ -6,13 +6,9 @@ import type { JobHandle } from '../../jobs/job.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { classifySqlState, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { findIndex, fullName } from './check.pg.ts';
+import type { DdlJob } from './ddl-job.ts';
 import { failedOn, type OpenNode } from './nodes.pg.ts';
 import { createIndexSql, type DdlStatement } from './statement.ts';
-
-interface Begun {
-  /** Names of the nodes on which this job has begun. An index that exists there was made by this job. */
-  readonly begun: readonly string[];
-}
 
 export async function createIndexOnAll(
   open: readonly OpenNode[],
@@ -20,9 +16,13 @@ export async function createIndexOnAll(
     job,
     collection,
     statement,
-  }: { job: JobHandle; collection: CollectionRow; statement: DdlStatement & { kind: 'create-index' } },
+  }: {
+    job: JobHandle<DdlJob>;
+    collection: CollectionRow;
+    statement: DdlStatement & { kind: 'create-index' };
+  },
 ): Promise<void> {
-  const begun = new Set((job.checkpoint as Begun | null)?.begun);
+  const begun = new Set(job.checkpoint?.begun);
   const table = fullName(collection);
   const { schema } = collection.table;
   const index = { table, schema, name: statement.index, statement: createIndexSql(statement, table) };
@@ -34,17 +34,20 @@ export async function createIndexOnAll(
         `${node} already has an index ${statement.index}${standing(open, at)}`,
       );
     begun.add(node);
-    await job.report({ done: at, total: open.length, unit: 'nodes' }, { begun: [...begun] } satisfies Begun);
+    await job.report({ done: at, total: open.length, unit: 'nodes' }, { begun: [...begun] });
     await onNode(node, standing(open, at), () => buildIndex(client, index));
   }
-  await job.report({ done: open.length, total: open.length, unit: 'nodes' }, {
-    begun: [...begun],
-  } satisfies Begun);
+  await job.report(
+    { done: open.length, total: open.length, unit: 'nodes' },
+    {
+      begun: [...begun],
+    },
+  );
 }
 
 export async function dropIndexOnAll(
   open: readonly OpenNode[],
-  { job, collection, index }: { job: JobHandle; collection: CollectionRow; index: string },
+  { job, collection, index }: { job: JobHandle<DdlJob>; collection: CollectionRow; index: string },
 ): Promise<void> {
   for (const [at, { name: node, client }] of open.entries()) {
     await job.report({ done: at, total: open.length, unit: 'nodes' }, { dropped: at });

@@ -7,20 +7,12 @@ import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { alterOnAll, hasStatement } from './alter.pg.ts';
 import { checkDdl, fullName } from './check.pg.ts';
 import { createIndexOnAll, dropIndexOnAll } from './index.pg.ts';
+import type { DdlJob } from './ddl-job.ts';
 import { alterSql, parseDdl } from './statement.ts';
 import { type Place, waitForOthers, withCurrentNodes, type OpenNode } from './nodes.pg.ts';
 
-export const ddlJob = 'ddl';
-
-export interface DdlArguments {
-  readonly collection: string;
-  readonly statement: string;
-  /** Who asked for it, for the history. */
-  readonly by?: string | undefined;
-}
-
-export const ddlWork: JobWork = async (job, { nodes }) => {
-  const { collection: name, statement: asked, by } = job.arguments as DdlArguments;
+export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
+  const { collection: name, statement: asked, by } = job.arguments;
   const statement = parseDdl(asked);
   const result = { collection: name, statement: asked, nodes: nodes.map((node) => node.name) };
   const decided = collectionNamed(await newestTopology(nodes), name);

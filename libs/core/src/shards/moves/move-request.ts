@@ -1,5 +1,5 @@
 /** Requests that change which nodes hold a shard. Pure. */
-export const moveJob = 'move-shard';
+import { defineJob } from '../../jobs/job.ts';
 
 export interface ShardChange {
   readonly collection: string;
@@ -18,8 +18,10 @@ export interface MoveArguments extends ShardChange {
 }
 
 /** The job in which a new node gets the shards that placement assigns to it. */
-export const takeShardsJob = 'take-shards';
-
-export interface TakeArguments {
-  readonly node: string;
+export interface TakeShardsJob {
+  readonly arguments: { readonly node: string };
+  readonly unit: 'shards';
+  readonly checkpoint: { readonly taken: number };
+  readonly result: { readonly node: string; readonly shards: number };
 }
+export const takeShardsJob = defineJob<TakeShardsJob>({ kind: 'take-shards', unit: 'shards' });

@@ -17,7 +17,7 @@
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import type { JobWork } from '../../jobs/job.ts';
+import { defineJob, type JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { until } from '../../platform/turns.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
@@ -182,27 +182,29 @@ export async function cancelMove(options: Pick<MoveOptions, 'nodes' | 'move'>): 
   });
 }
 
-interface Checkpoint {
-  readonly phase: MovePhase;
-  readonly copied: CopyPlace | null;
+export interface MoveJob {
+  readonly arguments: MoveArguments;
+  readonly unit: 'keys';
+  readonly checkpoint: { readonly phase: MovePhase; readonly copied: CopyPlace | null };
+  readonly result: ShardChange;
 }
+export const moveJob = defineJob<MoveJob>({ kind: 'move-shard', unit: 'keys', rollsBack: true });
 
-/** The job `move-shard`, with MoveArguments. */
 export const moveWork =
   (options: {
     readonly cluster: string;
     readonly logger: Logger;
     readonly keysPerSecond: number;
     readonly paces: Paces;
-  }): JobWork =>
+  }): JobWork<MoveJob> =>
   async (job, { nodes }) => {
-    const { by, ...move } = job.arguments as MoveArguments;
-    const before = job.checkpoint as Checkpoint | null;
+    const { by, ...move } = job.arguments;
+    const before = job.checkpoint;
     const { signal } = job;
     const onPhase = (phase: MovePhase, copied: CopyPlace | null): Promise<void> =>
       job.report({ done: copied?.keys ?? before?.copied?.keys ?? 0, unit: 'keys' }, { phase, copied });
     // This includes a job that was cancelled while no process ran it.
-    if (job.takesBack) await cancelMove({ nodes, move });
+    if (job.isRollback) await cancelMove({ nodes, move });
     else
       await moveShard({
         ...options,

@@ -18,9 +18,10 @@ import { collectionNamed } from '../../cluster/topology/topology.ts';
 import { changeEntry, newestMaps } from './change.pg.ts';
 import type { ShardEntry, ShardMap } from '../../model/shards/entry.ts';
 import { shardConnection } from '../../collections/shard-map.pg.ts';
-import { takeShardsJob, type ShardChange, type TakeArguments } from './move-request.ts';
+import { takeShardsJob, type ShardChange, type TakeShardsJob } from './move-request.ts';
 import type { CopyPlace } from './copy-shard.pg.ts';
-import { modeOf, rebalanceJob, type RebalanceSettings } from '../plan/state.ts';
+import { rebalanceJob } from './rebalance-job.ts';
+import { modeOf, type RebalanceSettings } from '../plan/state.ts';
 import { cancelMove, switchShard } from './move.pg.ts';
 import { inTheWay, movesFrom, movesTo, type Preference } from './spread.ts';
 
@@ -220,11 +221,12 @@ const lookSql = `
   select n.joining_since is null
   and not exists (select from pgquorum.member m where m.number = n.number and (m.change is not null or m.retired)) as
   settled,
-    exists (select from pgquorum.job j where j.kind in ('${takeShardsJob}', '${removeReplicaJob}')
+    exists (select from pgquorum.job j where j.kind in ('${takeShardsJob.kind}', '${removeReplicaJob.kind}')
     and j.state in ('waiting', 'running')) as moving,
-    (select j.id from pgquorum.job j where j.kind = '${rebalanceJob}' and j.state in ('waiting', 'running') limit 1)
+    (select j.id from pgquorum.job j where j.kind = '${rebalanceJob.kind}'
+      and j.state in ('waiting', 'running') limit 1)
     as rebalancing,
-    array(select j.arguments ->> 'node' from pgquorum.job j where j.kind = '${removeReplicaJob}'
+    array(select j.arguments ->> 'node' from pgquorum.job j where j.kind = '${removeReplicaJob.kind}'
     and j.state in ('waiting', 'running')) as going
   from pgquorum.node n`;
 
@@ -241,12 +243,12 @@ async function lookAt(node: ClusterNode): Promise<Look> {
   }
 }
 
-/** The job `take-shards`, with TakeArguments. It runs on the node that was added. */
+/** The job `take-shards` runs on the node that was added. */
 export const takeShardsWork =
-  (options: SpreadWorkOptions): JobWork =>
+  (options: SpreadWorkOptions): JobWork<TakeShardsJob> =>
   async (job, { nodes }) => {
-    const { node } = job.arguments as TakeArguments;
-    let { taken } = (job.checkpoint ?? { taken: 0 }) as { taken: number };
+    const { node } = job.arguments;
+    let { taken } = job.checkpoint ?? { taken: 0 };
     // Once it has begun, it finishes in any mode.
     if (job.checkpoint === null) {
       if (modeOf(await newestTopology(nodes), options) !== 'on') return { node, shards: 0 };

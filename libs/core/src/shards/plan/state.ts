@@ -9,8 +9,6 @@ export interface RebalanceSettings {
   readonly rebalanceAfterMs: number;
 }
 
-export const rebalanceJob = 'rebalance';
-
 export interface RebalanceArguments {
   readonly by: Measure;
   readonly steps: readonly Omit<PlanStep, 'reason'>[];

@@ -1,6 +1,6 @@
 /** Looks at the nodes, measures the shards, and plans a rebalance from that. Gateways and the leader both use it. */
 import { shardConnection } from '../../collections/shard-map.pg.ts';
-import type { JobRequest } from '../../jobs/job-store.pg.ts';
+import type { JobRequest } from '../../jobs/job.ts';
 import { holdersOf } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -12,10 +12,10 @@ import { measureShards, type ShardMeasure } from '../moves/measure.pg.ts';
 import { lookAtMembers, type MembersLook } from '../moves/spread.pg.ts';
 import type { Measure, PlanNode, RebalancePlan } from '../plan/plan.ts';
 import { planRebalance, type PlanShard } from '../plan/planner.ts';
+import { rebalanceJob } from '../moves/rebalance-job.ts';
 import {
   failedNodes,
   isUp,
-  rebalanceJob,
   revisionOf,
   stored,
   type RebalanceArguments,
@@ -79,7 +79,7 @@ export class RebalanceSurvey {
       steps: steps.map(({ reason: _, ...step }) => step),
       revision: revisionOf(this.topology, 'rebalance-job'),
     };
-    return { kind: rebalanceJob, arguments: given, unit: 'keys', takesBack: true };
+    return rebalanceJob.request(given);
   }
 
   #nodes(request: PlanRequest): PlanNode[] {

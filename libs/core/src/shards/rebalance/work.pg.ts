@@ -12,7 +12,6 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { decideOn, newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
 import { collectionNamed, nodeNamed, shardMaps, type Topology } from '../../cluster/topology/topology.ts';
 import { changeEntry } from '../moves/change.pg.ts';
-import type { CopyPlace } from '../moves/copy-shard.pg.ts';
 import type { ShardChange } from '../moves/move-request.ts';
 import {
   lookAtMembers,
@@ -24,26 +23,20 @@ import {
 } from '../moves/spread.pg.ts';
 import { replicasAfter } from '../plan/planner.ts';
 import { sum } from '../plan/shares.ts';
+import type { RebalanceJob } from '../moves/rebalance-job.ts';
 import { failedNodes, isUp, revisionOf, stored, storing, type RebalanceArguments } from '../plan/state.ts';
 
 type Step = RebalanceArguments['steps'][number];
 type Options = SpreadOptions & SpreadWorkOptions;
 
-interface Checkpoint {
-  /** The positions of the copies that are running, by `nameOf`. */
-  readonly copies: Record<string, CopyPlace>;
-  /** Only shows that the job makes progress. */
-  readonly finished: number;
-}
-
 /** After this many moves the job looks at the cluster again. */
 const movesPerRound = 16;
 
 export const rebalanceWork =
-  (options: SpreadWorkOptions): JobWork =>
+  (options: SpreadWorkOptions): JobWork<RebalanceJob> =>
   async (job, { nodes }) => {
     const rebalance = new Rebalance({ ...options, nodes, signal: job.signal }, job);
-    if (job.takesBack) return rebalance.end();
+    if (job.isRollback) return rebalance.end().then(() => null);
     try {
       return await rebalance.run().catch(waitIfAway);
     } catch (cause) {
@@ -69,19 +62,19 @@ function isDone(topology: Topology, step: Step): boolean {
 
 class Rebalance {
   readonly #options: Options;
-  readonly #job: JobHandle;
+  readonly #job: JobHandle<RebalanceJob>;
   readonly #given: RebalanceArguments;
-  readonly #copies: Checkpoint['copies'];
+  readonly #copies: RebalanceJob['checkpoint']['copies'];
   readonly #finished = new Set<Step>();
 
-  constructor(options: Options, job: JobHandle) {
+  constructor(options: Options, job: JobHandle<RebalanceJob>) {
     this.#options = options;
     this.#job = job;
-    this.#given = job.arguments as RebalanceArguments;
-    this.#copies = (job.checkpoint as Checkpoint | null)?.copies ?? {};
+    this.#given = job.arguments;
+    this.#copies = job.checkpoint?.copies ?? {};
   }
 
-  async run(): Promise<object> {
+  async run(): Promise<RebalanceJob['result']> {
     const { by, steps } = this.#given;
     while (await this.#round());
     await this.end();
@@ -192,7 +185,7 @@ class Rebalance {
         ? keysOf(step)
         : Math.min(keysOf(step) - 1, this.#copies[nameOf(step)]?.keys ?? 0),
     );
-    const checkpoint: Checkpoint = { copies: this.#copies, finished: this.#finished.size };
+    const checkpoint = { copies: this.#copies, finished: this.#finished.size };
     return this.#job.report({ done, total: sum(steps, keysOf), unit: 'keys' }, checkpoint);
   }
 }
