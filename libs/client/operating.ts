@@ -9,7 +9,7 @@ import {
 } from './calls.ts';
 import { sentEmbedding } from './embedding.ts';
 import { localError, PgquorumError } from './error.ts';
-import { pause, requestTo, type CallOptions, type Request } from './transport.ts';
+import { pause, requestTo, type CallOptions, type Request, pauseMs } from './transport.ts';
 import type {
   Conflict,
   ConflictQuery,
@@ -201,8 +201,7 @@ export interface WaitOptions extends CallOptions {
   readonly onProgress?: (job: Job) => void;
 }
 
-const lookMinMs = 100;
-const lookMaxMs = 2000;
+const pollMaxMs = 2000;
 const waitMsDefault = 600_000;
 
 export class Jobs extends JobsCalls {
@@ -217,12 +216,12 @@ export class Jobs extends JobsCalls {
     const id = typeof started === 'string' ? started : started.job.id;
     const over = AbortSignal.timeout(deadlineMs);
     const signal = options.signal === undefined ? over : AbortSignal.any([over, options.signal]);
-    for (let lookMs = lookMinMs; ; lookMs = Math.min(lookMaxMs, lookMs * 1.5)) {
+    for (let polls = 0; ; polls++) {
       const job = await this.get(id, options);
       onProgress?.(job);
       if (job.state === 'done') return job;
       if (job.state === 'failed' || job.state === 'cancelled') throw endedJob(job);
-      await pause(lookMs, signal);
+      await pause(pauseMs(polls, pollMaxMs), signal);
       options.signal?.throwIfAborted();
       if (over.aborted) throw localError('deadline_exceeded', `job ${id} is ${job.state}`);
     }

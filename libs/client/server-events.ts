@@ -55,7 +55,7 @@ export async function* serverEvents(
     } finally {
       end.abort();
     }
-    await pause(pauseMs(Math.min(failures++, 6)), signal ?? new AbortController().signal);
+    await pause(pauseMs(failures++), signal ?? new AbortController().signal);
   }
 }
 

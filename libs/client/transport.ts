@@ -76,8 +76,6 @@ export class Calls {
 
 const deadlineMsDefault = 30_000;
 const retriesDefault = 4;
-const pauseMinMs = 100;
-const pauseMaxMs = 5000;
 
 /** Whether a stream that ended with this status may continue later. 0: the connection broke. 500: a gateway's fault. */
 export const isPassing = (status: number): boolean => status === 0 || status === 429 || status > 500;
@@ -198,11 +196,11 @@ function retryAfterMs(header: string | null): number {
 }
 
 /**
- * The pause before the next attempt. It is random, so that clients that failed at the same time do not return at the
- * same time.
+ * The pause before the next attempt or poll. It is random, so that clients that failed at the same time do not return
+ * at the same time. The client has a formula of its own, because it imports nothing from the server.
  */
-export const pauseMs = (attempt: number): number =>
-  Math.min(pauseMaxMs, pauseMinMs * 2 ** attempt) * (0.5 + Math.random() / 2);
+export const pauseMs = (attempt: number, maxMs = 5000): number =>
+  Math.min(maxMs, 100 * 2 ** attempt) * (0.5 + Math.random() / 2);
 
 /** Ends early if the signal aborts. */
 export function pause(ms: number, signal: AbortSignal): Promise<void> {

@@ -1,5 +1,6 @@
 /** The three nodes of `npm start`. Finds or creates them, restarts them when they crash, and stops them together. */
 import { join } from 'node:path';
+import { backoffMs } from '#core/platform/backoff.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { serverAccount } from './account.ts';
@@ -10,8 +11,7 @@ import { EmbeddedNode, majorOfData } from './node.pg.ts';
 import { pause } from '#core/platform/turns.ts';
 
 const places = [1, 2, 3].map((number) => ({ name: `n${number}`, zone: `z${number}` }));
-const firstRetryMs = 200;
-const lastRetryMs = 10_000;
+const restartBackoff = { firstMs: 200, maxMs: 10_000 };
 
 export interface ClusterOptions {
   readonly folder: DataFolder;
@@ -142,11 +142,7 @@ export class EmbeddedCluster {
    * does not start a second loop like this.
    */
   async #restart(node: EmbeddedNode): Promise<void> {
-    for (
-      let waitMs = firstRetryMs;
-      !this.#stopping.signal.aborted;
-      waitMs = Math.min(waitMs * 2, lastRetryMs)
-    ) {
+    for (let pauses = 0; !this.#stopping.signal.aborted; pauses++) {
       try {
         await node.startAgain();
         this.#changed();
@@ -155,7 +151,7 @@ export class EmbeddedCluster {
       } catch (cause) {
         this.#options.say(`node ${node.name} does not start: ${(cause as Error).message}`);
       }
-      await pause(waitMs, this.#stopping.signal);
+      await pause(backoffMs(restartBackoff, pauses), this.#stopping.signal);
     }
   }
 

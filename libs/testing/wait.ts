@@ -1,4 +1,5 @@
 import { setTimeout as delay } from 'node:timers/promises';
+import { backoffMs } from '#core/platform/backoff.ts';
 import { delaysAreArmed } from '#core/platform/faults/delays.ts';
 
 /**
@@ -8,11 +9,8 @@ import { delaysAreArmed } from '#core/platform/faults/delays.ts';
 const withinMsDefault = 300_000;
 const patience = (): number => (delaysAreArmed() ? 5 : 1);
 
-/**
- * The length of the first pause, the factor by which pauses grow, and the longest pause. Frequent checks would take
- * processor time from the work that the test waits for.
- */
-const pause = { firstMs: 10, growth: 1.2, mostMs: 100 };
+/** Frequent checks would take processor time from the work that the test waits for. */
+const pollBackoff = { firstMs: 10, maxMs: 100, growth: 1.2 };
 
 export interface WaitOptions {
   /** Set this only if the time itself is tested. */
@@ -31,8 +29,7 @@ export async function eventually<T>(
   { withinMs = withinMsDefault, everyMs }: WaitOptions = {},
 ): Promise<Exclude<T, false | null | undefined>> {
   const deadline = Date.now() + withinMs * patience();
-  let pauseMs = everyMs ?? pause.firstMs;
-  for (;;) {
+  for (let pauses = 0; ; pauses++) {
     let failure: unknown;
     try {
       const answer = await ask();
@@ -42,7 +39,6 @@ export async function eventually<T>(
       failure = cause;
     }
     if (Date.now() > deadline) throw new Error(`not within ${withinMs} ms: ${what}`, { cause: failure });
-    await delay(pauseMs);
-    if (everyMs === undefined) pauseMs = Math.min(pauseMs * pause.growth, pause.mostMs);
+    await delay(everyMs ?? backoffMs(pollBackoff, pauses));
   }
 }

@@ -2,13 +2,13 @@
  * Keeps one loop running. After an error it restarts the loop, with a growing pause. It ends the loop when the process
  * stops.
  */
+import { backoffMs } from '#core/platform/backoff.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { pause, type Turns } from '#core/platform/turns.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
 import type { Replication } from './tokens.ts';
 
-const pauseMinMs = 100;
-const pauseMaxMs = 5000;
+const restartBackoff = { firstMs: 100, maxMs: 5000 };
 /** After a loop has run for this long, the pause starts at its minimum again. */
 const healthyMs = 30_000;
 
@@ -33,7 +33,7 @@ export class Loop {
   async #keep({ logger, metrics }: Replication, { name, everyMs, does, run }: LoopOptions): Promise<void> {
     const { signal } = this.#abort;
     const turns = { everyMs, signal, healthy: () => metrics.running.set({ loop: name }, 1) };
-    let pauseMs = pauseMinMs;
+    let pauses = 0;
     let told = '';
     metrics.running.set({ loop: name }, 0);
     while (!signal.aborted) {
@@ -44,9 +44,10 @@ export class Loop {
         if (signal.aborted) break;
         metrics.restarts.inc({ loop: name });
         if (performance.now() - started > healthyMs) {
-          pauseMs = pauseMinMs;
+          pauses = 0;
           told = '';
         }
+        const pauseMs = backoffMs(restartBackoff, pauses++);
         // Log a repeated error only once; after that, at debug level.
         const message = error instanceof Error ? error.message : String(error);
         const awaited = awaitedBy(error);
@@ -57,7 +58,6 @@ export class Loop {
         told = message;
         metrics.running.set({ loop: name }, 0);
         await pause(pauseMs, signal);
-        pauseMs = Math.min(pauseMaxMs, pauseMs * 2);
       }
     }
     metrics.running.remove({ loop: name });

@@ -6,11 +6,11 @@
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { createInterface } from 'node:readline';
+import { backoffMs } from '#core/platform/backoff.ts';
 import { LogFile } from './log-file.ts';
 import { readLogLine } from './log-line.ts';
 
-const firstRetryMs = 200;
-const lastRetryMs = 10_000;
+const restartBackoff = { firstMs: 200, maxMs: 10_000 };
 /** If a process has run for this long, the next failure counts as the first one again. */
 const wellAfterMs = 60_000;
 
@@ -116,7 +116,7 @@ export class SupervisedChild {
   #ended(how: string, livedMs: number): void {
     if (this.#stopping) return;
     this.#failures = livedMs >= wellAfterMs ? 1 : this.#failures + 1;
-    const waitMs = Math.min(firstRetryMs * 2 ** (this.#failures - 1), lastRetryMs);
+    const waitMs = backoffMs(restartBackoff, this.#failures - 1);
     this.#options.say(
       `${this.name} ended unexpectedly (${how}) and will be restarted in ${waitMs} ms; see ${this.#options.logFile}`,
     );

@@ -10,6 +10,7 @@
  * - For a moment, two runners may run it: a runner whose connection the server has closed may not know this yet.
  * - Everyone who may list jobs sees its arguments and its result. So they must not contain secrets or rows.
  */
+import { backoffMs } from '../platform/backoff.ts';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 import {
@@ -197,12 +198,9 @@ export const acceptedJob = ({ id, state, progress }: Pick<JobView, 'id' | 'state
 export const isFinished = (state: JobState): boolean =>
   state === 'done' || state === 'failed' || state === 'cancelled';
 
-const pauseMinMs = 500;
-const pauseMaxMs = 60_000;
-
 /** The pause after this many failures in a row. */
 export const retryPauseMs = (failures: number): number =>
-  Math.min(pauseMaxMs, pauseMinMs * 2 ** Math.min(failures - 1, 20));
+  backoffMs({ firstMs: 500, maxMs: 60_000 }, failures - 1);
 
 // Lists
 // -----------------------------------------------------------------------------

@@ -16,6 +16,9 @@ export async function pause(ms: number, signal: AbortSignal | undefined): Promis
   await sleep(ms, undefined, { signal }).catch(() => undefined); // the caller looks at the signal
 }
 
+/** A random time around `ms`, so that sessions that failed together do not retry together. */
+export const jittered = (ms: number): number => ms * (0.5 + Math.random());
+
 /** Like `pause`, for work that is repeated all the time: it ends at a moment when other such work begins, too. */
 export const pauseTogether = (ms: number, signal: AbortSignal | undefined): Promise<void> =>
   pause(toCommonMoment(ms, Date.now()), signal);

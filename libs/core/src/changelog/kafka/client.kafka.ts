@@ -6,6 +6,7 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import type * as KafkaLibrary from '@platformatic/kafka';
 import type { Admin, ClusterTopicMetadata, Connection, ConnectionOptions } from '@platformatic/kafka';
+import { backoffMs } from '../../platform/backoff.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { randomPause } from '../../platform/faults/delays.ts';
 import { connectTimeoutMs } from '../../postgres/timeouts.ts';
@@ -45,7 +46,7 @@ export class TopicConnection {
       connectTimeout: connectTimeoutMs(),
       requestTimeout: requestTimeoutMs,
       keepAlive: { initialDelay: keepAliveMs },
-      // `Backoff` waits between attempts instead, and can be aborted.
+      // `Retries` waits between attempts instead, and can be aborted.
       retries: 0,
     }));
   }
@@ -145,8 +146,8 @@ export interface KafkaObserver {
   recovered?(now: { readonly topic: string; readonly doing: 'reading' | 'appending' }): void;
 }
 
-/** Growing pauses between the attempts of one operation. */
-export class Backoff {
+/** Pauses between the attempts of one operation, and reports its failures and its recovery. */
+export class Retries {
   readonly #about: { topic: string; doing: 'reading' | 'appending' };
   readonly #observer: KafkaObserver;
   #failures = 0;
@@ -158,8 +159,7 @@ export class Backoff {
 
   /** Returns early, without an error, if the signal aborts. */
   async wait(error: Error, signal: AbortSignal): Promise<void> {
-    const retryInMs = Math.min(backoffMs.first * 2 ** this.#failures, backoffMs.last);
-    this.#failures += 1;
+    const retryInMs = backoffMs(retryBackoff, this.#failures++);
     this.#observer.failed?.({ ...this.#about, error, retryInMs });
     await delay(retryInMs, undefined, { signal }).catch((reason: unknown) => {
       if (!signal.aborted) throw reason;
@@ -173,4 +173,4 @@ export class Backoff {
   }
 }
 
-const backoffMs = { first: 50, last: 2_000 };
+const retryBackoff = { firstMs: 50, maxMs: 2_000 };

@@ -12,7 +12,7 @@ import type { Acknowledged } from './acknowledged.ts';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
 import { isDataChange, type Change } from '../../model/changes/change.ts';
 import {
-  Backoff,
+  Retries,
   isUnknownTopic,
   kafkaLibrary,
   rootCause,
@@ -56,7 +56,7 @@ interface Part {
 
 export class Lane {
   readonly #options: LaneOptions;
-  readonly #backoff: Backoff;
+  readonly #retries: Retries;
   readonly #producer: KafkaProducer;
   #bytes = new BackwardBytes(requestBytesMax * 1.25);
   #queue: Item[] = [];
@@ -66,7 +66,7 @@ export class Lane {
 
   constructor(options: LaneOptions) {
     this.#options = options;
-    this.#backoff = new Backoff({ topic: options.topic, doing: 'appending' }, options.observer ?? {});
+    this.#retries = new Retries({ topic: options.topic, doing: 'appending' }, options.observer ?? {});
     this.#producer = new KafkaProducer(options.kafka, options.topic, options.acknowledged);
   }
 
@@ -168,7 +168,7 @@ export class Lane {
         () => null,
         (error: unknown) => error,
       );
-      if (failure === null) this.#backoff.succeeded();
+      if (failure === null) this.#retries.succeeded();
       tooLarge.push(...left.filter(({ batch }) => isTooLarge(batch.state)));
       left = left.filter(({ batch }) => batch.state !== 'durable' && !isTooLarge(batch.state));
       if (left.length === 0 || signal.aborted) break;
@@ -200,7 +200,7 @@ export class Lane {
   async #prepareRetry(cause: KafkaError, left: readonly Part[]): Promise<void> {
     const { kafka, topic, settings, signal } = this.#options;
     this.#producer.disconnect();
-    await this.#backoff.wait(cause, signal);
+    await this.#retries.wait(cause, signal);
     if (signal.aborted) return;
     if (left.some(({ batch }) => isSequence(batch.state))) this.#producer.forget();
     // Either some brokers do not know the topic yet, or it was deleted. Then it is created again, and the producer

@@ -18,7 +18,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import {
-  Backoff,
+  Retries,
   kafkaLibrary,
   rootCause,
   TopicConnection,
@@ -148,15 +148,15 @@ export class KafkaLogReader implements ChangeLogReader {
   async #fetchAll(from: Positions, queue: FetchQueue<Chunk>, signal: AbortSignal): Promise<void> {
     const { topic, observer = {} } = this.#options;
     const next = new Map([...from].map(([partition, position]) => [partition, placeAfter(position)]));
-    const backoff = new Backoff({ topic, doing: 'reading' }, observer);
+    const retries = new Retries({ topic, doing: 'reading' }, observer);
     const stopped = signal.aborted ? Promise.resolve() : once(signal, 'abort');
     while (!signal.aborted) {
       try {
         // An attempt to connect cannot be cancelled, so do not wait for it after an abort.
-        await Promise.race([this.#connected(next, queue, { signal, backoff }), stopped]);
+        await Promise.race([this.#connected(next, queue, { signal, retries }), stopped]);
       } catch (error) {
         if (error instanceof PgquorumError) return queue.fail(error);
-        if (!signal.aborted) await backoff.wait(rootCause(error), signal);
+        if (!signal.aborted) await retries.wait(rootCause(error), signal);
       }
     }
   }
@@ -165,7 +165,7 @@ export class KafkaLogReader implements ChangeLogReader {
   async #connected(
     next: Map<number, Place>,
     queue: FetchQueue<Chunk>,
-    { signal, backoff }: { signal: AbortSignal; backoff: Backoff },
+    { signal, retries }: { signal: AbortSignal; retries: Retries },
   ): Promise<void> {
     const connection = new TopicConnection(this.#options.kafka, this.#options.topic);
     const destroy = (): void => connection.destroy();
@@ -173,7 +173,7 @@ export class KafkaLogReader implements ChangeLogReader {
     try {
       while (!signal.aborted) {
         await this.#check(connection, next);
-        backoff.succeeded();
+        retries.succeeded();
         await this.#fetchFromLeaders(connection, next, queue, signal);
       }
     } finally {

@@ -15,6 +15,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
+import { backoffMs } from '../../platform/backoff.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
@@ -43,7 +44,7 @@ export interface ReachedMember extends MemberStatus {
 const decidedWithinMs = 10_000;
 /** If the decision takes longer, the next node is asked too. */
 const askNextMs = 1000;
-const lookMs = { first: 4, max: 100 };
+const pollBackoff = { firstMs: 4, maxMs: 100, growth: 1.3 };
 /** The name in the history for what pgquorum decides by itself. */
 const itself = 'pgquorum';
 
@@ -244,11 +245,7 @@ export class TopologyStore implements AsyncDisposable {
     ask?: (running: readonly ReachedMember[]) => Promise<void>,
   ): Promise<void> {
     const deadline = performance.now() + decidedWithinMs;
-    for (
-      let askAt = 0, pauseMs = lookMs.first;
-      !(await isDone());
-      pauseMs = Math.min(lookMs.max, pauseMs * 1.3)
-    ) {
+    for (let askAt = 0, pauses = 0; !(await isDone()); pauses++) {
       if (performance.now() > deadline)
         throw new PgquorumError(
           'replicas_unavailable',
@@ -261,7 +258,7 @@ export class TopologyStore implements AsyncDisposable {
         askAt = performance.now() + askNextMs;
       }
       this.#standIns.elect();
-      await sleep(pauseMs);
+      await sleep(backoffMs(pollBackoff, pauses));
     }
   }
 

@@ -7,6 +7,7 @@
  *
  * Invariant: a claim is granted only when a majority of the nodes has the lease (reader.ts says why).
  */
+import { backoffMs } from '../../platform/backoff.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { goneSessions } from './gone.ts';
 import { newestReport } from './links.ts';
@@ -55,7 +56,7 @@ const fewSteps = 32;
 const claimsMax = 20_000;
 /** If a command is not decided in this time, the next node is asked. */
 const askNextMs = 400;
-const lookMs = { first: 3, growth: 1.3, max: 100 };
+const pollBackoff = { firstMs: 3, maxMs: 100, growth: 1.3 };
 /** How often a session that waits for a lease looks whether its holder is gone. */
 const judgeEveryMs = 200;
 /** A node fences with what it has itself. So a new holder waits this long for the nodes that usually keep up. */
@@ -88,7 +89,7 @@ export class LeaseSession {
   #index = 0;
   #tickets = 0;
   #commands = 0;
-  #pauseMs = lookMs.first;
+  #pauses = 0;
   #wake = new AbortController();
   #judging: Promise<readonly string[]> | null = null;
   #judgedAtMs = -Infinity;
@@ -167,7 +168,7 @@ export class LeaseSession {
   }
 
   #hurry(): void {
-    this.#pauseMs = lookMs.first;
+    this.#pauses = 0;
     this.#wake.abort();
   }
 
@@ -185,8 +186,9 @@ export class LeaseSession {
         const isBusy =
           this.#sent !== null || this.#isTouched || this.#storing.length + this.#waiting.size > 0;
         const beatMs = beganMs + presence.ttlMs / 4 - this.#timers.now();
-        await pauseOn(this.#timers, Math.min(beatMs, isBusy ? this.#pauseMs : Infinity), this.#wake.signal);
-        this.#pauseMs = Math.min(lookMs.max, this.#pauseMs * lookMs.growth);
+        const pollMs = isBusy ? backoffMs(pollBackoff, this.#pauses) : Infinity;
+        await pauseOn(this.#timers, Math.min(beatMs, pollMs), this.#wake.signal);
+        this.#pauses += 1;
       }
       // Without this, the others would find out a moment later.
       if (this.#state !== null)
@@ -208,7 +210,7 @@ export class LeaseSession {
         steps: batch.map(({ step }) => step),
       };
       this.#sent = { command, batch, asked: 0, askAtMs: 0, isRead: batch.length <= fewSteps };
-      this.#pauseMs = lookMs.first;
+      this.#pauses = 0;
     }
     if (this.#sent === null || this.#timers.now() < this.#sent.askAtMs) return;
     this.#sent.askAtMs = this.#timers.now() + askNextMs;
@@ -278,7 +280,7 @@ export class LeaseSession {
         if (!this.#waiting.delete(claim)) continue;
         const done = (): void => claim.granted.resolve(lease);
         this.#storing.push({ index: this.#index, done, allUntilMs: this.#timers.now() + allWithinMs });
-        this.#pauseMs = lookMs.first;
+        this.#pauses = 0;
       } else if (lease?.waiting.some(isOwn) !== true)
         this.#end(
           claim,

@@ -7,6 +7,7 @@
  * Invariant: time counts against a node only while the leader hears a majority, and only in short steps. So a leader
  * that is new, was frozen or was cut off does not blame the others for its own silence.
  */
+import { backoffMs } from '../../platform/backoff.ts';
 import type { Liveness } from './topology.ts';
 
 export interface LivenessSettings {
@@ -43,8 +44,10 @@ export function silenceLimitMs(gaps: readonly number[], settings: LivenessSettin
 }
 
 /** How long a node must answer before it may return. The time doubles with each failure after the first. */
-export const steadyNeededMs = (failures: number, settings: LivenessSettings): number =>
-  failures <= 1 ? 0 : shortestLimitMs(settings) * Math.min(steadyTimesMax, 2 ** (failures - 2));
+export function steadyNeededMs(failures: number, settings: LivenessSettings): number {
+  const firstMs = shortestLimitMs(settings);
+  return failures <= 1 ? 0 : backoffMs({ firstMs, maxMs: steadyTimesMax * firstMs }, failures - 2);
+}
 
 /** The entry of the topology after a decision. */
 export function changedLiveness(

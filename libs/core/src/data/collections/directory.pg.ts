@@ -5,6 +5,7 @@
  */
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { jittered } from '../../platform/turns.ts';
 import {
   attachCollection,
   previewAttach,
@@ -114,7 +115,7 @@ export class CollectionDirectory {
   async #lookAgain({ name, map }: CollectionRow): Promise<CollectionRow> {
     const deadline = deadlineIn(lookMs);
     // The change spreads from node to node. After a short pause more of them know it.
-    await sleep(staleMapPauseMs * (0.5 + Math.random()));
+    await sleep(jittered(staleMapPauseMs));
     if (map === undefined) await this.#nodes.lookAgain(deadline);
     const found = await this.refresh(name, deadline);
     const names = new Set(found.map?.flatMap(({ replicas, next }) => [...replicas, ...(next ?? [])]));

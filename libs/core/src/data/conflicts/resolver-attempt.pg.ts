@@ -3,9 +3,9 @@
  * try again. Only this node knows them; they are not replicated.
  */
 import type pg from 'pg';
+import { backoffSql } from '../../platform/backoff.ts';
 
-const retryMinMs = 1000;
-const retryMaxMs = 300_000;
+const retryBackoff = { firstMs: 1000, maxMs: 300_000 };
 const errorCharactersMax = 500;
 
 /** The column `attempt` of pgquorum.conflict. */
@@ -39,7 +39,7 @@ export async function keepAttempt(
      update pgquorum.conflict c
      set attempt = jsonb_build_object('at', clock_timestamp(), 'resolver', $2::text, 'version', $3::text, 'error',
      $4::text,
-       'tries', l.before + 1, 'retryInMs', least(${retryMaxMs}, ${retryMinMs} * 2 ^ least(l.before, 20))::integer)
+       'tries', l.before + 1, 'retryInMs', ${backoffSql(retryBackoff, 'l.before')})
      from locked l where c.id = l.id`,
     [records, resolver, version, error.replaceAll('\0', '').slice(0, errorCharactersMax)],
   );

@@ -5,6 +5,7 @@
  * A state is read in one snapshot. It leaves its node only when it is on disk there, and when the node's identity has
  * been confirmed. The reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
  */
+import { backoffMs } from '../../platform/backoff.ts';
 import { pause } from '../../platform/turns.ts';
 import type pg from 'pg';
 import { isReadOutdated, OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
@@ -41,8 +42,7 @@ export interface StatesWanted {
   readonly expected: ExpectedTopology | null;
 }
 
-const confirmedPollMs = 50;
-const confirmedPollMaxMs = 400;
+const confirmedBackoff = { firstMs: 50, maxMs: 400 };
 const definitionTries = 3;
 
 interface Confirmation {
@@ -181,9 +181,10 @@ export class ReplicaStates {
   async read(node: Node, wanted: StatesWanted): Promise<Map<string, WriteChange>> {
     const { deadline, table } = wanted;
     const use = { collection: table.collection, access: 'read' } as const;
-    for (let pauseMs = confirmedPollMs; ; pauseMs = Math.min(2 * pauseMs, confirmedPollMaxMs)) {
+    for (let pauses = 0; ; pauses++) {
       const read = await node.read(use, deadline, (client) => this.#readOn(client, node, wanted));
       if (read !== null) return read;
+      const pauseMs = backoffMs(confirmedBackoff, pauses);
       // Releases the connection during the pause, for other requests.
       if (remainingMs(deadline) < pauseMs) throw timeOver(deadline);
       await pause(pauseMs, deadline.signal);

@@ -6,6 +6,8 @@
  * later, the appliers see that the node has them.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { backoffMs } from '../../platform/backoff.ts';
+import { jittered } from '../../platform/turns.ts';
 import { applyInParts } from '../../replication/apply/parking/apply-in-parts.pg.ts';
 import { classifyFailure, type Failure } from '../../replication/apply/parking/failure.ts';
 import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
@@ -149,7 +151,7 @@ export class StateDelivery {
     // A row is to be deleted, and others still refer to it. The change log is bringing the changes of those rows.
     const waits = obstacle.kind === 'wait-for-other' && obstacle.acts === true;
     const passes = (obstacle.kind === 'retry' || waits) && !this.#options.sessions.closed;
-    if (passes) await sleep(2 ** Math.min(batch[0]!.failures, 5) * 4 * (0.5 + Math.random()));
+    if (passes) await sleep(jittered(backoffMs({ firstMs: 4, maxMs: 128 }, batch[0]!.failures)));
     for (const one of batch) {
       if (passes && obstacle.sqlstate === lockNotAvailable && (await givesUp(one))) continue;
       one.failures += 1;

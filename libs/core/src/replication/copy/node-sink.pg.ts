@@ -3,6 +3,7 @@
  * same locks, compare-and-set and conflict records. It gives way to users and lanes, and retries.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { jittered } from '../../platform/turns.ts';
 import { applyInParts, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
 import { deadLetter, park, type ApplyItem } from '../apply/parking/parking.pg.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';
@@ -86,7 +87,7 @@ export class NodeSink implements StateSink {
     // Retries all of them once: another row may have given up the unique value by now. After that it retries only while
     // keys are locked.
     for (let again = left.length > 0; again; again = left.some(isPassing)) {
-      if (left.some(isPassing)) await sleep(pauseMs * (0.5 + Math.random()), undefined, { signal });
+      if (left.some(isPassing)) await sleep(jittered(pauseMs), undefined, { signal });
       const changesLeft = changesOf(left);
       left = [];
       for (const change of changesLeft) left.push(...(await this.#settle([change], counts, signal)));

@@ -3,6 +3,7 @@
  * a heartbeat moves the positions beyond the mark: it reaches every stream after all earlier commits. What this reports
  * as applied is on disk.
  */
+import { backoffMs } from '../../platform/backoff.ts';
 import { pause } from '../../platform/turns.ts';
 import type pg from 'pg';
 import { hasReachedSql } from '../apply/reached.ts';
@@ -22,7 +23,7 @@ export interface Mark {
 }
 
 /** Usually the wait is short. Each unsuccessful check makes the next pause longer. */
-const patience = { firstMs: 10, growth: 1.3, mostMs: 200 };
+const pollBackoff = { firstMs: 10, maxMs: 200, growth: 1.3 };
 
 /** Takes a mark on each of these nodes. */
 export async function markNow(nodes: readonly Reached[]): Promise<Mark[]> {
@@ -84,7 +85,7 @@ export async function caughtUp(
 ): Promise<[string, string][]> {
   const parked = [options.collection, options.keys ?? null, options.away ?? []];
   const deadline = performance.now() + options.withinMs;
-  for (let pauseMs = patience.firstMs; ; pauseMs = Math.min(pauseMs * patience.growth, patience.mostMs)) {
+  for (let pauses = 0; ; pauses++) {
     options.signal.throwIfAborted();
     const missing = await behind(marks, targets);
     if (missing.length === 0)
@@ -98,6 +99,6 @@ export async function caughtUp(
     }
     if (performance.now() > deadline) return missing;
     // The loop checks the signal.
-    await pause(pauseMs, options.signal);
+    await pause(backoffMs(pollBackoff, pauses), options.signal);
   }
 }

@@ -7,6 +7,8 @@
  * then its edges pause for this collection, as for any table that differs.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { backoffMs } from '../../platform/backoff.ts';
+import { jittered } from '../../platform/turns.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -25,8 +27,7 @@ import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
 const lockTimeoutMs = 1000;
-const pauseMinMs = 200;
-const pauseMaxMs = 3000;
+const lockBackoff = { firstMs: 200, maxMs: 3000 };
 /** How long one run of the job tries to get the locks. After that, the job pauses for a longer time. */
 const lockWithinMs = 120_000;
 const catchUpWithinMs = 30_000;
@@ -111,8 +112,7 @@ async function lockAll(todo: readonly OpenNode[], { job, table }: AlterOptions):
       if (!mustWait(cause)) throw cause;
       if (performance.now() > deadline)
         throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
-      const pauseMs = Math.min(pauseMaxMs, pauseMinMs * 2 ** tries) * (0.5 + Math.random());
-      await sleep(pauseMs, undefined, { signal: job.signal });
+      await sleep(jittered(backoffMs(lockBackoff, tries)), undefined, { signal: job.signal });
     }
   }
 }

@@ -2,7 +2,7 @@
  * Owns the database session of a lane. It opens the session on demand, replaces it after a failure, and knows which
  * collections are paused. Changes that a lane cannot apply are stored through it, durably, before the lane continues.
  */
-import { pause } from '../../../platform/turns.ts';
+import { pause, jittered } from '../../../platform/turns.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { classifyFailure } from '../parking/failure.ts';
@@ -110,7 +110,7 @@ export class LaneSession {
   async reconnectLater(signal: AbortSignal): Promise<void> {
     await this.close();
     // If the signal aborts the sleep, the caller notices it.
-    await pause(200 + Math.random() * 100, signal);
+    await pause(jittered(250), signal);
   }
 
   async close(): Promise<void> {

@@ -4,8 +4,10 @@
  * change that still fails. Used by lanes, parked changes, copies of states, and replays.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { backoffMs } from '../../../platform/backoff.ts';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
+import { jittered } from '../../../platform/turns.ts';
 import type { Failure } from './failure.ts';
 import { failureOf } from './failure-of.pg.ts';
 import type { UnversionedRows } from '../target/outcomes.ts';
@@ -43,6 +45,7 @@ export interface Applying<T> {
 const redosOfPart = 1;
 /** Retries if a referenced row is missing: another session may be writing it right now. */
 const redosForOther = 2;
+const redoBackoff = { firstMs: 5, maxMs: 1000 };
 
 /** Returns true if everything was applied in one transaction. */
 export async function applyInParts<T>(items: readonly T[], how: Applying<T>, whole = true): Promise<boolean> {
@@ -69,7 +72,7 @@ export async function applyInParts<T>(items: readonly T[], how: Applying<T>, who
         // The table may have been altered since this session read its definition.
         how.session()?.catalog.forgetAll();
         looked = true;
-      } else if (redo < redosOf[failure.kind]) await sleep(2 ** redo * 5 * (0.5 + Math.random()));
+      } else if (redo < redosOf[failure.kind]) await sleep(jittered(backoffMs(redoBackoff, redo)));
       else {
         const parts = (how.partsOf ?? halves)(items, failure);
         if (parts.length < 2) await how.left(items, failure, cause);
