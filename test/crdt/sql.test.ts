@@ -9,7 +9,7 @@ import fc from 'fast-check';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
-import { sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { sqlStateOf, conditionOf } from '#core/postgres/sqlstate.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { applyOperations } from '#core/model/crdt/apply-operations.ts';
 import type { CrdtFields } from '#core/model/crdt/field.ts';
@@ -20,7 +20,7 @@ import {
   goldenHlc,
   type GoldenCase,
 } from '#core/model/crdt/golden.testing.ts';
-import { crdtSqlStates, parseOperations, type Operations } from '#core/model/crdt/operation.ts';
+import { parseOperations, type Operations } from '#core/model/crdt/operation.ts';
 import { elementsMax } from '#core/model/crdt/or-set.ts';
 import type { CrdtState } from '#core/model/crdt/state.ts';
 import { valuesOf } from '#core/model/crdt/values.ts';
@@ -62,8 +62,8 @@ async function inSql(client: pg.Client, input: Input): Promise<Outcome> {
     expect(rows[0]!.each).toEqual(rows[0]!.values);
     return { state: rows[0]!.state, values: rows[0]!.values };
   } catch (cause) {
-    const problem = crdtSqlStates[sqlStateOf(cause) ?? ''];
-    if (problem === undefined) throw cause;
+    const problem = conditionOf(sqlStateOf(cause));
+    if (problem?.startsWith('crdt_') !== true) throw cause;
     return { problem };
   }
 }

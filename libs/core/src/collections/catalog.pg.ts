@@ -1,7 +1,7 @@
 /** Reads the collections of one node. schema/create/ creates, changes and drops them. */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
-import { sqlStateOf } from '../postgres/sqlstate.ts';
+import { hasCondition } from '../postgres/sqlstate.ts';
 import { quoteName } from '../postgres/identifier.ts';
 import { locks } from '../postgres/locks.ts';
 import { readWhole } from '../postgres/together.pg.ts';
@@ -144,7 +144,7 @@ export async function lockBriefly(client: pg.Client, lock: () => Promise<unknown
   try {
     await lock();
   } catch (cause) {
-    if (sqlStateOf(cause) !== '55P03') throw cause;
+    if (!hasCondition(cause, 'lock_not_available')) throw cause;
     throw new PgquorumError(
       'not_ready',
       'another request has been changing collections for too long: try again',

@@ -4,7 +4,7 @@ import { locks } from '../postgres/locks.ts';
 import { transactionBegunBy } from '../postgres/transaction.pg.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import { roleAfter, type ShardEntry, type ShardMap, type ShardRole } from '../model/shards/entry.ts';
-import { sqlStateOf, lockNotAvailable } from '../postgres/sqlstate.ts';
+import { hasCondition } from '../postgres/sqlstate.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -129,7 +129,7 @@ export async function adoptEntries(client: Client, me: string, entries: ShardMap
         taken.push(entry);
       });
     } catch (cause) {
-      if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+      if (!hasCondition(cause, 'lock_not_available')) throw cause;
       locked.push(cause);
     }
   }

@@ -5,12 +5,12 @@
 import type pg from 'pg';
 import { invalid } from '../platform/requests/fields.ts';
 import { quoteTable } from '../postgres/identifier.ts';
-import { sqlStateOf } from '../postgres/sqlstate.ts';
+import { hasCondition, type Condition } from '../postgres/sqlstate.ts';
 import type { CollectionDefinition, CollectionTable, TextSearch } from './definition.ts';
 import { wordsOfTable } from './indexes.ts';
 
-/** SQLSTATEs for: no such column, no such language, `to_tsvector` does not accept the type. */
-const refusals = ['42703', '42704', '42883'];
+/** There is no such column, there is no such language, or `to_tsvector` does not accept the type. */
+const refusals: readonly Condition[] = ['undefined_column', 'undefined_object', 'undefined_function'];
 
 export async function checkTextSearch(
   client: pg.ClientBase,
@@ -30,7 +30,7 @@ export async function checkTextSearch(
 
 /** For a column of the wrong type, Postgres names the type but not the column. */
 const reasonOf = (cause: unknown, textSearch: TextSearch): string =>
-  sqlStateOf(cause) === '42883' && 'column' in textSearch
+  hasCondition(cause, 'undefined_function') && 'column' in textSearch
     ? `the column "${textSearch.column}" is not a text column`
     : (cause as Error).message;
 
@@ -39,6 +39,6 @@ const reasonOf = (cause: unknown, textSearch: TextSearch): string =>
  * returned unchanged.
  */
 export const refusedText = (cause: unknown, { textSearch }: CollectionDefinition): unknown =>
-  textSearch !== undefined && refusals.includes(sqlStateOf(cause) ?? '')
+  textSearch !== undefined && hasCondition(cause, ...refusals)
     ? invalid(`textSearch: ${reasonOf(cause, textSearch)}`)
     : cause;

@@ -113,7 +113,7 @@ const versionsSql = (table: CollectionTable): string =>
     v.xmin = pg_current_xact_id()::xid as own from ${versionTable(table)} v where ${hasAnyIdSql(table, 'v')}`;
 
 /**
- * Like versionsStatement, but fails with `unprovenSqlState` if this transaction wrote fewer versions than rows, or
+ * Like versionsStatement, but fails with `unprovenCondition` if this transaction wrote fewer versions than rows, or
  * began after the time $2, in ms. So the commit can be sent together with it.
  */
 const provenVersions = (table: CollectionTable, rows: string): NamedStatement =>
@@ -131,7 +131,7 @@ export const writtenVersionsStatement = (table: CollectionTable): NamedStatement
 export const deletedVersionsStatement = (table: CollectionTable): NamedStatement =>
   provenVersions(table, `coalesce(nullif(current_setting('pgquorum.gone', true), ''), '0')::int`);
 
-/** Fails with `unprovenSqlState` if a request has written its key before. $2 requests, $3 keys. */
+/** Fails with `unprovenCondition` if a request has written its key before. $2 requests, $3 keys. */
 export const newRequestsStatement = (): NamedStatement =>
   statement(
     `select 1 / (not exists (select from unnest($2::uuid[], $3::text[]) u(request, key), lateral (
@@ -140,7 +140,7 @@ export const newRequestsStatement = (): NamedStatement =>
   );
 
 /** Division by zero: the only error that plain SQL can raise on a condition. */
-export const unprovenSqlState = '22012';
+export const unprovenCondition = 'division_by_zero';
 
 /** The ranks of keys, tombstones included. */
 export const ranksStatement = (table: CollectionTable): NamedStatement =>

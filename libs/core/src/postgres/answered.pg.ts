@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { closeClient, withConnection } from './connect.pg.ts';
-import { sqlStateOf } from './sqlstate.ts';
+import { hasCondition } from './sqlstate.ts';
 import { pause } from '../platform/turns.ts';
 import { answerTimeoutMs } from './timeouts.ts';
 
@@ -26,7 +26,6 @@ const pidWithinMs = 10_000;
 /** If the role may not see what the session does, the session counts as working. */
 const isAtWorkSql = `select coalesce(a.state = 'active' or a.state_change > clock_timestamp() - interval '5 seconds',
   true) as working from pg_stat_activity a where a.pid = $1`;
-const tooManyConnections = '53300';
 
 /**
  * While `work` runs, nothing else may use the connections, and `work` must always have a statement running on one of
@@ -78,6 +77,7 @@ function isAtWork(node: NodeAddress, pid: number): Promise<boolean> {
   }).catch(
     // A server that cannot be asked cannot answer the work either. The exception is a server that has no free
     // connection.
-    (cause: unknown) => [cause, (cause as Error).cause].some((one) => sqlStateOf(one) === tooManyConnections),
+    (cause: unknown) =>
+      [cause, (cause as Error).cause].some((one) => hasCondition(one, 'too_many_connections')),
   );
 }

@@ -22,7 +22,7 @@ import { closeClient, withConnection, type ConnectOptions } from './connect.pg.t
 import { keepAliveSql, LockSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';
 import { holdsLockSql, holdsSql, SilentHolder } from './silent-holder.pg.ts';
-import { lockNotAvailable, sqlStateOf } from './sqlstate.ts';
+import { hasCondition } from './sqlstate.ts';
 import { transactionBegunBy } from './transaction.pg.ts';
 
 /** How long one attempt waits for the lock. If the lock is released meanwhile, the attempt gets it at once. */
@@ -332,7 +332,7 @@ async function lock(client: pg.Client, key: string, atOnce: boolean): Promise<bo
     await client.query('select pg_advisory_lock($1)', [key]);
     return true;
   } catch (cause) {
-    if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+    if (!hasCondition(cause, 'lock_not_available')) throw cause;
     return false;
   }
 }

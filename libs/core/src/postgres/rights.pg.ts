@@ -8,11 +8,9 @@ import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { withConnection, type ConnectOptions, type Server } from './connect.pg.ts';
 import { quoteText } from './identifier.ts';
-import { sqlStateOf } from './sqlstate.ts';
+import { hasCondition, sqlState } from './sqlstate.ts';
 
 type Client = Pick<pg.Pool, 'query'>;
-
-export const insufficientPrivilege = '42501';
 
 /**
  * Returns for each statement whether the server permits it. A statement that fails for another reason counts as
@@ -29,7 +27,7 @@ export async function mayRunEach(client: Client, statements: readonly string[]):
         set local lock_timeout = 1;
         execute trial;
         raise 'roll back';
-      exception when others then answers := answers || (sqlstate <> '${insufficientPrivilege}');
+      exception when others then answers := answers || (sqlstate <> '${sqlState('insufficient_privilege')}');
       end;
     end loop;
     perform set_config('pgquorum.permitted', answers::text, true);
@@ -83,6 +81,6 @@ export async function tryReplication(
     return null;
   } catch (failure) {
     const cause = failure instanceof PgquorumError ? (failure.cause ?? failure) : failure;
-    return { lacksRight: sqlStateOf(cause) === insufficientPrivilege, cause };
+    return { lacksRight: hasCondition(cause, 'insufficient_privilege'), cause };
   }
 }

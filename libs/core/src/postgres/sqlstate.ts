@@ -1,5 +1,9 @@
 /**
- * What to do about a database error while applying changes: one table, by SQLSTATE. Pure.
+ * The table of the SQLSTATEs that pgquorum knows. All other code refers to them by the names in this table. Pure.
+ *
+ * The names are the condition names of https://www.postgresql.org/docs/current/errcodes-appendix.html. A name that
+ * begins with `any_` stands for a whole class. The second column says what to do if the error occurs while a change is
+ * applied:
  * - retry: the error is temporary (a deadlock, a restart, a lock that a user holds).
  * - wait-for-other: a unique or foreign-key violation. The other row may still be on its way. If it does not arrive in
  *   time, treat the error as poison.
@@ -11,58 +15,125 @@ import { isPgquorumError } from '../platform/errors/error.ts';
 
 export type ErrorClass = 'retry' | 'wait-for-other' | 'operator' | 'poison';
 
-const byState: Readonly<Record<string, ErrorClass>> = {
-  '40001': 'retry', // serialization_failure
-  '40P01': 'retry', // deadlock_detected
-  '55P03': 'retry', // lock_not_available
-  '57014': 'retry', // query_canceled
-  '57P01': 'retry', // admin_shutdown
-  '57P02': 'retry', // crash_shutdown
-  '57P03': 'retry', // cannot_connect_now
-  '57P05': 'retry', // idle_session_timeout
-  '25006': 'retry', // read_only_sql_transaction
-  '25P03': 'retry', // idle_in_transaction_session_timeout
-  '55006': 'retry', // object_in_use
-  '55000': 'retry', // object_not_in_prerequisite_state
-  '3B001': 'retry', // invalid savepoint after a lost transaction
-  '23505': 'wait-for-other', // unique_violation
-  '23503': 'wait-for-other', // foreign_key_violation
-  '23P01': 'wait-for-other', // exclusion_violation
-  '42P01': 'operator', // undefined_table
-  '42703': 'operator', // undefined_column
-  '42704': 'operator', // undefined_object
-  '42804': 'operator', // datatype_mismatch
-  '42883': 'operator', // undefined_function
-  '42P10': 'operator', // invalid_column_reference: no arbiter for on conflict
-  '42501': 'operator', // insufficient_privilege
-  '428C9': 'operator', // generated_always
-  '3F000': 'operator', // invalid_schema_name
-};
+const conditions = {
+  any_connection_exception: ['08', 'retry'],
+  protocol_violation: ['08P01', 'retry'],
+  any_feature_not_supported: ['0A', 'operator'],
+  feature_not_supported: ['0A000', 'operator'],
+  any_data_exception: ['22', 'poison'],
+  data_exception: ['22000', 'poison'],
+  string_data_right_truncation: ['22001', 'poison'],
+  numeric_value_out_of_range: ['22003', 'poison'],
+  division_by_zero: ['22012', 'poison'],
+  character_not_in_repertoire: ['22021', 'poison'],
+  string_data_length_mismatch: ['22026', 'poison'],
+  invalid_text_representation: ['22P02', 'poison'],
+  untranslatable_character: ['22P05', 'poison'],
+  any_integrity_constraint_violation: ['23', 'poison'],
+  not_null_violation: ['23502', 'poison'],
+  foreign_key_violation: ['23503', 'wait-for-other'],
+  unique_violation: ['23505', 'wait-for-other'],
+  check_violation: ['23514', 'poison'],
+  exclusion_violation: ['23P01', 'wait-for-other'],
+  read_only_sql_transaction: ['25006', 'retry'],
+  in_failed_sql_transaction: ['25P02', 'operator'],
+  idle_in_transaction_session_timeout: ['25P03', 'retry'],
+  any_invalid_authorization: ['28', 'operator'],
+  invalid_authorization_specification: ['28000', 'operator'],
+  invalid_password: ['28P01', 'operator'],
+  invalid_savepoint_specification: ['3B001', 'retry'],
+  invalid_catalog_name: ['3D000', 'operator'],
+  invalid_schema_name: ['3F000', 'operator'],
+  serialization_failure: ['40001', 'retry'],
+  deadlock_detected: ['40P01', 'retry'],
+  any_syntax_error_or_access_rule_violation: ['42', 'operator'],
+  insufficient_privilege: ['42501', 'operator'],
+  undefined_column: ['42703', 'operator'],
+  undefined_object: ['42704', 'operator'],
+  duplicate_object: ['42710', 'operator'],
+  datatype_mismatch: ['42804', 'operator'],
+  undefined_function: ['42883', 'operator'],
+  undefined_table: ['42P01', 'operator'],
+  duplicate_table: ['42P07', 'operator'],
+  any_with_check_option_violation: ['44', 'poison'],
+  any_insufficient_resources: ['53', 'operator'],
+  disk_full: ['53100', 'operator'],
+  out_of_memory: ['53200', 'operator'],
+  too_many_connections: ['53300', 'retry'],
+  configuration_limit_exceeded: ['53400', 'operator'],
+  any_program_limit_exceeded: ['54', 'poison'],
+  program_limit_exceeded: ['54000', 'poison'],
+  any_object_not_in_prerequisite_state: ['55', 'operator'],
+  object_not_in_prerequisite_state: ['55000', 'retry'],
+  object_in_use: ['55006', 'retry'],
+  lock_not_available: ['55P03', 'retry'],
+  any_operator_intervention: ['57', 'retry'],
+  query_canceled: ['57014', 'retry'],
+  admin_shutdown: ['57P01', 'retry'],
+  crash_shutdown: ['57P02', 'retry'],
+  cannot_connect_now: ['57P03', 'retry'],
+  idle_session_timeout: ['57P05', 'retry'],
+  any_system_error: ['58', 'operator'],
+  any_plpgsql_error: ['P0', 'poison'],
+  any_internal_error: ['XX', 'operator'],
+  // The functions and triggers of pgquorum raise these.
+  collection_not_found: ['PQ001', 'operator'],
+  row_not_found: ['PQ002', 'operator'],
+  crdt_unknown_field: ['PQ003', 'operator'],
+  crdt_wrong_operation: ['PQ004', 'operator'],
+  crdt_bad_value: ['PQ005', 'operator'],
+  crdt_overflow: ['PQ006', 'operator'],
+  version_missing: ['PQ007', 'operator'],
+  model_unknown: ['PQ010', 'operator'],
+  model_outdated: ['PQ011', 'operator'],
+  node_removed: ['PQ013', 'operator'],
+  table_changed: ['PQ014', 'operator'],
+  stale_shard_map: ['PQ020', 'operator'],
+  shard_elsewhere: ['PQ021', 'operator'],
+  writer_elsewhere: ['PQ022', 'operator'],
+  untrusted_trigger: ['PQ030', 'operator'],
+  too_many_conflicts: ['PQ031', 'operator'],
+  fenced: ['PQ040', 'operator'],
+  lease_epoch_unknown: ['PQ041', 'operator'],
+  leases_behind: ['PQ042', 'operator'],
+} as const satisfies Record<string, readonly [sqlstate: string, ErrorClass]>;
 
-const byClass: Readonly<Record<string, ErrorClass>> = {
-  '08': 'retry', // connection exception
-  '53': 'operator', // insufficient resources: disk full, out of memory
-  '57': 'retry', // operator intervention
-  '58': 'operator', // system error
-  '42': 'operator', // syntax error or access rule violation
-  '28': 'operator', // invalid authorization
-  '3D': 'operator', // invalid catalog name
-  '0A': 'operator', // feature not supported
-  '22': 'poison', // data exception
-  '23': 'poison', // integrity constraint violation: check, not null
-  '44': 'poison', // with check option violation
-  P0: 'poison', // raised by a user's trigger
-  '54': 'poison', // program limit exceeded
-  XX: 'operator', // internal error: data or index corrupted
-};
+export type Condition = keyof typeof conditions;
 
-/** Too many connections is a temporary error, unlike the rest of its class. */
-const tooManyConnections = '53300';
+const conditionsByCode: ReadonlyMap<string, Condition> = new Map(
+  Object.entries(conditions).map(([name, [code]]) => [code, name as Condition]),
+);
 
-export function classifySqlState(sqlstate: string): ErrorClass {
-  if (sqlstate === tooManyConnections) return 'retry';
-  return byState[sqlstate] ?? byClass[sqlstate.slice(0, 2)] ?? 'operator';
+/** The five characters of a condition, or the two of a class. */
+export const sqlState = (condition: Condition): string => conditions[condition][0];
+
+/** The name of exactly this SQLSTATE, if it has one here. */
+export const conditionOf = (sqlstate: string | null): Condition | undefined =>
+  conditionsByCode.get(sqlstate ?? '');
+
+/** Whether the SQLSTATE is one of these conditions, or belongs to one of these classes. */
+export const isCondition = (sqlstate: string | null | undefined, ...wanted: readonly Condition[]): boolean =>
+  wanted.some((condition) => sqlstate?.startsWith(sqlState(condition)) === true);
+
+/** Like `isCondition`, for the error of a driver. */
+export const hasCondition = (error: unknown, ...wanted: readonly Condition[]): boolean =>
+  isCondition(sqlStateOf(error), ...wanted);
+
+/** Returns the entry for the SQLSTATE, or else the entry for its class. */
+export function byCondition<T>(
+  entries: Partial<Record<Condition, T>>,
+  sqlstate: string | null,
+): T | undefined {
+  const entry = (code: string | null): T | undefined => {
+    const condition = conditionOf(code);
+    return condition === undefined ? undefined : entries[condition];
+  };
+  return entry(sqlstate) ?? entry(sqlstate?.slice(0, 2) ?? null);
 }
+
+/** An unknown SQLSTATE is for the operator, so that no change is thrown away. */
+export const classifySqlState = (sqlstate: string): ErrorClass =>
+  byCondition<readonly [string, ErrorClass]>(conditions, sqlstate)?.[1] ?? 'operator';
 
 /**
  * The SQLSTATE of a driver's error. Null if the error came from the network or from our own code. The network's EPIPE
@@ -80,12 +151,17 @@ export function problemText(error: unknown): string {
   return sqlstate === null ? message : `${message} (SQLSTATE ${sqlstate})`;
 }
 
+/** Finds one of these conditions in the text of a stored problem. */
+export const sqlStateInText = (...wanted: readonly Condition[]): RegExp =>
+  new RegExp(`\\((SQLSTATE )?(${wanted.map(sqlState).join('|')})\\)`);
+
 /**
  * "cached plan must not change result type": the table was altered after the statement was prepared. On this
  * connection, the server will always refuse the statement.
  */
 export const isStalePlan = (error: unknown): boolean =>
-  sqlStateOf(error) === '0A000' && (error as { routine?: string }).routine === 'RevalidateCachedQuery';
+  hasCondition(error, 'feature_not_supported') &&
+  (error as { routine?: string }).routine === 'RevalidateCachedQuery';
 
 const networkCodes: ReadonlySet<string> = new Set([
   'ECONNREFUSED',
@@ -114,14 +190,19 @@ const driverMessages = [
   /timeout expired|query read timeout|not queryable/i,
 ];
 
+const connectionLost: readonly Condition[] = [
+  'any_connection_exception',
+  'admin_shutdown',
+  'crash_shutdown',
+  'cannot_connect_now',
+  'idle_in_transaction_session_timeout',
+  'idle_session_timeout',
+  'too_many_connections',
+];
+
 /** Whether the connection was lost, or could not be opened. */
 export function isConnectionError(error: unknown): boolean {
-  const sqlstate = sqlStateOf(error);
-  if (sqlstate !== null)
-    return (
-      sqlstate.startsWith('08') ||
-      ['57P01', '57P02', '57P03', '25P03', '57P05', tooManyConnections].includes(sqlstate)
-    );
+  if (sqlStateOf(error) !== null) return hasCondition(error, ...connectionLost);
   const code = (error as { code?: unknown } | null)?.code;
   if (typeof code === 'string' && networkCodes.has(code)) return true;
   if (error instanceof AggregateError) return error.errors.some(isConnectionError);
@@ -132,5 +213,10 @@ export function isConnectionError(error: unknown): boolean {
 export const isUnreachable = (error: unknown): boolean =>
   isPgquorumError(error) ? error.code === 'node_unreachable' : isConnectionError(error);
 
-/** A statement has waited for a lock until `lock_timeout`, or did not want to wait. */
-export const lockNotAvailable = '55P03';
+/** The error goes away if the transaction is repeated at once. */
+export const isTransient = (error: unknown): boolean =>
+  hasCondition(error, 'deadlock_detected', 'serialization_failure');
+
+/** Another transaction was in the way. A later attempt may succeed. */
+export const isLockConflict = (error: unknown): boolean =>
+  hasCondition(error, 'lock_not_available') || isTransient(error);

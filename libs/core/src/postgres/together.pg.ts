@@ -16,6 +16,7 @@ import type { EventEmitter } from 'node:events';
 import pg from 'pg';
 import { runPrepared, type Querying } from './prepared.pg.ts';
 import { settled } from './settled.ts';
+import { sqlState } from './sqlstate.ts';
 
 interface Stream {
   write(...args: unknown[]): boolean;
@@ -174,7 +175,7 @@ function notRun(): Error {
     'error',
   );
   error.severity = 'ERROR';
-  error.code = '25P02';
+  error.code = sqlState('in_failed_sql_transaction');
   return error;
 }
 

@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import type { Unwritable } from './cluster-node.ts';
-import { sqlStateOf } from './sqlstate.ts';
+import { hasCondition } from './sqlstate.ts';
 
 export type { Unwritable };
 
@@ -32,8 +32,8 @@ export async function requireWritable(client: pg.ClientBase, node: string): Prom
   if (why !== null) throw cannotWrite(node, why);
 }
 
-export const isReadOnly = (error: unknown): boolean => sqlStateOf(error) === '25006';
-export const isDiskFull = (error: unknown): boolean => sqlStateOf(error) === '53100';
+export const isReadOnly = (error: unknown): boolean => hasCondition(error, 'read_only_sql_transaction');
+export const isDiskFull = (error: unknown): boolean => hasCondition(error, 'disk_full');
 
 /** The work has failed because its node cannot write. */
 export const isWriteRefused = (error: unknown): boolean =>

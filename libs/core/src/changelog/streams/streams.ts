@@ -6,7 +6,7 @@
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import { FetchQueue } from '../kafka/fetch-queue.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import type { ChangeChannel } from './channel.ts';
 import { checkHeld, parsePlace, type HeldLog, type OriginPlace, type Place } from './place.ts';
 import { pause } from '../../platform/turns.ts';
@@ -205,8 +205,15 @@ const isGone = (cause: unknown): boolean =>
  */
 function mayPass(cause: unknown): boolean {
   if (isPgquorumError(cause)) return cause.entry.retry;
-  const state = sqlStateOf(cause);
-  return isConnectionError(cause) || (state !== null && /^(53|57|55)/.test(state));
+  return (
+    isConnectionError(cause) ||
+    hasCondition(
+      cause,
+      'any_insufficient_resources',
+      'any_object_not_in_prerequisite_state',
+      'any_operator_intervention',
+    )
+  );
 }
 
 function asExpired(origin: string, cause: unknown): Error {

@@ -10,7 +10,7 @@ import { baseTypeNameSql, namesObjectsSql } from '../../collections/type-name.ts
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { isStaleDefinition } from '../../postgres/request-error.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { RelationRole } from './join.ts';
 import type { Relation } from './pgoutput.ts';
 import { isKeyType } from './values.ts';
@@ -81,15 +81,13 @@ export class NoBinaryForm extends PgquorumError {
   }
 }
 
-/** undefined_function: a column now has another type, which the old output function does not accept. */
-const undefinedFunction = '42883';
-
 /** Whether the read failed because the columns of the table changed. */
 export const isReadOutdated = (cause: unknown): boolean =>
   cause instanceof ColumnsChanged ||
   cause instanceof NoBinaryForm ||
   isStaleDefinition(cause) ||
-  sqlStateOf(cause) === undefinedFunction;
+  // A column now has another type, which the old output function does not accept.
+  hasCondition(cause, 'undefined_function');
 
 const readTries = 3;
 

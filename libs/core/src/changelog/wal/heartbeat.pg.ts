@@ -6,7 +6,7 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { every, type Turns } from '../../platform/turns.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { isDiskFull } from '../../postgres/unwritable.pg.ts';
 
 const application = 'pgquorum heartbeat';
@@ -92,7 +92,7 @@ class Heart {
     try {
       await this.#client.query('lock table pgquorum.disk_test nowait; truncate pgquorum.disk_test');
     } catch (cause) {
-      if (sqlStateOf(cause) !== lockNotAvailable && !isDiskFull(cause)) throw cause;
+      if (!hasCondition(cause, 'lock_not_available') && !isDiskFull(cause)) throw cause;
     }
   }
 }

@@ -9,7 +9,7 @@ import { every, type Turns } from '../../platform/turns.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { slotPrefix } from '../../model/names.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 
 /** A peer that is starting, or whose edge is restarting, reads again within this time. */
 const deadAfterMs = 10_000;
@@ -41,9 +41,6 @@ const releaseSql = `with slots as (select * from unnest($1::text[], $2::smallint
      from over o, pgquorum.node n
    )
    select o.target, o.slot, o.bytes, pg_drop_replication_slot(o.slot) from over o`;
-
-/** The slot was dropped by someone else, or is being read again. */
-const passing: ReadonlySet<string> = new Set(['42704', '55006']);
 
 export interface WalBudgetOptions {
   readonly cluster: string;
@@ -104,7 +101,8 @@ export class WalBudget {
       ]);
       return rows.map(({ target, slot, bytes }) => ({ target, slot, bytes }));
     } catch (cause) {
-      if (!passing.has(sqlStateOf(cause) ?? '')) throw cause;
+      // Someone else has dropped the slot, or reads it again.
+      if (!hasCondition(cause, 'undefined_object', 'object_in_use')) throw cause;
       return [];
     }
   }

@@ -19,7 +19,7 @@ import { backoffMs } from '../../platform/backoff.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { withConnection, connectionProblem } from '../../postgres/connect.pg.ts';
-import { isUnreachable, sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
+import { isUnreachable, sqlStateOf, hasCondition } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
 import { indexLeap, termsPerGeneration } from '../../raft/core/message.ts';
 import { linesLeap } from '../topology/lease-state.ts';
@@ -144,7 +144,7 @@ export class TopologyStore implements AsyncDisposable {
         try {
           await withConnection(address, carryingOut, (client) => carryOutPlacement(client, topology, member));
         } catch (cause) {
-          if (!isUnreachable(cause) && !isWriteRefused(cause) && sqlStateOf(cause) !== lockNotAvailable)
+          if (!isUnreachable(cause) && !isWriteRefused(cause) && !hasCondition(cause, 'lock_not_available'))
             throw cause;
         }
       }),

@@ -8,7 +8,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect, describeOther, type Server } from '../../postgres/connect.pg.ts';
 import { runPrepared } from '../../postgres/prepared.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { sendProposal } from '../control/tables.pg.ts';
 import { openAddress } from '../topology/sealed-address.ts';
 import { hasOwnProcess, poolerAt } from '../../postgres/pooler.pg.ts';
@@ -84,7 +84,7 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
     this.#opened.set(name, server);
     const client = await connect(server, connection).catch(async (cause: Error) => {
       // A pooler refuses the settings with which the connection begins.
-      if (sqlStateOf(cause.cause) === protocolViolation) await refusePooler(server);
+      if (hasCondition(cause.cause, 'protocol_violation')) await refusePooler(server);
       throw cause;
     });
     try {
@@ -108,7 +108,7 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
       client
         .query<{ cluster: string; name: string }>('select t.cluster, t.name from pgquorum.topology t')
         .catch((cause: unknown) => {
-          if (sqlStateOf(cause) !== undefinedTable) throw cause;
+          if (!hasCondition(cause, 'undefined_table')) throw cause;
           return { rows: [] };
         }),
     ]);
@@ -120,9 +120,6 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
       );
   }
 }
-
-const protocolViolation = '08P01';
-const undefinedTable = '42P01';
 
 async function refusePooler(server: Pick<NodeAddress, 'name' | 'url'>): Promise<void> {
   if ((await poolerAt(server)) === 'transaction')

@@ -15,7 +15,7 @@ import { statusConnections } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { withSession, type SessionOptions } from '../../postgres/session.pg.ts';
-import { isConnectionError, isStalePlan, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isConnectionError, isStalePlan, hasCondition } from '../../postgres/sqlstate.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
 import { takeSample, type ClockSample } from '../../model/clock-drift.ts';
@@ -24,7 +24,7 @@ import { probe, type ProbeAnswer } from './probe.pg.ts';
 import { StalledCommits } from './stalled-commits.pg.ts';
 import { answerTimeoutMs, sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { TableLocks, type TableUse } from './table-locks.pg.ts';
-import { isDiskFull, isReadOnly, type Unwritable } from '../../postgres/unwritable.pg.ts';
+import { isDiskFull, type Unwritable } from '../../postgres/unwritable.pg.ts';
 
 const probeUpMs = 1000;
 const probeDownMs = 200;
@@ -40,26 +40,22 @@ const silentMsMin = 800;
 const momentMs = 3000;
 /** How long a node counts as late after another node had to answer a read for it. */
 const lateMs = 1000;
-const tooManyConnections = '53300';
 /** How long a disk counts as full after a statement has failed because of it. Smaller writes may still succeed. */
 const diskFullForMs = 30_000;
-/** SQLSTATE: the node leaves the cluster, or was declared lost. */
-const removedNode = 'PQ013';
-
-/** The server refuses the login, or the database does not exist. */
-const isRefused = (sqlstate: string | null): boolean =>
-  sqlstate !== null && (sqlstate.startsWith('28') || sqlstate === '3D000');
 
 /** Returns true if the next node should be asked after this error, because the problem may affect only this node. */
 export function isNodeFailure(error: unknown): boolean {
   if (error instanceof PgquorumError) return error.code === 'node_unreachable';
-  const sqlstate = sqlStateOf(error);
   return (
     isConnectionError(error) ||
-    isRefused(sqlstate) ||
-    isReadOnly(error) ||
-    sqlstate === removedNode ||
-    (sqlstate !== null && sqlstate.startsWith('53'))
+    hasCondition(
+      error,
+      'any_invalid_authorization',
+      'invalid_catalog_name',
+      'read_only_sql_transaction',
+      'node_removed',
+      'any_insufficient_resources',
+    )
   );
 }
 
@@ -290,7 +286,7 @@ export class Node {
         return withSession(options, work);
       });
     } catch (cause) {
-      if (isConnectionError(cause) && sqlStateOf(cause) !== tooManyConnections) this.noticeLoss();
+      if (isConnectionError(cause) && !hasCondition(cause, 'too_many_connections')) this.noticeLoss();
       if (isDiskFull(cause))
         this.#diskFull = {
           sinceMs: this.diskFullSinceMs ?? Date.now(),
@@ -430,7 +426,7 @@ export class Node {
     } catch (cause) {
       this.#problem = connectionProblem(cause);
       // The error "too many connections" shows that the server is running.
-      if (sqlStateOf(cause) !== tooManyConnections) {
+      if (!hasCondition(cause, 'too_many_connections')) {
         if (this.isUp) this.#lostAtMs = performance.now();
         this.#breaker.failed(performance.now());
         this.#letGo();

@@ -12,7 +12,7 @@
 import type pg from 'pg';
 import { tableOidSql } from '../../collections/table-oid.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 
 const rowsPerStep = 500;
@@ -59,7 +59,16 @@ export async function completeRecords(client: pg.Client): Promise<number> {
       completed += await completeOf(client, changed);
     } catch (cause) {
       // The table is locked, was dropped meanwhile, or our role may not read it.
-      if (!['55P03', '40P01', '42P01', '42501'].includes(sqlStateOf(cause) ?? '')) throw cause;
+      if (
+        !hasCondition(
+          cause,
+          'lock_not_available',
+          'deadlock_detected',
+          'undefined_table',
+          'insufficient_privilege',
+        )
+      )
+        throw cause;
     }
   }
   return completed;

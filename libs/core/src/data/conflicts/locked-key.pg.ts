@@ -9,6 +9,7 @@
  * again.
  */
 import type pg from 'pg';
+import { sqlState } from '../../postgres/sqlstate.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
@@ -41,7 +42,7 @@ export interface LockedVersion extends VersionColumns {
  * so that the transaction is repeated.
  */
 class WrittenMeanwhile extends Error {
-  readonly code = '40001';
+  readonly code = sqlState('serialization_failure');
   constructor() {
     super('another transaction inserted the row at the same time');
   }

@@ -12,7 +12,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isLockConflict } from '../../postgres/sqlstate.ts';
 import { committing, type CommitProgress } from '../../postgres/transaction.pg.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import {
@@ -37,8 +37,6 @@ import { completedRecordSql, type ConflictJson } from '../../model/changes/confl
  */
 const lockTimeoutMs = 400;
 const pauseMs = 30;
-/** Lock timeout, deadlock, serialization failure. */
-const givesWay = new Set(['55P03', '40P01', '40001']);
 
 /** The result of the work: the version that the key has now. */
 export interface Settling {
@@ -248,7 +246,7 @@ export async function patiently<T>(
     try {
       return await once(client, attempt, work);
     } catch (cause) {
-      if (!givesWay.has(sqlStateOf(cause) ?? '') || remainingMs(attempt.deadline) <= pauseMs) throw cause;
+      if (!isLockConflict(cause) || remainingMs(attempt.deadline) <= pauseMs) throw cause;
       await attempt.onLock?.();
       await sleep(pauseMs);
     }

@@ -6,11 +6,9 @@
 import type pg from 'pg';
 import { quoteName } from '../../postgres/identifier.ts';
 import { mayRun } from '../../postgres/rights.pg.ts';
-import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isConnectionError, sqlStateOf, hasCondition } from '../../postgres/sqlstate.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
 import { ResolverFailure, resolverVersion, type Resolver } from './resolver.ts';
-
-const queryCanceled = '57014';
 
 /** Returns the function's definition on this node, or the reason why it cannot be used. */
 export async function readFunction(
@@ -71,7 +69,7 @@ export async function openFunction(
         return text === null ? null : parseLossless(text);
       } catch (cause) {
         if (isConnectionError(cause) || sqlStateOf(cause) === null) throw cause;
-        if (sqlStateOf(cause) === queryCanceled)
+        if (hasCondition(cause, 'query_canceled'))
           throw new ResolverFailure(`took longer than ${timeoutMs} ms`, { cause });
         throw new ResolverFailure(`failed: ${(cause as Error).message}`, { cause });
       } finally {

@@ -7,7 +7,7 @@ import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { sqlStateOf, isConnectionError } from '../../postgres/sqlstate.ts';
+import { sqlStateOf, isConnectionError, isLockConflict } from '../../postgres/sqlstate.ts';
 import { compareVersions, type Version } from '../../model/versioning/version.ts';
 import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import {
@@ -177,8 +177,6 @@ const isSameCompetition = (a: Competing, b: Competing): boolean =>
   a.losers.length === b.losers.length &&
   a.losers.every((loser, at) => loser.id === b.losers[at]!.id);
 
-const busyStates: ReadonlySet<string> = new Set(['55P03', '40P01', '40001']);
-
 /** Returns `busy` if another transaction has locked the key. */
 async function inTransaction<T>(client: pg.ClientBase, work: () => Promise<T>): Promise<T | 'busy'> {
   try {
@@ -192,7 +190,7 @@ async function inTransaction<T>(client: pg.ClientBase, work: () => Promise<T>): 
   } catch (cause) {
     // If the connection has failed, its next statement reports it.
     await client.query('rollback').catch(() => undefined);
-    if (busyStates.has(sqlStateOf(cause) ?? '')) return 'busy';
+    if (isLockConflict(cause)) return 'busy';
     throw cause;
   }
 }

@@ -8,11 +8,10 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import type { VectorIndex } from './index-check.pg.ts';
 
 const lookEveryMs = 500;
-const queryCanceled = '57014';
 
 /** Returns false if the rebuild was cancelled, or if it must wait for another index build of the table. */
 export async function rebuildIndex(
@@ -30,7 +29,7 @@ export async function rebuildIndex(
     await client.query(`reindex index concurrently ${index.index}`);
     return true;
   } catch (cause) {
-    if (sqlStateOf(cause) !== queryCanceled) throw cause;
+    if (!hasCondition(cause, 'query_canceled')) throw cause;
     return false;
   } finally {
     done.abort();
@@ -78,7 +77,7 @@ async function dropLeftovers(client: pg.Client, { table }: VectorIndex): Promise
     for (const left of rows) await client.query(`drop index concurrently if exists ${quoteTable(left)}`);
     return true;
   } catch (cause) {
-    if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+    if (!hasCondition(cause, 'lock_not_available')) throw cause;
     return false;
   } finally {
     await client.query('set lock_timeout = 0');

@@ -12,9 +12,9 @@ import { sentAs } from '../../collections/definition.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { isLaterModel, isTransient } from '../../postgres/request-error.ts';
+import { isLaterModel } from '../../postgres/request-error.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
-import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { sqlStateOf, hasCondition, isCondition, isTransient } from '../../postgres/sqlstate.ts';
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import { expectAll } from '../routing/expected-topology.pg.ts';
 import { GroupQueue, lastDeadline, type Failure, type Grouped } from './group-queue.ts';
@@ -118,18 +118,19 @@ function queueFor(node: Node, { definition }: CollectionRow): Queue {
 /** Errors of the session, not of a write. */
 const sessionCodes: readonly ErrorCode[] = ['node_unreachable', 'overloaded', 'timeout', 'table_busy'];
 
-const statementTimeout = '57014';
 /** Disk, memory or a configured limit did not suffice. One of the requests may have needed too much. */
-const outOfResources = ['53100', '53200', '53400'];
+const outOfResources = ['disk_full', 'out_of_memory', 'configuration_limit_exceeded'] as const;
 
 /** For a GroupQueue whose groups run on a node. */
 export function judgeFailure(cause: unknown): Failure {
   // Thrown before the commit, for what one request would have written.
   if (isPgquorumError(cause) && !sessionCodes.includes(cause.code)) return 'own';
   const sqlstate = sqlStateOf(cause);
-  if (sqlstate === null || (isNodeFailure(cause) && !outOfResources.includes(sqlstate))) return 'all';
-  if (sqlstate === lockNotAvailable) return 'locked';
-  return isTransient(cause) || isLaterModel(cause) || sqlstate === statementTimeout ? 'again' : 'own';
+  if (sqlstate === null || (isNodeFailure(cause) && !isCondition(sqlstate, ...outOfResources))) return 'all';
+  if (isCondition(sqlstate, 'lock_not_available')) return 'locked';
+  return isTransient(cause) || isLaterModel(cause) || isCondition(sqlstate, 'query_canceled')
+    ? 'again'
+    : 'own';
 }
 
 async function runGroup(node: Node, group: readonly Queued[], lockTimeoutMs: number): Promise<unknown> {
@@ -176,7 +177,7 @@ async function runOn(
       }),
     );
   } catch (cause) {
-    if (sqlStateOf(cause) === lockNotAvailable) await node.locks.check(use, deadline);
+    if (hasCondition(cause, 'lock_not_available')) await node.locks.check(use, deadline);
     throw cause;
   }
 }

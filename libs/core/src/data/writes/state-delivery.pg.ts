@@ -18,7 +18,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver } from '../../postgres/session.pg.ts';
-import { lockNotAvailable } from '../../postgres/sqlstate.ts';
+import { isCondition } from '../../postgres/sqlstate.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { notUsed, type ApplySessions } from './apply-sessions.pg.ts';
 
@@ -153,7 +153,7 @@ export class StateDelivery {
     const passes = (obstacle.kind === 'retry' || waits) && !this.#options.sessions.closed;
     if (passes) await sleep(jittered(backoffMs({ firstMs: 4, maxMs: 128 }, batch[0]!.failures)));
     for (const one of batch) {
-      if (passes && obstacle.sqlstate === lockNotAvailable && (await givesUp(one))) continue;
+      if (passes && isCondition(obstacle.sqlstate, 'lock_not_available') && (await givesUp(one))) continue;
       one.failures += 1;
       // At the end of the queue, so that a blocked parcel delays only itself.
       if (passes) this.#enqueue(one);

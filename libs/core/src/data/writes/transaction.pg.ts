@@ -14,7 +14,7 @@ import { runBulk } from '../../postgres/bulk-statement.pg.ts';
 import { runPrepared } from '../../postgres/prepared.pg.ts';
 import { SendBuffer } from '../../postgres/send-buffer.ts';
 import { settled } from '../../postgres/settled.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { begin } from '../../postgres/together.pg.ts';
 import { committing, committingAtOnce, type CommitProgress } from '../../postgres/transaction.pg.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
@@ -30,7 +30,7 @@ import {
   ranksStatement,
   requestStatement,
   statement,
-  unprovenSqlState,
+  unprovenCondition,
   upsertStatement,
   versionsStatement,
   writtenVersionsStatement,
@@ -196,7 +196,7 @@ async function writeAtOnce<T extends KeyItem>(
     );
     return outcomeOf(written);
   } catch (cause) {
-    if (sqlStateOf(cause) === unprovenSqlState) return null;
+    if (hasCondition(cause, unprovenCondition)) return null;
     throw cause;
   }
 }

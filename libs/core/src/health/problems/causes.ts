@@ -2,6 +2,7 @@
  * Explains the text of an error. Errors reach health as texts, because other processes have stored them. The SQLSTATE
  * in a text decides, since the server may write its messages in any language. Pure.
  */
+import { sqlStateInText } from '../../postgres/sqlstate.ts';
 import type { Explanation } from './problem.ts';
 
 export const otherwise = (why: string, next: string): Explanation => ({ cause: 'other', why, next });
@@ -47,8 +48,6 @@ export const catchingUp = (node: string): Explanation =>
     'wait; GET /v1/replication/lag shows how far it is',
   );
 
-const state = (...sqlstates: string[]): RegExp => new RegExp(`\\((SQLSTATE )?(${sqlstates.join('|')})\\)`);
-
 const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) => Explanation])[] = [
   // changelog/wal/make-slot.pg.ts writes these two texts.
   [
@@ -67,8 +66,8 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
       next: `run there, in database ${database}: commit prepared ${name}, or rollback prepared ${name}`,
     }),
   ],
-  [state('53100'), diskFull],
-  [state('25006'), (node) => readOnly(node)],
+  [sqlStateInText('disk_full'), diskFull],
+  [sqlStateInText('read_only_sql_transaction'), (node) => readOnly(node)],
   [
     /lacks REPLICATION|WAL ?sender.*42501|replication (role|slots).*42501/i,
     (node) => ({
@@ -80,7 +79,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     }),
   ],
   [
-    state('28000', '28P01'),
+    sqlStateInText('invalid_authorization_specification', 'invalid_password'),
     (node) => ({
       cause: 'permission',
       why: `node ${node} refuses the login of pgquorum's role`,
@@ -88,7 +87,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     }),
   ],
   [
-    state('42501'),
+    sqlStateInText('insufficient_privilege'),
     (node) => ({
       cause: 'permission',
       why: `the role of pgquorum on node ${node} lacks a privilege`,
@@ -136,7 +135,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     }),
   ],
   [
-    state('53300'),
+    sqlStateInText('too_many_connections'),
     (node) => ({
       cause: 'connection',
       why: `the server of node ${node} has no free connection`,
@@ -144,7 +143,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     }),
   ],
   [
-    state('57P0[1-3]'),
+    sqlStateInText('admin_shutdown', 'crash_shutdown', 'cannot_connect_now'),
     (node) => ({
       cause: 'connection',
       why: `the server of node ${node} is starting, stopping or recovering from a crash`,

@@ -5,7 +5,7 @@
 import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts';
 import { loadMigrations } from '../../postgres/migrate.pg.ts';
 import type { Migration } from '../../postgres/migrations.ts';
-import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isUnreachable, sqlStateOf, sqlStateInText } from '../../postgres/sqlstate.ts';
 import { ControlConnections } from '../../cluster/control/connections.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { Edge, NodeReport } from '../status/status.ts';
@@ -23,7 +23,7 @@ const witnessConnection = {
   answerWithinMs: 2000,
 } as const;
 /** A node that fails with one of these SQLSTATEs answers, but lacks tables or columns that this process expects. */
-const otherSchema = /\(42(P01|703|883)\)/;
+const otherSchema = sqlStateInText('undefined_table', 'undefined_column', 'undefined_function');
 
 /** A problem is reported also if its cause cannot be read. */
 function unknownIfFailed(cause: unknown): undefined {

@@ -3,7 +3,7 @@ import { changeAdvice } from '../../collections/changed-table.ts';
 import { drifts } from '../../model/clock-drift.ts';
 import { indexAdvice } from '../../collections/broken-index.ts';
 import { childAdvice, unversionedAdvice } from '../../collections/unversioned-writes.ts';
-import { lockNotAvailable } from '../../postgres/sqlstate.ts';
+import { sqlState } from '../../postgres/sqlstate.ts';
 import { isSilent, noWritableNode, type NodeFacts } from '../status/status.ts';
 import { commitsHang, diskFull, explain, explainState, noReplicator, otherwise, readOnly } from './causes.ts';
 import { newestControl, type Evidence, type ExaminedNode, type HealthLimits } from './evidence.ts';
@@ -204,7 +204,7 @@ function differences(nodes: readonly ExaminedNode[]): Finding[] {
 
 const collectionsBehind = ({ name, details }: Reached): OfNode[] =>
   (details?.behind ?? []).map(({ collection, problem, sinceMs }) => {
-    const isLocked = problem.includes(lockNotAvailable);
+    const isLocked = problem.includes(sqlState('lock_not_available'));
     const explanation: Explanation = isLocked
       ? {
           cause: 'lock',

@@ -11,7 +11,7 @@ import { listCollections } from '../../collections/catalog.pg.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteText } from '../../postgres/identifier.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { sessionRole } from '../../postgres/session-role.pg.ts';
 
@@ -72,7 +72,7 @@ async function alone(client: pg.Client, busy: string, work: () => Promise<void>)
       await work();
     });
   } catch (cause) {
-    if (sqlStateOf(cause) === '55P03') throw new PgquorumError('table_busy', busy, { cause });
+    if (hasCondition(cause, 'lock_not_available')) throw new PgquorumError('table_busy', busy, { cause });
     throw cause;
   }
 }

@@ -6,7 +6,7 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { publicationName, slotPrefix } from '../../model/names.ts';
 import { dropSlots } from '../../cluster/control/retire.pg.ts';
@@ -24,8 +24,7 @@ export async function leaveTables(client: pg.Client, cluster: string, node: stri
     });
   } catch (cause) {
     // The tables are locked by users, or by loops of processes that do not know of the removal yet.
-    const sqlstate = sqlStateOf(cause);
-    if (sqlstate === '55P03' || sqlstate === '40P01')
+    if (hasCondition(cause, 'lock_not_available', 'deadlock_detected'))
       throw new PgquorumError('table_busy', `other sessions use the schema pgquorum of node ${node}`, {
         cause,
       });

@@ -39,7 +39,7 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
-import { isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isUnreachable, hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emptyNode } from '../../shards/moves/empty.pg.ts';
 import { giveShards, takeBackMoves, type SpreadOptions } from '../../shards/moves/spread.pg.ts';
@@ -413,7 +413,7 @@ async function lookAt(node: ClusterNode): Promise<Look> {
 }
 
 /** A database without the schema is not a node any more. */
-const hasLeft = (cause: unknown): boolean => ['42P01', '3F000'].includes(sqlStateOf(cause) ?? '');
+const hasLeft = (cause: unknown): boolean => hasCondition(cause, 'undefined_table', 'invalid_schema_name');
 
 /** Returns null after the cleanup. */
 async function urlOf(name: string, survivors: readonly ClusterNode[]): Promise<string | null> {

@@ -4,6 +4,7 @@
  */
 import { drifts, offsetsAgainstMedian, type ClockSample } from '../../model/clock-drift.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { byCondition, isCondition } from '../../postgres/sqlstate.ts';
 import type { Finding, Fix, NodeLook, PreflightNeeds, ServerFacts, Severity } from './preflight-facts.ts';
 import { othersRule } from './preflight-rights.ts';
 import { byOwner, bySuperuser, finding, serverRules, type Reached } from './preflight-server.ts';
@@ -60,22 +61,23 @@ export function preflightReport(looks: readonly NodeLook[], needs: PreflightNeed
 
 function unreached(look: Extract<NodeLook, { reached: false }>): Finding {
   const { role, database } = look.login;
-  if (look.sqlstate === '42501')
+  if (isCondition(look.sqlstate, 'insufficient_privilege'))
     return finding(look, 'connection', 'error', {
       seen: look.message,
       why: `the owner of the database must allow role ${role} to connect`,
       fix: byOwner(`grant connect on database ${quoteName(database)} to ${quoteName(role)}`),
     });
-  const why: Readonly<Record<string, string>> = {
-    '28P01': 'the password in the address is wrong',
-    '28000': 'pg_hba.conf does not allow the role to connect from here, or there is no such role',
-    '3D000': 'there is no such database: create it as docker/bootstrap.sql does',
-    '53300': 'the server has no free connection',
+  const why = {
+    invalid_password: 'the password in the address is wrong',
+    invalid_authorization_specification:
+      'pg_hba.conf does not allow the role to connect from here, or there is no such role',
+    invalid_catalog_name: 'there is no such database: create it as docker/bootstrap.sql does',
+    too_many_connections: 'the server has no free connection',
   };
   return finding(look, 'connection', 'error', {
     seen: look.message,
     why:
-      why[look.sqlstate ?? ''] ??
+      byCondition(why, look.sqlstate) ??
       'gateways and replicators must reach the database: check the address, the firewall and the server',
   });
 }

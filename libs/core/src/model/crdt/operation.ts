@@ -23,14 +23,6 @@ export type Verb = 'increment' | 'decrement' | 'add' | 'remove' | 'set';
 export type CrdtProblemCode =
   'crdt_unknown_field' | 'crdt_wrong_operation' | 'crdt_bad_value' | 'crdt_overflow';
 
-/** The SQLSTATEs that pgquorum.crdt_apply and its callers raise. */
-export const crdtSqlStates: Readonly<Record<string, CrdtProblemCode>> = {
-  PQ003: 'crdt_unknown_field',
-  PQ004: 'crdt_wrong_operation',
-  PQ005: 'crdt_bad_value',
-  PQ006: 'crdt_overflow',
-};
-
 export interface CrdtProblem {
   readonly code: CrdtProblemCode;
   /** Null if the problem is not about one field. */

@@ -10,7 +10,7 @@ import { OriginCatalog, type PublishedCollection } from '../../changelog/wal/cat
 import { isRowless, readStates } from '../../changelog/wal/reread.pg.ts';
 import { partsBySize, stateSizeSql } from '../../changelog/wal/state-size.pg.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { bytesReadBy } from '../../postgres/session.pg.ts';
 import { keyText, type ConflictChange, type KeyTexts, type StatePlace } from '../../model/changes/change.ts';
 import {
@@ -43,9 +43,6 @@ export interface NodeSourceOptions {
  * high.
  */
 const pacedBytesMin = 64 * 1024;
-
-/** SQLSTATE for a text that would be longer than 1 GB, for example a value with many characters that JSON escapes. */
-const programLimitExceeded = '54000';
 
 interface KeyedBatch {
   readonly batch: Omit<StateBatch, 'next'>;
@@ -143,7 +140,8 @@ export class NodeSource implements StateSource {
     try {
       return await this.#sendable(where, values, rows);
     } catch (cause) {
-      if (sqlStateOf(cause) !== programLimitExceeded) throw cause;
+      // The text would be longer than 1 GB, for example because JSON escapes many characters of a value.
+      if (!hasCondition(cause, 'program_limit_exceeded')) throw cause;
       this.#likelyMax = Math.max(1, rows >> 1);
       if (rows > 1) return this.#batchOf(where, values, rowsMax);
       const [last] = await this.#pageOf(where, values, { rows, size: '0' });

@@ -9,7 +9,7 @@
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { CrdtFields } from '../../model/crdt/field.ts';
@@ -83,7 +83,7 @@ export async function foldPatiently(
     );
     return done.changed;
   } catch (cause) {
-    if (sqlStateOf(cause) === '55P03') return 0; // the next pass tries again
+    if (hasCondition(cause, 'lock_not_available')) return 0; // the next pass tries again
     throw cause;
   }
 }

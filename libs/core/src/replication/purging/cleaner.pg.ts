@@ -28,7 +28,7 @@ import { isPgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { becomeReplica } from '../../postgres/replica-role.pg.ts';
-import { classifySqlState, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { classifySqlState, sqlStateOf, isLockConflict } from '../../postgres/sqlstate.ts';
 import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
 import { includes, type Clock } from '../../model/clocks/clock.ts';
 import { holdersOf, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
@@ -194,7 +194,7 @@ async function givingWay<T>(client: pg.Client, otherwise: T, work: () => Promise
   try {
     return await transactionBegunBy(client, begin, work);
   } catch (cause) {
-    if (['55P03', '40P01', '40001'].includes(sqlStateOf(cause) ?? '')) return otherwise;
+    if (isLockConflict(cause)) return otherwise;
     throw cause;
   }
 }
@@ -203,7 +203,7 @@ async function givingWay<T>(client: pg.Client, otherwise: T, work: () => Promise
 const isKept = (cause: unknown): boolean =>
   cause instanceof RowsStillRefer ||
   (isPgquorumError(cause) && cause.code === 'schema_drift') ||
-  ['wait-for-other', 'poison'].includes(classifySqlState(sqlStateOf(cause) ?? '08000'));
+  ['wait-for-other', 'poison'].includes(classifySqlState(sqlStateOf(cause) ?? ''));
 
 export interface Removal {
   readonly client: pg.Client;

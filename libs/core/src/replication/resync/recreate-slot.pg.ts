@@ -12,7 +12,7 @@ import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/turns.ts';
 import { quoteText } from '../../postgres/identifier.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import {
   makeSlot,
@@ -28,7 +28,6 @@ export interface MadeSlot extends NewSlot {
 }
 
 const ownTables = 'pgquorum.heartbeat, pgquorum.conflict, pgquorum.gap';
-const duplicateObject = '42710';
 const runningPollMs = 20;
 
 export async function remakeSlot(
@@ -57,7 +56,7 @@ async function create(client: pg.Client, slot: string, wait: SlotWait): Promise<
   try {
     return await makeSlot(client, slot, wait);
   } catch (cause) {
-    if (sqlStateOf(cause) !== duplicateObject) throw cause;
+    if (!hasCondition(cause, 'duplicate_object')) throw cause;
     throw new PgquorumError(
       'slot_in_use',
       `another process still reads slot ${slot}, or the slot belongs to another database`,

@@ -11,7 +11,7 @@ import { beAlone } from '../ddl/defined-index.pg.ts';
 import { indexFailure } from '../ddl/index.pg.ts';
 import { withNodes, type OpenNode } from '../ddl/nodes.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { until } from '../../platform/turns.ts';
@@ -39,7 +39,6 @@ export interface AttachJobOptions {
 }
 
 const countedMax = 1_000_000;
-const undefinedColumn = '42703';
 /**
  * How many times columns may be renamed or dropped while the job runs. If it still fails after that, there is another
  * cause.
@@ -98,7 +97,7 @@ class Attaching {
         const change = await this.#change();
         if (change !== null) throw change;
         renames += 1;
-        if (sqlStateOf(cause) !== undefinedColumn || renames > renamesMax) throw cause;
+        if (!hasCondition(cause, 'undefined_column') || renames > renamesMax) throw cause;
         await this.#awaitColumns(cause as Error);
       }
     }

@@ -15,7 +15,7 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { sqlStateOf, hasCondition, isCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
 import { dropEarlier, noteCarriedOut } from '../create/carry-out.pg.ts';
@@ -189,7 +189,7 @@ export async function lockAlone(
     await client.query(`set local lock_timeout = ${lockTimeoutMs}`);
     await client.query(`lock table ${target} in ${mode} mode`);
   } catch (cause) {
-    if (sqlStateOf(cause) !== '55P03') throw cause;
+    if (!hasCondition(cause, 'lock_not_available')) throw cause;
     throw new PgquorumError('table_busy', `${target} on node ${node}`, { cause });
   }
 }
@@ -402,7 +402,8 @@ async function createLike(
     await putOffIndexes(client, like);
   } catch (cause) {
     const sqlstate = sqlStateOf(cause);
-    if (sqlstate === null || sqlstate.startsWith('08') || sqlstate.startsWith('57')) throw cause;
+    if (sqlstate === null || isCondition(sqlstate, 'any_connection_exception', 'any_operator_intervention'))
+      throw cause;
     throw no(
       (cause as Error).message,
       'create the table here with the same definition, without rows, and repeat the request',

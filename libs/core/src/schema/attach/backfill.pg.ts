@@ -14,7 +14,7 @@
 import type pg from 'pg';
 import { setTimeout as delay } from 'node:timers/promises';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isLockConflict } from '../../postgres/sqlstate.ts';
 import {
   agreeSql,
   keepHereSql,
@@ -65,8 +65,6 @@ interface Stamped {
 
 const lockTimeoutMs = 200;
 const roundPauseMs = 500;
-/** SQLSTATEs of short conflicts with other sessions: a lock timeout, a deadlock, a serialization failure. */
-const passing = new Set(['55P03', '40P01', '40001']);
 
 /** Ends after a round that left no row. Rows that are written in the meantime get their versions from the triggers. */
 export async function backfill(options: BackfillOptions): Promise<void> {
@@ -91,7 +89,7 @@ async function round(options: BackfillOptions, from: RoundPlace): Promise<number
       rows = Math.min(options.batchRows, rows * 2);
     } catch (cause) {
       await options.client.query('rollback');
-      if (!passing.has(sqlStateOf(cause) ?? '')) throw cause;
+      if (!isLockConflict(cause)) throw cause;
       if (rows > 1) {
         rows = Math.max(1, rows >> 3);
         continue;
@@ -150,7 +148,7 @@ async function takeThere(other: pg.Client, text: string, versions: string): Prom
     return taken.rows.map(({ key }) => key);
   } catch (cause) {
     await other.query('rollback');
-    if (!passing.has(sqlStateOf(cause) ?? '')) throw cause;
+    if (!isLockConflict(cause)) throw cause;
     return []; // they get no version there, and are merged when ours arrive
   }
 }

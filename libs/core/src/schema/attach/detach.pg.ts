@@ -15,7 +15,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { isConnectionError, lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
 import { dropEarlier } from '../create/carry-out.pg.ts';
 import { lockAlone, type LockMode } from './attach.pg.ts';
@@ -134,7 +134,7 @@ async function close(change: OpenChange, { drain, writer, mode, withinMs }: Clos
       if (target !== null) await client.query(`lock table ${target} in access exclusive mode nowait`);
     }
   } catch (cause) {
-    if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+    if (!hasCondition(cause, 'lock_not_available')) throw cause;
     return false;
   }
   return true;

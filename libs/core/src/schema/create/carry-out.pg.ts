@@ -21,7 +21,7 @@ import { putMap } from '../../collections/shard-map.pg.ts';
 import { definedIndexes, createIndex } from '../../collections/indexes.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { sqlStateOf, isCondition } from '../../postgres/sqlstate.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { DecidedCollection, LiveCollection } from '../../cluster/topology/topology.ts';
@@ -228,13 +228,13 @@ async function refuseRows(client: pg.Client, { name, live }: Live, node: string)
 
 function misfit(cause: unknown, node: string, live: LiveCollection): unknown {
   const sqlstate = sqlStateOf(cause);
-  if (sqlstate === '42P07')
+  if (isCondition(sqlstate, 'duplicate_table'))
     return new PgquorumError(
       'table_exists',
       `node ${node} has a relation ${targetOf(live)} that is not a collection: rename or drop the relation`,
       { cause },
     );
-  if (sqlstate === '42P01' || sqlstate === '3F000')
+  if (isCondition(sqlstate, 'undefined_table', 'invalid_schema_name'))
     return new PgquorumError(
       'node_misfit',
       `node ${node} has no table ${targetOf(live)}, which is attached on the other nodes: create it without rows ` +

@@ -10,8 +10,7 @@ import { type CollectionDefinition, sameDefinition, ownTable } from '../../colle
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
-import { isConnectionError, sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
-import { isTransient } from '../../postgres/request-error.ts';
+import { isConnectionError, hasCondition, isTransient } from '../../postgres/sqlstate.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { closeClient } from '../../postgres/connect.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -301,4 +300,4 @@ export class OpenChange {
 }
 
 const isLostOrBusy = (cause: unknown): boolean =>
-  isConnectionError(cause) || isWriteRefused(cause) || sqlStateOf(cause) === lockNotAvailable;
+  isConnectionError(cause) || isWriteRefused(cause) || hasCondition(cause, 'lock_not_available');

@@ -14,7 +14,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import type { DdlJob } from './ddl-job.ts';
-import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -90,7 +90,7 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
 export const hasStatement = ({ live }: DecidedCollection, job: string): boolean =>
   live?.statements.some((statement) => statement.job === job) ?? false;
 
-const mustWait = (cause: unknown): boolean => ['55P03', '40P01'].includes(sqlStateOf(cause) ?? '');
+const mustWait = (cause: unknown): boolean => hasCondition(cause, 'lock_not_available', 'deadlock_detected');
 
 /**
  * Takes the locks on all nodes or on none, and repeats that if necessary. While somebody else holds the table on one

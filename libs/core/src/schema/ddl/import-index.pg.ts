@@ -25,7 +25,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
-import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { fullName } from './check.pg.ts';
 import { isAlone } from './defined-index.pg.ts';
@@ -147,7 +147,7 @@ class ImportIndex {
         await client.query(`set lock_timeout = ${2 * longMs}`);
         await client.query(`drop index concurrently if exists ${index}`).catch((cause: unknown) => {
           // A long transaction has begun meanwhile. The index may be invalid now, and the build replaces it.
-          if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+          if (!hasCondition(cause, 'lock_not_available')) throw cause;
         });
       }),
     );

@@ -5,7 +5,7 @@
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { sqlStateOf, isCondition } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
 import type { DecidedCollection } from '../../cluster/topology/topology.ts';
 import { readCarriedOut } from '../create/carry-out.pg.ts';
@@ -74,7 +74,8 @@ export function waitForOthers(nodes: readonly JobNode[], open: readonly OpenNode
 }
 
 /** The message of such an error may contain values from rows, or from whatever an expression has read. */
-export const isAboutValues = (sqlstate: string): boolean => /^(22|23|P0)/.test(sqlstate);
+export const isAboutValues = (sqlstate: string): boolean =>
+  isCondition(sqlstate, 'any_data_exception', 'any_integrity_constraint_violation', 'any_plpgsql_error');
 
 /** Never shows data from rows: for an error about values, the text contains only the SQLSTATE. */
 export function failedOn(node: string, cause: unknown): string {

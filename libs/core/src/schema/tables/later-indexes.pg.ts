@@ -9,7 +9,7 @@
 import type pg from 'pg';
 import { buildIndex, dropUnfinished } from '../../collections/build-index.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { ExistingTable, TableIndex, TableName } from './existing-table.ts';
 import { isVectorIndex } from './table-ddl.ts';
@@ -107,4 +107,4 @@ async function build(
 }
 
 /** Somebody has dropped or renamed the column in the meantime, so the index can never be built. */
-const isOfNothing = (cause: unknown): boolean => ['42703', '42704'].includes(sqlStateOf(cause) ?? '');
+const isOfNothing = (cause: unknown): boolean => hasCondition(cause, 'undefined_column', 'undefined_object');

@@ -6,7 +6,7 @@ import type pg from 'pg';
 import { columnsSql, type TableColumn } from '../../collections/row-statements.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { sqlStateOf, conditionOf, hasCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import type { TableName } from './existing-table.ts';
@@ -36,7 +36,7 @@ export async function keepLosers(
   const failure = await attempt(client, () => create(client, { table, losers, columns }));
   if (failure === null) return;
   // If a column does not accept one of the values any more, all values are kept as text.
-  if (!(sqlStateOf(failure) ?? '').startsWith('22')) throw refusal(failure, losers);
+  if (!hasCondition(failure, 'any_data_exception')) throw refusal(failure, losers);
   const texts = columns.map(({ name }) => ({ name, type: 'text' }));
   await create(client, { table, losers, columns: texts });
 }
@@ -105,14 +105,14 @@ async function create(client: pg.Client, { table, losers, columns }: Creation): 
 
 function refusal(cause: unknown, losers: TableName): unknown {
   const target = quoteTable(losers);
-  switch (sqlStateOf(cause)) {
-    case '42P07':
+  switch (conditionOf(sqlStateOf(cause))) {
+    case 'duplicate_table':
       return new PgquorumError('table_exists', `losers: the relation ${target} already exists`, { cause });
-    case '3F000':
+    case 'invalid_schema_name':
       return new PgquorumError('invalid_request', `losers: there is no schema ${quoteName(losers.schema)}`, {
         cause,
       });
-    case '42501':
+    case 'insufficient_privilege':
       return new PgquorumError(
         'invalid_request',
         "losers: the owner of the collection's table and pgquorum's role need the privilege to create tables in " +

@@ -10,7 +10,7 @@ import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { answered } from '../../postgres/answered.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { sqlStateOf, lockNotAvailable } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { catchUpCollections, type CatchUpOptions } from './catch-up.pg.ts';
 import { carryingOut, carryOutPlacement } from '../../cluster/control/carry-out.pg.ts';
 import { newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
@@ -84,7 +84,7 @@ export async function carryOutAll(
   const isPlaced = await carryOutPlacement(client, topology, self.member).then(
     () => true,
     (cause: unknown) => {
-      if (sqlStateOf(cause) !== lockNotAvailable) throw cause;
+      if (!hasCondition(cause, 'lock_not_available')) throw cause;
       return false;
     },
   );

@@ -12,7 +12,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { peerConnection, lockEntry, readMap } from '../../collections/shard-map.pg.ts';
 import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
-import { lockNotAvailable, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
 import { entryOf } from '../../cluster/topology/collection-commands.ts';
 import { decideOn, newestTopology } from '../../cluster/control/store.pg.ts';
@@ -88,7 +88,7 @@ async function isFree({ nodes, from, to, needed = [], newReplica }: ChangeEntryO
     );
     return true;
   } catch (cause) {
-    if ([lockNotAvailable, '57014'].includes(sqlStateOf(cause) ?? '')) return false;
+    if (hasCondition(cause, 'lock_not_available', 'query_canceled')) return false;
     throw cause;
   }
 }

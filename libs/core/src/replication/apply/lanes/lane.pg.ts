@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
-import { isStalePlan, lockNotAvailable, sqlStateOf } from '../../../postgres/sqlstate.ts';
+import { isStalePlan, hasCondition } from '../../../postgres/sqlstate.ts';
 import { applyInParts, type Obstacle } from '../parking/apply-in-parts.pg.ts';
 import { failureOf } from '../parking/failure-of.pg.ts';
 import { deadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
@@ -291,7 +291,7 @@ export class Lane {
       flushedLater: mayBeFlushedLater(changes, Date.now()),
     }).catch(async (cause: unknown) => {
       // If the connection is lost, the next attempt reports it.
-      if (sqlStateOf(cause) === lockNotAvailable)
+      if (hasCondition(cause, 'lock_not_available'))
         await this.lockedTables.look(session, collectionsOf(items)).catch(() => undefined);
       throw cause;
     });

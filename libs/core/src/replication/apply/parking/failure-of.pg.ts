@@ -7,11 +7,9 @@
  * read-only, or if it prepared statements before their table was altered.
  */
 import { isPgquorumError } from '../../../platform/errors/error.ts';
-import { isStalePlan, sqlStateOf } from '../../../postgres/sqlstate.ts';
+import { isStalePlan, sqlStateOf, isCondition } from '../../../postgres/sqlstate.ts';
 import { classifyFailure, type Failure } from './failure.ts';
 import type { ApplySession } from '../target/session.pg.ts';
-
-const readOnly = '25006';
 
 export async function failureOf(session: ApplySession | null, error: unknown): Promise<Failure> {
   const failure = classifyFailure(error);
@@ -27,12 +25,13 @@ export async function failureOf(session: ApplySession | null, error: unknown): P
   if (isStalePlan(error)) return { kind: 'connection' };
   const sqlstate = sqlStateOf(error);
   if (sqlstate === null || session === null) return failure;
-  if (failure.kind !== 'connection' && sqlstate !== readOnly) return failure;
+  if (failure.kind !== 'connection' && !isCondition(sqlstate, 'read_only_sql_transaction')) return failure;
   try {
     const { rows } = await session.client.query<{ read_only: string }>(
       `select current_setting('transaction_read_only') as read_only`,
     );
-    if (sqlstate === readOnly) return rows[0]!.read_only === 'on' ? { kind: 'connection' } : failure;
+    if (isCondition(sqlstate, 'read_only_sql_transaction'))
+      return rows[0]!.read_only === 'on' ? { kind: 'connection' } : failure;
   } catch {
     return { kind: 'connection' };
   }

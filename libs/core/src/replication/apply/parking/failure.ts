@@ -5,6 +5,7 @@ import {
   isConnectionError,
   sqlStateOf,
   type ErrorClass,
+  isCondition,
 } from '../../../postgres/sqlstate.ts';
 import {
   LocalWriteSlippedIn,
@@ -12,8 +13,6 @@ import {
   ShardRolesChanged,
   UnversionedRows,
 } from '../target/outcomes.ts';
-
-const uniqueViolation = '23505';
 
 /** Fields of a Postgres error, besides its text. */
 type DatabaseAnswer = Partial<
@@ -53,13 +52,14 @@ const typeRoutines = [
  */
 function isDefinitionBehind(error: unknown): boolean {
   const { code, routine, dataType, table, constraint } = error as DatabaseAnswer;
-  if (code === '23514') return dataType !== undefined || (table !== undefined && constraint === undefined);
-  return (code?.startsWith('22') ?? false) && typeRoutines.some((known) => known.test(routine ?? ''));
+  if (isCondition(code, 'check_violation'))
+    return dataType !== undefined || (table !== undefined && constraint === undefined);
+  return isCondition(code, 'any_data_exception') && typeRoutines.some((known) => known.test(routine ?? ''));
 }
 
 const codeOf = (kind: ErrorClass, sqlstate: string): string => {
   if (kind === 'operator') return 'schema_drift';
-  return sqlstate.startsWith('23') ? 'constraint_violated' : 'internal';
+  return isCondition(sqlstate, 'any_integrity_constraint_violation') ? 'constraint_violated' : 'internal';
 };
 
 export function classifyFailure(error: unknown): Failure {
@@ -91,7 +91,7 @@ export function classifyFailure(error: unknown): Failure {
     code: codeOf(kind, sqlstate),
     sqlstate,
     message: (error as Error).message,
-    ...(sqlstate === uniqueViolation
+    ...(isCondition(sqlstate, 'unique_violation')
       ? { constraint: (error as { constraint?: string }).constraint ?? null }
       : {}),
   };

@@ -8,7 +8,7 @@
  * https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-COPY
  */
 import pg from 'pg';
-import { sqlStateOf } from '../../../postgres/sqlstate.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { sendAlone } from '../../../postgres/together.pg.ts';
 import type { CopyData } from './copy-format.ts';
 import { CopyRefused } from './outcomes.ts';
@@ -54,11 +54,13 @@ class CopyStatement extends pg.Query {
 
 const copyDone = Buffer.from([0x63, 0, 0, 0, 4]);
 
-/**
- * Classes of SQLSTATE: rows that were inserted meanwhile (23), a table or type that `copy` does not support (0A, 42),
- * invalid values (22).
- */
-const refusals = new Set(['0A', '22', '23', '42']);
+/** `copy` does not support the table or a type, a value is invalid, or rows were inserted meanwhile. */
+const refusals = [
+  'any_feature_not_supported',
+  'any_data_exception',
+  'any_integrity_constraint_violation',
+  'any_syntax_error_or_access_rule_violation',
+] as const;
 
 /** Rejects with CopyRefused if the caller should try other statements. */
 export function runCopy(client: pg.Client, options: CopyOptions): Promise<pg.QueryResult> {
@@ -66,12 +68,7 @@ export function runCopy(client: pg.Client, options: CopyOptions): Promise<pg.Que
     client.query(
       new CopyStatement(options, (error, result) => {
         if (error === null || error === undefined) resolve(result);
-        else
-          reject(
-            refusals.has(sqlStateOf(error)?.slice(0, 2) ?? '')
-              ? new CopyRefused('', { cause: error })
-              : error,
-          );
+        else reject(hasCondition(error, ...refusals) ? new CopyRefused('', { cause: error }) : error);
       }),
     );
   });

@@ -21,7 +21,7 @@ import {
 import { noHorizon } from '../../../model/versioning/purge.ts';
 import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import { int2Array, int8Array, jsonbArray, textArray, uuidArray } from '../../../postgres/binary-array.ts';
-import { sqlStateOf } from '../../../postgres/sqlstate.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { settled } from '../../../postgres/settled.ts';
 import { isOfDropped } from '../../../collections/epoch.ts';
 import type { Watched, Written } from './caused-changes.ts';
@@ -304,7 +304,7 @@ export class CollectionWork {
       sent.push(
         freed.catch((cause: unknown) => {
           // A constraint refuses the temporary values. The rows wait for one another as before.
-          throw sqlStateOf(cause)?.startsWith('23')
+          throw hasCondition(cause, 'any_integrity_constraint_violation')
             ? new ValuesNotFreed('a constraint refuses other values', { cause })
             : cause;
         }),

@@ -29,7 +29,7 @@ import type { ApplySession } from '../target/session.pg.ts';
 import type { ProgressMark } from '../reached.ts';
 import { findNamed } from '../target/target.pg.ts';
 import type { TargetTable } from '../target/target-table.ts';
-import { sqlStateOf } from '../../../postgres/sqlstate.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { begin, commit, hold } from '../../../postgres/together.pg.ts';
 import { progressAloneSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
@@ -102,7 +102,7 @@ export async function writeProgressAlone(session: ApplySession, progress: Progre
 }
 
 /** Another row has the unique value that this one needs. A later write of the batch may change that row. */
-const isTaken = (cause: unknown): boolean => ['23505', '23P01'].includes(sqlStateOf(cause) ?? '');
+const isTaken = (cause: unknown): boolean => hasCondition(cause, 'unique_violation', 'exclusion_violation');
 
 async function applyOnce(
   session: ApplySession,
@@ -268,7 +268,7 @@ async function all(work: readonly Promise<unknown>[]): Promise<void> {
     .filter((result) => result.status === 'rejected')
     .map((result) => result.reason as unknown);
   // After the first error all further statements fail with 25P02. Prefer an error that names the cause.
-  const telling = failed.find((reason) => (reason as { code?: string }).code !== '25P02') ?? failed[0];
+  const telling = failed.find((reason) => !hasCondition(reason, 'in_failed_sql_transaction')) ?? failed[0];
   if (telling !== undefined) throw telling;
 }
 

@@ -8,7 +8,7 @@ import {
   jsonbArray,
   uuidArray,
 } from '../../../postgres/binary-array.ts';
-import { sqlStateOf } from '../../../postgres/sqlstate.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import type { Planned } from './key-work.ts';
 import { textRows } from '../target/copy-format.ts';
@@ -51,12 +51,11 @@ export function writeVersions(
  * The SQL itself raises this error if versions have changed. The server then ignores everything that follows, including
  * the commit.
  */
-const divisionByZero = '22012';
 
 const slipped =
   ({ table }: CollectionStatements) =>
   (cause: unknown): never => {
-    if (sqlStateOf(cause) === divisionByZero)
+    if (hasCondition(cause, 'division_by_zero'))
       throw new LocalWriteSlippedIn(`versions of ${table.collection} changed while planning`);
     throw cause;
   };
