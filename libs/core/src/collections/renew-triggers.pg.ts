@@ -4,6 +4,7 @@
  * statement on.
  */
 import type pg from 'pg';
+import { transaction } from '../postgres/transaction.pg.ts';
 import { listCollections, lockCollections } from './catalog.pg.ts';
 import { triggerEvents, triggerFunctionName, triggerFunctions } from './trigger.ts';
 
@@ -18,19 +19,14 @@ const bodyOf = (statement: string): string =>
  */
 export async function renewTriggers(client: pg.Client): Promise<string[]> {
   if ((await outdated(client)).length === 0) return [];
-  await client.query('begin');
-  try {
+  return transaction(client, async () => {
     // While this session waited for the lock, the rules may have changed, or another process may have replaced the
     // functions.
     await lockCollections(client);
     const old = await outdated(client);
     for (const { statement } of old) await client.query(statement);
-    await client.query('commit');
     return [...new Set(old.map(({ collection }) => collection))];
-  } catch (cause) {
-    await client.query('rollback').catch(() => undefined); // if the connection failed, the server rolls back
-    throw cause;
-  }
+  });
 }
 
 async function outdated(client: pg.Client): Promise<{ collection: string; statement: string }[]> {

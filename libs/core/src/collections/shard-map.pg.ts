@@ -1,7 +1,7 @@
 /** A node's copy of the shard map, and the node's own role for each shard. */
 import type pg from 'pg';
 import { locks } from '../postgres/locks.ts';
-import { transactionBegunBy } from '../postgres/transaction.pg.ts';
+import { transactionWith } from '../postgres/transaction.pg.ts';
 import type { ShardNumber } from '../model/versioning/version.ts';
 import { roleAfter, type ShardEntry, type ShardMap, type ShardRole } from '../model/shards/entry.ts';
 import { hasCondition } from '../postgres/sqlstate.ts';
@@ -109,7 +109,7 @@ export async function putMap(client: Client, me: string, map: ShardMap): Promise
   }
 }
 
-const begin = `begin isolation level read committed; set local lock_timeout = '2s'`;
+const briefWait = { settings: { lock_timeout: '2s' } };
 
 /**
  * Stores those entries that are newer than the ones on this node, and returns them. Each entry has its own transaction,
@@ -122,7 +122,7 @@ export async function adoptEntries(client: Client, me: string, entries: ShardMap
   for (const entry of entries) {
     if ((known.get(placeOf(entry)) ?? Infinity) >= entry.epoch) continue;
     try {
-      await transactionBegunBy(client, begin, async () => {
+      await transactionWith(client, briefWait, async () => {
         const here = await lockEntry(client, entry);
         if (here === null || here.entry.epoch >= entry.epoch) return;
         await putEntry(client, entry, roleAfter(me, { role: here.role, epoch: here.entry.epoch }, entry));

@@ -261,29 +261,3 @@ export function createPool(node: Server, options: ConnectOptions & { readonly ma
   pool.on('connect', (client) => client.on('error', () => undefined)); // lost while in use: the next statement rejects
   return pool;
 }
-
-/**
- * Runs `work` in one READ COMMITTED transaction on a connection of the pool. If the connection failed, it does not go
- * back to the pool.
- */
-export async function inTransaction<T>(
-  pool: pg.Pool,
-  work: (client: pg.PoolClient) => Promise<T>,
-): Promise<T> {
-  const client = await pool.connect();
-  let failed: unknown = null;
-  try {
-    await client.query('begin isolation level read committed');
-    const result = await work(client);
-    await client.query('commit');
-    return result;
-  } catch (cause) {
-    failed = cause;
-    await client.query('rollback').catch((lost: unknown) => {
-      failed = lost;
-    });
-    throw cause;
-  } finally {
-    client.release(failed !== null && isConnectionError(failed));
-  }
-}

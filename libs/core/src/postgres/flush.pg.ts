@@ -1,6 +1,7 @@
 /** Waits until the WAL of a server is on disk. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
+import { commitStatement } from './transaction.pg.ts';
 
 /**
  * Gives a transaction something to commit, so that its commit waits for the disk. The message is not sent to any node.
@@ -34,5 +35,5 @@ export async function waitFlushed(
     await sleep(everyMs);
   }
   // `local`: standbys do not matter here, and a standby that is down must not delay this.
-  await client.query(`begin; set local synchronous_commit = local; ${flushSql}; commit`);
+  await commitStatement(client, { settings: { synchronous_commit: 'local' } }, flushSql);
 }

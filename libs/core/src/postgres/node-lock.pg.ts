@@ -23,7 +23,7 @@ import { keepAliveSql, LockSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';
 import { holdsLockSql, holdsSql, SilentHolder } from './silent-holder.pg.ts';
 import { hasCondition } from './sqlstate.ts';
-import { transactionBegunBy } from './transaction.pg.ts';
+import { transaction } from './transaction.pg.ts';
 
 /** How long one attempt waits for the lock. If the lock is released meanwhile, the attempt gets it at once. */
 const lookMs = 1000;
@@ -290,7 +290,7 @@ const strangerSql = `select from pg_locks l join pg_stat_activity a on a.pid = l
 /** Draws a new key if a session of another role has the lock, since we cannot end that session. */
 async function passStranger(client: pg.Client, resource: string, key: string): Promise<void> {
   if ((await client.query(strangerSql, [key])).rowCount === 0) return;
-  await transactionBegunBy(client, 'begin', async () => {
+  await transaction(client, async () => {
     await client.query('select from pgquorum.lock where resource = $1 for update', [resource]);
     // From here on, no process of ours that gets the lock can find its key valid.
     if ((await client.query(strangerSql, [key])).rowCount === 0) return;

@@ -1,6 +1,7 @@
 /** Finds out whether a connection pooler stands before a server, and in which mode. */
 import type pg from 'pg';
 import { withConnection, type Server } from './connect.pg.ts';
+import { dryRun } from './transaction.pg.ts';
 
 export type Pooler = 'none' | 'session' | 'transaction';
 
@@ -18,11 +19,11 @@ export async function poolerBetween(client: pg.Client, node: Server): Promise<Po
     return await withConnection(node, connection, async (other) => {
       for (let tries = 0; tries < poolerTries; tries++) {
         const before = await pidOf(client);
-        await other.query('begin');
-        const taken = await pidOf(other);
-        const after = taken === before ? taken : await pidOf(client);
-        await other.query('rollback');
-        if (taken === before || after !== before) return 'transaction';
+        const isShared = await dryRun(
+          other,
+          async () => (await pidOf(other)) === before || (await pidOf(client)) !== before,
+        );
+        if (isShared) return 'transaction';
       }
       return 'session';
     });

@@ -1,34 +1,87 @@
 /**
- * Transactions on a connection that the caller already has. `inTransaction` (connect.pg.ts) takes a connection from a
- * pool.
+ * Begins and ends transactions. No other file writes `begin`.
+ *
+ * Most callers need `transaction` or `dryRun`. `begin` and `rollBack` are for transactions that are open on several
+ * nodes at once. `committing` and `committingAtOnce` are for requests, which must know whether a commit was sent.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
+import { quoteText } from './identifier.ts';
 import { settled } from './settled.ts';
 import { isConnectionError, sqlStateOf } from './sqlstate.ts';
 import { commit, hold } from './together.pg.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
-/** Runs `work` between `begin` and `commit`. If either `work` or the commit fails, rolls back and throws that error. */
-export const transaction = <T>(client: Client, work: () => Promise<T>): Promise<T> =>
-  transactionBegunBy(client, 'begin', work);
+export interface TransactionOptions {
+  /** The default is READ COMMITTED, whatever the server's default is. */
+  readonly isolation?: 'read committed' | 'repeatable read';
+  /** The default is that of the session. */
+  readonly access?: 'read only' | 'read write' | undefined;
+  /** They hold until the transaction ends, and cost no round trip of their own. */
+  readonly settings?: Readonly<Record<string, string | number>>;
+}
 
-/** Like `transaction`. `begin` is the statement that begins the transaction, and may contain settings for it. */
-export async function transactionBegunBy<T>(
+function beginSql({ isolation = 'read committed', access, settings = {} }: TransactionOptions): string {
+  const set = Object.entries(settings).map(
+    ([name, value]) => `; set local ${name} = ${quoteText(String(value))}`,
+  );
+  return `begin isolation level ${isolation}${access === undefined ? '' : ` ${access}`}${set.join('')}`;
+}
+
+/** The caller must end the transaction, or close the connection. */
+export async function begin(client: Client, options: TransactionOptions = {}): Promise<void> {
+  await client.query(beginSql(options));
+}
+
+/** Never rejects. */
+export async function rollBack(client: Client): Promise<void> {
+  // If the connection has failed, the server rolls back, and the next statement reports the failure.
+  await client.query('rollback').catch(() => undefined);
+}
+
+/** Runs `work` and commits. If either `work` or the commit fails, rolls back and throws that error. */
+export const transaction = <T>(client: Client, work: () => Promise<T>): Promise<T> =>
+  transactionWith(client, {}, work);
+
+/** Like `transaction`, with options. */
+export async function transactionWith<T>(
   client: Client,
-  begin: string,
+  options: TransactionOptions,
   work: () => Promise<T>,
 ): Promise<T> {
-  await client.query(begin);
   try {
+    await begin(client, options);
     const result = await work();
     await client.query('commit');
     return result;
   } catch (cause) {
-    await client.query('rollback').catch(() => undefined); // if the connection failed, the server rolls back
+    await rollBack(client);
     throw cause;
   }
+}
+
+/** Runs `work` in a transaction that is always rolled back. */
+export async function dryRun<T>(
+  client: Client,
+  work: () => Promise<T>,
+  options: TransactionOptions = {},
+): Promise<T> {
+  try {
+    await begin(client, options);
+    return await work();
+  } finally {
+    await rollBack(client);
+  }
+}
+
+/** Runs one statement without parameters as a transaction, in one round trip. */
+export async function commitStatement(
+  client: Client,
+  options: TransactionOptions,
+  sql: string,
+): Promise<void> {
+  await client.query(`${beginSql(options)}; ${sql}; commit`);
 }
 
 export interface CommitProgress {
@@ -98,8 +151,7 @@ async function rolledBack<T>(
   } catch (cause) {
     // If the server answered with an error, it did not commit. The exception is an error that the connection is ending.
     if (sqlStateOf(cause) !== null && !isConnectionError(cause)) progress.commitSent = false;
-    // If the connection failed, it is not used again.
-    if (!progress.commitSent) await client.query('rollback').catch(() => undefined);
+    if (!progress.commitSent) await rollBack(client);
     throw cause;
   }
 }

@@ -6,7 +6,7 @@
  */
 import type pg from 'pg';
 import { adoptEntries } from '../../collections/shard-map.pg.ts';
-import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { adoptNumber } from './adopt.pg.ts';
 import { retireNumbers } from './retire.pg.ts';
 import { type Topology, collectionNamed, type TopologyNode, memberRows } from '../topology/topology.ts';
@@ -19,7 +19,7 @@ export const carryingOut = {
 } as const;
 
 /** New writers wait behind a change that waits for running ones. */
-const begin = `begin; set local lock_timeout = '2s'`;
+const briefWait = { settings: { lock_timeout: '2s' } };
 
 /** Throws SQLSTATE 55P03 if a long transaction is in the way. A node that was removed is left as it is. */
 export async function carryOutPlacement(
@@ -67,7 +67,7 @@ export async function adoptMembers(client: pg.Client, topology: Topology, self: 
   if ((await isBehind()) === undefined) return;
   for (const node of nodes)
     if (node !== self && !node.removed && node.former.length > 0) await adoptNumber(client, node);
-  await transactionBegunBy(client, begin, async () => {
+  await transactionWith(client, briefWait, async () => {
     await client.query('lock table pgquorum.member_lock in exclusive mode');
     const own = await isBehind();
     if (own === undefined) return;

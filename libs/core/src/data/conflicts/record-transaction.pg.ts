@@ -13,7 +13,7 @@ import type { Deadline } from '../../postgres/deadline.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
 import { isLockConflict } from '../../postgres/sqlstate.ts';
-import { committing, type CommitProgress } from '../../postgres/transaction.pg.ts';
+import { committing, type CommitProgress, begin } from '../../postgres/transaction.pg.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import {
   dotOf,
@@ -260,11 +260,14 @@ const once = <T>(
 ): Promise<{ done: T } | null> =>
   committing(client, progress, async () => {
     // `pgquorum.revive`: a row that comes back gets the CRDT fields that it had when it was deleted.
-    await client.query(
-      `begin isolation level read committed; set local pgquorum.request = '${randomUUID()}';
-        set local pgquorum.revive = 'on'; set local lock_timeout = ${lockTimeoutMs};
-       set local statement_timeout = ${Math.max(1, Math.ceil(remainingMs(deadline)))}`,
-    );
+    await begin(client, {
+      settings: {
+        'pgquorum.request': randomUUID(),
+        'pgquorum.revive': 'on',
+        lock_timeout: lockTimeoutMs,
+        statement_timeout: Math.max(1, Math.ceil(remainingMs(deadline))),
+      },
+    });
     const record = await readRecord(client, id, '');
     if (record === null) return null;
     const { collection, shard } = record;

@@ -8,6 +8,7 @@ import { quoteName } from '../../postgres/identifier.ts';
 import { mayRun } from '../../postgres/rights.pg.ts';
 import { isConnectionError, sqlStateOf, hasCondition } from '../../postgres/sqlstate.ts';
 import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import { dryRun } from '../../postgres/transaction.pg.ts';
 import { ResolverFailure, resolverVersion, type Resolver } from './resolver.ts';
 
 /** Returns the function's definition on this node, or the reason why it cannot be used. */
@@ -61,10 +62,14 @@ export async function openFunction(
     name: `sql:${named.schema}.${named.name}`,
     version: resolverVersion(found.text),
     resolve: async (ours, theirs, context) => {
-      await client.query(`begin read only; set local statement_timeout = ${timeoutMs}`);
+      const options = { access: 'read only', settings: { statement_timeout: timeoutMs } } as const;
       try {
         const values = [ours, theirs, context].map((value) => JSON.stringify(value));
-        const { rows } = await client.query<{ result: string | null }>(call, values);
+        const { rows } = await dryRun(
+          client,
+          () => client.query<{ result: string | null }>(call, values),
+          options,
+        );
         const text = rows[0]!.result;
         return text === null ? null : parseLossless(text);
       } catch (cause) {
@@ -72,8 +77,6 @@ export async function openFunction(
         if (hasCondition(cause, 'query_canceled'))
           throw new ResolverFailure(`took longer than ${timeoutMs} ms`, { cause });
         throw new ResolverFailure(`failed: ${(cause as Error).message}`, { cause });
-      } finally {
-        await client.query('rollback');
       }
     },
   };

@@ -5,6 +5,7 @@
  */
 import type pg from 'pg';
 import { keyText } from '../../model/changes/change.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlStateOf, isConnectionError, isLockConflict } from '../../postgres/sqlstate.ts';
@@ -57,14 +58,14 @@ interface Competing {
 }
 
 export async function runResolver(options: RunOptions): Promise<RunOutcome> {
-  const competing = await inTransaction(options.client, async () => {
+  const competing = await unlessLocked(options.client, async () => {
     const locked = await LockedKey.lock(options.client, options.table, options.key);
     return readCompeting(options, locked);
   });
   if (competing === 'busy' || competing === null) return { kind: 'later' };
   try {
     const result = await fold(options, competing);
-    const done = await inTransaction(options.client, () => write(options, competing, result));
+    const done = await unlessLocked(options.client, () => write(options, competing, result));
     return done === 'busy' || done === null ? { kind: 'later' } : { kind: 'resolved', records: done };
   } catch (cause) {
     const error = failureText(cause);
@@ -178,18 +179,11 @@ const isSameCompetition = (a: Competing, b: Competing): boolean =>
   a.losers.every((loser, at) => loser.id === b.losers[at]!.id);
 
 /** Returns `busy` if another transaction has locked the key. */
-async function inTransaction<T>(client: pg.ClientBase, work: () => Promise<T>): Promise<T | 'busy'> {
+async function unlessLocked<T>(client: pg.ClientBase, work: () => Promise<T>): Promise<T | 'busy'> {
+  const settings = { lock_timeout: lockTimeoutMs, statement_timeout: statementTimeoutMs };
   try {
-    await client.query(
-      `begin isolation level read committed; set local lock_timeout = ${lockTimeoutMs};
-        set local statement_timeout = ${statementTimeoutMs}`,
-    );
-    const result = await work();
-    await client.query('commit');
-    return result;
+    return await transactionWith(client, { settings }, work);
   } catch (cause) {
-    // If the connection has failed, its next statement reports it.
-    await client.query('rollback').catch(() => undefined);
     if (isLockConflict(cause)) return 'busy';
     throw cause;
   }

@@ -9,7 +9,7 @@
  * It runs after a vacuum, and uses at most a hundredth of the time.
  */
 import type pg from 'pg';
-import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { kMax } from './request.ts';
 import { scanMemoryMultiplier, scanTuplesMax } from './statement.ts';
 
@@ -131,10 +131,15 @@ async function countReached(
   const those = predicate === null ? '' : `where ${predicate}`;
   const share = Math.min(100, (100 * sampledPages) / Math.max(1, pages));
   // Without sorting, only the vector index can return the rows in order, so the server has to use it.
-  const settings = `set local enable_sort = off; set local jit = off; set local statement_timeout = ${timeoutMs};
-    set local hnsw.iterative_scan = relaxed_order; set local hnsw.max_scan_tuples = ${scanTuplesMax};
-    set local hnsw.scan_mem_multiplier = ${scanMemoryMultiplier}`;
-  return transactionBegunBy(client, `begin read only; ${settings}`, async () => {
+  const settings = {
+    enable_sort: 'off',
+    jit: 'off',
+    statement_timeout: timeoutMs,
+    'hnsw.iterative_scan': 'relaxed_order',
+    'hnsw.max_scan_tuples': scanTuplesMax,
+    'hnsw.scan_mem_multiplier': scanMemoryMultiplier,
+  };
+  return transactionWith(client, { access: 'read only', settings }, async () => {
     const { rows } = await client.query<{ present: number; reached: number | null }>(
       `with near as materialized (
          select t.vector

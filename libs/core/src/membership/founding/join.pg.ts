@@ -15,6 +15,7 @@
  * complete.
  */
 import type pg from 'pg';
+import { dryRun, transaction } from '../../postgres/transaction.pg.ts';
 import { lockBriefly, lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -41,22 +42,17 @@ export async function joinNode({ like, ...options }: JoinOptions): Promise<void>
       'node_misfit',
       `node ${joiner.name} joins an existing cluster, but PGQUORUM_NODES lists no other node of it: list all nodes`,
     );
-  await client.query('begin');
-  await like.query('begin');
-  try {
-    // The tables of the other node must stay as they are while they are copied.
-    for (const one of [like, client]) await lockBriefly(one, () => lockCollections(one));
-    for (const decided of (await readTopology(like)).collections.values())
-      await carryOutCollection(client, decided, { node: joiner.name, when: 'joining', like });
-    failpoint('join-collections-made');
-    await beginEdges(options);
-    await client.query('commit');
-  } catch (cause) {
-    await client.query('rollback').catch(() => undefined); // the connection itself may have failed
-    throw cause;
-  } finally {
-    await like.query('rollback').catch(() => undefined); // it only held a lock
-  }
+  // The transaction on the other node only holds a lock.
+  await dryRun(like, () =>
+    transaction(client, async () => {
+      // The tables of the other node must stay as they are while they are copied.
+      for (const one of [like, client]) await lockBriefly(one, () => lockCollections(one));
+      for (const decided of (await readTopology(like)).collections.values())
+        await carryOutCollection(client, decided, { node: joiner.name, when: 'joining', like });
+      failpoint('join-collections-made');
+      await beginEdges(options);
+    }),
+  );
 }
 
 /**

@@ -3,6 +3,7 @@
  * the tables of the collections. Finds all problems at once, each with the statement that fixes it. Changes nothing.
  */
 import type pg from 'pg';
+import { dryRun } from '../../postgres/transaction.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { inspectTable, missingHere } from '../../schema/tables/inspect-table.pg.ts';
 import { keySequences } from '../../schema/tables/key-sequences.ts';
@@ -72,14 +73,12 @@ async function databaseProblems(options: JoinableOptions): Promise<string[]> {
 }
 
 /** Tries to create the tables of pgquorum's own collections on the new node, and rolls back. */
-async function trialProblems(
+function trialProblems(
   { name, client }: Place,
   like: pg.Client,
   collections: readonly CollectionRow[],
 ): Promise<string[]> {
-  await client.query('begin');
-  await like.query('begin');
-  try {
+  return dryRun(client, async () => {
     try {
       await client.query('create extension if not exists vector schema public');
     } catch {
@@ -93,11 +92,9 @@ async function trialProblems(
       ]);
       if (rows.length === 1) missing.push(collection);
     }
-    return (await tryTables(client, like, missing)).map((problem) => `on ${name}, ${problem}`);
-  } finally {
-    await client.query('rollback');
-    await like.query('rollback');
-  }
+    const problems = await dryRun(like, () => tryTables(client, like, missing));
+    return problems.map((problem) => `on ${name}, ${problem}`);
+  });
 }
 
 /**
@@ -134,11 +131,10 @@ async function tableProblems(
   places: readonly Place[],
 ): Promise<string[]> {
   const inspected: NodeTable[] = [];
-  for (const { name, client } of places) {
-    await client.query('begin');
-    inspected.push(await inspectTable(client, name, { schema: table.schema, name: table.table }));
-    await client.query('rollback');
-  }
+  for (const { name, client } of places)
+    inspected.push(
+      await dryRun(client, () => inspectTable(client, name, { schema: table.schema, name: table.table })),
+    );
   const here = inspected.at(-1)!;
   const target = quoteTable({ schema: table.schema, name: table.table });
   const isOwn = definition.attached === undefined;

@@ -23,7 +23,7 @@ import { preflightReport, type PreflightReport } from './preflight.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
 import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
-import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { poolerBetween } from '../../postgres/pooler.pg.ts';
 
 const answerWithinMs = 5000;
@@ -182,8 +182,8 @@ async function readFacts(client: pg.Client, node: NodeAddress, needs: PreflightN
   const ours = `pgquorum_${needs.cluster.replaceAll('-', '_')}_`;
   const facts = (await client.query<Catalog>(catalogSql, [ours, lookedAtSettings])).rows[0]!;
   // In a read-only transaction the server would not check the rights.
-  const begin = facts.inRecovery ? 'begin' : 'begin read write';
-  const tried = await transactionBegunBy(client, begin, async () => ({
+  const access = facts.inRecovery ? undefined : 'read write';
+  const tried = await transactionWith(client, { access }, async () => ({
     may: await tryRights(client, facts),
     ...(await readObjects(client, facts)),
   }));

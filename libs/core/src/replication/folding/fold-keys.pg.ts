@@ -10,7 +10,7 @@ import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { CrdtFields } from '../../model/crdt/field.ts';
 import { fold } from '../../model/crdt/fold.ts';
@@ -44,7 +44,7 @@ export interface StateRow {
 /** How long to wait for a locked key. */
 const lockTimeoutMs = 200;
 
-const begin = 'begin isolation level read committed; set local enable_seqscan = off';
+const byIndex = { settings: { enable_seqscan: 'off' } };
 
 interface FoldedKey {
   readonly key: string;
@@ -64,7 +64,7 @@ export function foldKeys(
   keys: readonly FoldKey[],
   options: FoldKeysOptions,
 ): Promise<FoldedKeys> {
-  return transactionBegunBy(client, begin, () => foldLocked(client, keys, { ...options, skip: true }));
+  return transactionWith(client, byIndex, () => foldLocked(client, keys, { ...options, skip: true }));
 }
 
 /**
@@ -76,9 +76,9 @@ export async function foldPatiently(
   key: FoldKey,
   options: FoldKeysOptions,
 ): Promise<number> {
-  const patient = `${begin}; set local lock_timeout = ${lockTimeoutMs}`;
+  const patient = { settings: { ...byIndex.settings, lock_timeout: lockTimeoutMs } };
   try {
-    const done = await transactionBegunBy(client, patient, () =>
+    const done = await transactionWith(client, patient, () =>
       foldLocked(client, [key], { ...options, skip: false }),
     );
     return done.changed;

@@ -29,7 +29,7 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { becomeReplica } from '../../postgres/replica-role.pg.ts';
 import { classifySqlState, sqlStateOf, isLockConflict } from '../../postgres/sqlstate.ts';
-import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { includes, type Clock } from '../../model/clocks/clock.ts';
 import { holdersOf, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
 
@@ -186,13 +186,12 @@ async function holdsNothing(
   return Number(rows[0]?.epoch) === entry.epoch && (role === 'leaving' || role === 'none');
 }
 
-const begin = `begin isolation level read committed; set local pgquorum.apply = 'on';
-  set local lock_timeout = ${lockTimeoutMs}`;
+const asApplier = { settings: { 'pgquorum.apply': 'on', lock_timeout: lockTimeoutMs } };
 
 /** Runs `work` in a transaction that gives way to others. Returns `otherwise` if it meets a lock. */
 async function givingWay<T>(client: pg.Client, otherwise: T, work: () => Promise<T>): Promise<T> {
   try {
-    return await transactionBegunBy(client, begin, work);
+    return await transactionWith(client, asApplier, work);
   } catch (cause) {
     if (isLockConflict(cause)) return otherwise;
     throw cause;

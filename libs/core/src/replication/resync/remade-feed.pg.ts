@@ -2,6 +2,7 @@
  * A feed that creates a new slot if it loses its own. Changes committed in between never reach the topic. Its readers
  * detect the new slot (fed.pg.ts) and copy.
  */
+import { transaction } from '../../postgres/transaction.pg.ts';
 import { setProblem } from '../../changelog/progress.pg.ts';
 import { runFeed, type FeedOptions } from '../../changelog/kafka/feed.pg.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
@@ -54,19 +55,19 @@ async function remakeFeed(
       ).catch(() => undefined); // keep waiting for the slot in any case
     const made = await remakeSlot(client, slot, { node: origin.address, signal, onWaiting });
     await lock.check();
-    await client.query('begin');
-    await client.query('update pgquorum.progress set position = $3 where origin = $1 and log = $2', [
-      id.origin,
-      id.log,
-      String(made.position),
-    ]);
-    await client.query('delete from pgquorum.sent');
-    await client.query(
-      `update pgquorum.source set state = 'ready', publication = $3, generation = $4, synced = synced + 1,
+    await transaction(client, async () => {
+      await client.query('update pgquorum.progress set position = $3 where origin = $1 and log = $2', [
+        id.origin,
+        id.log,
+        String(made.position),
+      ]);
+      await client.query('delete from pgquorum.sent');
+      await client.query(
+        `update pgquorum.source set state = 'ready', publication = $3, generation = $4, synced = synced + 1,
         problem = null, problem_since = null where origin = $1 and log = $2`,
-      [id.origin, id.log, made.publication, made.lsn],
-    );
-    await tellResync(client, { origin: id.origin, happened: 'slot remade', reason: lost.reason });
-    await client.query('commit');
+        [id.origin, id.log, made.publication, made.lsn],
+      );
+      await tellResync(client, { origin: id.origin, happened: 'slot remade', reason: lost.reason });
+    });
   });
 }

@@ -8,6 +8,7 @@
 import { pauseTogether } from '../../platform/turns.ts';
 import type pg from 'pg';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { transaction } from '../../postgres/transaction.pg.ts';
 import { applyTogether, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
 import { DriftRecovery, type ParkedDrainOptions } from './drift-recovery.pg.ts';
 import { classifyFailure } from '../apply/parking/failure.ts';
@@ -321,10 +322,10 @@ class ParkedDrain {
       ...failure,
       constraint: failure.constraint ?? null,
     });
-    await session.client.query('begin');
-    await deadLetter(session, this.options.log, one, { ...failure, message });
-    await removeParked(session, [one.id]);
-    await session.client.query('commit');
+    await transaction(session.client, async () => {
+      await deadLetter(session, this.options.log, one, { ...failure, message });
+      await removeParked(session, [one.id]);
+    });
     this.options.logger.error(
       { collection: one.change.collection, sqlstate: failure.sqlstate, reason: failure.message },
       'a parked change cannot be applied here and was stored as a dead letter',

@@ -15,6 +15,7 @@ import type pg from 'pg';
 import { setTimeout as delay } from 'node:timers/promises';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { isLockConflict } from '../../postgres/sqlstate.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import {
   agreeSql,
   keepHereSql,
@@ -63,7 +64,7 @@ interface Stamped {
   readonly versions: readonly { readonly key: readonly string[] }[] | null;
 }
 
-const lockTimeoutMs = 200;
+const givesWay = { settings: { lock_timeout: 200 } };
 const roundPauseMs = 500;
 
 /** Ends after a round that left no row. Rows that are written in the meantime get their versions from the triggers. */
@@ -82,13 +83,15 @@ async function round(options: BackfillOptions, from: RoundPlace): Promise<number
   for (;;) {
     options.signal.throwIfAborted();
     try {
-      const { scanned, stamped, agreed, last } = await batch(options, after, rows);
+      const { scanned, stamped, agreed, last } = await transactionWith(options.client, givesWay, () =>
+        batch(options, after, rows),
+      );
+      if (stamped > 0) failpoint('backfill-committed');
       if (last === null) return left;
       after = last;
       await options.onBatch({ scanned, stamped, agreed, at: { after, left } });
       rows = Math.min(options.batchRows, rows * 2);
     } catch (cause) {
-      await options.client.query('rollback');
       if (!isLockConflict(cause)) throw cause;
       if (rows > 1) {
         rows = Math.max(1, rows >> 3);
@@ -107,7 +110,6 @@ async function round(options: BackfillOptions, from: RoundPlace): Promise<number
 
 async function batch(options: BackfillOptions, after: KeyPlace, rows: number) {
   const { client, table, others, columns } = options;
-  await client.query(`begin isolation level read committed; set local lock_timeout = ${lockTimeoutMs}`);
   const found = await client.query<Stamped>(
     stampNextSql(table, after !== null, others.length > 0 ? columns : null),
     [...(after ?? []), rows],
@@ -120,8 +122,6 @@ async function batch(options: BackfillOptions, after: KeyPlace, rows: number) {
       keepHereSql(table),
       table.key.map((_, at) => agreed.map((key) => key[at])),
     );
-  await client.query('commit');
-  if (stamped > 0) failpoint('backfill-committed');
   return { scanned, stamped, agreed: agreed.length, last };
 }
 
@@ -141,13 +141,12 @@ async function agree(
 }
 
 async function takeThere(other: pg.Client, text: string, versions: string): Promise<string[][]> {
-  await other.query(`begin isolation level read committed; set local lock_timeout = ${lockTimeoutMs}`);
   try {
-    const taken = await other.query<{ key: string[] }>(text, [versions]);
-    await other.query('commit');
+    const taken = await transactionWith(other, givesWay, () =>
+      other.query<{ key: string[] }>(text, [versions]),
+    );
     return taken.rows.map(({ key }) => key);
   } catch (cause) {
-    await other.query('rollback');
     if (!isLockConflict(cause)) throw cause;
     return []; // they get no version there, and are merged when ours arrive
   }

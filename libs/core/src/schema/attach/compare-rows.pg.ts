@@ -6,6 +6,7 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
+import { begin } from '../../postgres/transaction.pg.ts';
 import type { ExistingColumn } from '../tables/existing-table.ts';
 import { reportRows, type ComparedRow, type RowReport, type RowSource } from './row-report.ts';
 import { keyTextSql, versionTable } from '../../collections/trigger.ts';
@@ -31,10 +32,10 @@ export async function compareRows(
   for (const { node, versioned } of nodes) {
     const client = await sessions.on(node.name);
     // A faster node waits for the others, so its transaction may be idle for long.
-    await client.query(
-      'begin read only; set local idle_in_transaction_session_timeout = 0; set local cursor_tuple_fraction = 1; ' +
-        'set local jit = off',
-    );
+    await begin(client, {
+      access: 'read only',
+      settings: { idle_in_transaction_session_timeout: 0, cursor_tuple_fraction: 1, jit: 'off' },
+    });
     await client.query(
       `declare compared no scroll cursor for ${rowsSql(table, columns, { versioned, isAgain })}`,
     );

@@ -6,6 +6,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
+import { begin } from '../../postgres/transaction.pg.ts';
 import { type CollectionDefinition, sameDefinition, ownTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
@@ -172,7 +173,7 @@ export class OpenChange {
           // A full disk may have the space for this change, and to drop a collection frees space.
           const why = await readUnwritable(client);
           if (why !== null && why !== 'disk_full') throw cannotWrite(name, why);
-          await client.query(`begin; set local lock_timeout = ${turnWithinMs}`);
+          await begin(client, { settings: { lock_timeout: turnWithinMs } });
           await lockCollections(client);
           await client.query(`set local lock_timeout = ${tableWithinMs}`);
           if (!(await takesCollections(client))) unready.push(one);

@@ -9,6 +9,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { backoffMs } from '../../platform/backoff.ts';
 import { jittered } from '../../platform/turns.ts';
+import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -66,7 +67,7 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
   await lockAll(inLockOrder(open), options);
   const topology = newestOf(await settled(open.map(({ client }) => readTopology(client))));
   const decided = collectionNamed(topology, name);
-  if (hasStatement(decided, job.id)) return void (await rollBack(open));
+  if (hasStatement(decided, job.id)) return void (await rollBackAll(open));
   const statement = { job: job.id, sql: options.statement };
   const command = { kind: 'alter-table', name, revision: decided.revision, statement } as const;
   const next = changedCollection(topology, command);
@@ -101,14 +102,13 @@ async function lockAll(todo: readonly OpenNode[], { job, table }: AlterOptions):
   for (let tries = 0; ; tries++) {
     try {
       for (const { client } of todo) {
-        await client.query('begin');
-        await client.query(`set local lock_timeout = ${lockTimeoutMs}`);
+        await begin(client, { settings: { lock_timeout: lockTimeoutMs } });
         await lockCollections(client);
         await client.query(`lock table ${table} in access exclusive mode`);
       }
       return;
     } catch (cause) {
-      await rollBack(todo);
+      await rollBackAll(todo);
       if (!mustWait(cause)) throw cause;
       if (performance.now() > deadline)
         throw new PgquorumError('timeout', 'other transactions did not release the table in time', { cause });
@@ -149,7 +149,7 @@ async function onEach(todo: readonly OpenNode[], work: (node: OpenNode) => Promi
     one.status === 'rejected' ? [{ node: todo[at]!.name, cause: one.reason as unknown }] : [],
   );
   if (failures.length === 0) return;
-  await rollBack(todo);
+  await rollBackAll(todo);
   const passing = failures.find(({ cause }) => isConnectionError(cause) || mustWait(cause));
   const detail = failures.map(({ node, cause }) => failedOn(node, cause)).join('; ');
   throw new PgquorumError(passing ? 'replicas_unavailable' : 'ddl_failed', detail, {
@@ -157,7 +157,5 @@ async function onEach(todo: readonly OpenNode[], work: (node: OpenNode) => Promi
   });
 }
 
-const rollBack = (nodes: readonly OpenNode[]): Promise<unknown> =>
-  Promise.all(
-    nodes.map(({ client }) => client.query('rollback').catch(() => undefined)), // a lost connection has rolled back
-  );
+const rollBackAll = (nodes: readonly OpenNode[]): Promise<unknown> =>
+  Promise.all(nodes.map(({ client }) => rollBack(client)));

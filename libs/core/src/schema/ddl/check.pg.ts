@@ -3,6 +3,7 @@
  * transaction, so nothing is changed and nobody has to wait.
  */
 import type pg from 'pg';
+import { dryRun } from '../../postgres/transaction.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { indexName, indexParts } from '../../collections/indexes.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -63,8 +64,7 @@ async function tryOnCopy(
   collection: CollectionRow,
   statement: DdlStatement & { kind: 'alter' | 'create-index' },
 ): Promise<void> {
-  await client.query('begin');
-  try {
+  await dryRun(client, async () => {
     await client.query(
       `create temporary table pgquorum_ddl (like ${fullName(collection)} including all) on commit drop`,
     );
@@ -79,9 +79,7 @@ async function tryOnCopy(
       collection,
       statement.kind === 'alter' ? convertedBy(statement) : [],
     );
-  } finally {
-    await client.query('rollback');
-  }
+  });
 }
 
 const readShape = async (client: pg.ClientBase): Promise<TableShape> =>

@@ -12,7 +12,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { defineJob, type JobWork } from '../../jobs/job.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { locks } from '../../postgres/locks.ts';
-import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { collectionNamed } from '../../cluster/topology/topology.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { fullName } from './check.pg.ts';
@@ -121,7 +121,7 @@ async function build(client: pg.Client, collection: CollectionRow, part: IndexPa
 }
 
 const takePlace = (client: pg.Client, collection: CollectionRow, part: IndexPart): Promise<unknown> =>
-  transactionBegunBy(client, `begin; set local lock_timeout = ${lockTimeoutMs}`, async () => {
+  transactionWith(client, { settings: { lock_timeout: lockTimeoutMs } }, async () => {
     await client.query(`drop index if exists ${placeName(collection, part)}`);
     await client.query(
       `alter index ${nextName(collection)} rename to ${quoteName(indexName(collection.table, part))}`,

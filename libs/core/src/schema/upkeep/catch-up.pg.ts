@@ -7,7 +7,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
-import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { lockCollections, readCollection } from '../../collections/catalog.pg.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -25,7 +25,7 @@ export interface CatchUpOptions {
 }
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
-const begin = `begin; set local lock_timeout = '1s'`;
+const briefWait = { settings: { lock_timeout: '1s' } };
 
 /** A statement that fails may have locked its table for long. It is tried again after so many times that time. */
 const restFactor = 10;
@@ -71,7 +71,7 @@ async function catchUp(
   decided: DecidedCollection,
   { node, logger, sessions }: CatchUpOptions & { readonly sessions: Sessions<NodeAddress> },
 ): Promise<void> {
-  await transactionBegunBy(client, begin, async () => {
+  await transactionWith(client, briefWait, async () => {
     // The proposer has this lock until it has committed. Usually nothing is left to do then.
     await lockCollections(client);
     const done = await readCarriedOut(client, decided.name);
@@ -85,7 +85,7 @@ async function catchUp(
     // The snapshot keeps the table of the peer and its number of statements together.
     await (like === undefined
       ? carryOut()
-      : transactionBegunBy(like, 'begin isolation level repeatable read', carryOut));
+      : transactionWith(like, { isolation: 'repeatable read' }, carryOut));
     logger.info(
       { collection: decided.name },
       'brought a collection up to date that was changed without this node',

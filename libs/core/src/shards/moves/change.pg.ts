@@ -11,7 +11,7 @@ import { type ShardEntry, holdersOf, type ShardMap } from '../../model/shards/en
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { peerConnection, lockEntry, readMap } from '../../collections/shard-map.pg.ts';
-import { transactionBegunBy } from '../../postgres/transaction.pg.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { settled } from '../../postgres/settled.ts';
 import { entryOf } from '../../cluster/topology/collection-commands.ts';
@@ -38,7 +38,7 @@ export interface ChangeEntryOptions {
 }
 
 /** How long to wait for writers. Short, because new writers wait behind this. */
-const begin = 'begin; set local lock_timeout = 2000; set local statement_timeout = 2000';
+const briefWait = { settings: { lock_timeout: 2000, statement_timeout: 2000 } };
 const triesMax = 8;
 
 /**
@@ -78,7 +78,7 @@ async function isFree({ nodes, from, to, needed = [], newReplica }: ChangeEntryO
   try {
     await settled(
       open.map(async ({ name, client }) => {
-        const here = await transactionBegunBy(client, begin, () => lockEntry(client, from));
+        const here = await transactionWith(client, briefWait, () => lockEntry(client, from));
         if (name === newReplica && (here?.role !== 'joining' || here.entry.epoch !== from.epoch))
           throw new PgquorumError(
             'stale_shard_map',

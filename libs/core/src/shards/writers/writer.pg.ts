@@ -6,6 +6,7 @@
  * error, and other nodes take over at once.
  */
 import type pg from 'pg';
+import { commitStatement } from '../../postgres/transaction.pg.ts';
 import { shardLease, shardLeasePrefix, shardLeasesOf } from '../../collections/writers.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { every, pause, type Turns } from '../../platform/turns.ts';
@@ -186,7 +187,7 @@ class NodeWriter implements AsyncDisposable {
     for (const { stop } of this.#tasks.values()) stop.abort();
     await settled([
       this.#store.close(),
-      this.#client.query('begin read write; delete from pgquorum.shard_writer; commit'),
+      commitStatement(this.#client, { access: 'read write' }, 'delete from pgquorum.shard_writer'),
     ]);
     throw cannotWrite(this.#options.node.name, why);
   }

@@ -5,6 +5,7 @@
 import { pause, jittered } from '../../../platform/turns.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
+import { transaction } from '../../../postgres/transaction.pg.ts';
 import { classifyFailure } from '../parking/failure.ts';
 import { keepMissed, pausedCollections } from '../parking/parking.pg.ts';
 import { ApplySession, type SessionOptions } from '../target/session.pg.ts';
@@ -102,9 +103,7 @@ export class LaneSession {
 
   async #commit(work: (session: ApplySession) => Promise<unknown>): Promise<void> {
     const session = await this.open();
-    await session.client.query('begin');
-    await work(session);
-    await session.client.query('commit');
+    await transaction(session.client, () => work(session));
   }
 
   async reconnectLater(signal: AbortSignal): Promise<void> {

@@ -7,6 +7,7 @@
 import type { NodeAddress } from '../../../platform/config/settings.ts';
 import type pg from 'pg';
 import { supersedeOpenSql } from '../../../model/changes/conflict-record.ts';
+import { transaction } from '../../../postgres/transaction.pg.ts';
 import { keyTextSql, versionTable } from '../../../collections/trigger.ts';
 import { stampCtes } from '../../../collections/unversioned-rows.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
@@ -57,21 +58,21 @@ async function stampPresence(
   const row = `select from ${quoteTable({ schema: table.schema, name: table.table })} t
     where ${table.key.map((key) => `t.${quoteName(key.name)} = v.${quoteName(key.name)}`).join(' and ')}`;
   const values = table.key.map((_, at) => keys.map((key) => key[at]));
-  await client.query('begin');
-  // Lock first. The following statements then see every committed write of these keys, and later writers wait until
-  // they can see these changes.
-  await client.query(
-    `select from ${versionTable(table)} v join ${from} on ${match}
+  const corrected = await transaction(client, async () => {
+    // Lock first. The following statements then see every committed write of these keys, and later writers wait until
+    // they can see these changes.
+    await client.query(
+      `select from ${versionTable(table)} v join ${from} on ${match}
       order by ${table.key.map((key) => `v.${quoteName(key.name)}`).join(', ')} for update of v`,
-    values,
-  );
-  await client.query(
-    `select pgquorum.advance_dot(max((coalesce(v.seen, v.clock) ->> n.number::text)::bigint))
+      values,
+    );
+    await client.query(
+      `select pgquorum.advance_dot(max((coalesce(v.seen, v.clock) ->> n.number::text)::bigint))
       from ${versionTable(table)} v join ${from} on ${match} cross join pgquorum.identity n`,
-    values,
-  );
-  const stamped = await client.query<{ key: string }>(
-    `with drawn as (select v.*, nextval('pgquorum.dot') as drawn from ${versionTable(table)} v join ${from} on ${match}
+      values,
+    );
+    const stamped = await client.query<{ key: string }>(
+      `with drawn as (select v.*, nextval('pgquorum.dot') as drawn from ${versionTable(table)} v join ${from} on ${match}
       where v.deleted = exists (${row}))
      update ${versionTable(table)} v set hlc = v.hlc + 1, origin = n.number, counter = d.drawn,
      clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.drawn), seen = null, deleted = not d.deleted,
@@ -79,16 +80,17 @@ async function stampPresence(
      from drawn d, pgquorum.identity n
      where ${table.key.map((key) => `v.${quoteName(key.name)} = d.${quoteName(key.name)}`).join(' and ')}
      returning ${keyTextSql(table, 'v.')} as key`,
-    values,
-  );
-  await client.query(supersedeOpenSql('c.key = any($2::text[])'), [
-    table.collection,
-    stamped.rows.map((one) => one.key),
-  ]);
-  await client.query('commit');
-  if (stamped.rowCount! > 0)
+      values,
+    );
+    await client.query(supersedeOpenSql('c.key = any($2::text[])'), [
+      table.collection,
+      stamped.rows.map((one) => one.key),
+    ]);
+    return stamped.rows.length;
+  });
+  if (corrected > 0)
     logger.warn(
-      { collection: table.collection, rows: stamped.rowCount },
+      { collection: table.collection, rows: corrected },
       'rows were inserted or deleted while triggers were disabled: updated their versions',
     );
 }

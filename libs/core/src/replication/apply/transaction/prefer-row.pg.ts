@@ -10,7 +10,7 @@ import type { TargetTable } from '../target/target-table.ts';
 import type { KeyTexts } from '../../../model/changes/change.ts';
 import { keyTextSql, versionTable } from '../../../collections/trigger.ts';
 import { quoteName, quoteTable } from '../../../postgres/identifier.ts';
-import { transactionBegunBy } from '../../../postgres/transaction.pg.ts';
+import { transactionWith } from '../../../postgres/transaction.pg.ts';
 
 export interface PreferredKey {
   readonly key: KeyTexts;
@@ -18,7 +18,7 @@ export interface PreferredKey {
   readonly dot: string;
 }
 
-const begin = `begin isolation level read committed; set local lock_timeout = '5s'`;
+const briefWait = { settings: { lock_timeout: '5s' } };
 
 /** Returns the texts of the keys that got a new version. */
 export async function preferRows(
@@ -26,7 +26,7 @@ export async function preferRows(
   table: TargetTable,
   keys: readonly PreferredKey[],
 ): Promise<string[]> {
-  return transactionBegunBy(client, begin, () =>
+  return transactionWith(client, briefWait, () =>
     versionRows(
       client,
       table,

@@ -15,6 +15,7 @@ import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { flushSql } from '../../../postgres/flush.pg.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
+import { rollBack } from '../../../postgres/transaction.pg.ts';
 import { versionRows } from './prefer-row.pg.ts';
 import { causedRows } from './caused-changes.ts';
 import {
@@ -156,7 +157,7 @@ async function applyOnce(
     }
     return counts;
   } catch (cause) {
-    await session.client.query('rollback').catch(() => undefined); // the connection itself may have failed
+    await rollBack(session.client);
     throw cause;
   }
 }
