@@ -10,7 +10,7 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { ownTable } from '#core/collections/definition.ts';
-import { createIndex, definedIndexes } from '#core/collections/indexes.ts';
+import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { withClient } from '#embedded/database.pg.ts';
 import type { Servers } from '#testing/servers.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
@@ -104,8 +104,11 @@ async function restore(servers: Servers, { index, shape, rows }: Variant): Promi
     const began = performance.now();
     await copyTable(from!.superUrl, url.href, plain);
     const table = ownTable(plain, { shards: 1 });
-    for (const one of definedIndexes(table, definition(index, shape.dimension), rows))
-      await client.query(createIndex(table, one));
+    for (const { statement } of wantedIndexes(
+      { table, definition: definition(index, shape.dimension) },
+      rows,
+    ))
+      await client.query(statement);
     const rowsPerSecond = rate(rows, performance.now() - began);
     const found = await client.query<{ count: string }>(`select count(*) from public.${plain}`);
     if (Number(found.rows[0]!.count) !== rows) throw new Error(`${found.rows[0]!.count} rows were restored`);

@@ -9,7 +9,7 @@
  * With BENCH_WEAVIATE=http://127.0.0.1:<port>, a running Weaviate is also measured. It gets the same rows, and as many
  * candidates as it needs for the same recall.
  */
-import { createIndex, definedIndexes } from '#core/collections/indexes.ts';
+import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
@@ -56,10 +56,9 @@ const collectionOf = async () => (await readCollection(database, 'docs'))!;
  * Builds the index as the definition of the collection requires. This is faster than the job, which waits for others.
  */
 async function buildIndex(part: 'embedding' | 'metadata'): Promise<void> {
-  const { table, definition } = await collectionOf();
-  const index = definedIndexes(table, definition, rows).find((one) => one.part === part)!;
+  const index = wantedIndexes(await collectionOf(), rows, [part])[0]!;
   await database.query(`drop index if exists public."${index.name}"`);
-  await database.query(createIndex(table, index));
+  await database.query(index.statement);
 }
 
 async function load(): Promise<void> {

@@ -104,13 +104,13 @@ comment on view pgquorum.changed_table is
 -- Vector indexes
 -- ---------------------------------------------------------------------------------------------------------------------
 
-create table pgquorum.later_index (
+create table pgquorum.deferred_index (
   relation oid not null,
   name text collate "C" not null,
   definition text collate "C" not null,
-  constraint later_index_pkey primary key (relation, name)
+  constraint deferred_index_pkey primary key (relation, name)
 );
-comment on table pgquorum.later_index is
+comment on table pgquorum.deferred_index is
   'Vector indexes that a table gets once its rows are copied. To add the rows to an index one by one takes many times'
   ' longer.';
 

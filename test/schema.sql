@@ -2816,6 +2816,22 @@ ALTER TABLE pgquorum.dead_letter ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTIT
 );
 
 --
+-- Name: deferred_index; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.deferred_index (
+    relation oid NOT NULL,
+    name text NOT NULL COLLATE pg_catalog."C",
+    definition text NOT NULL COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE deferred_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.deferred_index IS 'Vector indexes that a table gets once its rows are copied. To add the rows to an index one by one takes many times longer.';
+
+--
 -- Name: difference; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -3260,22 +3276,6 @@ COMMENT ON COLUMN pgquorum.job.deaths IS 'How many runners have crashed since th
 --
 
 COMMENT ON COLUMN pgquorum.job.due_at IS 'The job does not run before: the pause after a failure.';
-
---
--- Name: later_index; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.later_index (
-    relation oid NOT NULL,
-    name text NOT NULL COLLATE pg_catalog."C",
-    definition text NOT NULL COLLATE pg_catalog."C"
-);
-
---
--- Name: TABLE later_index; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.later_index IS 'Vector indexes that a table gets once its rows are copied. To add the rows to an index one by one takes many times longer.';
 
 --
 -- Name: lease; Type: TABLE; Schema: pgquorum; Owner: -
@@ -4353,6 +4353,13 @@ ALTER TABLE ONLY pgquorum.dead_letter
     ADD CONSTRAINT dead_letter_pkey PRIMARY KEY (id);
 
 --
+-- Name: deferred_index deferred_index_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.deferred_index
+    ADD CONSTRAINT deferred_index_pkey PRIMARY KEY (relation, name);
+
+--
 -- Name: difference difference_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -4414,13 +4421,6 @@ ALTER TABLE ONLY pgquorum.index_check
 
 ALTER TABLE ONLY pgquorum.job
     ADD CONSTRAINT job_pkey PRIMARY KEY (id);
-
---
--- Name: later_index later_index_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.later_index
-    ADD CONSTRAINT later_index_pkey PRIMARY KEY (relation, name);
 
 --
 -- Name: lease lease_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

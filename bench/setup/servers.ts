@@ -5,6 +5,7 @@
 import pg from 'pg';
 import { ownTable, type CollectionDefinition } from '#core/collections/definition.ts';
 import { createTableStatements } from '#core/collections/install.ts';
+import { wantedIndexes } from '#core/schema/indexes/wanted.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -107,10 +108,9 @@ export async function makePlainTable(
   index: CollectionDefinition['index'],
   ofDimension = dimension,
 ): Promise<void> {
-  for (const statement of createTableStatements(
-    ownTable(name, { shards: 1 }),
-    definition(index, ofDimension),
-  ))
+  const collection = { table: ownTable(name, { shards: 1 }), definition: definition(index, ofDimension) };
+  const indexes = wantedIndexes(collection, 0).map(({ statement }) => statement);
+  for (const statement of [...createTableStatements(collection.table, collection.definition), ...indexes])
     await client.query(statement);
 }
 

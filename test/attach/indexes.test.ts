@@ -6,7 +6,7 @@ import { expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { detachCollection } from '#core/schema/attach/detach.pg.ts';
 import { detachStatements } from '#core/collections/install.ts';
-import { buildLaterIndexes } from '#core/schema/tables/later-indexes.pg.ts';
+import { buildDeferredIndexes } from '#core/schema/indexes/deferred.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { attach, attachAll, runAttachJob, startAttachJob } from './attaching.ts';
@@ -91,7 +91,7 @@ test('a table that attach creates has its vector indexes when the job is done, e
   });
   expect(await runAttachJob(cluster, id)).toMatchObject({ state: 'done' });
   expect(await indexesOf(cluster, 0, 'papers')).toEqual(wanted);
-  expect(await cluster.query(0, 'select from pgquorum.later_index')).toEqual([]);
+  expect(await cluster.query(0, 'select from pgquorum.deferred_index')).toEqual([]);
 });
 
 test('a table that was detached has its indexes again after attach, and keeps those of its owner', async () => {
@@ -124,7 +124,7 @@ test('an attach that was cut off between two nodes is finished with all indexes'
   for (const statement of [...detachStatements(table), 'drop table papers']) await third.query(statement);
   expect(await attach(cluster, 'papers', request)).toMatchObject({ attached: true, created: ['n3'] });
   const later = (place: number) =>
-    cluster.query(place, 'select name, definition from pgquorum.later_index order by name');
+    cluster.query(place, 'select name, definition from pgquorum.deferred_index order by name');
   expect(await later(2)).toHaveLength(3);
   expect(await later(2)).toEqual(await later(0));
 });
@@ -138,15 +138,15 @@ test('an index whose column somebody has dropped meanwhile keeps the others from
   ])
     await cluster.query(
       0,
-      `insert into pgquorum.later_index (relation, name, definition)
+      `insert into pgquorum.deferred_index (relation, name, definition)
         values ('sheets'::regclass, $1,
         format('CREATE INDEX %I ON public.sheets USING hnsw (%I public.vector_l2_ops)', $1::text, $2::text))`,
       [name, column],
     );
-  await buildLaterIndexes(await cluster.client(0), { schema: 'public', name: 'sheets' });
+  await buildDeferredIndexes(await cluster.client(0), { schema: 'public', name: 'sheets' });
   expect(await indexesOf(cluster, 0, 'sheets')).toEqual([
     expect.stringContaining('second'),
     expect.stringContaining('sheets_pkey'),
   ]);
-  expect(await cluster.query(0, 'select from pgquorum.later_index')).toEqual([]);
+  expect(await cluster.query(0, 'select from pgquorum.deferred_index')).toEqual([]);
 });

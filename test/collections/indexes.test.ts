@@ -225,6 +225,14 @@ test.each<[string, object, number]>([
   expect(served.rows).toEqual(unserved.rows);
 });
 
+const waitsForTable = (): Promise<unknown> =>
+  eventually('the job waits for the table', async () => {
+    const { items } = (await cluster.gateway.send('GET', '/v1/jobs?kind=index&limit=1')).body as {
+      items: JobView[];
+    };
+    return items[0]!.error?.code === 'replicas_unavailable';
+  });
+
 test('a node whose table is in use gets its index when it is free again, and builds it once', async () => {
   const [, user] = cluster.clients;
   const oidOf = async (name: string): Promise<unknown> =>
@@ -238,16 +246,40 @@ test('a node whose table is in use gets its index when it is free again, and bui
   await user!.query('begin; select from docs limit 1');
   const changing = change({ index: { type: 'hnsw', m: 4, efConstruction: 8 } });
   const next = await eventually('the index is built beside the old one', () => oidOf('docs_next_index'));
-  await eventually('the job waits for the table', async () => {
-    const { items } = (await cluster.gateway.send('GET', '/v1/jobs?kind=index&limit=1')).body as {
-      items: JobView[];
-    };
-    return items[0]!.error?.code === 'replicas_unavailable';
-  });
+  await waitsForTable();
   expect(await oidOf('docs_embedding')).not.toBe(next);
   await user!.query('rollback');
   await changing;
   expect(await oidOf('docs_embedding')).toBe(next);
+});
+
+test('a job that waited for the table does not take an index that another job has built meanwhile', async () => {
+  const [, user] = cluster.clients;
+  await user!.query('begin; select from docs limit 1');
+  const changing = change({ index: { type: 'hnsw', m: 5, efConstruction: 10 } });
+  await waitsForTable();
+  await user!.query('drop index docs_next_index; create index docs_next_index on docs (metadata); commit');
+  await changing;
+  const wanted = [metadataIndex, `hnsw (embedding vector_cosine_ops) WITH (m='5', ef_construction='10')`];
+  expect(await indexes()).toEqual([wanted, wanted]);
+});
+
+test('a job shows how much of an index is built', async () => {
+  await everywhere(
+    `create function held(n integer) returns integer immutable language plpgsql
+     as 'begin if n = 4000 then perform pg_advisory_xact_lock_shared(1); end if; return n; end'`,
+  );
+  await cluster.clients[1]!.query('select pg_advisory_lock(1)');
+  const body = { statement: `create index by_n on docs (public.held((metadata ->> 'n')::integer))` };
+  const answer = await cluster.gateway.send('POST', '/v1/collections/docs/ddl', { body });
+  const { id } = (answer.body as { job: JobView }).job;
+  await eventually('the first node is done, and the second one in part', async () => {
+    const { progress } = (await cluster.gateway.send('GET', `/v1/jobs/${id}`)).body as JobView;
+    return progress.done > 1 && progress.done < 2;
+  });
+  await cluster.clients[1]!.query('select pg_advisory_unlock(1)');
+  expect((await built(id)).progress).toEqual({ done: 2, total: 2, unit: 'nodes' });
+  await everywhere('drop function held cascade');
 });
 
 test('indexes that the definition does not ask for any more are gone', async () => {

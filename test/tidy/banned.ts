@@ -84,6 +84,15 @@ const banned: readonly Banned[] = [
     broken: inProduct(`select pg_advisory_lock(hashtextextended('pgquorum x', 0))`),
   },
   {
+    what: 'statements that drop or rebuild an index, or build one concurrently',
+    pattern: /['`](drop index|reindex|create (unique )?index concurrently) [^'`]*\$\{/,
+    instead: 'reconcileIndexes of schema/indexes/reconcile.pg.ts',
+    where: product,
+    // Preflight only shows the statement to the operator.
+    except: /schema\/indexes\/reconcile\.pg\.ts$|membership\/preflight\//,
+    broken: inProduct('await client.query(`drop index concurrently ${name}`);'),
+  },
+  {
     what: 'synchronous_commit = off',
     pattern: /synchronous_commit\s*=\s*'?off/i,
     instead: 'nothing: what we acknowledge or read on must not vanish',

@@ -15,11 +15,11 @@ import { tellEvent } from '#core/jobs/events/tell.pg.ts';
 import {
   anyIndexDueSql,
   checkIndex,
+  rebuildIndex,
   vectorIndexes,
   type IndexState,
   type VectorIndex,
 } from '#core/data/search/index-check.pg.ts';
-import { rebuildIndex } from '#core/data/search/index-rebuild.pg.ts';
 import type { Replication } from './tokens.ts';
 
 const connection = { application: 'pgquorum indexes' };

@@ -3,7 +3,7 @@ import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { attachWork } from '#core/schema/attach/attach-job.pg.ts';
 import { settleConflictsJob, settleConflictsWork } from '#core/data/conflicts/settle-many.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
-import { indexJob, indexWork } from '#core/schema/ddl/defined-index.pg.ts';
+import { indexJob, indexWork } from '#core/schema/ddl/index-job.pg.ts';
 import { importIndexJob, importIndexWork } from '#core/schema/ddl/import-index.pg.ts';
 import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
 import { ddlWork } from '#core/schema/ddl/work.pg.ts';

@@ -3,7 +3,7 @@ import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { parseAttach, parseDetach } from '#core/schema/attach/attach-request.ts';
-import { indexJob, type IndexArguments } from '#core/schema/ddl/defined-index.pg.ts';
+import { indexJob, type IndexArguments } from '#core/schema/ddl/index-job.pg.ts';
 import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { readWriters } from '#core/shards/writers/requests.pg.ts';

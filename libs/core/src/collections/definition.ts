@@ -3,6 +3,7 @@ import type { z } from 'zod';
 import type { Partitioned, RangePartitioning } from '../model/placement/partitioning.ts';
 import type { Consistency } from '../platform/config/levels.ts';
 import { choice } from '../platform/requests/fields.ts';
+import type { TableName } from '../postgres/identifier.ts';
 import type { ConflictRules } from './conflict-rules.ts';
 
 export const vectorTypeSchema = choice(['vector', 'halfvec', 'sparsevec', 'bit']).meta({ id: 'VectorType' });
@@ -85,6 +86,11 @@ export interface CollectionTable {
   /** As in the definition. */
   readonly attached?: AttachedColumns | undefined;
 }
+
+export const tableNameOf = ({ schema, table }: Pick<CollectionTable, 'schema' | 'table'>): TableName => ({
+  schema,
+  name: table,
+});
 
 /** The parts of a collection's definition that its table needs. */
 export const definedInTable = ({

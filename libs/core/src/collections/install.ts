@@ -11,7 +11,6 @@ import {
 } from './definition.ts';
 import { versionEpoch } from './epoch.ts';
 import { guardFunctionName } from './guard-trigger.ts';
-import { createIndex, definedIndexes } from './indexes.ts';
 import { widestType } from './key-types.ts';
 import {
   keyTextSql,
@@ -41,7 +40,7 @@ const notePublished = (table: CollectionTable): string =>
   `update pgquorum.collection c set published = array(select t.member from (${publishedTablesSql('c')}) t)
     where c.name = ${quoteText(table.collection)}`;
 
-/** Creates the table of a collection, if it is not an attached one, and its indexes. */
+/** Creates the table of a collection, if it is not an attached one. It has no indexes but its key yet. */
 export function createTableStatements(table: CollectionTable, definition: CollectionDefinition): string[] {
   const target = quoteTable({ schema: table.schema, name: table.table });
   const type = `${typeSql[definition.vectorType]}(${definition.dimension})`;
@@ -49,7 +48,6 @@ export function createTableStatements(table: CollectionTable, definition: Collec
     `create table ${target} (id text collate "C" not null, embedding ${type}, metadata jsonb not null default '{}',
       constraint ${quoteName(`${table.table}_pkey`)} primary key (id))`,
     `comment on table ${target} is 'A pgquorum collection: write it with any SQL client, on any node.'`,
-    ...definedIndexes(table, definition, 0).map((index) => createIndex(table, index)),
   ];
 }
 

@@ -4,8 +4,12 @@
  */
 export const quoteName = (name: string): string => `"${name.replaceAll('"', '""')}"`;
 
-export const quoteTable = (table: { readonly schema: string; readonly name: string }): string =>
-  `${quoteName(table.schema)}.${quoteName(table.name)}`;
+export interface TableName {
+  readonly schema: string;
+  readonly name: string;
+}
+
+export const quoteTable = (table: TableName): string => `${quoteName(table.schema)}.${quoteName(table.name)}`;
 
 export function quoteText(value: string): string {
   const quoted = `'${value.replaceAll("'", "''")}'`;

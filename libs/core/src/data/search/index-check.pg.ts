@@ -1,5 +1,5 @@
 /**
- * Finds HNSW indexes that reach only a part of their rows.
+ * Finds HNSW indexes that reach only a part of their rows, and rebuilds them.
  *
  * `vacuum` changes the links around removed rows. If the vectors form groups, the graph can then fall into separate
  * parts, and a scan that begins in one part never reaches the others (docs/internals/decisions.md). Each node has its
@@ -9,7 +9,11 @@
  * It runs after a vacuum, and uses at most a hundredth of the time.
  */
 import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { quoteTable, type TableName } from '../../postgres/identifier.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
+import { reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
 import { kMax } from './request.ts';
 import { scanMemoryMultiplier, scanTuplesMax } from './statement.ts';
 
@@ -28,7 +32,8 @@ export interface VectorIndex {
   readonly collection: string;
   /** Schema and name, quoted. */
   readonly index: string;
-  readonly table: string;
+  readonly name: string;
+  readonly table: TableName;
   readonly definition: string;
   /** SQL of the indexed column or expression. */
   readonly vector: string;
@@ -47,7 +52,8 @@ export interface VectorIndex {
  * table itself is added.
  */
 const indexesSql = `select c.name as collection, format('%I.%I', n.nspname, i.relname) as index,
-    format('%I.%I', tn.nspname, t.relname) as "table", d.definition, pg_get_indexdef(x.indexrelid, 1, true) as vector,
+    i.relname as name, json_build_object('schema', tn.nspname, 'name', t.relname) as "table",
+    d.definition, pg_get_indexdef(x.indexrelid, 1, true) as vector,
     format('operator(%I.%s)', opn.nspname, o.oprname) as operator, pg_get_expr(x.indpred, x.indrelid) as predicate,
     (pg_relation_size(t.oid) / 8192)::int as pages, k.state,
     greatest(pg_stat_get_last_vacuum_time(t.oid), pg_stat_get_last_autovacuum_time(t.oid))
@@ -124,8 +130,9 @@ export async function checkIndex(client: pg.Client, index: VectorIndex): Promise
 /** Returns the result of the worst search. */
 async function countReached(
   client: pg.Client,
-  { table, vector, operator, predicate, pages }: VectorIndex,
+  { vector, operator, predicate, pages, ...index }: VectorIndex,
 ): Promise<Reached | null> {
+  const table = quoteTable(index.table);
   // An index contains neither null vectors nor, for cosine, zero vectors.
   const isIndexed = `t.vector is not null and t.vector ${operator} t.vector <> 'NaN'`;
   const those = predicate === null ? '' : `where ${predicate}`;
@@ -158,5 +165,23 @@ async function countReached(
     const { present, reached } = rows[0]!;
     if (present === 0) return { present, reached: 0 };
     return reached === null ? null : { present, reached };
+  });
+}
+
+/**
+ * Gives way to others: if anybody waits for a lock that the rebuild holds, it is cancelled. Returns false then, and
+ * also if somebody else is changing the indexes of the table.
+ */
+export async function rebuildIndex(
+  node: NodeAddress,
+  client: pg.Client,
+  { index, name, table }: VectorIndex,
+  signal: AbortSignal,
+): Promise<boolean> {
+  await client.query(`update pgquorum.index_check set state = 'rebuilding' where index = $1`, [index]);
+  const options = { dropWithinMs: 1000, monitor: { node, giveWay: signal } };
+  return reconcileIndexes(client, table, [{ kind: 'reindexed', name }], options).catch((cause: unknown) => {
+    if (!hasCondition(cause, 'query_canceled', 'lock_not_available')) throw cause;
+    return false;
   });
 }

@@ -11,11 +11,11 @@
  * node is still copying its data.
  */
 import type pg from 'pg';
-import { buildIndex } from '../../collections/build-index.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
-import { createIndex } from '../../collections/indexes.ts';
-import { indexesHere } from '../../collections/indexes-here.pg.ts';
-import { isPutOff } from '../../schema/tables/later-indexes.pg.ts';
+import { tableNameOf } from '../../collections/definition.ts';
+import { deferredIndexes } from '../../schema/indexes/deferred.pg.ts';
+import { countVectors, reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
+import { wantedIndexes } from '../../schema/indexes/wanted.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { tellEvent } from '../../jobs/events/tell.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
@@ -33,8 +33,8 @@ import { storeTopology } from '../../cluster/control/tables.pg.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { hasApplied } from '../../replication/resync/hand-over.pg.ts';
 import {
-  addConstraint,
   additionsOf,
+  createAddition,
   vectorIndexesOf,
   type Addition,
 } from '../../schema/tables/own-tables.pg.ts';
@@ -102,11 +102,8 @@ async function finishAlone(
   try {
     failpoint('join-copied');
     for (const collection of await listCollections(client))
-      for (const index of await indexesHere(client, collection)) {
-        const { schema } = collection.table;
-        const table = quoteTable({ schema, name: collection.table.table });
-        const statement = createIndex(collection.table, index);
-        if (!(await buildIndex(client, { table, schema, name: index.name, statement }))) continue;
+      for (const index of wantedIndexes(collection, await countVectors(client, collection))) {
+        if (!(await reconcileIndexes(client, tableNameOf(collection.table), [index]))) continue;
         logger.info({ index: index.name }, 'created an index');
         failpoint('join-index-built');
       }
@@ -196,7 +193,7 @@ async function vectorIndexes(
     ),
   );
   const told = asked.flatMap((one) =>
-    one.status === 'fulfilled' ? [Map.groupBy(one.value, ({ table }) => table)] : [],
+    one.status === 'fulfilled' ? [Map.groupBy(one.value, ({ table }) => quoteTable(table))] : [],
   );
   if (told.length === 0) throw asked.find((one) => one.status === 'rejected')!.reason;
   const tables = new Set(told.flatMap((one) => [...one.keys()]));
@@ -217,16 +214,15 @@ async function makeAdditions(
   const additions = await fromAny(others, (peer) => transaction(peer, () => additionsOf(peer, own)));
   additions.push(...(await vectorIndexes(others, attached)));
   for (const addition of additions) {
+    const { kind, table, name, statement } = addition;
     // If the table is being attached at the moment, the attach job builds the index.
-    if (await isPutOff(client, addition)) continue;
-    const { kind, table, statement } = addition;
+    if ((await deferredIndexes(client, table)).some((index) => index.name === name)) continue;
     try {
-      if (kind !== 'index') await addConstraint(client, addition);
-      else if (await buildIndex(client, addition)) failpoint('join-index-built');
+      if ((await createAddition(client, addition)) && kind === 'index') failpoint('join-index-built');
     } catch (cause) {
       if (sqlStateOf(cause) === null || isConnectionError(cause)) throw cause;
       logger.error(
-        { err: cause, table, statement },
+        { err: cause, table: quoteTable(table), statement },
         'this statement failed here, although the other nodes have the object: run it by hand',
       );
     }

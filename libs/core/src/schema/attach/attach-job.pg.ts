@@ -7,8 +7,7 @@
  */
 import type pg from 'pg';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
-import { beAlone } from '../ddl/defined-index.pg.ts';
-import { indexFailure } from '../ddl/index.pg.ts';
+import { changeIndexes } from '../ddl/index-job.pg.ts';
 import { withNodes, type OpenNode } from '../ddl/nodes.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
@@ -22,7 +21,7 @@ import { type AttachJob, AttachProgress } from './attach-progress.ts';
 import { backfill } from './backfill.pg.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
-import { buildLaterIndexes, laterIndexes } from '../tables/later-indexes.pg.ts';
+import { buildDeferredIndexes, deferredIndexes } from '../indexes/deferred.pg.ts';
 import { countOpen } from '../tables/losers-table.pg.ts';
 import { hasRows, refill } from './refill.pg.ts';
 import type { StampedTable } from '../../collections/unversioned-rows.ts';
@@ -259,22 +258,30 @@ class Attaching {
       });
   }
 
-  /** Uses separate connections without a deadline for answers, because building an index may take long. */
+  /**
+   * Uses separate connections without a deadline for answers, because building an index may take long. Meanwhile the
+   * progress counts indexes instead of rows.
+   */
   async #index({ schema, table }: CollectionRow['table']): Promise<void> {
     const { nodes, clients, job } = this.#place;
     const name = { schema, name: table };
-    const lacking: JobNode[] = [];
-    for (const [at, client] of clients.entries())
-      if ((await laterIndexes(client, name)).length > 0) lacking.push(nodes[at]!);
-    const build = async ({ name: node, client }: OpenNode): Promise<void> => {
-      try {
-        await beAlone(client, { node, name: this.#collection });
-        await buildLaterIndexes(client, name);
-      } catch (cause) {
-        throw indexFailure(node, cause, '');
-      }
+    const deferred = await settled(clients.map((client) => deferredIndexes(client, name)));
+    const lacking = nodes.filter((_, at) => deferred[at]!.length > 0);
+    if (lacking.length === 0) return;
+    const doneOn = new Map<string, number>();
+    const build = (open: OpenNode): Promise<void> => {
+      const onProgress = (doneHere: number): Promise<void> => {
+        doneOn.set(open.name, doneHere);
+        const done = [...doneOn.values()].reduce((sum, one) => sum + one);
+        return job.report({ done, total: deferred.flat().length, unit: 'indexes' });
+      };
+      return changeIndexes(open, this.#collection, '', async () => {
+        await buildDeferredIndexes(open.client, name, { monitor: { node: open.node.address, onProgress } });
+        await onProgress(deferred[nodes.indexOf(open.node)]!.length);
+      });
     };
     await withNodes(lacking, job.signal, ({ open }) => settled(open.map(build)));
+    await this.#progress.note({});
   }
 }
 

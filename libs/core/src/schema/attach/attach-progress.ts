@@ -3,7 +3,7 @@ import { defineJob, type JobHandle } from '../../jobs/job.ts';
 
 export interface AttachJob {
   readonly arguments: { readonly collection: string };
-  readonly unit: 'rows';
+  readonly unit: 'rows' | 'indexes';
   readonly checkpoint: Progress;
   readonly result: {
     readonly collection: string;

@@ -8,7 +8,7 @@ import {
   type Strategy,
 } from '../../collections/conflict-rules.ts';
 import { metricSchema, type Metric } from '../../collections/definition.ts';
-import type { TableName } from '../tables/existing-table.ts';
+import type { TableName } from '../../postgres/identifier.ts';
 
 export interface AttachRequest {
   readonly table: TableName;

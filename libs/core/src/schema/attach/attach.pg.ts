@@ -14,7 +14,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
 import { sqlStateOf, hasCondition, isCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
@@ -26,8 +26,8 @@ import { attachedDefinition, attachedTable } from './attached-definition.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { describeChange, type ChangedTable } from '../../collections/changed-table.ts';
 import { compareRows, type ComparedNode } from './compare-rows.pg.ts';
-import { sameDefinition, type CollectionDefinition } from '../../collections/definition.ts';
-import type { ExistingTable, NodeTable, TableName } from '../tables/existing-table.ts';
+import { sameDefinition, tableNameOf, type CollectionDefinition } from '../../collections/definition.ts';
+import type { ExistingTable, NodeTable } from '../tables/existing-table.ts';
 import { beginAnew } from '../../collections/forget.pg.ts';
 import { inspectTable, missingHere } from '../tables/inspect-table.pg.ts';
 import {
@@ -37,12 +37,15 @@ import {
   reinstallStatements,
 } from '../../collections/install.ts';
 import { keySequences, type KeySequences } from '../tables/key-sequences.ts';
-import { putOffIndexes } from '../tables/later-indexes.pg.ts';
+import { deferIndexes } from '../indexes/deferred.pg.ts';
+import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
+import { wantedIndexes } from '../indexes/wanted.ts';
 import { isSame, rowsDiffer, type RowReport } from './row-report.ts';
 import {
   createLikeStatements,
   isVectorIndex,
   notCreatable,
+  vectorIndexesIn,
   type SequenceStart,
 } from '../tables/table-ddl.ts';
 import { sessionRole } from '../../postgres/session-role.pg.ts';
@@ -363,7 +366,11 @@ async function createTable(
 ): Promise<string[]> {
   if (existing === null || existing.definition.attached !== undefined)
     return createLike(client, node, like, sequences);
-  for (const statement of createTableStatements(existing.table, definition)) await client.query(statement);
+  const { table } = existing;
+  for (const statement of createTableStatements(table, definition)) await client.query(statement);
+  await reconcileIndexes(client, tableNameOf(table), wantedIndexes({ table, definition }, 0), {
+    inTransaction: true,
+  });
   return [];
 }
 
@@ -399,7 +406,7 @@ async function createLike(
     if (schema.rows.length === 0) await client.query(`create schema ${quoteName(like.schema)}`);
     for (const statement of createLikeStatements({ table: like, sequences: starts, roles: names }))
       await client.query(statement);
-    await putOffIndexes(client, like);
+    await deferIndexes(client, like, vectorIndexesIn(like));
   } catch (cause) {
     const sqlstate = sqlStateOf(cause);
     if (sqlstate === null || isCondition(sqlstate, 'any_connection_exception', 'any_operator_intervention'))

@@ -21,7 +21,7 @@ import { dropEarlier } from '../create/carry-out.pg.ts';
 import { lockAlone, type LockMode } from './attach.pg.ts';
 import { detachWaitMsDefault, type DetachRequest } from './attach-request.ts';
 import { detachRefused, Drain } from './drain.pg.ts';
-import { indexIfEmpty } from '../tables/later-indexes.pg.ts';
+import { buildDeferredIfEmpty } from '../indexes/deferred.pg.ts';
 import { countOpen } from '../tables/losers-table.pg.ts';
 
 export type DetachOptions = CollectionRequest & Partial<DetachRequest>;
@@ -101,7 +101,7 @@ function detachIf(
     await refuseOpen(change.open, options);
     await change.make({ kind: 'drop-collection', epoch: change.nextEpoch, losers });
     for (const { client } of change.open)
-      await indexIfEmpty(client, { schema: table.schema, name: table.table });
+      await buildDeferredIfEmpty(client, { schema: table.schema, name: table.table });
     return true;
   });
 }

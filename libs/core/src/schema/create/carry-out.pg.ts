@@ -7,7 +7,7 @@
  */
 import type pg from 'pg';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
-import { sameDefinition, type CollectionDefinition } from '../../collections/definition.ts';
+import { sameDefinition, tableNameOf, type CollectionDefinition } from '../../collections/definition.ts';
 import {
   dropStatements,
   detachStatements,
@@ -18,14 +18,15 @@ import { forgetCollection, beginAnew } from '../../collections/forget.pg.ts';
 import { checkTextSearch, refusedText } from '../../collections/text-search.pg.ts';
 import { triggerFunctions } from '../../collections/trigger.ts';
 import { putMap } from '../../collections/shard-map.pg.ts';
-import { definedIndexes, createIndex } from '../../collections/indexes.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { sqlStateOf, isCondition } from '../../postgres/sqlstate.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { DecidedCollection, LiveCollection } from '../../cluster/topology/topology.ts';
-import { runAll, tableLike, additionsOf } from '../tables/own-tables.pg.ts';
+import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
+import { wantedIndexes } from '../indexes/wanted.ts';
+import { runAll, tableLike, additionsOf, createAddition } from '../tables/own-tables.pg.ts';
 import { keepLosers } from '../tables/losers-table.pg.ts';
 import { sessionRole } from '../../postgres/session-role.pg.ts';
 import { createdLate } from '../../changelog/resync-state.pg.ts';
@@ -183,9 +184,11 @@ async function createTable(client: pg.Client, decided: Live, carrying: Carrying)
     model !== null &&
     (await attempt(client, async () => runAll(client, await tableLike(like!, table)))) === null;
   // If that failed, the copy of the collection waits later, and names the missing column.
-  if (!isCopied) await runAll(client, createTableStatements(table, withoutIndex(definition)));
+  if (!isCopied) await runAll(client, createTableStatements(table, definition));
   if (when !== 'joining')
-    for (const index of definedIndexes(table, definition, 0)) await client.query(createIndex(table, index));
+    await reconcileIndexes(client, tableNameOf(table), wantedIndexes(decided.live, 0), {
+      inTransaction: true,
+    });
   if (isCopied && when === 'late') await addAsThere(client, model, carrying);
   return isCopied ? there!.statements : 0;
 }
@@ -196,8 +199,12 @@ async function addAsThere(
   model: CollectionRow,
   { like, logger }: Carrying,
 ): Promise<void> {
-  for (const { kind, statement } of await additionsOf(like!, [model])) {
-    const failure = kind === 'reference' ? null : await attempt(client, () => client.query(statement));
+  for (const addition of await additionsOf(like!, [model])) {
+    const { kind, statement } = addition;
+    const failure =
+      kind === 'reference'
+        ? null
+        : await attempt(client, () => createAddition(client, addition, { inTransaction: true }));
     if (failure !== null || kind === 'reference')
       logger?.warn(
         { err: failure, collection: model.name, statement },
@@ -205,12 +212,6 @@ async function addAsThere(
       );
   }
 }
-
-const withoutIndex = ({
-  metadataIndex: _,
-  textSearch: _text,
-  ...definition
-}: CollectionDefinition): CollectionDefinition => ({ ...definition, index: { type: 'none' } });
 
 const targetOf = ({ table }: LiveCollection): string =>
   quoteTable({ schema: table.schema, name: table.table });

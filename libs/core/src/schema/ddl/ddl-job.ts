@@ -10,9 +10,8 @@ export interface DdlJob {
   };
   readonly unit: 'nodes';
   readonly checkpoint: {
-    /** The nodes on which `create index` has begun. An index that exists there was made by this job. */
+    /** The nodes on which a statement about an index has begun. If the index exists there, this job has made it. */
     readonly begun?: readonly string[];
-    readonly dropped?: number;
     readonly altered?: true;
   };
   readonly result: {

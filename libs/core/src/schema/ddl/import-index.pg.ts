@@ -14,22 +14,20 @@
  * Postgres removes and builds an index only when older transactions have ended, which takes hours during a pg_dump. So
  * a node with a long transaction keeps its index, or gets it after the other nodes.
  */
-import { buildIndex } from '../../collections/build-index.pg.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
-import { indexesHere } from '../../collections/indexes-here.pg.ts';
-import { createIndex, indexName } from '../../collections/indexes.ts';
+import { tableNameOf } from '../../collections/definition.ts';
+import { indexName } from '../../collections/indexes.ts';
 import { defineJob, jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
-import { every, until } from '../../platform/turns.ts';
-import { withConnection } from '../../postgres/connect.pg.ts';
-import { quoteTable } from '../../postgres/identifier.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/turns.ts';
 import { locks } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
-import { fullName } from './check.pg.ts';
-import { isAlone } from './defined-index.pg.ts';
-import { failedOn, withNodes, type OpenNode } from './nodes.pg.ts';
+import { countVectors, reconcileIndexes } from '../indexes/reconcile.pg.ts';
+import { wantedIndexes } from '../indexes/wanted.ts';
+import { changeIndexes, tryLockIndexes } from './index-job.pg.ts';
+import { withNodes, type OpenNode } from './nodes.pg.ts';
 
 export interface ImportIndexJob {
   readonly arguments: { readonly collection: string };
@@ -53,7 +51,6 @@ interface Checkpoint {
 const arriveWithinMs = 5000;
 /** After about ten minutes the build begins all the same. Rows that come later are added one by one. */
 const looksMax = 60;
-const progressEveryMs = 1000;
 /** A transaction that does not end within this time counts as long. */
 const longMs = 5000;
 
@@ -130,7 +127,7 @@ class ImportIndex {
   async #remove(): Promise<void> {
     const having: OpenNode[] = [];
     for (const node of this.#place.open) {
-      if (this.#lacking.has(node.name) || !(await isAlone(node.client, this.#collection))) continue;
+      if (this.#lacking.has(node.name) || !(await tryLockIndexes(node.client, this.#collection))) continue;
       const joined = await node.client.query('select from pgquorum.node where joining_since is null');
       if (joined.rows.length > 0 && !(await this.#hasLongTransaction(node))) having.push(node);
     }
@@ -142,10 +139,10 @@ class ImportIndex {
         const collection = await readCollection(client, this.#collection);
         // The indexes of an attached table belong to its owner.
         if (collection === null || collection.definition.attached !== undefined) return;
-        const { schema } = collection.table;
-        const index = quoteTable({ schema, name: indexName(collection.table) });
-        await client.query(`set lock_timeout = ${2 * longMs}`);
-        await client.query(`drop index concurrently if exists ${index}`).catch((cause: unknown) => {
+        const absent = { kind: 'absent', name: indexName(collection.table) } as const;
+        await reconcileIndexes(client, tableNameOf(collection.table), [absent], {
+          dropWithinMs: 2 * longMs,
+        }).catch((cause: unknown) => {
           // A long transaction has begun meanwhile. The index may be invalid now, and the build replaces it.
           if (!hasCondition(cause, 'lock_not_available')) throw cause;
         });
@@ -183,49 +180,21 @@ class ImportIndex {
     throw jobWaits('the vector index is built when the rows of the import are on all nodes');
   }
 
-  async #build({ name, node, client }: OpenNode): Promise<void> {
-    if (!(await isAlone(client, this.#collection)))
-      throw jobWaits(`${name}: another job builds indexes of the collection`);
-    const collection = await readCollection(client, this.#collection);
-    if (collection === null) return;
-    const index = (await indexesHere(client, collection)).find(({ part }) => part === 'embedding');
-    if (index === undefined) return;
-    const { table } = collection;
-    const over = new AbortController();
-    const watching = this.#watch(node, client, over.signal);
-    try {
-      await buildIndex(client, {
-        table: fullName(collection),
-        schema: table.schema,
-        name: index.name,
-        statement: createIndex(table, index),
+  async #build(open: OpenNode): Promise<void> {
+    const { client, node } = open;
+    const build = async (): Promise<void> => {
+      const collection = await readCollection(client, this.#collection);
+      if (collection === null) return;
+      const wanted = wantedIndexes(collection, await countVectors(client, collection), ['embedding']);
+      await reconcileIndexes(client, tableNameOf(collection.table), wanted, {
+        monitor: { node: node.address, onProgress: (share) => this.#report(share, false) },
       });
-    } catch (cause) {
-      this.#job.signal.throwIfAborted();
+    };
+    await changeIndexes(open, this.#collection, '', build).catch((cause: unknown) => {
+      if (!isPgquorumError(cause) || cause.code !== 'ddl_failed') throw cause;
       // Nobody else would build the index. So the job tries again also after errors like a full disk.
-      throw new PgquorumError('replicas_unavailable', failedOn(name, cause), { cause });
-    } finally {
-      over.abort();
-      await watching;
-    }
-  }
-
-  /** Reports how much of the table has been read. Without this progress, the build continues all the same. */
-  async #watch(node: JobNode, builder: OpenNode['client'], signal: AbortSignal): Promise<void> {
-    const { processID: pid } = builder as unknown as { processID: number };
-    const connection = { application: 'pgquorum index progress', answerWithinMs: 10_000 };
-    await withConnection(node.address, connection, (client) =>
-      every({ everyMs: progressEveryMs, signal }, async () => {
-        const { rows } = await client.query<{ share: number | null }>(
-          `select case when p.phase like 'building%' then p.blocks_done::float8 / nullif(p.blocks_total, 0)
-             when p.phase like '%validation%' then 1 end as share
-           from pg_stat_progress_create_index p where p.pid = $1`,
-          [pid],
-        );
-        const share = rows[0]?.share ?? null;
-        if (share !== null && !signal.aborted) await this.#report(share, false);
-      }),
-    ).catch(() => undefined); // only the progress is missing then
+      throw new PgquorumError('replicas_unavailable', cause.detail, { cause });
+    });
   }
 
   /** `share`: how much of the next index is built. */

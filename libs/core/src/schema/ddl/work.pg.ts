@@ -1,14 +1,17 @@
 /** The job `ddl` runs one statement on the table of one collection, on all nodes. */
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { tableNameOf } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { JobWork } from '../../jobs/job.ts';
+import type { JobHandle, JobWork } from '../../jobs/job.ts';
 import { collectionNamed, type DecidedCollection } from '../../cluster/topology/topology.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
+import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
+import type { WantedIndex } from '../indexes/wanted.ts';
 import { alterOnAll, hasStatement } from './alter.pg.ts';
-import { checkDdl, fullName } from './check.pg.ts';
-import { createIndexOnAll, dropIndexOnAll } from './index.pg.ts';
+import { checkDdl, findIndex, fullName } from './check.pg.ts';
 import type { DdlJob } from './ddl-job.ts';
-import { alterSql, parseDdl } from './statement.ts';
+import { changeIndexes } from './index-job.pg.ts';
+import { alterSql, createIndexSql, parseDdl, type DdlStatement } from './statement.ts';
 import { type Place, waitForOthers, withCurrentNodes, type OpenNode } from './nodes.pg.ts';
 
 export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
@@ -38,10 +41,8 @@ export const ddlWork: JobWork<DdlJob> = async (job, { nodes }) => {
         });
       }
       case 'create-index':
-        await createIndexOnAll(open, { job, collection, statement });
-        return waitForOthers(nodes, open);
       case 'drop-index':
-        await dropIndexOnAll(open, { job, collection, index: statement.index.name });
+        await indexOnAll(open, job, collection, statement);
         return waitForOthers(nodes, open);
     }
   };
@@ -53,4 +54,48 @@ async function collectionOn(open: readonly OpenNode[], { name }: DecidedCollecti
   const collection = await readCollection(open[0]!.client, name);
   if (collection === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
   return collection;
+}
+
+/** Creates or drops an index on one node after the other, so that only one node is busy at a time. */
+async function indexOnAll(
+  open: readonly OpenNode[],
+  job: JobHandle<DdlJob>,
+  collection: CollectionRow,
+  statement: Exclude<DdlStatement, { kind: 'alter' }>,
+): Promise<void> {
+  const isCreate = statement.kind === 'create-index';
+  const wanted: WantedIndex = isCreate
+    ? { kind: 'present', name: statement.index, statement: createIndexSql(statement, fullName(collection)) }
+    : { kind: 'absent', name: statement.index.name };
+  const begun = new Set(job.checkpoint?.begun);
+  const progress = (done: number) => ({ done, total: open.length, unit: 'nodes' as const });
+  for (const [at, one] of open.entries()) {
+    const { name, client, node } = one;
+    const before = open
+      .slice(0, at)
+      .map((other) => other.name)
+      .join(', ');
+    const standing = at === 0 ? '' : `; ${isCreate ? 'the index exists' : 'it was dropped'} on ${before}`;
+    const found = await findIndex(client, collection, wanted.name);
+    if (
+      isCreate &&
+      found !== null &&
+      !begun.has(name) &&
+      !(statement.ifNotExists && found.ours && found.valid)
+    )
+      throw new PgquorumError('ddl_failed', `${name} already has an index ${wanted.name}${standing}`);
+    if (!isCreate && found?.ours === false)
+      throw new PgquorumError(
+        'ddl_failed',
+        `${name}: index ${wanted.name} does not belong to the table of the collection, or belongs to a constraint`,
+      );
+    await changeIndexes(one, collection.name, standing, async () => {
+      begun.add(name);
+      await job.report(progress(at), { begun: [...begun] });
+      await reconcileIndexes(client, tableNameOf(collection.table), [wanted], {
+        monitor: { node: node.address, onProgress: (share) => job.report(progress(at + share)) },
+      });
+    });
+  }
+  await job.report(progress(open.length), { begun: [...begun] });
 }

@@ -2,11 +2,7 @@
  * The types that describe a table before it becomes a collection, as the catalog of one node shows it. All SQL in them
  * uses qualified names. Pure types.
  */
-
-export interface TableName {
-  readonly schema: string;
-  readonly name: string;
-}
+import type { TableName } from '../../postgres/identifier.ts';
 
 /** The sequence from which a column gets its numbers. */
 export interface ColumnSequence extends TableName {

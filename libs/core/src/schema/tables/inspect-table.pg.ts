@@ -3,10 +3,10 @@
  * same moment.
  */
 import type pg from 'pg';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';
-import type { ExistingColumn, ExistingTable, NodeTable, TableName } from './existing-table.ts';
+import type { ExistingColumn, ExistingTable, NodeTable } from './existing-table.ts';
 import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
 import { baseTypeNameSql } from '../../collections/type-name.ts';
 

@@ -5,11 +5,10 @@
 import type pg from 'pg';
 import { columnsSql, type TableColumn } from '../../collections/row-statements.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
 import { sqlStateOf, conditionOf, hasCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import type { TableName } from './existing-table.ts';
 
 const openRecords = `pgquorum.conflict c where c.collection = $1 and c.state = 'open'`;
 

@@ -7,22 +7,21 @@
  */
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import type { CollectionTable } from '../../collections/definition.ts';
+import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
 import type { ExistingTable } from './existing-table.ts';
 import { indexName, indexParts, nextIndexName } from '../../collections/indexes.ts';
 import { inspectTable } from './inspect-table.pg.ts';
-import { laterIndexes } from './later-indexes.pg.ts';
-import { createLikeStatements, isVectorIndex } from './table-ddl.ts';
+import { deferredIndexes } from '../indexes/deferred.pg.ts';
+import { reconcileIndexes, type ReconcileOptions } from '../indexes/reconcile.pg.ts';
+import { createLikeStatements, vectorIndexesIn } from './table-ddl.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 
 export interface Addition {
   /** `reference`: a foreign key. */
   readonly kind: 'constraint' | 'index' | 'reference';
-  /** Quoted. */
-  readonly table: string;
-  readonly schema: string;
+  readonly table: TableName;
   readonly name: string;
   readonly statement: string;
 }
@@ -52,8 +51,7 @@ export async function additionsOf(
       { name, definition }: { name: string; definition: string },
     ): Addition => ({
       kind,
-      table: target,
-      schema: table.schema,
+      table: tableNameOf(table),
       name,
       statement: `alter table ${target} add constraint ${quoteName(name)} ${definition}`,
     });
@@ -62,7 +60,7 @@ export async function additionsOf(
       ...found.indexes
         .filter(({ name }) => !isOfDefinition(table, name))
         .map(({ name, definition }): Addition => {
-          return { kind: 'index', table: target, schema: table.schema, name, statement: definition };
+          return { kind: 'index', table: tableNameOf(table), name, statement: definition };
         }),
     );
     references.push(...found.foreignKeys.map((one) => constraint('reference', one)));
@@ -83,17 +81,8 @@ export async function vectorIndexesOf(
     const { table: found } = await inspectTable(peer, '', { schema: table.schema, name: table.table });
     if (found === null) continue; // the owner has dropped the table there
     // If attach has created the table, some indexes may not be built yet.
-    for (const { name, definition } of [
-      ...found.indexes.filter(isVectorIndex),
-      ...(await laterIndexes(peer, found)),
-    ])
-      additions.push({
-        kind: 'index',
-        table: quoteTable(found),
-        schema: table.schema,
-        name,
-        statement: definition,
-      });
+    for (const { name, statement } of [...vectorIndexesIn(found), ...(await deferredIndexes(peer, found))])
+      additions.push({ kind: 'index', table: tableNameOf(table), name, statement });
   }
   return additions;
 }
@@ -111,13 +100,20 @@ async function inspect(client: pg.Client, table: CollectionTable): Promise<Exist
   throw new PgquorumError('schema_drift', `the table of collection ${table.collection} no longer exists`);
 }
 
-/** Does nothing if the table already has the constraint. */
-export async function addConstraint(client: pg.Client, { table, name, statement }: Addition): Promise<void> {
+/** Returns false, and does nothing, if the table has it already. */
+export async function createAddition(
+  client: pg.Client,
+  { kind, table, name, statement }: Addition,
+  options?: ReconcileOptions,
+): Promise<boolean> {
+  if (kind === 'index')
+    return reconcileIndexes(client, table, [{ kind: 'present', name, statement }], options);
   const { rows } = await client.query(
     'select from pg_constraint where conrelid = $1::regclass and conname = $2',
-    [table, name],
+    [quoteTable(table), name],
   );
   if (rows.length === 0) await client.query(statement);
+  return rows.length === 0;
 }
 
 export async function runAll(client: pg.Client, statements: readonly string[]): Promise<void> {
@@ -149,6 +145,6 @@ export async function tryTables(
     if (await isMade(`the table ${target}`, await tableLike(like, table))) made.push(collection);
   }
   for (const { kind, name, table, statement } of await additionsOf(like, made))
-    await isMade(`${kind} ${quoteName(name)} of ${table}`, [statement]);
+    await isMade(`${kind} ${quoteName(name)} of ${quoteTable(table)}`, [statement]);
   return problems;
 }

@@ -2,10 +2,11 @@
  * Returns the statements that create a table as it is on another node: columns, key, constraints, indexes, sequences,
  * comments and grants. A table with triggers, rules or policies must be created by its owner. Then attach finds the
  * table and does not create it. Vector indexes are left out, because they are built when there are rows
- * (later-indexes.pg.ts). Pure.
+ * (indexes/deferred.pg.ts). Pure.
  */
 import type { ExistingColumn, ExistingTable, TableIndex } from './existing-table.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
+import type { PresentIndex } from '../indexes/wanted.ts';
 
 export interface SequenceStart {
   readonly start: bigint;
@@ -82,6 +83,11 @@ export function createLikeStatements({ table, sequences, roles }: CreateLikeOpti
 
 export const isVectorIndex = ({ method }: Pick<TableIndex, 'method'>): boolean =>
   method === 'hnsw' || method === 'ivfflat';
+
+export const vectorIndexesIn = ({ indexes }: ExistingTable): PresentIndex[] =>
+  indexes
+    .filter(isVectorIndex)
+    .map(({ name, definition }) => ({ kind: 'present', name, statement: definition }));
 
 const storages: Readonly<Record<string, string>> = {
   p: 'plain',

@@ -1,0 +1,117 @@
+/**
+ * The job `index` replaces the indexes of a collection after its definition has changed, on one node after the other.
+ * Indexes that are no longer in the definition are dropped. This file also has the lock that all jobs take before they
+ * change indexes.
+ */
+import type pg from 'pg';
+import { readCollection } from '../../collections/catalog.pg.ts';
+import { tableNameOf } from '../../collections/definition.ts';
+import type { IndexPart } from '../../collections/indexes.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { defineJob, jobWaits, type JobWork } from '../../jobs/job.ts';
+import { locks } from '../../postgres/locks.ts';
+import { classifySqlState, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { collectionNamed } from '../../cluster/topology/topology.ts';
+import { newestTopology } from '../../cluster/control/store.pg.ts';
+import { countVectors, reconcileIndexes } from '../indexes/reconcile.pg.ts';
+import { changedIndex } from '../indexes/wanted.ts';
+import { failedOn, withCurrentNodes, waitForOthers, type OpenNode } from './nodes.pg.ts';
+
+export interface IndexJob {
+  readonly arguments: IndexArguments;
+  readonly unit: 'indexes';
+  readonly checkpoint: Done;
+  readonly result: IndexArguments & { readonly nodes: readonly string[] };
+}
+export const indexJob = defineJob<IndexJob>({ kind: 'index', unit: 'indexes' });
+
+export interface IndexArguments {
+  readonly collection: string;
+  readonly parts: readonly IndexPart[];
+}
+
+interface Done {
+  /** `<node> <part>` of each index that is finished. */
+  readonly done: readonly string[];
+}
+
+export const indexWork: JobWork<IndexJob> = async (job, { nodes }) => {
+  const { collection: name, parts } = job.arguments;
+  const decided = collectionNamed(await newestTopology(nodes), name);
+  return withCurrentNodes({ nodes, decided, signal: job.signal }, async ({ open }) => {
+    let { done }: Done = job.checkpoint ?? { done: [] };
+    const progress = (share: number) => ({
+      done: done.length + share,
+      total: nodes.length * parts.length,
+      unit: 'indexes' as const,
+    });
+    await job.report(progress(0));
+    for (const one of open)
+      for (const part of parts) {
+        const { client, node } = one;
+        const place = `${one.name} ${part}`;
+        if (done.includes(place)) continue;
+        await changeIndexes(
+          one,
+          name,
+          done.length === 0 ? '' : `; completed on ${done.join(', ')}`,
+          async () => {
+            const collection = await readCollection(client, name);
+            if (collection === null) throw new PgquorumError('collection_not_found', `collection ${name}`);
+            const wanted = changedIndex(collection, {
+              part,
+              vectors: await countVectors(client, collection),
+              job: job.id,
+            });
+            await reconcileIndexes(client, tableNameOf(collection.table), wanted, {
+              monitor: { node: node.address, onProgress: (share) => job.report(progress(share)) },
+            });
+          },
+        );
+        done = [...done, place];
+        await job.report(progress(0), { done });
+      }
+    waitForOthers(nodes, open);
+    return { collection: name, parts, nodes: open.map((node) => node.name) };
+  });
+};
+
+/**
+ * Runs `work` while no other job changes indexes of the collection on this node. After an error the lock is held until
+ * the caller closes the connection. `standing` ends the message of the error, and says what other nodes have done.
+ */
+export async function changeIndexes(
+  { name: node, client }: OpenNode,
+  collection: string,
+  standing: string,
+  work: () => Promise<unknown>,
+): Promise<void> {
+  try {
+    if (await tryLockIndexes(client, collection)) {
+      await work();
+      await client.query(`select pg_advisory_unlock(${locks.indexes('$1::text')})`, [collection]);
+      return;
+    }
+  } catch (cause) {
+    const code = isTemporary(cause) ? 'replicas_unavailable' : 'ddl_failed';
+    throw new PgquorumError(code, `${failedOn(node, cause)}${standing}`, { cause });
+  }
+  throw jobWaits(`${node}: another job builds indexes of the collection`);
+}
+
+/**
+ * Nobody may wait for this lock. A concurrent build waits for all sessions that are in a statement, also for one that
+ * waits for the lock. The two would block each other.
+ */
+export async function tryLockIndexes(client: pg.Client, collection: string): Promise<boolean> {
+  const { rows } = await client.query<{ locked: boolean }>(
+    `select pg_try_advisory_lock(${locks.indexes('$1::text')}) as locked`,
+    [collection],
+  );
+  return rows[0]!.locked;
+}
+
+function isTemporary(cause: unknown): boolean {
+  const sqlstate = sqlStateOf(cause);
+  return isConnectionError(cause) || sqlstate === null || classifySqlState(sqlstate) === 'retry';
+}

@@ -1,0 +1,177 @@
+/**
+ * The indexes that a table should have, as data, and the steps that lead there from the indexes that it has. Pure.
+ * reconcile.pg.ts runs the steps.
+ *
+ * Indexes that are not mentioned stay as they are, because users may add their own.
+ */
+import {
+  metricOperators,
+  tableNameOf,
+  type CollectionDefinition,
+  type CollectionTable,
+} from '../../collections/definition.ts';
+import {
+  indexName,
+  indexParts,
+  listsMax,
+  nextIndexName,
+  wordsSql,
+  type IndexPart,
+} from '../../collections/indexes.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+
+export interface PresentIndex {
+  readonly kind: 'present';
+  readonly name: string;
+  /** `create index …`, without `concurrently`. */
+  readonly statement: string;
+  /** An index with the same definition and another name counts too. `statement` must come from `pg_get_indexdef`. */
+  readonly anyName?: boolean;
+}
+
+/** A new index is built beside the old one, and then takes its name. So searches always have an index. */
+export interface ReplacedIndex {
+  readonly kind: 'replaced';
+  readonly name: string;
+  /** Creates the new index under `nextName`. */
+  readonly statement: string;
+  readonly nextName: string;
+  /** The comment of the new index until it takes the name. A later attempt recognizes its own build by it. */
+  readonly mark: string;
+}
+
+export type WantedIndex =
+  | PresentIndex
+  | ReplacedIndex
+  | { readonly kind: 'absent'; readonly name: string }
+  /** An HNSW index is built again with the definition that it has. */
+  | { readonly kind: 'reindexed'; readonly name: string };
+
+export interface Defined {
+  readonly table: CollectionTable;
+  readonly definition: CollectionDefinition;
+}
+
+/**
+ * The indexes that the definition asks for on a node with so many vectors. There are none for an attached table, whose
+ * indexes belong to its owner.
+ */
+export const wantedIndexes = (
+  collection: Defined,
+  vectors: number,
+  parts: readonly IndexPart[] = indexParts,
+): PresentIndex[] =>
+  parts.flatMap((part) => {
+    const name = indexName(collection.table, part);
+    const statement = statementOf(collection, { part, vectors, name });
+    return statement === null ? [] : [{ kind: 'present', name, statement }];
+  });
+
+/** For a part of the definition that has changed: its index is replaced, or dropped if the definition has none now. */
+export function changedIndex(
+  collection: Defined,
+  { part, vectors, job }: { readonly part: IndexPart; readonly vectors: number; readonly job: string },
+): WantedIndex[] {
+  const name = indexName(collection.table, part);
+  const nextName = nextIndexName(collection.table);
+  const statement = statementOf(collection, { part, vectors, name: nextName });
+  if (statement === null) return [nextName, name].map((one) => ({ kind: 'absent', name: one }));
+  return [
+    { kind: 'replaced', name, statement, nextName, mark: `Job ${job} replaces ${name} with this index.` },
+  ];
+}
+
+function statementOf(
+  { table, definition }: Defined,
+  { part, vectors, name }: { readonly part: IndexPart; readonly vectors: number; readonly name: string },
+): string | null {
+  const method = definition.attached === undefined ? methodOf(definition, part, vectors) : null;
+  return method && `create index ${quoteName(name)} on ${quoteTable(tableNameOf(table))} using ${method}`;
+}
+
+function methodOf(definition: CollectionDefinition, part: IndexPart, vectors: number): string | null {
+  const { index, metric, vectorType, metadataIndex, textSearch } = definition;
+  if (part === 'metadata') return metadataIndex === true ? 'gin (metadata jsonb_path_ops)' : null;
+  if (part === 'text')
+    return textSearch === undefined ? null : `gin ((${wordsSql(textSearch, { metadata: 'metadata' })}))`;
+  const column = `embedding public.${vectorType}_${metricOperators[metric].opclass}`;
+  switch (index.type) {
+    case 'none':
+      return null;
+    case 'hnsw':
+      return `hnsw (${column}) with (m = ${index.m}, ef_construction = ${index.efConstruction})`;
+    case 'ivfflat':
+      // IVFFlat builds its lists from the existing rows. An index that was built on an empty table would miss most of
+      // the rows that are added later.
+      return vectors === 0 ? null : `ivfflat (${column}) with (lists = ${index.lists ?? listsFor(vectors)})`;
+  }
+}
+
+/** The number of lists that pgvector recommends. */
+const listsFor = (vectors: number): number =>
+  Math.min(listsMax, Math.max(1, Math.round(vectors <= 1_000_000 ? vectors / 1000 : Math.sqrt(vectors))));
+
+export interface ExistingIndex {
+  readonly name: string;
+  /** From `pg_get_indexdef`. */
+  readonly definition: string;
+  readonly valid: boolean;
+  readonly comment: string | null;
+}
+
+export type IndexStep =
+  | { readonly kind: 'drop'; readonly name: string }
+  | { readonly kind: 'create'; readonly statement: string }
+  | { readonly kind: 'reindex'; readonly name: string }
+  | { readonly kind: 'mark'; readonly name: string; readonly mark: string }
+  | { readonly kind: 'swap'; readonly name: string; readonly nextName: string };
+
+const dropAll = (indexes: readonly ExistingIndex[]): IndexStep[] =>
+  indexes.map(({ name }) => ({ kind: 'drop', name }));
+
+/** The definition without the names of the index and the table. */
+const withoutNames = (definition: string): string => definition.slice(definition.indexOf(' USING '));
+
+/** Returns no steps if the table is as wanted. */
+export function planIndex(wanted: WantedIndex, existing: readonly ExistingIndex[]): IndexStep[] {
+  const { name } = wanted;
+  switch (wanted.kind) {
+    case 'absent':
+      return dropAll(existing.filter((index) => index.name === name));
+    case 'present': {
+      const { statement, anyName = false } = wanted;
+      const serves = (index: ExistingIndex): boolean =>
+        index.name === name || (anyName && withoutNames(index.definition) === withoutNames(statement));
+      const cleanup = planCleanup(wanted, existing);
+      return existing.some((index) => index.valid && serves(index))
+        ? cleanup
+        : [...cleanup, { kind: 'create', statement }];
+    }
+    case 'replaced': {
+      const { statement, nextName, mark } = wanted;
+      const next = existing.filter((index) => index.name === nextName);
+      const swap = { kind: 'swap', name, nextName } as const;
+      if (next.some(({ valid, comment }) => valid && comment === mark)) return [swap];
+      return [...dropAll(next), { kind: 'create', statement }, { kind: 'mark', name: nextName, mark }, swap];
+    }
+    case 'reindexed':
+      return [...planCleanup(wanted, existing), { kind: 'reindex', name }];
+  }
+}
+
+/** Drops the invalid index of an interrupted concurrent build. No query uses it, but every write has to update it. */
+export const planCleanup = (wanted: WantedIndex, existing: readonly ExistingIndex[]): IndexStep[] =>
+  dropAll(existing.filter((index) => !index.valid && isLeftBy(wanted, index)));
+
+function isLeftBy(wanted: WantedIndex, { name, definition }: ExistingIndex): boolean {
+  switch (wanted.kind) {
+    case 'absent':
+      return false;
+    case 'present':
+      return name === wanted.name;
+    case 'replaced':
+      return name === wanted.nextName;
+    case 'reindexed':
+      return /_cc(new|old)\d*$/.test(name) && definition.includes(' USING hnsw ');
+  }
+}
