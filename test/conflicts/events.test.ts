@@ -1,7 +1,7 @@
 /** Streams of conflict events: which events they return, in which order, from which position, and how they end. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
-import { forgetEvents, readEvents } from '#core/jobs/events/log.pg.ts';
+import { pruneEvents, readEvents } from '#core/jobs/events/log.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { addRecord } from './conflict-records.ts';
@@ -284,7 +284,7 @@ test('a position that is forgotten is refused, and a stream that ends with its g
   for (const node of gateway.nodes) {
     const client = new pg.Client(node.url);
     await client.connect();
-    await forgetEvents(client, 0);
+    await pruneEvents(client, 0);
     await client.end();
   }
   const refused = await gateway.send('GET', '/v1/events', {

@@ -7,7 +7,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Job, JobHandle, JobWork } from '#core/jobs/job.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
-import { cancelJob, forgetJobs, readJob, startJob } from '#core/jobs/job-store.pg.ts';
+import { cancelJob, pruneJobs, readJob, startJob } from '#core/jobs/job-store.pg.ts';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { steps, stepsTable } from './steps.ts';
@@ -357,9 +357,9 @@ test('jobs that have ended are forgotten after their time and beyond their numbe
   await cluster.query(0, `update pgquorum.job set updated_at = '2020-01-01' where id = $1`, [waiting.id]);
   const left = async (): Promise<number> =>
     Number((await cluster.query<{ n: string }>(0, 'select count(*) as n from pgquorum.job'))[0]!.n);
-  await forgetJobs(db, { keptMs: 3.5 * 3_600_000, keptMax: 100 });
+  await pruneJobs(db, { keptMs: 3.5 * 3_600_000, keptMax: 100 });
   expect(await left()).toBe(1 + 9);
-  await forgetJobs(db, { keptMs: 86_400_000, keptMax: 4 });
+  await pruneJobs(db, { keptMs: 86_400_000, keptMax: 4 });
   expect(await left()).toBe(1 + 4);
   expect(await cluster.query(0, `select from pgquorum.job where state = 'waiting'`)).toHaveLength(1);
 });

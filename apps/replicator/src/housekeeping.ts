@@ -9,8 +9,8 @@ import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
 import { completeRecords } from '#core/data/conflicts/complete-records.pg.ts';
 import { countOpenConflicts, forgetConflicts } from '#core/data/conflicts/forget.pg.ts';
 import { forgetRequests } from '#core/data/writes/forget-requests.pg.ts';
-import { forgetEvents } from '#core/jobs/events/log.pg.ts';
-import { forgetJobs } from '#core/jobs/job-store.pg.ts';
+import { pruneEvents } from '#core/jobs/events/log.pg.ts';
+import { pruneJobs } from '#core/jobs/job-store.pg.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { every, type Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -52,8 +52,8 @@ async function forget({ settings }: Replication, client: pg.Client, logger: Logg
     keptMax: settings.conflictsKeptMax,
     keptMs: settings.conflictsKeptMs,
   });
-  const events = await forgetEvents(client, settings.eventsKeptMs);
-  const jobs = await forgetJobs(client, jobsKept);
+  const events = await pruneEvents(client, settings.eventsKeptMs);
+  const jobs = await pruneJobs(client, jobsKept);
   if (requests + conflicts + events + jobs > 0)
     logger.debug(
       { requests, conflicts, events, jobs },

@@ -11,7 +11,7 @@ import { withConnection } from '#core/postgres/connect.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
-import { tellEvent } from '#core/jobs/events/tell.pg.ts';
+import { emitEvent } from '#core/jobs/events/log.pg.ts';
 import {
   anyIndexDueSql,
   checkIndex,
@@ -131,7 +131,7 @@ class IndexCheck {
     const ms = Math.round(performance.now() - startedAt);
     metrics.indexRebuilds.inc({ node: node.name, collection });
     const whole = state === 'whole';
-    await tellEvent(client, 'index', { happened: 'rebuilt', collection, index: index.index, whole, ms });
+    await emitEvent(client, 'index', { happened: 'rebuilt', collection, index: index.index, whole, ms });
     logger.info({ ...this.#about(index), ms }, 'rebuilt a vector index');
   }
 }

@@ -11,7 +11,7 @@
  */
 import type pg from 'pg';
 import type { StatePlace } from '../model/changes/change.ts';
-import { tellEvent } from '../jobs/events/tell.pg.ts';
+import { emitEvent } from '../jobs/events/log.pg.ts';
 import { transaction } from '../postgres/transaction.pg.ts';
 
 export interface SourceId {
@@ -280,7 +280,7 @@ export async function tellResync(
   { origin, ...body }: { readonly origin: number } & Readonly<Record<string, unknown>>,
 ): Promise<void> {
   const { rows } = await client.query<{ number: number }>('select number from pgquorum.node');
-  await tellEvent(client, 'resync', { from: origin, to: rows[0]!.number, ...body });
+  await emitEvent(client, 'resync', { from: origin, to: rows[0]!.number, ...body });
 }
 
 /** The reason of the pause while a node copies a collection that it has created late. */

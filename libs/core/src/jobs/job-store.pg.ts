@@ -85,7 +85,7 @@ export interface JobRetention {
 }
 
 /** Deletes ended jobs that are too old or too many, in small steps. Returns the number of deleted jobs. */
-export async function forgetJobs(client: Client, { keptMs, keptMax }: JobRetention): Promise<number> {
+export async function pruneJobs(client: Client, { keptMs, keptMax }: JobRetention): Promise<number> {
   for (let gone = 0; ;) {
     const step = await client.query(
       `delete from pgquorum.job d where d.state in ('done', 'failed', 'cancelled') and d.id = any(array(

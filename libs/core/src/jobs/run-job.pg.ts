@@ -28,10 +28,10 @@ const endWithinMs = 10_000;
 /** How long a job may go on failing with temporary errors, without any progress. */
 const retryForMs = 3_600_000;
 /**
- * How long a job pauses that waits for something, for example for a node to come back. The pause is short, but long
- * enough to give other jobs the runner's place most of the time.
+ * The pause of a job that waits for something, for example for a node to come back. It is short, but long enough for
+ * other jobs to run in the meantime.
  */
-const lookAgainMs = 5000;
+const waitMs = 5000;
 /** A job fails after this many runners have died while running it, without any progress. */
 const deathsMax = 10;
 
@@ -259,17 +259,18 @@ class JobRun {
     const { failure } = outcome;
     const error = errorOf(failure);
     const { kind, error: before } = this.#claimed;
-    // Nothing failed. The job looks again after a pause, however often that takes. It logs the reason once.
+    // Nothing failed. The job runs again after a pause, however often that takes. It logs the reason once.
     if (isPgquorumError(failure) && failure.extra['waits'] === true) {
       if (before?.detail !== error.detail)
         this.#options.logger.info({ job: id, kind, err: failure }, 'a job waits and will be retried');
       return this.#write(
-        `state = 'waiting', error = $2::jsonb, due_at = clock_timestamp() + interval '${lookAgainMs} milliseconds'`,
+        `state = 'waiting', error = $2::jsonb, due_at = clock_timestamp() + interval '${waitMs} milliseconds'`,
         [JSON.stringify(error)],
       );
     }
     this.#options.logger.warn({ job: id, kind, err: failure }, 'a job failed');
-    if (!mayPass(failure)) return this.#write(`state = 'failed', error = $2::jsonb`, [JSON.stringify(error)]);
+    if (!isTemporary(failure))
+      return this.#write(`state = 'failed', error = $2::jsonb`, [JSON.stringify(error)]);
     const { rows } = await this.#client.query<{ failures: number }>(
       'select j.failures + 1 as failures from pgquorum.job j where j.id = $1',
       [id],
@@ -311,7 +312,7 @@ function errorOf(failure: unknown): JobError {
   };
 }
 
-function mayPass(failure: unknown): boolean {
+function isTemporary(failure: unknown): boolean {
   if (isPgquorumError(failure)) return failure.entry.retry;
   if (isConnectionError(failure)) return true;
   const sqlstate = sqlStateOf(failure);

@@ -14,12 +14,12 @@ import type { ClusterNode } from '../postgres/cluster-node.ts';
 import type { JobWorks } from './job.ts';
 import { runJob } from './run-job.pg.ts';
 
-const lookedAtMax = 200;
+const candidatesMax = 200;
 const openJobsSql = `exists (select from pgquorum.job j where j.state in ('waiting', 'running'))`;
-/** A runner sends a statement for its job as often as this looks. */
-const silentLooksMax = 20;
+/** A holder counts as frozen after this many polls without a statement. A live one sends one for each poll. */
+const silentPollsMax = 20;
 const watchedMax = 50;
-/** Most running jobs of the kinds in `awaited`. */
+/** The maximum number of running jobs of the kinds in `awaited`. */
 const awaitedMax = 10;
 
 export interface RunnerOptions {
@@ -29,7 +29,8 @@ export interface RunnerOptions {
   readonly works: JobWorks;
   readonly atOnceMax: number;
   /**
-   * Kinds of jobs for which other jobs may wait. They have places of their own, because the waiting jobs keep theirs.
+   * Kinds of jobs for which other jobs may wait. They have a limit of their own, because the waiting jobs still count
+   * against `atOnceMax`.
    */
   readonly awaited?: readonly string[];
   readonly logger: Logger;
@@ -68,7 +69,7 @@ export async function runJobs(options: RunnerOptions, turns: Turns): Promise<voi
             });
           running.set(id, run);
         }
-      await others.look([...running.keys()]);
+      await others.poll([...running.keys()]);
     });
   } finally {
     stop.abort();
@@ -91,7 +92,7 @@ class OthersJobs {
     this.#options = options;
   }
 
-  async look(own: readonly string[]): Promise<void> {
+  async poll(own: readonly string[]): Promise<void> {
     const { works, logger } = this.#options;
     const { rows } = await this.#client.query<{ id: string; key: string }>({
       name: 'running jobs',
@@ -100,7 +101,7 @@ class OthersJobs {
       values: [Object.keys(works), own],
     });
     this.#holders = new Map(
-      rows.map(({ id }) => [id, this.#holders.get(id) ?? new SilentHolder(silentLooksMax)]),
+      rows.map(({ id }) => [id, this.#holders.get(id) ?? new SilentHolder(silentPollsMax)]),
     );
     for (const { id, key } of rows)
       if (await this.#holders.get(id)!.look(this.#client, key))
@@ -134,7 +135,7 @@ async function findJobs(
        select j.id from pgquorum.job j
        where j.state in ('waiting', 'running') and (j.state = 'running' or j.due_at <= clock_timestamp())
        and j.kind = any($1::text[]) and j.id <> all($2::uuid[])
-       order by j.created_at, j.id limit ${lookedAtMax})
+       order by j.created_at, j.id limit ${candidatesMax})
      select d.id from due d where pg_try_advisory_xact_lock(${locks.job('d.id')}) limit $3`,
     values: [kinds, without, limit],
   });

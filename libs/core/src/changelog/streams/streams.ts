@@ -66,7 +66,7 @@ export class ChangeStreams {
   async open({ from, signal }: { from: string; signal: AbortSignal }): Promise<OpenChanges> {
     const place =
       from === 'now' || from === 'earliest'
-        ? await this.#placeNow(from)
+        ? await this.#positionNow(from)
         : await this.#placeAgain(parsePlace(from));
     return { place, steps: this.#steps(place, signal) };
   }
@@ -74,7 +74,7 @@ export class ChangeStreams {
   /**
    * Needs an answer from every origin. If the position of one were missing, a client could not continue from the place.
    */
-  async #placeNow(from: (typeof fromWords)[number]): Promise<Place> {
+  async #positionNow(from: (typeof fromWords)[number]): Promise<Place> {
     const places = await Promise.all(
       this.#channels.map(async (channel): Promise<[string, OriginPlace]> => {
         const { generation, first, end } = await channel.source.held().catch((cause: unknown) => {

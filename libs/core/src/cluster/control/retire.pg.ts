@@ -11,7 +11,7 @@
  * Dead letters and conflict records stay, because they contain rows of users. May be repeated.
  */
 import type pg from 'pg';
-import { tellEvent } from '../../jobs/events/tell.pg.ts';
+import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { isMemberSql, nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
@@ -51,7 +51,7 @@ export async function retireNumbers(
   if (lost && (await joins(client))) await copyAnew(client, name);
   const number = retired.rows.find(({ spare }) => !spare)?.number;
   if (number !== undefined)
-    await tellEvent(client, 'replica-status', { replica: number, status: 'removed', lost });
+    await emitEvent(client, 'replica-status', { replica: number, status: 'removed', lost });
 }
 
 /** Locks the row, so that the node cannot finish joining before the transaction ends. */

@@ -12,10 +12,10 @@ import {
   eventView,
   type ClusterEvent,
   type EventId,
-  type EventPlace,
+  type EventPosition,
   type EventType,
 } from '../../jobs/events/event.ts';
-import { placeAfter, placeNow, placeSince, readEvents } from '../../jobs/events/log.pg.ts';
+import { positionAfter, positionNow, positionSince, readEvents } from '../../jobs/events/log.pg.ts';
 
 const pollMs = 250;
 const pageMax = 200;
@@ -30,7 +30,7 @@ export interface StreamOptions {
 
 interface Reading {
   readonly node: Node;
-  readonly place: EventPlace;
+  readonly place: EventPosition;
 }
 
 export class EventStreams {
@@ -54,7 +54,7 @@ export class EventStreams {
     const own = after === null ? undefined : this.#nodes.byName(after.node);
     if (after !== null && own?.isUp === true) {
       try {
-        return { node: own, place: await own.run(deadline, (client) => placeAfter(client, after)) };
+        return { node: own, place: await own.run(deadline, (client) => positionAfter(client, after)) };
       } catch (cause) {
         if (!isNodeFailure(cause)) throw cause;
       }
@@ -65,7 +65,7 @@ export class EventStreams {
   #beginAnywhere(sinceMs: number | null, deadline: Deadline): Promise<Reading> {
     return onFirst(this.#nodes.anyOrder(), deadline, async (client, node) => ({
       node,
-      place: await (sinceMs === null ? placeNow(client) : placeSince(client, sinceMs)),
+      place: await (sinceMs === null ? positionNow(client) : positionSince(client, sinceMs)),
     }));
   }
 
@@ -85,7 +85,7 @@ export class EventStreams {
           async (client) =>
             (await readEvents(client, { after: place, types, limit: pageMax })) ?? {
               events: [],
-              next: await placeSince(client, lastMs),
+              next: await positionSince(client, lastMs),
             },
         );
         reading = { node, place: page.next };

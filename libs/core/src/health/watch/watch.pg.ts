@@ -9,7 +9,7 @@ import { every, type Turns } from '../../platform/turns.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { tellEvent } from '../../jobs/events/tell.pg.ts';
+import { emitEvent } from '../../jobs/events/log.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { replicaStatuses } from '../status/replica-status.ts';
 import type { StatusBoard } from '../status.pg.ts';
@@ -64,7 +64,7 @@ async function tell(client: pg.Client, observations: readonly Observation[]): Pr
   await transaction(client, async () => {
     for (const change of await transitions(client, observations)) {
       const event = eventOf(change);
-      if (event !== null) await tellEvent(client, event.type, event.body);
+      if (event !== null) await emitEvent(client, event.type, event.body);
     }
   });
 }

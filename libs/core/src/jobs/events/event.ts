@@ -1,8 +1,8 @@
 /**
  * What happens in a cluster, as a stream of events. Each node stores the events that it learns of, in that order, and a
- * stream contains the events of one node. The id of an event has its place on that node and its time. So a stream can
- * be resumed on the same node by the place, and on another node by the time. A new type of event needs a row of that
- * type in pgquorum.event, and its name here. Pure.
+ * stream contains the events of one node. The id of an event has its position on that node and its time. So a stream
+ * can be resumed on the same node by the position, and on another node by the time. A new type of event needs a row of
+ * that type in pgquorum.event, and its name here. Pure.
  */
 import { invalid, oneOf } from '../../platform/requests/fields.ts';
 import type { NameOfNode } from '../../model/versioning/version-view.ts';
@@ -26,15 +26,15 @@ export const eventTypes = [
 export type EventType = (typeof eventTypes)[number];
 
 /**
- * A place in the events of one node: directly after the event with this transaction and arrival number. The fields are
- * texts, since both numbers have 64 bits.
+ * A position in the events of one node: directly after the event with this transaction and arrival number. The fields
+ * are texts, since both numbers have 64 bits.
  */
-export interface EventPlace {
+export interface EventPosition {
   readonly xid: string;
   readonly arrival: string;
 }
 
-export interface EventId extends EventPlace {
+export interface EventId extends EventPosition {
   readonly node: string;
   readonly atMs: number;
 }
@@ -49,7 +49,7 @@ export interface ClusterEvent {
 }
 
 /** A row of pgquorum.event. */
-export interface StoredEvent extends EventPlace {
+export interface StoredEvent extends EventPosition {
   readonly atMs: number;
   readonly type: EventType;
   readonly body: Readonly<Record<string, unknown>>;

@@ -1,11 +1,11 @@
 /**
- * Reads the events of one node, in order. It only returns events that are older than every running transaction on the
- * server. So no event can become visible behind the place that a reader has reached. A transaction that stays open for
- * a long time delays events, but loses none.
+ * Stores, reads and deletes the events of one node. A reader gets them in order, and only those that are older than
+ * every running transaction on the server. So no event can become visible behind the position that a reader has
+ * reached. A transaction that stays open for a long time delays events, but loses none.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { EventId, EventPlace, EventType, StoredEvent } from './event.ts';
+import type { EventId, EventPosition, EventType, StoredEvent } from './event.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -20,19 +20,27 @@ const atMsSql = '(extract(epoch from e.at) * 1000)::bigint';
 
 const expired = () => new PgquorumError('position_expired', 'the events after this one are no longer stored');
 
-/** The place for a stream that starts now. Events of transactions that are still running come later in the stream. */
-export async function placeNow(client: Client): Promise<EventPlace> {
-  const { rows } = await client.query<EventPlace>(
+/**
+ * Stores an event. If a transaction is open on the connection, the event is part of it. The body refers to nodes by
+ * their numbers, in the fields `from`, `to`, `origin` and `replica`.
+ */
+export async function emitEvent(client: Client, type: EventType, body: StoredEvent['body']): Promise<void> {
+  await client.query('insert into pgquorum.event (type, body) values ($1, $2)', [type, JSON.stringify(body)]);
+}
+
+/** The position for a stream that starts now. Events of transactions that are still running come later. */
+export async function positionNow(client: Client): Promise<EventPosition> {
+  const { rows } = await client.query<EventPosition>(
     `select pg_snapshot_xmin(pg_current_snapshot())::text as xid, '0' as arrival`,
   );
   return rows[0]!;
 }
 
 /**
- * The place after an event that this node has sent. If the node neither has the event nor has deleted it, the node was
+ * The position after an event that this node has sent. If the node neither has the event nor has deleted it, the node was
  * reset to an earlier state after it sent the event. Then the time decides, as for an event of another node.
  */
-export async function placeAfter(client: Client, id: EventId): Promise<EventPlace> {
+export async function positionAfter(client: Client, id: EventId): Promise<EventPosition> {
   const { rows } = await client.query<{ held: boolean; known: boolean }>(
     `select (f.xid, f.arrival) <= ($1::xid8, $2::bigint) as held,
        (f.xid, f.arrival) = ($1::xid8, $2::bigint)
@@ -42,11 +50,11 @@ export async function placeAfter(client: Client, id: EventId): Promise<EventPlac
     [id.xid, id.arrival, id.atMs],
   );
   if (rows[0]?.held !== true) throw expired();
-  return rows[0].known ? { xid: id.xid, arrival: id.arrival } : placeSince(client, id.atMs);
+  return rows[0].known ? { xid: id.xid, arrival: id.arrival } : positionSince(client, id.atMs);
 }
 
-/** The place after an event that another node has sent. Some events are sent again. */
-export async function placeSince(client: Client, atMs: number): Promise<EventPlace> {
+/** The position after an event that another node has sent. Some events are sent again. */
+export async function positionSince(client: Client, atMs: number): Promise<EventPosition> {
   const since = new Date(atMs - overlapMs);
   const { rows } = await client.query<{ held: boolean; xid: string | null; arrival: string | null }>(
     `select f.at < $1 as held, e.xid::text as xid, (e.arrival - 1)::text as arrival
@@ -57,16 +65,18 @@ export async function placeSince(client: Client, atMs: number): Promise<EventPla
   );
   const row = rows[0];
   if (row?.held !== true) throw expired();
-  return row.xid === null || row.arrival === null ? placeNow(client) : { xid: row.xid, arrival: row.arrival };
+  return row.xid === null || row.arrival === null
+    ? positionNow(client)
+    : { xid: row.xid, arrival: row.arrival };
 }
 
 export interface EventPage {
   readonly events: readonly StoredEvent[];
-  readonly next: EventPlace;
+  readonly next: EventPosition;
 }
 
 /**
- * Returns null if the node has not reached this place: it was reset to an earlier state, from a backup or by failover
+ * Returns null if the node has not reached this position: it was reset to an earlier state, from a backup or by failover
  * to a standby that was behind.
  */
 export async function readEvents(
@@ -75,7 +85,7 @@ export async function readEvents(
     after,
     types,
     limit,
-  }: { readonly after: EventPlace; readonly types: readonly EventType[]; readonly limit: number },
+  }: { readonly after: EventPosition; readonly types: readonly EventType[]; readonly limit: number },
 ): Promise<EventPage | null> {
   const { rows } = await client.query<{ horizon: string; reached: boolean; events: StoredEvent[] | null }>(
     `select s.horizon::text as horizon, $1::xid8 <= pg_snapshot_xmax(pg_current_snapshot()) as reached, (
@@ -92,14 +102,14 @@ export async function readEvents(
   if (!reached) return null;
   const found = events ?? [];
   const last = found.at(-1);
-  // All events of these types below the horizon have been returned. So the place advances even if there are no new
+  // All events of these types below the horizon have been returned. So the position advances even without new
   // events.
   const next =
     last !== undefined && found.length === limit ? last : furthest(after, { xid: horizon, arrival: '0' });
   return { events: found, next: { xid: next.xid, arrival: next.arrival } };
 }
 
-const furthest = (a: EventPlace, b: EventPlace): EventPlace => {
+const furthest = (a: EventPosition, b: EventPosition): EventPosition => {
   const difference = BigInt(a.xid) - BigInt(b.xid) || BigInt(a.arrival) - BigInt(b.arrival);
   return difference > 0n ? a : b;
 };
@@ -108,7 +118,7 @@ const furthest = (a: EventPlace, b: EventPlace): EventPlace => {
  * Deletes events that are older than `keptMs`, the oldest first, and records up to which event. Returns the number of
  * deleted events.
  */
-export async function forgetEvents(client: Client, keptMs: number): Promise<number> {
+export async function pruneEvents(client: Client, keptMs: number): Promise<number> {
   for (let gone = 0; ;) {
     const step = await client.query(
       `with gone as (delete from pgquorum.event e

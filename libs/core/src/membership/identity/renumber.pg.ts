@@ -21,7 +21,7 @@ import { versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { tellEvent } from '../../jobs/events/tell.pg.ts';
+import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { runningEnded, withWaitSql } from '../../replication/resync/recreate-slot.pg.ts';
 import { beginResync } from '../../changelog/resync-state.pg.ts';
 import { keepMember, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
@@ -74,7 +74,7 @@ export async function startRenumbering(
       [former, own.name, own.zone],
     );
     await keepMember(client, { ...own, number, spare: null });
-    await tellEvent(client, 'resync', {
+    await emitEvent(client, 'resync', {
       replica: number,
       former: own.number,
       happened: 'renumbered',

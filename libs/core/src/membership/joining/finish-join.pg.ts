@@ -17,7 +17,7 @@ import { deferredIndexes } from '../../schema/indexes/deferred.pg.ts';
 import { countVectors, reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
 import { wantedIndexes } from '../../schema/indexes/wanted.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { tellEvent } from '../../jobs/events/tell.pg.ts';
+import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -121,7 +121,7 @@ async function finishAlone(
     await lock.check();
     const done = await endJoining(client, node.name);
     if (done.rowCount === 0) return;
-    await tellEvent(client, 'replica-status', {
+    await emitEvent(client, 'replica-status', {
       replica: done.rows[0]!.number,
       status: 'active',
       before: 'joining',

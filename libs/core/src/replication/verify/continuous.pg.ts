@@ -8,7 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
-import { tellEvent } from '../../jobs/events/tell.pg.ts';
+import { emitEvent } from '../../jobs/events/log.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -152,7 +152,7 @@ async function compareShard(
   await noteVerified(client, { collection, shard, complete, differences });
   options.onShard?.(collection, { shard, differences, repaired });
   if (differences > 0) {
-    await tellEvent(client, 'difference', { collection, shard, differences, repaired });
+    await emitEvent(client, 'difference', { collection, shard, differences, repaired });
     logger.warn(
       { collection, shard, differences, repaired, kinds: kindsText(report) },
       'found differences between nodes',

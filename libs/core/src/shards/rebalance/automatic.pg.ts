@@ -3,7 +3,7 @@
  * situation: a node has joined or left, has been down for long, or is back. So a job that an operator cancels does not
  * start again. The topology has the last situation, so the next leader continues from there.
  */
-import { tellEvent } from '../../jobs/events/tell.pg.ts';
+import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -99,5 +99,5 @@ async function plan(
     plan: { ...planned, steps: planned.steps.slice(0, toldStepsMax) },
   };
   // A stream has the events of one node.
-  for (const { client } of await sessions.onLive()) await tellEvent(client, 'rebalance', body);
+  for (const { client } of await sessions.onLive()) await emitEvent(client, 'rebalance', body);
 }
