@@ -37,8 +37,8 @@ export async function positionNow(client: Client): Promise<EventPosition> {
 }
 
 /**
- * The position after an event that this node has sent. If the node neither has the event nor has deleted it, the node was
- * reset to an earlier state after it sent the event. Then the time decides, as for an event of another node.
+ * The position after an event that this node has sent. If the node neither has the event nor has deleted it, the node
+ * was reset to an earlier state after it sent the event. Then the time decides, as for an event of another node.
  */
 export async function positionAfter(client: Client, id: EventId): Promise<EventPosition> {
   const { rows } = await client.query<{ held: boolean; known: boolean }>(
@@ -76,8 +76,8 @@ export interface EventPage {
 }
 
 /**
- * Returns null if the node has not reached this position: it was reset to an earlier state, from a backup or by failover
- * to a standby that was behind.
+ * Returns null if the node has not reached this position: it was reset to an earlier state, from a backup or by
+ * failover to a standby that was behind.
  */
 export async function readEvents(
   client: Client,
