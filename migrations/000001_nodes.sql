@@ -94,8 +94,6 @@ create table pgquorum.member (
   number smallint not null,
   name text collate "C" not null,
   zone text collate "C" not null,
-  url text collate "C",
-  weight double precision not null default 1,
   spare boolean not null default false,
   retired boolean not null default false,
   change text collate "C",
@@ -103,9 +101,7 @@ create table pgquorum.member (
   constraint member_change check (change in ('leaving', 'lost'))
 );
 comment on table pgquorum.member is
-  'The numbers of all nodes of the cluster, as this node knows them. A number is never given to another node.';
-comment on column pgquorum.member.url is
-  'How to connect to the node. Its password is encrypted.';
+  'The numbers of the nodes in the topology, for statements that join or lock them. A number is never used twice.';
 comment on column pgquorum.member.spare is 'The node does not use this number yet.';
 comment on column pgquorum.member.retired is 'The node does not use this number any more.';
 comment on column pgquorum.member.change is

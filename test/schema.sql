@@ -3373,8 +3373,6 @@ CREATE TABLE pgquorum.member (
     number smallint NOT NULL,
     name text NOT NULL COLLATE pg_catalog."C",
     zone text NOT NULL COLLATE pg_catalog."C",
-    url text COLLATE pg_catalog."C",
-    weight double precision DEFAULT 1 NOT NULL,
     spare boolean DEFAULT false NOT NULL,
     retired boolean DEFAULT false NOT NULL,
     change text COLLATE pg_catalog."C",
@@ -3385,13 +3383,7 @@ CREATE TABLE pgquorum.member (
 -- Name: TABLE member; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.member IS 'The numbers of all nodes of the cluster, as this node knows them. A number is never given to another node.';
-
---
--- Name: COLUMN member.url; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.member.url IS 'How to connect to the node. Its password is encrypted.';
+COMMENT ON TABLE pgquorum.member IS 'The numbers of the nodes in the topology, for statements that join or lock them. A number is never used twice.';
 
 --
 -- Name: COLUMN member.spare; Type: COMMENT; Schema: pgquorum; Owner: -

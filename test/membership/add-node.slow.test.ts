@@ -102,7 +102,7 @@ async function add(log: LogName): Promise<void> {
   expect(await scene.query(0, 'select secret from pgquorum.job where secret is not null')).toEqual([]);
   const [kept] = await scene.query<{ url: string }>(
     0,
-    'select url from pgquorum.member where url is not null',
+    `select value ->> 'url' as url from pgquorum.topology_part where kind = 'nodes' and value ->> 'name' = '${name}'`,
   );
   expect(kept!.url).toContain('sealed-');
   expect(kept!.url).not.toContain(new URL(url).password);

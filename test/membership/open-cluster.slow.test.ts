@@ -3,7 +3,7 @@
  * nodes. A node that was removed as lost must be told so when it returns.
  */
 import { describe, expect, test } from '@jest/globals';
-import { readMembers } from '#core/cluster/control/members.pg.ts';
+import { readTopology } from '#core/cluster/control/tables.pg.ts';
 import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import { watchReturned } from '#core/membership/identity/returned.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -215,7 +215,7 @@ test('a node that was declared lost is told when it is back, also where no setti
     {
       listed: [],
       members: [first!],
-      known: async () => readMembers(await cluster.client(0)),
+      known: async () => readTopology(await cluster.client(0)),
       cluster: cluster.cluster,
       logger,
     },
@@ -225,7 +225,7 @@ test('a node that was declared lost is told when it is back, also where no setti
     await eventually('its address is forgotten', async () => {
       const { length } = await cluster.query(
         0,
-        'select from pgquorum.member where retired and url is not null',
+        `select from pgquorum.topology_part where (value ->> 'removed')::boolean and value ->> 'url' is not null`,
       );
       return length === 0;
     });
@@ -265,7 +265,7 @@ describe('a new node with the name and the address of a node that has left', () 
     await store.decide({ kind: 'begin-removal', name: 'n2', lost: false, job: 'a job' });
     await store.untilNoVoter(2);
     await store.decide({ kind: 'remove-node', name: 'n2', job: 'a job' });
-    const before = await readMembers(await cluster.client(0));
+    const before = await readTopology(await cluster.client(0));
     const address = { ...second!, url };
     await cluster.dropSlot(1, edgeSlot(cluster.cluster, cluster.nodes[1]!.number, cluster.nodes[0]!.number));
     await foundCluster({ cluster: cluster.cluster, log: 'wal', nodes: [first!, address], adding: 'n2' });

@@ -96,7 +96,9 @@ async function remove(log: LogName): Promise<void> {
     expect(
       await scene.query(
         node,
-        `select number, spare, retired, url from pgquorum.member where name = 'n3' order by number`,
+        `select m.number, m.spare, m.retired, p.value ->> 'url' as url from pgquorum.member m
+         join pgquorum.topology_part p on p.kind = 'nodes' and p.value ->> 'name' = m.name
+         where m.name = 'n3' order by m.number`,
       ),
     ).toEqual([
       { number: 3, spare: false, retired: true, url: null },

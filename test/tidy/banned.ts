@@ -37,6 +37,14 @@ const banned: readonly Banned[] = [
     broken: inProduct('const config = { connectionTimeoutMillis: 2000 };'),
   },
   {
+    what: 'a further statement for the state of a node',
+    pattern: /\$\{(nodeStateSql|memberStatusSql)\}|\bstatusPool\.query\b/,
+    instead: 'the probe of cluster/nodes/probe.pg.ts, or a section of health/status/report.pg.ts',
+    where: product,
+    except: /\/(cluster\/(nodes\/(probe|node)|control\/tables)|health\/status\/report)\.pg\.ts$/,
+    broken: inProduct('await node.statusPool.query(sql);'),
+  },
+  {
     what: 'new Kafka and new Admin',
     pattern: /\bnew (kafka\.)?(Kafka|Admin|Producer|Consumer)\(/,
     instead: 'TopicConnection of changelog/kafka/client.kafka.ts',

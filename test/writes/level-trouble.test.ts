@@ -8,6 +8,7 @@ import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
+import { decideOn } from '#core/cluster/control/store.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -337,9 +338,14 @@ test('a repair that takes too long does not keep the reader', async () => {
 });
 
 test('a node that this gateway has never reached is one of those that have to have a write', async () => {
-  await cluster.everywhere(
-    `insert into pgquorum.member (number, name, zone, url) values (900, 'far', 'far', 'postgres://127.0.0.1:1/none')`,
-  );
+  const far = {
+    name: 'far',
+    zone: 'far',
+    url: 'postgres://127.0.0.1:1/none',
+    weight: 1,
+    role: 'learner',
+  } as const;
+  await decideOn(cluster.nodes, { kind: 'add-node', ...far });
   await eventually('it is known, and counts', async () => {
     const { status, body } = await put(['far'], '?consistency=all');
     return status === 503 && (body as { code: string }).code === 'replicas_unavailable';

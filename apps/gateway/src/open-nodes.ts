@@ -19,10 +19,10 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
     log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
     onWaiting: (what: string) => logger.warn(what),
   } as const;
-  const { nodes: members, unreachable, waiting } = await openCluster(opening);
+  const { nodes: members, unreachable, waiting, topology } = await openCluster(opening);
   for (const { name, problem } of [...unreachable, ...waiting])
     logger.warn({ node: name, problem }, `started without node ${name}: ${problem}`);
-  const nodes = new Nodes(members, { ...connectionShares(settings), zone: settings.zone, waiting });
+  const nodes = new Nodes(members, { ...connectionShares(settings), zone: settings.zone, waiting, topology });
   // Before the first request, it must be known which nodes lack a change of a collection.
   await nodes.lookSoon();
   const end = new AbortController();

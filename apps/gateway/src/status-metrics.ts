@@ -2,7 +2,8 @@
 import { Gauge, type Registry } from '#core/platform/observability/metrics.ts';
 import { replicaStatuses } from '#core/health/status/replica-status.ts';
 import type { ClusterStatus } from '#core/health/status.pg.ts';
-import type { Edge, NodeFacts, NodeReport } from '#core/health/status/status.ts';
+import type { NodeFacts } from '#core/health/status/report.ts';
+import type { Edge, NodeReport } from '#core/health/status/status.ts';
 
 export class StatusMetrics {
   readonly #registry: Registry;

@@ -22,7 +22,6 @@ import { createRegistry } from '#core/platform/observability/metrics.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
 import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
-import { witnessesOf } from '#core/cluster/topology/topology.ts';
 import { ClusterView } from './cluster-view.ts';
 import { ReplicationMetrics } from './metrics.ts';
 import { StatusServer } from './status.server.ts';
@@ -103,7 +102,7 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     onWaiting: (what) => logger.warn(what),
   };
   const opened = await openCluster(opening);
-  const { nodes, waiting, removed } = opened;
+  const { nodes, waiting, removed, topology } = opened;
   checkServed(settings.replicatorNodes ?? [], opened);
   tellMissing(opened, logger);
   const served = servedOf(nodes, settings);
@@ -111,14 +110,13 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   const paces = new Paces(limitsOf(settings), () => performance.now());
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
   const moved = (): void => following.moved();
-  const witnesses = witnessesOf(opened.topology);
-  const view = new ClusterView({ nodes, witnesses, settings, moved });
+  const view = new ClusterView({ nodes, topology, settings, moved });
   const replication: Replication = {
     settings,
     log,
     nodes,
     served,
-    witnesses,
+    topology,
     members: new Set(),
     memories: new Map(),
     removed,

@@ -1,13 +1,13 @@
 /** How this process sees the cluster: which nodes are up, and the status of all nodes. All loops share it. */
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import type { WitnessName } from '#core/cluster/nodes/probe.pg.ts';
+import type { NodeTopology } from '#core/cluster/topology/topology.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 
 interface ViewOptions {
   readonly nodes: readonly ClusterNode[];
-  readonly witnesses: readonly WitnessName[];
+  readonly topology: NodeTopology;
   readonly settings: Settings;
   /** Called when the nodes of the cluster change. */
   readonly moved: () => void;
@@ -17,8 +17,8 @@ export class ClusterView {
   readonly nodes: Nodes;
   readonly board: StatusBoard;
 
-  constructor({ nodes, witnesses, settings, moved }: ViewOptions) {
-    this.nodes = new Nodes(nodes, { poolMax: 1, application: 'pgquorum watch', witnesses });
+  constructor({ nodes, topology, settings, moved }: ViewOptions) {
+    this.nodes = new Nodes(nodes, { poolMax: 1, application: 'pgquorum watch', topology });
     this.nodes.onChange(moved);
     // Reading the status of all nodes is the most expensive query. Several loops need it, but one result per two
     // heartbeats is enough for them.

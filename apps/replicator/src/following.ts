@@ -3,7 +3,6 @@
  * number, only the loops that concern it start or stop, and those that work with all nodes. The edges between the
  * other nodes go on.
  */
-import { witnessesOf } from '#core/cluster/topology/topology.ts';
 import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { pause } from '#core/platform/turns.ts';
 import type { Replication } from './tokens.ts';
@@ -64,7 +63,7 @@ export class Following {
     // Loops share their sessions by the object of a node.
     const nodes = found.map((node) => r.nodes.find((old) => keyOf(old) === keyOf(node)) ?? node);
     const oldView = r.view;
-    Object.assign(r, { removed, waiting, witnesses: witnessesOf(topology) });
+    Object.assign(r, { removed, waiting, topology });
     if (nodes.length !== r.nodes.length || nodes.some((node) => !r.nodes.includes(node))) {
       r.logger.info({ nodes: nodes.map(keyOf) }, 'the nodes of the cluster or their numbers have changed');
       Object.assign(r, { nodes, served: servedOf(nodes, r.settings) });

@@ -8,7 +8,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/nodes/clock-drift.pg.ts';
 import { watchReplication } from '#core/health/watch/watch.pg.ts';
-import type { WitnessName } from '#core/cluster/nodes/probe.pg.ts';
+import { witnessesOf, type TopologyNode } from '#core/cluster/topology/topology.ts';
 import { runFolding } from '#core/replication/folding/compactor.pg.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
@@ -229,7 +229,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
 ];
 
 /** One loop per served witness. */
-const ofWitness: readonly Kind<[Numbered & WitnessName]>[] = [
+const ofWitness: readonly Kind<[TopologyNode]>[] = [
   {
     name: 'control',
     alone: true,
@@ -262,9 +262,7 @@ export function wantedLoops(r: Replication): Map<string, LoopOptions> {
     ),
   );
   const ownNodes = served.map((node): [ClusterNode] => [node]);
-  const witnesses = servedOf(r.witnesses, r.settings).map((one): [Numbered & WitnessName] => [
-    { ...one, number: one.member },
-  ]);
+  const witnesses = servedOf(witnessesOf(r.topology), r.settings).map((one): [TopologyNode] => [one]);
   return new Map([
     ...loopsOf(r, ofProcess, [[]]),
     ...loopsOf(r, ofNode, ownNodes),

@@ -1,6 +1,5 @@
 /** The loops that keep a node in its cluster, configured by the settings. */
 import { runFinishJoin } from '#core/membership/joining/finish-join.pg.ts';
-import type { MemberRow } from '#core/cluster/topology/members.ts';
 import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
 import { watchReturned } from '#core/membership/identity/returned.pg.ts';
 import { runAutomaticRebalance } from '#core/shards/rebalance/automatic.pg.ts';
@@ -14,7 +13,7 @@ import { jobWorks } from './job-works.ts';
 import type { Replication } from './tokens.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
 import { openWitness } from '#core/membership/witness/witness.pg.ts';
-import type { WitnessName } from '#core/cluster/nodes/probe.pg.ts';
+import type { TopologyNode } from '#core/cluster/topology/topology.ts';
 import { runTopologyUpkeep } from '#core/schema/upkeep/upkeep.pg.ts';
 
 type ProcessLoop = (r: Replication) => (turns: Turns) => Promise<void>;
@@ -24,7 +23,7 @@ export const tellReturned: ProcessLoop =
   ({ removed, nodes, view, logger, settings }) =>
   (turns) => {
     const members = nodes.map(({ address }) => address);
-    const known = (): readonly MemberRow[] => view.nodes.members;
+    const known = () => view.nodes.topology;
     return watchReturned({ listed: removed, members, known, logger, cluster: settings.cluster }, turns);
   };
 
@@ -65,7 +64,7 @@ export const takePart =
 
 export const serveWitness =
   (r: Replication) =>
-  async (turns: Turns, witness: WitnessName): Promise<void> => {
+  async (turns: Turns, witness: TopologyNode): Promise<void> => {
     const nodes = r.nodes.map(({ address }) => address);
     const address = await openWitness(witness, { cluster: r.settings.cluster, nodes });
     await takePart(r)(turns, { name: witness.name, address });

@@ -9,6 +9,7 @@ import {
 } from '@nestjs/common';
 import { HealthMetrics } from '#core/health/problems/metrics.ts';
 import { servedOf } from './loops.ts';
+import { witnessesOf } from '#core/cluster/topology/topology.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
 
 @Injectable()
@@ -56,7 +57,7 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
    * feed its topic, and the node must have no gap. Other loops are only listed, because they wait for peers too.
    */
   async #ready(response: ServerResponse): Promise<void> {
-    const { metrics, served, witnesses, settings } = this.#replication;
+    const { metrics, served, topology, settings } = this.#replication;
     const running = await metrics.running.get();
     const waiting = running.values.filter((one) => one.value !== 1).map((one) => one.labels.loop);
     const gaps = (await metrics.resyncing.get()).values
@@ -69,7 +70,7 @@ export class StatusServer implements OnApplicationBootstrap, BeforeApplicationSh
           !waiting.includes(`feed ${name}`) &&
           !gaps.some(({ target }) => target === name),
       ),
-      ...servedOf(witnesses, settings).map(({ name }) => !waiting.includes(`control ${name}`)),
+      ...servedOf(witnessesOf(topology), settings).map(({ name }) => !waiting.includes(`control ${name}`)),
     ];
     const ready = works.length === 0 || works.includes(true);
     const resyncs = gaps.map(({ origin, target }) => `${origin} to ${target}`);

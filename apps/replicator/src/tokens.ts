@@ -7,7 +7,7 @@ import type { FoundOptions } from '#core/membership/founding/found.pg.ts';
 import type { LogKind } from '#core/model/names.ts';
 import type { RaftMemory } from '#core/raft/storage.pg.ts';
 import type { ControlMember } from '#core/cluster/control/member.pg.ts';
-import type { WitnessName } from '#core/cluster/nodes/probe.pg.ts';
+import type { NodeTopology } from '#core/cluster/topology/topology.ts';
 import type { ClusterView } from './cluster-view.ts';
 import type { ReplicationMetrics } from './metrics.ts';
 
@@ -33,8 +33,8 @@ export interface Replication {
   nodes: readonly ClusterNode[];
   /** The nodes that this process serves. */
   served: readonly ClusterNode[];
-  /** All witnesses of the cluster. */
-  witnesses: readonly WitnessName[];
+  /** The topology from which `nodes` were taken. */
+  topology: NodeTopology;
   /** Nodes that the settings list, but that were removed from the cluster. */
   removed: readonly NodeAddress[];
   /** Nodes that the settings list, but that cannot join yet. */

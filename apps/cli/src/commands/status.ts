@@ -1,8 +1,8 @@
 /** Reads the health from the databases, as a gateway does. So it needs no gateway and no key, and changes nothing. */
 import { newestTopology } from '#core/cluster/control/store.pg.ts';
-import { memberRows } from '#core/cluster/topology/topology.ts';
+import { nodeAddresses, nodeNamed } from '#core/cluster/topology/topology.ts';
 import type { Health } from '#core/health/problems/problem.ts';
-import { numberOf, resolveNodes } from '#core/cluster/topology/members.ts';
+import type { FoundNode } from '#core/model/node-numbers.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 import type { RunCommand } from '../command.ts';
@@ -17,12 +17,12 @@ export const status: RunCommand = async (args) => {
   }
   const settings = readSettings();
   const listed = await nodesOf(settings);
-  const members = memberRows(await newestTopology(listed));
-  const known = resolveNodes(listed, members).nodes.flatMap((address) => {
-    const numbers = numberOf(address.name, members);
-    return numbers === null ? [] : { name: address.name, address, ...numbers };
+  const topology = await newestTopology(listed);
+  const known = nodeAddresses(topology, listed).flatMap((address) => {
+    const node = nodeNamed(topology, address.name) as FoundNode | undefined;
+    return node === undefined ? [] : { name: node.name, number: node.number, spare: node.spare, address };
   });
-  const nodes = new Nodes(known, { poolMax: 1, application: 'pgquorum cli' });
+  const nodes = new Nodes(known, { poolMax: 1, application: 'pgquorum cli', topology });
   try {
     const health = await new StatusBoard(nodes, settings).health();
     process.stdout.write(args.includes('--json') ? `${JSON.stringify(health)}\n` : asText(health));

@@ -11,8 +11,7 @@ import { isHeld, tryLock } from '#embedded/lock.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
-import { witnessesOf } from '#core/cluster/topology/topology.ts';
-import type { WitnessName } from '#core/cluster/nodes/probe.pg.ts';
+import { witnessesOf, type Topology } from '#core/cluster/topology/topology.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { refuseArguments, type RunCommand } from '../command.ts';
@@ -79,16 +78,15 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
         signal: stop.signal,
         onWaiting: say,
       });
-      const witnesses = witnessesOf(topology);
       applications = new Applications({
         settings,
         folder,
         listed,
-        nodes: [...nodes, ...witnesses],
+        nodes: [...nodes, ...witnessesOf(topology)],
         say,
         onChange: (pids) => note({ children: pids }),
       });
-      await serve(applications, { settings, folder, nodes, witnesses, stop });
+      await serve(applications, { settings, folder, nodes, topology, stop });
     }
   } catch (cause) {
     if (!stop.signal.aborted) throw cause;
@@ -108,11 +106,11 @@ async function serve(
     settings: Settings;
     folder: DataFolder;
     nodes: readonly ClusterNode[];
-    witnesses: readonly WitnessName[];
+    topology: Topology;
     stop: StopSignal;
   },
 ): Promise<void> {
-  const { settings, folder, nodes, witnesses, stop } = options;
+  const { settings, folder, nodes, topology, stop } = options;
   await applications.start();
   const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
   try {
@@ -121,7 +119,7 @@ async function serve(
     await starting.close();
   }
   const { http, grpc } = applications.addresses;
-  const watched = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up', probeEveryMs: 5000, witnesses });
+  const watched = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up', probeEveryMs: 5000, topology });
   const tell = (): void =>
     writeClusterFile(folder.clusterFile, {
       http,

@@ -1,7 +1,7 @@
 /** Serves the operations on replication: its state, its limits, its replicas, and checks. */
 import { Controller, Inject, Injectable, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
-import { refuseLostName } from '#core/cluster/topology/members.ts';
+import { refuseLostName } from '#core/cluster/topology/node-commands.ts';
 import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import {
   addReplicaJob,
@@ -53,7 +53,7 @@ export class Replicas {
   async add(request: AddRequest, added: AddedBy): Promise<JobView> {
     if ([...this.nodes.all, ...this.nodes.witnesses].some(({ name }) => name === request.name))
       throw new PgquorumError('node_exists', `node ${request.name}`);
-    refuseLostName(request.name, this.nodes.members);
+    refuseLostName(this.nodes.topology, request.name);
     await this.#checkAlone();
     const others = this.nodes.all.map(({ address }) => address);
     const { name, zone, weight, allow } = request;

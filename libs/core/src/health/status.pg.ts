@@ -4,15 +4,8 @@
  */
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { reachedSql } from '../replication/apply/reached.ts';
-import { limitsSql } from '../cluster/throttle/throttle-store.pg.ts';
-import { changedTablesSql } from '../collections/changed-table.ts';
-import { childTablesSql, unversionedWritesSql } from '../collections/unversioned-writes.ts';
-import { brokenIndexesSql } from '../collections/broken-index.ts';
 import type { BreakerState } from '../cluster/nodes/breaker.ts';
 import { connectionProblem } from '../postgres/connect.pg.ts';
-import { quoteText } from '../postgres/identifier.ts';
-import { msSql } from '../postgres/time.ts';
 import type { HealthLimits } from './problems/evidence.ts';
 import { Examiner } from './problems/examiner.pg.ts';
 import type { Health } from './problems/problem.ts';
@@ -21,87 +14,20 @@ import {
   edges,
   nodeStatus,
   notReadyReasons,
+  reportedTopology,
   withClockOffsets,
   type Edge,
-  type NodeFacts,
   type NodeReport,
   type NodeStatus,
 } from './status/status.ts';
-import { unconfirmed } from '../membership/identity/identity.ts';
+import { readReport } from './status/report.pg.ts';
 import type { Node } from '../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../cluster/nodes/nodes.pg.ts';
-import { unwritableSql } from '../postgres/unwritable.pg.ts';
+import { livenessNamed } from '../cluster/topology/topology.ts';
 
 const keptDefaultMs = 250;
 /** How long readiness waits for all nodes. Load balancers often wait for only a second. */
 const readinessPatienceMs = 250;
-const countedMax = 10_000;
-
-const factsSql = `select json_build_object(
-  'number', (select n.number from pgquorum.node n),
-  'members', (select coalesce(json_agg(json_build_object('number', m.number, 'name', m.name)), '[]')
-    from pgquorum.member m),
-  'identity', (select coalesce(n.identity_problem, ${quoteText(unconfirmed.restarted)})
-    from pgquorum.node n where n.started is distinct from pg_postmaster_start_time()),
-  'nowMs', ${msSql('clock_timestamp()')},
-  'copying', (select n.joining_since is not null from pgquorum.node n),
-  'goes', exists (select from pgquorum.member m, pgquorum.node n where m.number = n.number and m.change is not null),
-  'writable', u.why is null, 'unwritable', u.why,
-  'flushPosition', case when pg_is_in_recovery() then null else (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text end,
-  'heartbeatMs', (select ${msSql('h.at')} from pgquorum.heartbeat h, pgquorum.node n where h.number = n.number),
-  'dot', (select last_value::float8 from pgquorum.dot),
-  'pulses', (select coalesce(json_agg(json_build_array(${msSql('p.at')}, p.dot, p.position) order by p.position), '[]')
-     from pgquorum.pulse p),
-  'sources', (select coalesce(json_agg(json_build_object(
-       'origin', s.origin, 'log', s.log, 'state', s.state, 'slot', s.slot,
-       'problem', coalesce('resync: ' || r.reason || coalesce('; it waits: ' || s.problem, ''), s.problem))), '[]')
-     from pgquorum.source s
-     left join pgquorum.resync r on r.origin = s.origin and r.log = s.log and s.state = 'resync'),
-  'progress', (select coalesce(json_agg(json_build_object(
-       'origin', p.origin, 'log', p.log, 'reached', p.reached, 'commitTimeMs', p.commit_time_ms,
-       'changes', p.changes)), '[]')
-     from (select origin, log, min(${reachedSql('g')})::float8 as reached, sum(changes)::text as changes,
-             case when bool_or(commit_time is null) then null else ${msSql('min(commit_time)')} end as commit_time_ms
-           from pgquorum.progress g group by origin, log) p),
-  'slots', (select coalesce(json_agg(json_build_object('name', slot_name, 'active', active, 'kept',
-       case when pg_is_in_recovery() then null
-         else greatest(0, pg_current_wal_lsn() - restart_lsn)::float8 end)), '[]')
-     from pg_replication_slots where database = current_database()),
-  'pauses', (select coalesce(json_agg(json_build_object(
-       'origin', origin, 'collection', collection, 'code', code, 'reason', reason)), '[]') from pgquorum.pause),
-  'parked', (select coalesce(json_agg(json_build_object(
-       'origin', o.origin, 'count', o.waiting, 'oldestMs', ${msSql('o.oldest')})), '[]')
-     from (select p.origin, count(*) as waiting, min(p.at) as oldest
-       from (select origin, at from pgquorum.parked order by id limit ${countedMax}) p group by p.origin) o),
-  'changedTables', ${changedTablesSql},
-  'brokenIndexes', ${brokenIndexesSql},
-  'unversioned', ${unversionedWritesSql},
-  'children', ${childTablesSql},
-  'joining', (select count(*) from pgquorum.shard_role where role = 'joining'),
-  'leaving', (select count(*) from pgquorum.shard_role where role = 'leaving'),
-  'shards', (select count(*) from pgquorum.shard_role where role = 'replica'),
-  'openConflicts', (select count(*) from (select from pgquorum.conflict where state = 'open' limit ${countedMax}) c),
-  'deadLetters', (select count(*) from (select from pgquorum.dead_letter limit ${countedMax}) d),
-  'limits', (${limitsSql}),
-  'clocks', (select json_build_object('atMs', ${msSql('c.at')}, 'found', c.found) from pgquorum.clock_view c)
-) as facts, (
-  select json_build_object('index', t.index, 'states', (
-    select coalesce(json_agg(json_build_array(n.name, n.liveness)), '[]')
-    from pgquorum.topology_node n where n.liveness <> 'up'))
-  from pgquorum.topology t
-) as decided from ${unwritableSql} u(why)`;
-
-/** The nodes that are not up, in the topology that one node has. */
-interface Decided {
-  readonly index: number;
-  readonly states: readonly (readonly [name: string, state: NodeReport['liveness']])[];
-}
-
-/**
- * A named statement, because it runs every second. Planning it takes much longer than running it, and a connection
- * plans a named statement only once.
- */
-const factsQuery = { name: 'facts', text: factsSql };
 
 export interface NodeView {
   readonly id: string;
@@ -225,14 +151,11 @@ export class StatusBoard {
         return report;
       }),
     );
-    const [newest] = answers.flatMap(({ decided }) => decided ?? []).toSorted((a, b) => b.index - a.index);
-    const states = new Map(newest?.states);
-    const read = answers.map(({ decided: _, ...report }) => ({
+    const topology = reportedTopology(answers);
+    const read = answers.map((report) => ({
       ...report,
-      liveness: states.get(report.name),
+      liveness: livenessNamed(topology, report.name)?.state,
     }));
-    // A node may have changed its number since this process started.
-    for (const { facts } of read) this.#nodes.learnNames(facts?.members ?? []);
     const reports = withClockOffsets(read, this.#limits);
     const readAtMs = Date.now();
     const status = { reports, edges: edges(reports, this.#limits, readAtMs), readAtMs };
@@ -243,15 +166,12 @@ export class StatusBoard {
 
 const identityOf = ({ name, number, zone }: Node) => ({ name, number: number as number, zone });
 
-async function reportOf(
-  node: Node,
-): Promise<Omit<NodeReport, 'clockOffsetMs'> & { decided?: Decided | null }> {
+async function reportOf(node: Node): Promise<Omit<NodeReport, 'clockOffsetMs'>> {
   const identity = identityOf(node);
   if (!node.isUp) return { ...identity, facts: null, problem: node.problem };
   try {
-    const result = await node.statusPool.query<{ facts: NodeFacts; decided: Decided | null }>(factsQuery);
-    const { facts, decided } = result.rows[0]!;
-    return { ...identity, number: facts.number, facts, problem: null, decided };
+    const { facts } = await readReport(node.statusPool, 'facts');
+    return { ...identity, number: facts.number, facts, problem: null };
   } catch (cause) {
     return { ...identity, facts: null, problem: connectionProblem(cause) };
   }

@@ -9,7 +9,7 @@ import { adoptEntries } from '../../collections/shard-map.pg.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { adoptNumber } from './adopt.pg.ts';
 import { retireNumbers } from './retire.pg.ts';
-import { type Topology, collectionNamed, type TopologyNode, memberRows } from '../topology/topology.ts';
+import { type Topology, collectionNamed, type TopologyNode } from '../topology/topology.ts';
 import { storeTopology } from './tables.pg.ts';
 
 export const carryingOut = {
@@ -46,11 +46,21 @@ export async function carryOutPlacement(
   );
 }
 
+/** The rows of pgquorum.member for a node: one for each of its numbers. */
+function memberRows({ name, zone, number, spare, former, change, removed }: TopologyNode): object[] {
+  const unused = { name, zone, change: removed ? change : null };
+  return [
+    { name, zone, change, number, spare: false, retired: removed },
+    ...(spare === null ? [] : [{ ...unused, number: spare, spare: true, retired: removed }]),
+    ...former.map((old) => ({ ...unused, number: old, spare: false, retired: true })),
+  ];
+}
+
 /** A number that is retired or used stays so: the node may have heard that from its owner before the log has it. */
-const putMembersSql = `insert into pgquorum.member as m (number, name, zone, spare, retired, url, weight, change)
+const putMembersSql = `insert into pgquorum.member as m (number, name, zone, spare, retired, change)
   select * from jsonb_to_recordset($1::jsonb)
-    as g(number smallint, name text, zone text, spare boolean, retired boolean, url text, weight float8, change text)
-  on conflict (number) do update set zone = excluded.zone, url = excluded.url, weight = excluded.weight,
+    as g(number smallint, name text, zone text, spare boolean, retired boolean, change text)
+  on conflict (number) do update set zone = excluded.zone,
     spare = m.spare and excluded.spare, retired = m.retired or excluded.retired,
     change = case when m.retired and not excluded.retired then m.change else excluded.change end`;
 
@@ -75,7 +85,7 @@ export async function adoptMembers(client: pg.Client, topology: Topology, self: 
       if (node.removed && node.index > Number(own.members_index)) await retireNumbers(client, node);
     // If this node has another number than the log says, it finds out the truth by itself (identity.pg.ts).
     const isSure = own.number === self.number;
-    const rows = memberRows(topology).filter(({ name }) => isSure || name !== self.name);
+    const rows = nodes.filter(({ name }) => isSure || name !== self.name).flatMap(memberRows);
     await client.query(putMembersSql, [JSON.stringify(rows)]);
     await client.query(
       `update pgquorum.node set members_index = $1, zone = $2,

@@ -33,7 +33,7 @@ import { leaseCounts } from './lease-tables.pg.ts';
 import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
 import { cancelledJoinId } from '../topology/node-commands.ts';
 import { wantedVoters, withVoters } from '../topology/voters.ts';
-import { latestStatus, type MemberStatus } from '../topology/member-status.ts';
+import { latestStatus, type MemberStatus } from '../topology/node-state.ts';
 import { cannotWrite, isWriteRefused } from '../../postgres/unwritable.pg.ts';
 
 export interface ReachedMember extends MemberStatus {
@@ -294,7 +294,7 @@ export class TopologyStore implements AsyncDisposable {
   async #reachWritable(): Promise<ReachedMember[]> {
     const reached = await this.#reachAll();
     this.#refusals = reached.flatMap(({ name, unwritable }) =>
-      unwritable == null || unwritable === 'disk_full'
+      unwritable === null || unwritable === 'disk_full'
         ? []
         : [[name, cannotWrite(name, unwritable)] as const],
     );

@@ -8,6 +8,7 @@ import type pg from 'pg';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { settled } from '../../postgres/settled.ts';
+import { msSql } from '../../postgres/time.ts';
 import { noLeases } from '../topology/lease-state.ts';
 import { storeLeases } from './lease-tables.pg.ts';
 import { PostgresRaftStorage } from '../../raft/storage.pg.ts';
@@ -15,13 +16,14 @@ import { noMembers } from '../../raft/core/membership.ts';
 import {
   type Topology,
   type TopologyPart,
+  generationSetting,
   noTopology,
   topologyOf,
   changedParts,
   allParts,
   snapshotOf,
 } from '../topology/topology.ts';
-import type { MemberStatus } from '../topology/member-status.ts';
+import type { MemberStatus } from '../topology/node-state.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
@@ -98,8 +100,13 @@ export async function sendProposal(client: Client, id: string, proposal: object)
 export const memberStatusSql = `(select json_build_object('cluster', t.cluster, 'name', t.name, 'member', t.member,
     'index', t.index, 'term', t.term, 'applied', t.applied, 'leader', t.leader, 'since', t.leader_since,
     'voters', t.voters, 'learners', t.learners, 'unwritable', ${unwritableSql},
+    'carriedOut', t.carried_out, 'nowMs', ${msSql('clock_timestamp()')}, 'waitsFor', r.waits_for,
+    'restartedMs', case when r.server_started <> pg_postmaster_start_time()
+      then ${msSql('pg_postmaster_start_time()')} end,
+    'generation', (select s.value -> 'value' from pgquorum.topology_part s
+      where s.kind = 'settings' and s.name = '${generationSetting}'),
     'isRunning', exists (select from pg_locks l where ${holdsLockSql(nodeLockKeySql(`'control'`))}))
-  from pgquorum.topology t)`;
+  from pgquorum.topology t left join pgquorum.raft r on true)`;
 
 export async function readMemberStatus(client: Client): Promise<MemberStatus | null> {
   const { rows } = await client.query<{ status: MemberStatus | null }>(`select ${memberStatusSql} as status`);

@@ -358,7 +358,7 @@ export class Node {
     return () => this.#inflight.delete(cut);
   }
 
-  /** Probes the node now, to read its list of members. */
+  /** Sends a new probe, even if an earlier one is still running. */
   async lookAgain(): Promise<void> {
     if (!this.#closed) await this.#probe();
   }
@@ -409,7 +409,7 @@ export class Node {
       const { answer, askedAtMs: beganMs } = await probe(this.statusPool);
       this.#joining = answer.joining;
       this.#leaving = answer.leaving;
-      this.#changed = answer.changed;
+      this.#changed = answer.changedTables;
       this.#parked = answer.parked;
       const was = this.#unwritable;
       this.#unwritable = answer.unwritable;
@@ -419,7 +419,7 @@ export class Node {
       if (!this.#closed)
         this.#onAnswer(this, answer, { wasAway: this.#breaker.keepsOut || was !== null, askedAtMs: beganMs });
       const atMs = performance.now();
-      this.#clock = { ...takeSample(answer.followed.nowMs, beganMs, atMs), atMs };
+      this.#clock = { ...takeSample(answer.nowMs, beganMs, atMs), atMs };
       this.#problem = null;
       this.#breaker.answered({ atMs, tookMs: atMs - beganMs });
       if (this.#breaker.keepsOut) this.#letGo();

@@ -1,24 +1,28 @@
 /**
- * The nodes as a gateway uses them. Each probe also reads which members the node knows. So new nodes are used and
- * removed nodes are closed without a restart. Work that a removed node had begun continues on another node.
+ * The nodes as a process uses them. Each probe also reads the nodes of the topology. So new nodes are used and removed
+ * nodes are closed without a restart. Work that a removed node had begun continues on another node.
  */
-import { isDeepStrictEqual } from 'node:util';
 import { tableChanged } from '../../collections/changed-table.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { within } from '../../postgres/session.pg.ts';
+import type { FoundNode } from '../../model/node-numbers.ts';
 import {
   isRemoved,
   isRemovedNumber,
-  joinMembers,
-  numberOf,
-  resolveNodes,
-  type MemberRow,
-} from '../topology/members.ts';
+  newestOf,
+  nodeAddresses,
+  nodeNamed,
+  nodeNumbered,
+  noTopology,
+  witnessesOf,
+  type NodeTopology,
+  type TopologyNode,
+} from '../topology/topology.ts';
 import type { ClusterNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { CatchingUp } from './catching-up.ts';
 import { Node, type KnownNode } from './node.pg.ts';
-import type { WitnessName } from './probe.pg.ts';
+import type { ProbeAnswer } from './probe.pg.ts';
 import { Revisions } from './revisions.ts';
 
 export interface NodesOptions {
@@ -36,8 +40,8 @@ export interface NodesOptions {
   readonly probeEveryMs?: number;
   /** Listed nodes that could not join yet. */
   readonly waiting?: readonly WaitingNode[];
-  /** The witnesses that the caller knows of. */
-  readonly witnesses?: readonly WitnessName[];
+  /** The topology from which the caller has the nodes. */
+  readonly topology?: NodeTopology;
 }
 
 const firstLookMs = 500;
@@ -45,37 +49,28 @@ const firstLookMs = 500;
 export class Nodes {
   #all: readonly Node[];
   #byName: ReadonlyMap<string, Node>;
-  readonly #nameByNumber: Map<number, string>;
   readonly #options: NodesOptions;
-  /** What each node knows about the members, and what all know together. Null when it must be computed again. */
-  readonly #views = new Map<string, readonly MemberRow[]>();
-  #joined: readonly MemberRow[] | null = null;
+  /** Node -> the answer to its last probe. */
+  readonly #answers = new Map<string, ProbeAnswer>();
+  /** The topology of the last change of `all` or `witnesses`. Older ones must not undo that change. */
+  #followed: NodeTopology;
+  #topology: NodeTopology;
   readonly #catchingUp = new CatchingUp();
   readonly #revisions = new Revisions();
-  /** Node -> the index of its topology. */
-  readonly #decided = new Map<string, number>();
-  readonly #carriedOut = new Map<string, number>();
   /** Node -> its last return, and how far the nodes had carried out the topology then. */
   readonly #returns = new Map<string, { readonly since: string; readonly carriedOut: number }>();
   readonly #listeners = new Set<() => void>();
   readonly #closing = new Set<Promise<void>>();
-  /** Listed nodes that could not join yet, and why. They are used as soon as the other nodes know them as members. */
+  /** Listed nodes that could not join yet, and why. They are used as soon as the topology has them. */
   waiting: readonly WaitingNode[];
-  #witnesses: { readonly all: readonly WitnessName[]; readonly index: number };
   #turn = 0;
 
   constructor(nodes: readonly ClusterNode[], options: NodesOptions) {
     this.#options = options;
     this.waiting = options.waiting ?? [];
-    this.#witnesses = { all: options.witnesses ?? [], index: 0 };
+    this.#topology = this.#followed = options.topology ?? noTopology;
     this.#all = nodes.map((node) => this.#open({ joining: false, ...node }));
     this.#byName = new Map(this.#all.map((node) => [node.name, node]));
-    this.#nameByNumber = new Map(
-      this.#all.flatMap((node) => [
-        [node.number as number, node.name] as const,
-        [(node.spare ?? node.number) as number, node.name] as const,
-      ]),
-    );
   }
 
   #open(node: KnownNode): Node {
@@ -85,23 +80,21 @@ export class Nodes {
       othersMax,
       application,
       probeEveryMs,
-      onAnswer: (
-        from,
-        { members, followed, decided, carriedOut, revisions, witnesses },
-        { wasAway, askedAtMs },
-      ) => {
+      onAnswer: (from, answer, { wasAway, askedAtMs }) => {
         if (!this.#all.includes(from)) return;
-        if (isRemovedNumber(followed.number, this.members))
+        if (answer.isClosed || isRemovedNumber(this.#topology, answer.number))
           throw new PgquorumError(
             'node_unreachable',
             'the database at its address belongs to a removed node',
           );
-        this.#catchingUp.answered(from.name, followed, wasAway);
-        this.#revisions.answered(from.name, revisions, { askedAtMs, atMs: performance.now(), wasAway });
-        this.#decided.set(from.name, decided);
-        this.#carriedOut.set(from.name, carriedOut);
-        this.#learnMembers(from, members);
-        this.#learnWitnesses(witnesses, decided);
+        this.#catchingUp.answered(from.name, answer, wasAway);
+        this.#revisions.answered(from.name, answer.revisions, {
+          askedAtMs,
+          atMs: performance.now(),
+          wasAway,
+        });
+        this.#answers.set(from.name, answer);
+        this.#reconcile();
       },
     });
   }
@@ -136,15 +129,8 @@ export class Nodes {
   }
 
   /** They hold no data, so they are not among the nodes. */
-  get witnesses(): readonly WitnessName[] {
-    return this.#witnesses.all;
-  }
-
-  #learnWitnesses(all: readonly WitnessName[], index: number): void {
-    if (index <= this.#witnesses.index) return;
-    const [before, now] = [this.witnesses, all].map((some) => some.map(({ member }) => member).join());
-    this.#witnesses = { all, index };
-    if (now !== before) for (const listener of this.#listeners) listener();
+  get witnesses(): readonly TopologyNode[] {
+    return witnessesOf(this.#topology);
   }
 
   /** Calls the listener whenever nodes or witnesses are added or removed. */
@@ -152,50 +138,48 @@ export class Nodes {
     this.#listeners.add(listener);
   }
 
-  /** The members, as known by all nodes together. */
-  get members(): readonly MemberRow[] {
-    this.#joined ??= joinMembers([...this.#views.values()]);
-    return this.#joined;
+  /** The newest one that a node has answered with. */
+  get topology(): NodeTopology {
+    return this.#topology;
   }
 
-  #learnMembers(from: Node, members: readonly MemberRow[]): void {
-    if (!isDeepStrictEqual(this.#views.get(from.name), members)) {
-      this.#views.set(from.name, members);
-      this.#joined = null;
-    }
-    const known = this.members;
+  /** Opens the nodes that the topology has added, and closes those that it has removed. */
+  #reconcile(): void {
+    const answers = [...this.#answers.values()];
+    const witnesses = (): string => this.witnesses.map(({ member }) => member).join();
+    const before = witnesses();
+    const topology = newestOf([this.#followed, ...answers.map((answer) => answer.topology)]);
+    this.#topology = topology;
+    // A new node waits until a node accepts its number. Before that, its database may not be set up, and all nodes
+    // would refuse a write that counts on it.
+    const highest = Math.max(...answers.map(({ highestNumber }) => highestNumber));
     const listed = [...this.#all, ...this.waiting.filter(({ name }) => !this.#byName.has(name))];
-    const addresses = resolveNodes(
+    const fresh = nodeAddresses(
+      topology,
       listed.map(({ address }) => address),
-      known,
-    ).nodes;
-    const gone = this.#all.filter(({ name }) => isRemoved(name, known));
-    const fresh = addresses.flatMap((address) => {
-      const numbers = this.#byName.has(address.name) ? null : numberOf(address.name, known);
-      return numbers === null ? [] : [this.#open({ name: address.name, ...numbers, address, joining: null })];
+    ).flatMap((address) => {
+      const node = nodeNamed(topology, address.name);
+      if (node === undefined || node.member > highest || this.#byName.has(node.name)) return [];
+      const { name, number, spare } = node as FoundNode;
+      return this.#open({ name, number, spare, address, joining: null });
     });
-    if (gone.length === 0 && fresh.length === 0) return;
+    const gone = this.#all.filter(({ name }) => isRemoved(topology, name));
+    if (gone.length === 0 && fresh.length === 0 && witnesses() === before) return;
+    this.#followed = topology;
     this.#all = [...this.#all.filter((node) => !gone.includes(node)), ...fresh];
     this.#byName = new Map(this.#all.map((node) => [node.name, node]));
-    this.learnNames(known);
     for (const node of gone) {
-      this.#views.delete(node.name);
-      this.#joined = null;
       this.#catchingUp.forget(node.name);
       this.#revisions.forget(node.name);
-      for (const known of [this.#decided, this.#carriedOut, this.#returns]) known.delete(node.name);
+      for (const known of [this.#answers, this.#returns]) known.delete(node.name);
       const closing = node.close().finally(() => this.#closing.delete(closing));
       this.#closing.add(closing);
     }
     for (const listener of this.#listeners) listener();
   }
 
-  learnNames(members: readonly { readonly number: number; readonly name: string }[]): void {
-    for (const { number, name } of members) this.#nameByNumber.set(number, name);
-  }
-
   /**
-   * Asks all nodes now who the members are. Used if another process has learned of a change earlier than this one. Does
+   * Probes all nodes now. Used if another process has learned of a change earlier than this one. Does
    * not wait for nodes that count as down.
    */
   async lookAgain(deadline: Deadline): Promise<void> {
@@ -216,7 +200,8 @@ export class Nodes {
 
   /** Returns the name for a number. A node keeps its name when it changes its number. */
   nameOf(number: number): string {
-    return this.#nameByNumber.get(number) ?? String(number);
+    const node = this.#all.find((one) => one.number === number || one.spare === number);
+    return (node ?? nodeNumbered(this.#topology, number))?.name ?? String(number);
   }
 
   /** The node has not carried out the last change of the collection, so it must get no requests for it. */
@@ -226,7 +211,7 @@ export class Nodes {
 
   /** Whether another node had a newer topology when they were last asked. */
   missesDecisions(name: string): boolean {
-    return (this.#decided.get(name) ?? Infinity) < Math.max(...this.#decided.values());
+    return (this.#answers.get(name)?.topology.index ?? Infinity) < this.#topology.index;
   }
 
   /** The node was away, and still lacks writes that the others accepted in the meantime. */
@@ -239,11 +224,14 @@ export class Nodes {
    * `since` tells its returns apart.
    */
   hasCaughtUp(name: string, since: string): boolean {
-    const own = this.#carriedOut.get(name);
+    const own = this.#answers.get(name)?.carriedOut;
     if (own === undefined || !this.#isUp(name)) return false;
     const back = this.#returns.get(name);
     if (back?.since === since) return own >= back.carriedOut && !this.#catchingUp.isBehind(name, this.#isUp);
-    this.#returns.set(name, { since, carriedOut: Math.max(...this.#carriedOut.values()) });
+    this.#returns.set(name, {
+      since,
+      carriedOut: Math.max(...[...this.#answers.values()].map(({ carriedOut }) => carriedOut)),
+    });
     this.#catchingUp.cameBack(name);
     return false;
   }

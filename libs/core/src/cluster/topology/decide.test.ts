@@ -12,7 +12,7 @@ import {
   fromSnapshot,
   snapshotOf,
   changedParts,
-  memberRows,
+  numbersOf,
   topologyOf,
 } from './topology.ts';
 import { newNode } from './node-commands.ts';
@@ -219,7 +219,7 @@ test('no number is used twice, a node stays, and snapshots and tables give the s
         for (const part of changedParts(topology, next)) rows.set(`${part.kind} ${part.name}`, part);
         topology = next;
       }
-      const numbers = memberRows(topology).map(({ number }) => number);
+      const numbers = [...topology.nodes.values()].flatMap(numbersOf);
       expect(new Set(numbers).size).toBe(numbers.length);
       expect(presentNodes(topology).length).toBeGreaterThan(0);
       expect(

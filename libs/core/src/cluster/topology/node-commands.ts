@@ -6,14 +6,14 @@
  */
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import { holdersOf } from '../../model/shards/entry.ts';
-import { refuseLostName } from './members.ts';
 import {
   type TopologyNode,
   type Topology,
   lastNodeChange,
   nodeNamed,
   nextNumber,
-  memberRows,
+  type NodeTopology,
+  isLost,
   presentNodes,
   shardMaps,
 } from './topology.ts';
@@ -129,7 +129,7 @@ export const newNode = (
 function added(topology: Topology, command: Of<'add-node'>): TopologyNode {
   const { name, role } = command;
   if (nodeNamed(topology, name) !== undefined) throw new PgquorumError('node_exists', `node ${name}`);
-  refuseLostName(name, memberRows(topology));
+  refuseLostName(topology, name);
   if (command.attempt !== undefined && topology.history.has(cancelledJoinId(command.attempt)))
     throw new PgquorumError('job_cancelled', `adding ${name} was cancelled`);
   const number = nextNumber(topology);
@@ -138,6 +138,15 @@ function added(topology: Topology, command: Of<'add-node'>): TopologyNode {
   // Without collections there are no majorities of writes, so any number of nodes may join at once.
   refuseBusy(presentNodes(topology).filter(({ change }) => copies || change !== null));
   return { ...newNode(command, { number, spare: number + 1 }), joining: copies ? 'copying' : 'preparing' };
+}
+
+export function refuseLostName(topology: NodeTopology, name: string): void {
+  if (isLost(topology, name))
+    throw new PgquorumError(
+      'node_exists',
+      `node ${name} was declared lost, and its database may return under this name: choose another name for the ` +
+        'new node',
+    );
 }
 
 function refuseBusy(nodes: readonly TopologyNode[]): void {

@@ -5,9 +5,10 @@
 import type { CollectionTable, CollectionDefinition } from '../../collections/definition.ts';
 import type { ShardMap } from '../../model/shards/entry.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { noLeases, restoredLeases, storedLeases, type LeaseState, type StoredLeases } from './lease-state.ts';
-import type { MemberChange, MemberRow } from './members.ts';
+import { openAddress } from './sealed-address.ts';
 
 export interface TopologyNode {
   /** Its number in the Raft group. This is the first number that the node got, and it never changes. */
@@ -34,7 +35,7 @@ export interface TopologyNode {
   /** `preparing`: it has joined a cluster without collections, and its slots may not exist yet. */
   readonly joining: 'preparing' | 'copying' | null;
   /** How the node is being removed, or was removed. */
-  readonly change: MemberChange | null;
+  readonly change: 'leaving' | 'lost' | null;
   /** The last job that was to remove it. Earlier jobs neither continue nor undo anything. */
   readonly job: string | null;
   readonly removed: boolean;
@@ -127,6 +128,9 @@ export interface Topology {
   readonly history: ReadonlyMap<string, Decision>;
 }
 
+/** The part of the topology that says who belongs to the cluster. Every probe reads it, so it must stay small. */
+export type NodeTopology = Pick<Topology, 'index' | 'nodes' | 'liveness'>;
+
 export const noTopology: Topology = {
   index: 0,
   nodes: new Map(),
@@ -138,24 +142,78 @@ export const noTopology: Topology = {
 };
 
 /** The list must not be empty. */
-export const newestOf = (all: readonly Topology[]): Topology =>
+export const newestOf = <T extends NodeTopology>(all: readonly T[]): T =>
   all.reduce((a, b) => (b.index > a.index ? b : a));
 
 export const withEntry = <T>(map: ReadonlyMap<string, T>, name: string, value: T): Map<string, T> =>
   new Map(map).set(name, value);
 
 /** The nodes and witnesses that were not removed, oldest first. */
-export const presentNodes = ({ nodes }: Topology): TopologyNode[] =>
+export const presentNodes = ({ nodes }: NodeTopology): TopologyNode[] =>
   [...nodes.values()].filter(({ removed }) => !removed).toSorted((a, b) => a.member - b.member);
 
-export const witnessesOf = (topology: Topology): TopologyNode[] =>
+export const witnessesOf = (topology: NodeTopology): TopologyNode[] =>
   presentNodes(topology).filter(({ role }) => role === 'witness');
 
-export const nodeNamed = (topology: Topology, name: string): TopologyNode | undefined =>
+export const nodeNamed = (topology: NodeTopology, name: string): TopologyNode | undefined =>
   presentNodes(topology).find((node) => node.name === name);
 
-export const livenessOf = ({ liveness }: Topology, { member }: TopologyNode): Liveness['state'] =>
+/** The nodes with data that ever had this name, oldest first. Only the last one may still be present. */
+export const nodesEverNamed = ({ nodes }: NodeTopology, name: string): TopologyNode[] =>
+  [...nodes.values()]
+    .filter((node) => node.name === name && node.role !== 'witness')
+    .toSorted((a, b) => a.member - b.member);
+
+/** All numbers that were given to the node. */
+export const numbersOf = ({ number, spare, former, highest }: TopologyNode): number[] => [
+  ...new Set([number, spare ?? number, highest, ...former]),
+];
+
+/** The node that was given this number, even if it has another one now or was removed. */
+export const nodeNumbered = ({ nodes }: NodeTopology, number: number): TopologyNode | undefined =>
+  [...nodes.values()].find((node) => numbersOf(node).includes(number));
+
+export const isRemovedNumber = (topology: NodeTopology, number: number): boolean =>
+  nodeNumbered(topology, number)?.removed === true;
+
+/** An unknown name does not count as removed, and neither does a name that a new node has taken. */
+export const isRemoved = (topology: NodeTopology, name: string): boolean =>
+  nodesEverNamed(topology, name).at(-1)?.removed === true;
+
+/**
+ * Returns true if the node was removed without handing over its data. Its database may come back under this name, so
+ * the name is never given to another node.
+ */
+export const isLost = (topology: NodeTopology, name: string): boolean =>
+  nodesEverNamed(topology, name).some(({ removed, change }) => removed && change === 'lost');
+
+/**
+ * Returns the addresses of the nodes with data: the listed ones without those that were removed, and those that only
+ * the topology has. The node `adding` is kept, even if a node with this name was removed before. A witness never
+ * becomes a node, even if it is listed.
+ */
+export function nodeAddresses(
+  topology: NodeTopology,
+  listed: readonly NodeAddress[],
+  adding?: string,
+): NodeAddress[] {
+  const kept = listed.filter(
+    ({ name }) =>
+      (name === adding || !isRemoved(topology, name)) && nodeNamed(topology, name)?.role !== 'witness',
+  );
+  const added = presentNodes(topology).flatMap(({ name, zone, url, weight, role }): NodeAddress[] =>
+    url === null || role === 'witness' || listed.some((one) => one.name === name)
+      ? []
+      : [{ name, zone, url: openAddress(url, listed), weight }],
+  );
+  return [...kept, ...added];
+}
+
+export const livenessOf = ({ liveness }: NodeTopology, { member }: TopologyNode): Liveness['state'] =>
   liveness.get(String(member))?.state ?? 'up';
+
+export const livenessNamed = (topology: NodeTopology, name: string): Liveness | undefined =>
+  topology.liveness.get(String(nodeNamed(topology, name)?.member));
 
 /** The names of the nodes that the leader has declared down, at the latest at this time. */
 export const downNodes = (topology: Topology, sinceMs = Infinity): string[] =>
@@ -199,21 +257,6 @@ export const shardMaps = ({ collections }: Topology): Map<string, ShardMap> =>
       live === null || live.map.length === 0 ? [] : [[name, live.map] as const],
     ),
   );
-
-/** The nodes with data, in the form of pgquorum.member: one row for each number. */
-export function memberRows({ nodes }: Topology): MemberRow[] {
-  const rows = [...nodes.values()].flatMap((node): MemberRow[] => {
-    if (node.role === 'witness') return [];
-    const { name, zone, weight, url, change, removed } = node;
-    const unused = { name, zone, weight, url: null, change: removed ? change : null };
-    return [
-      { number: node.number, name, zone, weight, url, change, spare: false, retired: removed },
-      ...(node.spare === null ? [] : [{ ...unused, number: node.spare, spare: true, retired: removed }]),
-      ...node.former.map((number) => ({ ...unused, number, spare: false, retired: true })),
-    ];
-  });
-  return rows.toSorted((a, b) => a.number - b.number);
-}
 
 // The topology as rows of pgquorum.topology_part
 // -----------------------------------------------------------------------------

@@ -5,27 +5,15 @@
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { addReplicaJob, removeReplicaJob } from '../../cluster/topology/replica-request.ts';
-import { moveJob } from '../../shards/moves/move.pg.ts';
-import { takeShardsJob } from '../../shards/moves/move-request.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { rebalanceJob } from '../../shards/moves/rebalance-job.ts';
 import { ControlConnections } from '../../cluster/control/connections.pg.ts';
-import { memberStatusSql, readTopology } from '../../cluster/control/tables.pg.ts';
+import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { nodeNamed, noTopology, witnessesOf, type TopologyNode } from '../../cluster/topology/topology.ts';
+import { readReport } from '../status/report.pg.ts';
 import type { ControlState, MemberReport } from './views.ts';
-import type { MemberStatus } from '../../cluster/topology/member-status.ts';
+import type { MemberStatus } from '../../cluster/topology/node-state.ts';
 
 const keptMs = 250;
-
-const reportQuery = {
-  name: 'control report',
-  text: `select ${memberStatusSql} as status, o.carried_out::float8 as "carriedOut",
-    (select coalesce(json_agg(json_build_object('id', j.id, 'kind', j.kind)), '[]') from pgquorum.job j
-     where j.state in ('waiting', 'running') and j.kind = any ($1)) as jobs
-  from pgquorum.topology o`,
-  values: [[addReplicaJob, removeReplicaJob, moveJob, takeShardsJob, rebalanceJob].map(({ kind }) => kind)],
-};
 
 type Client = Pick<pg.ClientBase, 'query'>;
 type Answer = MemberReport & Pick<MemberStatus, 'name'> & { readonly client: Client };
@@ -122,12 +110,8 @@ export class ControlBoard {
 /** Returns null if the database does not answer as this member. Health says why. */
 async function ask(name: string, client: Client): Promise<Answer | null> {
   try {
-    const { rows } = await client.query<Pick<MemberReport, 'carriedOut' | 'jobs'> & { status: MemberStatus }>(
-      reportQuery,
-    );
-    if (rows[0]?.status.name !== name) return null;
-    const { status, ...more } = rows[0];
-    return { ...status, ...more, client };
+    const { member, jobs } = await readReport(client, 'member', 'jobs');
+    return member?.name === name ? { ...member, jobs, client } : null;
   } catch {
     return null;
   }

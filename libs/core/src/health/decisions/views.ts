@@ -3,6 +3,7 @@
  * stable. Views name their fields one by one, so that no address ever gets into them. Pure.
  */
 import type { ReplicaView } from '../status/replica-status.ts';
+import type { Report } from '../status/report.ts';
 import {
   livenessOf,
   presentNodes,
@@ -12,15 +13,14 @@ import {
   type TopologyNode,
 } from '../../cluster/topology/topology.ts';
 import { wantedVoters } from '../../cluster/topology/voters.ts';
-import { latestStatus, type MemberStatus } from '../../cluster/topology/member-status.ts';
+import { latestStatus, type MemberStatus } from '../../cluster/topology/node-state.ts';
 
-/** What a node or a witness has answered (board.pg.ts). */
-export interface MemberReport extends Omit<MemberStatus, 'cluster' | 'name' | 'learners'> {
-  /** The node has carried out the topology up to this index. */
-  readonly carriedOut: number;
-  /** Its unfinished jobs that change nodes or shards. */
-  readonly jobs: readonly { readonly id: string; readonly kind: string }[];
-}
+/** The part of the report of a node or a witness that these views need. */
+export type MemberReport = Pick<Report, 'jobs'> &
+  Pick<
+    MemberStatus,
+    'member' | 'index' | 'carriedOut' | 'isRunning' | 'term' | 'applied' | 'leader' | 'since' | 'voters'
+  >;
 
 export interface ControlState {
   /** The newest one that any member has. */

@@ -1,7 +1,10 @@
 import { expect, test } from '@jest/globals';
-import type { NodeFacts } from '../status/status.ts';
+import { newNode } from '../../cluster/topology/node-commands.ts';
+import type { MemberStatus } from '../../cluster/topology/node-state.ts';
+import { noTopology } from '../../cluster/topology/topology.ts';
+import type { NodeDetails, NodeFacts } from '../status/report.ts';
 import { controlFindings, needsWitnesses } from './control-problems.ts';
-import type { ControlFacts, Evidence, ExaminedNode, NodeDetails } from './evidence.ts';
+import type { Evidence, ExaminedNode } from './evidence.ts';
 import { oncePerCause } from './findings.ts';
 import { writerFindings } from './writer-problems.ts';
 
@@ -16,7 +19,15 @@ const limits = {
 const ago = (ms: number): string => new Date(nowMs - ms).toISOString();
 const hourMs = 3_600_000;
 
-const control = (member: number, facts: Partial<ControlFacts> = {}): ControlFacts => ({
+const nodeOf = (number: number) =>
+  newNode({ name: `n${number}`, zone: 'z', weight: 1, url: null, role: 'voter' }, { number, spare: null });
+const topology: NodeFacts['topology'] = {
+  ...noTopology,
+  index: 9,
+  nodes: new Map([1, 2, 3].map((one) => [String(one), nodeOf(one)])),
+};
+
+const control = (member: number, facts: Partial<MemberStatus> = {}): MemberStatus => ({
   name: `n${member}`,
   member,
   index: 9,
@@ -27,17 +38,15 @@ const control = (member: number, facts: Partial<ControlFacts> = {}): ControlFact
   since: ago(hourMs),
   voters: [1, 2, 3],
   nowMs,
-  writable: true,
+  cluster: 'c',
+  term: 1,
+  learners: [],
+  unwritable: null,
   restartedMs: null,
-  nodes: [1, 2, 3].map((one) => ({
-    member: one,
-    name: `n${one}`,
-    liveness: null,
-  })) as unknown as ControlFacts['nodes'],
   ...facts,
 });
 
-type Given = Partial<ControlFacts> & { readonly heartbeatMs?: number; readonly undoneSinceMs?: number };
+type Given = Partial<MemberStatus> & { readonly heartbeatMs?: number; readonly undoneSinceMs?: number };
 
 const evidenceOf = (...all: Given[]): Evidence => ({
   limits,
@@ -49,8 +58,9 @@ const evidenceOf = (...all: Given[]): Evidence => ({
     problem: null,
     clockOffsetMs: null,
     undoneSinceMs,
-    facts: { nowMs, heartbeatMs, copying: false, writable: true } as NodeFacts,
-    details: { control: control(at + 1, facts), behind: [] } as unknown as NodeDetails,
+    facts: { nowMs, heartbeatMs, joining: false, unwritable: null, topology } as NodeFacts,
+    member: control(at + 1, facts),
+    details: { behind: [] } as unknown as NodeDetails,
   })),
 });
 const codes = (evidence: Evidence): string[] => controlFindings(evidence, []).map(({ code }) => code);
@@ -89,7 +99,7 @@ test('a witness is asked only if the majority depends on it, and then it counts'
 
 test('a voter that cannot write is not said to lack its replicator', () => {
   const waiting = { leader: null, restartedMs: nowMs - hourMs };
-  const evidence = evidenceOf({ leader: null }, waiting, { leader: null, writable: false });
+  const evidence = evidenceOf({ leader: null }, waiting, { leader: null, unwritable: 'read_only' });
   const readOnly = { cause: 'read_only', why: 'n3 is read-only', next: 'let n3 write' } as const;
   expect(
     controlFindings(evidence, [{ code: 'node_read_only', node: 'n3', what: '', ...readOnly }]),

@@ -1,11 +1,12 @@
 /**
  * The problems of the Raft group that decides about nodes, collections and shards. They stop no writes but those
- * under leases. Elections
- * and starts are normal, so most states count only after they have lasted. Pure.
+ * under leases. Elections and starts are normal, so most states count only after they have lasted. Pure.
  */
-import { isSilent } from '../status/status.ts';
+import type { MemberStatus } from '../../cluster/topology/node-state.ts';
+import { livenessNamed, livenessOf, presentNodes, witnessesOf } from '../../cluster/topology/topology.ts';
+import { isSilent, reportedTopology } from '../status/status.ts';
 import { catchingUp, otherwise } from './causes.ts';
-import { newestControl, type ControlFacts, type Evidence, type HealthLimits } from './evidence.ts';
+import { newestMember, type Evidence, type HealthLimits } from './evidence.ts';
 import { whyUnwritable } from './node-problems.ts';
 import type { Explanation, Finding } from './problem.ts';
 
@@ -24,20 +25,20 @@ interface Group {
   readonly voters: readonly string[];
   readonly witnesses: readonly string[];
   /** The nodes and witnesses that have answered, and can store a vote. */
-  readonly able: readonly ControlFacts[];
+  readonly able: readonly MemberStatus[];
   /** Those of them whose member runs. A frozen process keeps its lock, but writes no heartbeat. */
-  readonly running: readonly ControlFacts[];
+  readonly running: readonly MemberStatus[];
   /** The findings about nodes that run, but cannot write. */
   readonly unwritable: readonly Finding[];
 }
 
 function groupOf({ nodes, witnesses = [], limits }: Evidence, ofNodes: readonly Finding[] = []): Group {
-  const all = [...nodes.flatMap(({ details }) => details?.control ?? []), ...witnesses];
-  const present = newestControl(nodes)?.nodes ?? [];
+  const all = [...nodes.flatMap(({ member }) => member ?? []), ...witnesses];
+  const present = presentNodes(reportedTopology(nodes));
   const voters =
     all.filter((one) => one.voters.length > 0).toSorted((a, b) => b.applied - a.applied)[0]?.voters ?? [];
   const silent = nodes.filter(({ facts }) => isSilent(facts, limits)).map(({ name }) => name);
-  const able = all.filter(({ writable }) => writable);
+  const able = all.filter(({ unwritable }) => unwritable === null);
   return {
     voters: voters.map((member) => present.find((one) => one.member === member)?.name ?? String(member)),
     witnesses: present.filter(({ role }) => role === 'witness').map(({ name }) => name),
@@ -47,7 +48,7 @@ function groupOf({ nodes, witnesses = [], limits }: Evidence, ofNodes: readonly 
   };
 }
 
-const missingFrom = (some: readonly ControlFacts[], voters: readonly string[]): string[] =>
+const missingFrom = (some: readonly MemberStatus[], voters: readonly string[]): string[] =>
   voters.filter((voter) => !some.some(({ name }) => name === voter));
 const areTooMany = (missing: readonly string[], { voters }: Group): boolean =>
   missing.length > 0 && missing.length * 2 >= voters.length;
@@ -74,8 +75,8 @@ const graceMs = ({ failureTimeoutMs, electionTimeoutMaxMs }: HealthLimits): numb
   Math.max(failureTimeoutMs, 2 * electionTimeoutMaxMs);
 
 /** When the member has started, or has last found or lost a leader. */
-const changedMs = ({ since, nowMs }: ControlFacts): number => (since === null ? nowMs : Date.parse(since));
-const isSettled = (member: ControlFacts, limits: HealthLimits): boolean =>
+const changedMs = ({ since, nowMs }: MemberStatus): number => (since === null ? nowMs : Date.parse(since));
+const isSettled = (member: MemberStatus, limits: HealthLimits): boolean =>
   member.nowMs - changedMs(member) > graceMs(limits);
 
 /** `ofNodes`: the findings about single nodes, which explain why voters are missing. */
@@ -190,7 +191,7 @@ function waitingMembers({ limits }: Pick<Evidence, 'limits'>, group: Group): Fin
     }));
 }
 
-function whyWaiting({ name, waitsFor }: ControlFacts, group: Group): Explanation {
+function whyWaiting({ name, waitsFor }: MemberStatus, group: Group): Explanation {
   const idle = missingFrom(group.running, group.voters);
   const needs = 'its last votes may be lost, so a majority of the other voters must answer it first';
   const { cause, why, next } =
@@ -222,11 +223,12 @@ function whyWaiting({ name, waitsFor }: ControlFacts, group: Group): Explanation
 }
 
 function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
-  const generation = newestControl(nodes)?.generation;
+  const generation = newestMember(nodes)?.generation;
   if (generation?.isEverywhere !== false) return [];
   // Witnesses are seldom asked.
   const having = group.running.filter(({ index }) => index >= generation.index);
-  const down = newestControl(nodes)!.nodes.filter(({ liveness }) => (liveness?.state ?? 'up') !== 'up');
+  const topology = reportedTopology(nodes);
+  const down = presentNodes(topology).filter((node) => livenessOf(topology, node) !== 'up');
   const lacking = missingFrom(having, group.voters);
   const silent = lacking.filter(
     (name) => !group.witnesses.includes(name) || down.some((one) => one.name === name),
@@ -251,11 +253,11 @@ function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
 
 /** A node without a replicator is behind too, but that is reported already. So is a collection with a problem. */
 function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
-  const newest = newestControl(nodes)?.index ?? 0;
+  const newest = newestMember(nodes)?.index ?? 0;
   return nodes.flatMap((node): Finding[] => {
     const { name, facts, details, undoneSinceMs: sinceMs } = node;
     const member = running.find((one) => one.name === name);
-    if (member === undefined || sinceMs === undefined || facts?.copying !== false || facts.goes) return [];
+    if (member === undefined || sinceMs === undefined || facts?.joining !== false || facts.leaving) return [];
     if (!isSettled(member, limits) || member.nowMs - sinceMs <= graceMs(limits)) return [];
     if (details!.behind.length > 0) return [];
     const usual =
@@ -288,11 +290,12 @@ const judgements = {
 } as const;
 
 function judgedByLeader({ nodes }: Evidence, group: Group, ofNodes: readonly Finding[]): Finding[] {
-  // Without the details of a node, there are no times and no witnesses.
-  const judged =
-    newestControl(nodes)?.nodes.map(({ name, liveness }) => ({ name, ...liveness })) ??
-    nodes.map(({ name, liveness }) => ({ name, state: liveness, since: undefined }));
-  return judged.flatMap(({ name, state = 'up', since }): Finding[] => {
+  const topology = reportedTopology(nodes);
+  const witnesses = witnessesOf(topology).map((one) => ({
+    name: one.name,
+    liveness: livenessOf(topology, one),
+  }));
+  return [...nodes, ...witnesses].flatMap(({ name, liveness: state = 'up' }): Finding[] => {
     if (state === 'up') return [];
     const [code, text] = judgements[state];
     const usual: Explanation =
@@ -309,6 +312,7 @@ function judgedByLeader({ nodes }: Evidence, group: Group, ofNodes: readonly Fin
           };
     const { cause, why, next } =
       ofNodes.find((own) => own.node === name && absences.includes(own.code)) ?? usual;
+    const since = livenessNamed(topology, name)?.since;
     const sinceMs = since === undefined ? undefined : Date.parse(since);
     const mayWait = state === 'returning' ? 'apply' : undefined;
     return [{ code, node: name, what: `node ${name} ${text}`, sinceMs, mayWait, cause, why, next }];

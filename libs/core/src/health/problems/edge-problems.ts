@@ -42,7 +42,7 @@ function stuck(ends: Ends): OfEdge {
   const { edge, from, to } = ends;
   const what = describeEdge(edge);
   const sinceMs =
-    to.details?.sources.find(({ origin }) => origin === from.number)?.sinceMs ??
+    to.facts?.sources.find(({ origin, sinceMs }) => origin === from.number && sinceMs != null)?.sinceMs ??
     to.details?.watched.find(
       ({ origin, target, state }) => origin === from.number && target === to.number && state === edge.state,
     )?.sinceMs;
@@ -97,10 +97,7 @@ function lagging(ends: Ends): OfEdge {
 function pauses({ edge, from, to }: Ends): OfEdge[] {
   const here = (to.facts?.pauses ?? []).filter(({ origin }) => origin === from.number);
   return here.map((pause) => {
-    const { collection, code, reason } = pause;
-    const details = to.details?.pauses.find(
-      (one) => one.origin === from.number && one.collection === collection && one.reason === reason,
-    );
+    const { collection, code, reason, sqlstate, sinceMs } = pause;
     const usual =
       code === 'position_lost'
         ? otherwise(
@@ -116,9 +113,9 @@ function pauses({ edge, from, to }: Ends): OfEdge[] {
       collection,
       object: code,
       what: describeEdge({ ...edge, problem: describePause(pause) }),
-      sinceMs: details?.sinceMs,
-      ...((to.facts!.writable ? undefined : whyUnwritable(to)) ??
-        explainState(details?.sqlstate, to.name) ??
+      sinceMs,
+      ...((to.facts!.unwritable === null ? undefined : whyUnwritable(to)) ??
+        explainState(sqlstate, to.name) ??
         explain(reason, to.name) ??
         usual),
     };

@@ -2,16 +2,23 @@
  * Makes the health of the cluster from its status. It runs only when somebody asks for health. It looks for causes only
  * where there is a problem, and uses one connection of a node at a time, so that the probes keep the other one.
  */
+import type pg from 'pg';
+import { isPgquorumError } from '../../platform/errors/error.ts';
 import { connectionProblem, withConnection } from '../../postgres/connect.pg.ts';
 import { loadMigrations } from '../../postgres/migrate.pg.ts';
-import type { Migration } from '../../postgres/migrations.ts';
+import { pendingMigrations, type AppliedMigration, type Migration } from '../../postgres/migrations.ts';
+import { mayRun, trials } from '../../postgres/rights.pg.ts';
+import { msSql } from '../../postgres/time.ts';
 import { isUnreachable, sqlStateOf, sqlStateInText } from '../../postgres/sqlstate.ts';
 import { ControlConnections } from '../../cluster/control/connections.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import type { Edge, NodeReport } from '../status/status.ts';
+import type { MemberStatus } from '../../cluster/topology/node-state.ts';
+import { witnessesOf } from '../../cluster/topology/topology.ts';
+import { readServer } from '../../membership/preflight/check-server.pg.ts';
+import { readReport } from '../status/report.pg.ts';
+import { reportedTopology, type Edge, type NodeReport } from '../status/status.ts';
 import { needsWitnesses } from './control-problems.ts';
-import { readControl, readDecidedAfter, readDetails, readUnfit } from './details.pg.ts';
-import { newestControl, type ControlFacts, type ExaminedNode, type HealthLimits } from './evidence.ts';
+import { newestMember, type ExaminedNode, type HealthLimits } from './evidence.ts';
 import { findProblems, healthOf, oncePerCause } from './findings.ts';
 import { readLockHolders } from './lock-holders.pg.ts';
 import { explainLock } from './lock-holders.ts';
@@ -65,7 +72,7 @@ export class Examiner {
     let unfit: string | undefined;
     try {
       unfit = await readUnfit(statusPool, migrations);
-      return { ...report, diskFullSinceMs, unfit, details: await readDetails(statusPool) };
+      return { ...report, diskFullSinceMs, unfit, ...(await readReport(statusPool, 'member', 'details')) };
     } catch (cause) {
       // Without its details, nobody can say that the node is healthy.
       return {
@@ -77,11 +84,11 @@ export class Examiner {
   }
 
   async #withUndone(nodes: readonly ExaminedNode[]): Promise<ExaminedNode[]> {
-    const newest = newestControl(nodes);
+    const newest = newestMember(nodes);
     const pool = this.#nodes.byName(newest?.name ?? '')?.statusPool;
     const dated: ExaminedNode[] = [];
     for (const node of nodes) {
-      const own = node.details?.control;
+      const own = node.member;
       const isBehind = pool !== undefined && own?.isRunning === true && own.carriedOut < newest!.index;
       const sinceMs = isBehind
         ? await readDecidedAfter(pool, own.carriedOut).catch(unknownIfFailed)
@@ -91,15 +98,19 @@ export class Examiner {
     return dated;
   }
 
-  async #askWitnesses(nodes: readonly ExaminedNode[]): Promise<ControlFacts[]> {
-    const witnesses = newestControl(nodes)?.nodes.filter(({ role }) => role === 'witness') ?? [];
+  async #askWitnesses(nodes: readonly ExaminedNode[]): Promise<MemberStatus[]> {
+    const witnesses = witnessesOf(reportedTopology(nodes));
     const connections = new ControlConnections(this.#nodes.all.map(({ address }) => address));
     const answers = await Promise.all(
       witnesses.map((witness) =>
-        withConnection(connections.addressOf(witness), witnessConnection, readControl).catch(unknownIfFailed),
+        withConnection(connections.addressOf(witness), witnessConnection, (client) =>
+          readReport(client, 'member'),
+        ).catch(unknownIfFailed),
       ),
     );
-    return answers.flatMap((answer, at) => (answer?.name === witnesses[at]!.name ? answer : []));
+    return answers.flatMap((answer, at) =>
+      answer?.member?.name === witnesses[at]!.name ? answer.member : [],
+    );
   }
 
   async #withLocks(findings: readonly Finding[]): Promise<Finding[]> {
@@ -113,5 +124,34 @@ export class Examiner {
       const here = holders[asked.findIndex(({ name }) => name === finding.node)] ?? [];
       return finding.mayWait === undefined ? finding : { ...finding, ...explainLock(finding, here) };
     });
+  }
+}
+
+/** The time of the first decision after this index. If the history has dropped it, the oldest time that it has. */
+async function readDecidedAfter(client: pg.Pool, index: number): Promise<number | undefined> {
+  const { rows } = await client.query<{ ms: number | null }>(
+    `select ${msSql('min(h.at)')} as ms from pgquorum.topology_history h where h.index > $1`,
+    [index],
+  );
+  return rows[0]!.ms ?? undefined;
+}
+
+/**
+ * Repeats what a process checks when it starts. The server may have been replaced since then, or another version of
+ * pgquorum may have changed the schema. Returns undefined if the database fits.
+ */
+async function readUnfit(client: pg.Pool, known: readonly Migration[]): Promise<string | undefined> {
+  // Slots need the same right as a replication connection, which would take a WAL sender each time.
+  const { problem } = await readServer(client, { mayReplicate: await mayRun(client, trials.useSlots) });
+  if (problem !== null) return problem;
+  const { rows } = await client.query<AppliedMigration>(
+    'select number, checksum from pgquorum.migration order by number',
+  );
+  try {
+    const [missing] = pendingMigrations(known, rows);
+    return missing && `the database lacks migration ${missing.number}, which this program needs`;
+  } catch (cause) {
+    if (!isPgquorumError(cause)) throw cause;
+    return cause.detail;
   }
 }

@@ -4,9 +4,11 @@ import { drifts } from '../../model/clock-drift.ts';
 import { indexAdvice } from '../../collections/broken-index.ts';
 import { childAdvice, unversionedAdvice } from '../../collections/unversioned-writes.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
-import { isSilent, noWritableNode, type NodeFacts } from '../status/status.ts';
+import { livenessNamed } from '../../cluster/topology/topology.ts';
+import { reportedTopology, isSilent, noWritableNode } from '../status/status.ts';
+import type { NodeFacts } from '../status/report.ts';
 import { commitsHang, diskFull, explain, explainState, noReplicator, otherwise, readOnly } from './causes.ts';
-import { newestControl, type Evidence, type ExaminedNode, type HealthLimits } from './evidence.ts';
+import type { Evidence, ExaminedNode, HealthLimits } from './evidence.ts';
 import type { Explanation, Finding } from './problem.ts';
 
 type Reached = ExaminedNode & { readonly facts: NodeFacts };
@@ -39,7 +41,7 @@ export function nodeFindings({ nodes, limits, waiting = [] }: Evidence): Finding
 }
 
 function noWrites(nodes: readonly ExaminedNode[], findings: readonly Finding[]): Finding[] {
-  if (nodes.some(({ facts }) => facts?.writable === true)) return [];
+  if (nodes.some(({ facts }) => facts?.unwritable === null)) return [];
   const reasons = findings.filter(({ code }) =>
     ['node_unreachable', 'node_unfit', ...Object.values(unwritableCodes)].includes(code),
   );
@@ -79,7 +81,7 @@ function unreachable(node: ExaminedNode, all: readonly ExaminedNode[]): OfNode {
  */
 function lostSinceMs({ name, number, lostAtMs, hasAnswered }: ExaminedNode, all: readonly ExaminedNode[]) {
   if (hasAnswered === true) return lostAtMs;
-  const liveness = newestControl(all)?.nodes.find((one) => one.name === name)?.liveness;
+  const liveness = livenessNamed(reportedTopology(all), name);
   const watched = all.flatMap(({ details }) => details?.watched ?? []);
   const edgesDownMs = watched.flatMap(({ origin, target, state, sinceMs }) =>
     state === 'down' && (origin === number || target === number) ? sinceMs : [],
@@ -100,8 +102,8 @@ const unwritableCodes = {
 
 function unwritable(node: Reached): OfNode[] {
   const { name, facts, diskFullSinceMs: sinceMs } = node;
-  if (!facts.writable) {
-    const code = unwritableCodes[facts.unwritable ?? 'read_only'];
+  if (facts.unwritable !== null) {
+    const code = unwritableCodes[facts.unwritable];
     return [{ code, what: `node ${name} accepts no writes`, ...whyUnwritable(node)! }];
   }
   return sinceMs === undefined
@@ -120,7 +122,7 @@ function unfit({ name, unfit: problem }: ExaminedNode): OfNode[] {
 export function whyUnwritable({ name, facts, details, diskFullSinceMs }: ExaminedNode) {
   if (facts?.unwritable === 'commits_hang') return commitsHang(name, details?.awaitsStandby);
   if (facts?.unwritable === 'disk_full') return diskFull(name);
-  if (facts?.writable === false) return readOnly(name, details?.isStandby);
+  if (facts?.unwritable === 'read_only') return readOnly(name, details?.isStandby);
   return diskFullSinceMs === undefined ? undefined : diskFull(name);
 }
 
@@ -128,12 +130,12 @@ function silent(node: Reached, limits: HealthLimits): OfNode[] {
   if (!isSilent(node.facts, limits)) return [];
   const { name, facts } = node;
   const text = `node ${name} has had no heartbeat for ${limits.failureTimeoutMs} ms`;
-  const what = facts.copying ? `${text}: it is joining, but no replicator serves it` : text;
+  const what = facts.joining ? `${text}: it is joining, but no replicator serves it` : text;
   const found = { code: 'node_silent', what } as const;
   if (facts.heartbeatMs! < facts.nowMs) {
     const explanation = whyUnwritable(node) ?? noReplicator(name);
     const orRemove = `; if its join was cancelled, remove it with DELETE /v1/replication/replicas/${name}`;
-    const next = explanation.next + (facts.copying ? orRemove : '');
+    const next = explanation.next + (facts.joining ? orRemove : '');
     return [{ ...found, sinceMs: facts.heartbeatMs!, mayWait: 'heartbeat', ...explanation, next }];
   }
   const why = `the last heartbeat lies in the future, so the clock of node ${name} was set back`;

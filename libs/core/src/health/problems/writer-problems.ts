@@ -1,7 +1,8 @@
 /** Finds shards of leased collections that take no writes. Pure. */
 import { otherwise } from './causes.ts';
 import { whyNoDecisions } from './control-problems.ts';
-import type { Evidence, LeasedFacts } from './evidence.ts';
+import type { LeasedFacts } from '../status/report.ts';
+import type { Evidence } from './evidence.ts';
 import type { Explanation, Finding } from './problem.ts';
 
 /** A new writer usually opens its shards within this time. */

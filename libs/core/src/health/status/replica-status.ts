@@ -47,7 +47,7 @@ export function replicaStatuses(
 
 function statusOf({ facts }: NodeReport, counted: readonly Edge[]): ReplicaStatus {
   if (facts === null) return 'down';
-  if (facts.goes === true || facts.leaving > 0) return 'leaving';
-  if (facts.copying || facts.joining > 0) return 'joining';
+  if (facts.leaving || facts.leavingShards > 0) return 'leaving';
+  if (facts.joining || facts.joiningShards > 0) return 'joining';
   return worstFirst.find((state) => counted.some((one) => one.state === state)) ?? 'active';
 }

@@ -1,6 +1,8 @@
 import { describe, expect, test } from '@jest/globals';
 import { findProblems, healthOf } from '../problems/findings.ts';
 import { FirstSeen } from '../problems/problem.ts';
+import { noTopology } from '../../cluster/topology/topology.ts';
+import type { NodeFacts } from './report.ts';
 import { replicaStatuses } from './replica-status.ts';
 import {
   edges,
@@ -9,7 +11,6 @@ import {
   stuckEdges,
   withClockOffsets,
   type Edge,
-  type NodeFacts,
   type NodeReport,
 } from './status.ts';
 import { unconfirmed } from '../../membership/identity/identity.ts';
@@ -41,8 +42,9 @@ const report = (number: number, facts: Partial<NodeFacts> | null): NodeReport =>
       ? null
       : {
           nowMs,
-          copying: false,
-          writable: true,
+          joining: false,
+          leaving: false,
+          unwritable: null,
           flushPosition: '1000',
           heartbeatMs: nowMs,
           dot: 100,
@@ -61,13 +63,13 @@ const report = (number: number, facts: Partial<NodeFacts> | null): NodeReport =>
           unversioned: [],
           children: [],
           shards: 1,
-          joining: 0,
-          leaving: 0,
+          joiningShards: 0,
+          leavingShards: 0,
           openConflicts: 0,
           deadLetters: 0,
           limits: null,
           number,
-          members: [],
+          topology: noTopology,
           identity: null,
           clocks: null,
           ...facts,
@@ -96,7 +98,7 @@ test.each([
   ['down', null, 'down'],
   ['returning', {}, 'returning'],
   ['returning', { heartbeatMs: 0 }, 'suspect'],
-  ['returning', { copying: true }, 'joining'],
+  ['returning', { joining: true }, 'joining'],
 ] as const)('a node that is %s for the leader, and reports %j, is shown as %s', (liveness, facts, status) => {
   expect(nodeStatus({ ...report(1, facts), liveness }, limits)).toBe(status);
 });
@@ -163,7 +165,7 @@ test('a node that is down makes its edges down, but not the others unready', () 
 });
 
 test('without a node that can be written nothing is ready', () => {
-  const reports = [report(1, { writable: false }), report(2, null)];
+  const reports = [report(1, { unwritable: 'read_only' }), report(2, null)];
   expect(notReadyReasons(reports)).toEqual(['no node accepts writes']);
   expect(health(reports, [], limits).status).toBe('unavailable');
 });
@@ -176,9 +178,9 @@ test.each([
   ['its restart is not confirmed', { identity: unconfirmed.alone }, null, []],
   ['it has a gap, but the other has none', inResync, {}, []],
   ['it has a gap, and the other is down', inResync, null, gap],
-  ['it has a gap, and the other is read-only', inResync, { writable: false }, gap],
-  ['it has a gap, and the other is joining', inResync, { copying: true }, gap],
-  ['its slot is gone, and the other is leaving', { sources: [wal(2)] }, { slots: [], goes: true }, gap],
+  ['it has a gap, and the other is read-only', inResync, { unwritable: 'read_only' }, gap],
+  ['it has a gap, and the other is joining', inResync, { joining: true }, gap],
+  ['its slot is gone, and the other is leaving', { sources: [wal(2)] }, { slots: [], leaving: true }, gap],
   ['it was restored, and the other is down', { identity: 'it went back' }, null, ['node n1: it went back']],
 ] as const)('readiness with a node of which is known: %s', (_, one, other, reasons) => {
   expect(notReadyReasons([report(1, one), report(2, other)])).toEqual(reasons);
@@ -187,8 +189,8 @@ test.each([
 test.each([
   [null, 'down'],
   [{ heartbeatMs: nowMs - 4999 }, 'alive'],
-  [{ copying: true }, 'joining'],
-  [{ copying: true, heartbeatMs: nowMs - 60_000 }, 'suspect'],
+  [{ joining: true }, 'joining'],
+  [{ joining: true, heartbeatMs: nowMs - 60_000 }, 'suspect'],
   [{ heartbeatMs: nowMs - 5001 }, 'suspect'],
   [{ heartbeatMs: nowMs + 3_600_000 }, 'suspect'],
   [{ heartbeatMs: null }, 'alive'],
@@ -282,8 +284,8 @@ test.each([
   [{ sources: [{ ...wal(1), state: 'creating' }] }, 'joining'],
   [{ sources: [wal(1)] }, 'syncing'],
   [{ sources: [wal(1)], progress: [progress(1, 'wal', nowMs)] }, 'active'],
-  [{ sources: [wal(1)], progress: [progress(1, 'wal', nowMs)], joining: 1 }, 'joining'],
-  [{ sources: [wal(1)], progress: [progress(1, 'wal', nowMs)], leaving: 1 }, 'leaving'],
+  [{ sources: [wal(1)], progress: [progress(1, 'wal', nowMs)], joiningShards: 1 }, 'joining'],
+  [{ sources: [wal(1)], progress: [progress(1, 'wal', nowMs)], leavingShards: 1 }, 'leaving'],
   [{ sources: [{ ...wal(1), problem: 'position_lost: x' }] }, 'resync'],
   [{ sources: [{ ...wal(1), problem: 'slot_in_use: x' }] }, 'down'],
   [{}, 'down'],
@@ -406,7 +408,7 @@ describe('one cause is one problem', () => {
   test.each([
     ['node_unreachable', { ...report(3, null), liveness: 'down' }],
     ['node_silent', { ...following(3, { heartbeatMs: 0 }, 0), liveness: 'suspect' }],
-    ['node_read_only', { ...following(3, { heartbeatMs: 0, writable: false }, 0), liveness: 'down' }],
+    ['node_read_only', { ...following(3, { heartbeatMs: 0, unwritable: 'read_only' }, 0), liveness: 'down' }],
     ['node_returning', { ...following(3, {}, 0), liveness: 'returning' }],
     ['node_declared_down', { ...following(3, {}, 0), liveness: 'down' }],
     ['edge_lagging', following(3, {}, 0)],

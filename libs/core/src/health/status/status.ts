@@ -1,92 +1,8 @@
 /** Computes the states of nodes and edges, and whether replication works, from what the databases report. Pure. */
-import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
-import type { ChangedTable } from '../../collections/changed-table.ts';
-import type { ChildTable } from '../../collections/unversioned-writes.ts';
-import type { BrokenIndex } from '../../collections/broken-index.ts';
-import type { Liveness } from '../../cluster/topology/topology.ts';
+import { newestOf, noTopology, type Liveness, type NodeTopology } from '../../cluster/topology/topology.ts';
 import { drifts, offsetsAgainstMedian, type ClockView } from '../../model/clock-drift.ts';
-import type { Unwritable } from '../../postgres/cluster-node.ts';
 import { unconfirmed } from '../../membership/identity/identity.ts';
-
-/**
- * What a node reports about itself. Times are in ms since 1970 by the clock of the database. Positions are in bytes.
- */
-export interface NodeFacts {
-  readonly number: number;
-  /** All numbers that were ever given out. */
-  readonly members: readonly { readonly number: number; readonly name: string }[];
-  /** Why it is not confirmed that this is the database that the others remember. Null if it is confirmed. */
-  readonly identity: string | null;
-  readonly nowMs: number;
-  /** The node is joining: it is still copying its data, and serves no requests yet. */
-  readonly copying: boolean;
-  /** The node is being removed from the cluster. */
-  readonly goes?: boolean;
-  readonly writable: boolean;
-  /** Why not. */
-  readonly unwritable?: Unwritable | null;
-  readonly flushPosition: string | null;
-  readonly heartbeatMs: number | null;
-  /**
-   * `dot` is the number of dots that the node has given out. `pulses` contains past heartbeats, oldest first: [ms, dots
-   * given out, position in its WAL].
-   */
-  readonly dot: number;
-  readonly pulses: readonly (readonly [number, number, number])[];
-  readonly sources: readonly {
-    readonly origin: number;
-    readonly log: string;
-    readonly state: string;
-    readonly slot: string | null;
-    readonly problem: string | null;
-  }[];
-  /** For each origin and log: how far the slowest lane has applied the WAL of the origin, and the commit time there. */
-  readonly progress: readonly {
-    readonly origin: number;
-    readonly log: string;
-    readonly reached: number;
-    readonly commitTimeMs: number | null;
-    readonly changes: string;
-  }[];
-  readonly slots: readonly {
-    readonly name: string;
-    readonly active: boolean;
-    /** Bytes of WAL that the server keeps because of the slot. */
-    readonly kept: number | null;
-  }[];
-  readonly pauses: readonly {
-    readonly origin: number;
-    readonly collection: string;
-    readonly code: string;
-    readonly reason: string;
-  }[];
-  /** Parked changes by origin: how many (counted up to a limit), and the time of the oldest. */
-  readonly parked: readonly { readonly origin: number; readonly count: number; readonly oldestMs: number }[];
-  /** Collections whose table was dropped, renamed or replaced on this node. */
-  readonly changedTables: readonly ChangedTable[];
-  /** Vector indexes that find only some of their rows. */
-  readonly brokenIndexes: readonly BrokenIndex[];
-  /** Collections with rows that were written while the triggers were off. */
-  readonly unversioned: readonly string[];
-  readonly children: readonly ChildTable[];
-  readonly shards: number;
-  /** Shards that the node is receiving, and shards that it is giving up. */
-  readonly joining: number;
-  readonly leaving: number;
-  /** Counted up to a limit. */
-  readonly openConflicts: number;
-  readonly deadLetters: number;
-  /** The limits on what edges read, as this node knows them. Null if they were never set. */
-  readonly limits: StoredLimits | null;
-  /**
-   * The clocks of all nodes as measured by the replicator of this node, and when: node number -> [offset, round trip].
-   * Null if they were never measured.
-   */
-  readonly clocks: {
-    readonly atMs: number;
-    readonly found: Readonly<Record<string, readonly [number, number]>>;
-  } | null;
-}
+import type { NodeFacts } from './report.ts';
 
 export interface NodeReport {
   readonly name: string;
@@ -98,9 +14,13 @@ export interface NodeReport {
   readonly problem: string | null;
   /** Offset of its clock from the median of the nodes. Positive if the clock is ahead, null if unknown. */
   readonly clockOffsetMs: number | null;
-  /** The leader decides this, and the newest topology has it. Undefined if the node is up. */
+  /** The leader decides this, and the newest topology has it. Undefined means up. */
   readonly liveness?: Liveness['state'] | undefined;
 }
+
+/** The newest topology that these nodes have reported. */
+export const reportedTopology = (reports: readonly Pick<NodeReport, 'facts'>[]): NodeTopology =>
+  newestOf([noTopology, ...reports.flatMap(({ facts }) => facts?.topology ?? [])]);
 
 export interface StatusLimits {
   readonly failureTimeoutMs: number;
@@ -161,8 +81,8 @@ export function nodeStatus(report: NodeReport, limits: StatusLimits): NodeStatus
   const { facts, clockOffsetMs, liveness = 'up' } = report;
   if (facts === null) return 'down';
   if (isSilent(facts, limits)) return 'suspect';
-  if (facts.goes === true) return 'leaving';
-  if (facts.copying) return 'joining';
+  if (facts.leaving) return 'leaving';
+  if (facts.joining) return 'joining';
   if (liveness !== 'up') return liveness === 'returning' ? 'returning' : 'suspect';
   return drifts(clockOffsetMs, limits.clockDriftMaxMs) ? 'degraded' : 'alive';
 }
@@ -367,7 +287,7 @@ const slotIsGone = (from: NodeReport, source: NonNullable<Source>): boolean =>
  */
 export function notReadyReasons(reports: readonly NodeReport[]): string[] {
   const usable = reports.filter(
-    ({ facts }) => facts?.writable === true && !facts.copying && facts.goes !== true,
+    ({ facts }) => facts?.unwritable === null && !facts.joining && !facts.leaving,
   );
   if (usable.length === 0) return [noWritableNode];
   const gaps = usable.flatMap((node) => gapOf(node, reports) ?? []);
@@ -391,9 +311,7 @@ export const noWritableNode = 'no node accepts writes';
  */
 export function failingEdges(reports: readonly NodeReport[], allEdges: readonly Edge[]): Edge[] {
   const left = new Set(
-    reports
-      .filter(({ facts }) => facts === null || facts.copying || facts.goes === true)
-      .map(({ name }) => name),
+    reports.filter(({ facts }) => facts === null || facts.joining || facts.leaving).map(({ name }) => name),
   );
   return allEdges.filter(
     ({ from, to, state }) => !left.has(from) && !left.has(to) && state !== 'active' && state !== 'paused',

@@ -7,8 +7,7 @@
  */
 import { type NodeAddress, nodeNamePattern } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { isRemovedNumber } from '../../cluster/topology/members.ts';
-import { memberRows, nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
+import { isRemovedNumber, nodeNamed, type Topology } from '../../cluster/topology/topology.ts';
 
 export interface DnsRecord {
   /** The target of an SRV record, or the address of an A or AAAA record. */
@@ -56,7 +55,7 @@ export function namedNodes(answers: readonly (Database | Unusable)[], expected: 
   const ignored = [...unusable];
   for (const database of databases) {
     const { identity } = database;
-    const isRemoved = identity !== null && isRemovedNumber(identity.number, memberRows(topology));
+    const isRemoved = identity !== null && isRemovedNumber(topology, identity.number);
     const node = identity === null || isRemoved ? undefined : nodeNamed(topology, identity.name);
     if (node === undefined) {
       const problem = isRemoved ? 'its node was removed' : 'it holds no data of the cluster';

@@ -26,6 +26,7 @@ import {
   newestOf,
   type Topology,
   noTopology,
+  nodeAddresses,
   nodeNamed,
   presentNodes,
 } from '../../cluster/topology/topology.ts';
@@ -41,7 +42,6 @@ import { makeSlot, type SlotWait } from '../../changelog/wal/make-slot.pg.ts';
 import { edgeSlot, logSlot, publicationName } from '../../model/names.ts';
 import { joinNode } from './join.pg.ts';
 import type { AddedBy } from '../../cluster/topology/replica-request.ts';
-import { sameNames } from '../../cluster/topology/members.ts';
 import { sealAddress } from '../../cluster/control/seal-address.ts';
 import { assignNumbers, type FoundNode } from '../../model/node-numbers.ts';
 import {
@@ -49,7 +49,6 @@ import {
   survey,
   type Survey,
   readLook,
-  addressesIn,
   judged,
   updateSchema,
   type Look,
@@ -146,6 +145,9 @@ function requireCommits(node: NodeAddress): Promise<void> {
   });
 }
 
+const sameNames = (a: readonly NodeAddress[], b: readonly NodeAddress[]): boolean =>
+  a.length === b.length && a.every(({ name }) => b.some((other) => other.name === name));
+
 /** Returns null if the nodes of the cluster have changed since the survey. */
 export async function setUp(options: FoundOptions, surveyed: Survey): Promise<ClusterNode[] | null> {
   for (const { problem } of surveyed.looks) if (problem !== null) throw problem;
@@ -156,7 +158,7 @@ export async function setUp(options: FoundOptions, surveyed: Survey): Promise<Cl
       settled(open.map(({ client, node }) => readLook(client, node, options.cluster))),
     );
     const topology = newestOf(found.map((look) => look.topology));
-    if (!sameNames(addressesIn(topology, options), addresses)) return null;
+    if (!sameNames(nodeAddresses(topology, options.nodes, options.adding), addresses)) return null;
     const places = open.map((one, at) => ({ ...one, ...judged(found[at]!, topology, options) }));
     for (const { problem } of places) if (problem !== null) throw problem;
     await answered(open, () =>

@@ -12,9 +12,8 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
-import { isRemovedNumber } from '../../cluster/topology/members.ts';
 import type { ClusterNode, UnreachableNode, WaitingNode } from '../../postgres/cluster-node.ts';
-import { type Topology, nodeNamed, memberRows } from '../../cluster/topology/topology.ts';
+import { type Topology, nodeNamed, nodesEverNamed, numbersOf } from '../../cluster/topology/topology.ts';
 import { type FoundOptions, setUp } from './found.pg.ts';
 import { type FoundNode } from '../../model/node-numbers.ts';
 import { survey, type Survey, type Look } from './survey.pg.ts';
@@ -104,10 +103,7 @@ function nodeOf({ address, problem, identity }: Look, topology: Topology, cluste
   if (problem === null)
     return { name, number: identity!.number, spare: identity!.spare, address, joining: identity!.joining };
   const { number, spare } = nodeNamed(topology, name) as FoundNode;
-  const members = memberRows(topology);
-  const removed = members.flatMap((one) =>
-    one.name === name && isRemovedNumber(one.number, members) ? [one.number] : [],
-  );
+  const removed = nodesEverNamed(topology, name).flatMap((node) => (node.removed ? numbersOf(node) : []));
   return {
     name,
     number,

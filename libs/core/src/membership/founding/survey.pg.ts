@@ -12,8 +12,13 @@ import { answered } from '../../postgres/answered.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { migrate } from '../../postgres/migrate.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
-import { type Topology, noTopology, memberRows, nodeNamed } from '../../cluster/topology/topology.ts';
-import { resolveNodes, isRemovedNumber } from '../../cluster/topology/members.ts';
+import {
+  type Topology,
+  isRemovedNumber,
+  noTopology,
+  nodeAddresses,
+  nodeNamed,
+} from '../../cluster/topology/topology.ts';
 import { hasTopologyTables, readTopology } from '../../cluster/control/tables.pg.ts';
 import { takesCollections } from '../../schema/create/carry-out.pg.ts';
 import { checkServer } from '../preflight/check-server.pg.ts';
@@ -66,15 +71,9 @@ export async function survey(options: SurveyOptions): Promise<Survey> {
       found.set(look.address.name, look);
       if (look.topology.index > topology.index) topology = look.topology;
     }
-    addresses = addressesIn(topology, options);
+    addresses = nodeAddresses(topology, options.nodes, options.adding);
   }
 }
-
-/** A witness never becomes a node, even if it is listed. */
-export const addressesIn = (topology: Topology, { nodes, adding }: SurveyOptions): readonly NodeAddress[] =>
-  resolveNodes(nodes, memberRows(topology), adding).nodes.filter(
-    ({ name }) => nodeNamed(topology, name)?.role !== 'witness',
-  );
 
 const reaching = <T>(address: NodeAddress, work: (client: pg.Client) => Promise<T>): Promise<T> =>
   withConnection(address, connection, (client) => answered([{ node: address, client }], () => work(client)));
@@ -135,7 +134,7 @@ export function judged(look: Look, topology: Topology, { cluster, log }: SurveyO
   // Nobody would send the changes that only the old database had. Without collections there never were any.
   const isReplaced =
     identity === null && nodeNamed(topology, name)?.joining === null && topology.collections.size > 0;
-  const isRemoved = identity !== null && isRemovedNumber(identity.number, memberRows(topology));
+  const isRemoved = identity !== null && isRemovedNumber(topology, identity.number);
   if (!isReplaced && !isRemoved) return look;
   const problem = `node ${name}: ${describeOther(identity, { cluster, name })}`;
   return { ...look, problem: new PgquorumError(isRemoved ? 'node_removed' : 'node_misfit', problem) };

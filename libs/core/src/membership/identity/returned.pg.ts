@@ -17,7 +17,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { isConnectionError } from '../../postgres/sqlstate.ts';
 import { decideOn } from '../../cluster/control/store.pg.ts';
 import { closeNode } from './close.pg.ts';
-import { isLost, isRemovedNumber, type MemberRow } from '../../cluster/topology/members.ts';
+import { isLost, isRemovedNumber, type NodeTopology } from '../../cluster/topology/topology.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
 
 const connection = { application: 'pgquorum membership', patience: 'brief', answerWithinMs: 10_000 } as const;
@@ -30,8 +30,8 @@ export interface ReturnedOptions {
   /** Nodes that are still in the settings although they were removed. */
   readonly listed: readonly Place[];
   readonly members: readonly NodeAddress[];
-  /** Returns everything that the members currently know about nodes. */
-  readonly known: () => Promise<readonly MemberRow[]> | readonly MemberRow[];
+  /** Returns the newest topology that this process knows. */
+  readonly known: () => Promise<NodeTopology> | NodeTopology;
   readonly cluster: string;
   readonly logger: Logger;
 }
@@ -60,9 +60,11 @@ export async function watchReturned(options: ReturnedOptions, turns: Turns): Pro
   });
 }
 
-const lostPlaces = (known: readonly MemberRow[], members: readonly Place[]): Place[] =>
-  known.flatMap(({ name, url, retired, change }) =>
-    retired && change === 'lost' && url !== null ? [{ name, url: openAddress(url, members) }] : [],
+const lostPlaces = ({ nodes }: NodeTopology, members: readonly Place[]): Place[] =>
+  [...nodes.values()].flatMap(({ name, url, role, removed, change }) =>
+    removed && role !== 'witness' && change === 'lost' && url !== null
+      ? [{ name, url: openAddress(url, members) }]
+      : [],
   );
 
 /**
@@ -79,7 +81,7 @@ export async function closeReturned(client: pg.Client, name: string): Promise<vo
 }
 
 /** Returns false if the node does not answer, or if the database is not that of the removed node. */
-async function tellReturned(node: Place, cluster: string, known: readonly MemberRow[]): Promise<boolean> {
+async function tellReturned(node: Place, cluster: string, known: NodeTopology): Promise<boolean> {
   try {
     return await withConnection(node, connection, async (client) => {
       const { rows } = await client.query<{ can: boolean }>(
@@ -91,7 +93,7 @@ async function tellReturned(node: Place, cluster: string, known: readonly Member
         [node.name, cluster],
       );
       const number = found.rows[0]?.number;
-      if (number === undefined || !(isRemovedNumber(number, known) || isLost(node.name, known))) return false;
+      if (number === undefined || !(isRemovedNumber(known, number) || isLost(known, node.name))) return false;
       await closeReturned(client, node.name);
       return true;
     });

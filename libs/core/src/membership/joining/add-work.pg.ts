@@ -1,7 +1,7 @@
 /**
  * The job `add-replica` makes a database a node while the cluster runs. It first checks the database. Then the founding
  * of all nodes (membership/founding/found.pg.ts) registers the node and creates its slots, collections and edges. From
- * then on, every process finds its address in pgquorum.member and uses the node, and the replicator that serves the
+ * then on, every process finds its address in the topology and uses the node, and the replicator that serves the
  * node copies the data.
  *
  * Each step may be repeated. Until the checkpoint is stored, the registration runs again and finds what already exists.
@@ -19,7 +19,6 @@ import { foundCluster } from '../founding/found.pg.ts';
 import { nodeNamed } from '../../cluster/topology/topology.ts';
 import { newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
 import { checkJoinable } from './joinable.pg.ts';
-import { readMembers } from '../../cluster/control/members.pg.ts';
 import type { AddReplicaJob } from '../../cluster/topology/replica-request.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
 
@@ -82,12 +81,11 @@ async function joined(
         coalesce(r.total, 0)::float8 as total,
          exists (select from pgquorum.heartbeat h where h.number = n.number
          and h.at > n.joining_since + interval '1 second' and h.at > clock_timestamp() - interval '30 seconds') as beat
-       from pgquorum.node n left join (select sum(copied) as done, sum(total) as total from pgquorum.resync) r on true`,
+       from pgquorum.node n left join (select sum(copied) as done, sum(total) as total from pgquorum.resync) r on true
+       where not exists (select from pgquorum.member m where m.number = $1 and m.retired)`,
+      [node.number],
     );
-    if (
-      rows[0] === undefined ||
-      (await readMembers(client)).some((one) => one.number === node.number && one.retired)
-    )
+    if (rows[0] === undefined)
       throw new PgquorumError('node_removed', `node ${node.name} was removed while it was joining`);
     const { joining, done, total, beat } = rows[0];
     if (!joining) return;

@@ -48,7 +48,15 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { TopologyStore, newestTopology, decideOn, isUndecided } from '../../cluster/control/store.pg.ts';
 import { tellNews } from '../../schema/upkeep/upkeep.pg.ts';
 import { decideOrRegroup } from '../founding/found.pg.ts';
-import { nodeNamed, type TopologyNode } from '../../cluster/topology/topology.ts';
+import {
+  isRemoved,
+  newestOf,
+  nodesEverNamed,
+  noTopology,
+  type Topology,
+  nodeNamed,
+  type TopologyNode,
+} from '../../cluster/topology/topology.ts';
 import { carryOutPlacement } from '../../cluster/control/carry-out.pg.ts';
 import { storeTopology, readTopology } from '../../cluster/control/tables.pg.ts';
 import { checkRemovedBy } from '../../cluster/topology/node-commands.ts';
@@ -60,8 +68,6 @@ import {
   type HandOverOptions,
 } from '../../replication/resync/hand-over.pg.ts';
 import { leaveTables } from './left.pg.ts';
-import { isRemoved, joinMembers, type MemberRow } from '../../cluster/topology/members.ts';
-import { readMembers } from '../../cluster/control/members.pg.ts';
 import { refuseAnswering } from './removable.pg.ts';
 import {
   removeReplicaJob,
@@ -188,11 +194,10 @@ class Removal {
     const others = this.#nodes.filter(({ name }) => name !== this.#given.node);
     const looks = await Promise.all(others.map(lookAt));
     const seen = looks.filter((look) => look.kind === 'seen');
-    const members = joinMembers(seen.map((look) => look.members));
+    const topology = newestOf([noTopology, ...seen.map((look) => look.topology)]);
     // This process may still know a node that has just left.
     const isGone = (name: string): boolean =>
-      isRemoved(name, members) ||
-      members.some((one) => one.name === name && !one.retired && one.change === 'lost');
+      isRemoved(topology, name) || nodeNamed(topology, name)?.change === 'lost';
     const stay: Seen[] = [];
     for (const look of looks) {
       const { name } = look.node;
@@ -380,12 +385,10 @@ const on = <T>(
     work,
   );
 
-const membersOf = (node: ClusterNode): Promise<MemberRow[]> => on(node, readMembers);
-
 interface Seen {
   readonly kind: 'seen';
   readonly node: ClusterNode;
-  readonly members: readonly MemberRow[];
+  readonly topology: Topology;
   readonly joins: boolean;
   /** Names of nodes whose removal as lost was requested on this node. */
   readonly declared: readonly string[];
@@ -396,7 +399,7 @@ type Look = Seen | { readonly kind: 'unreachable'; readonly node: ClusterNode; r
 async function lookAt(node: ClusterNode): Promise<Look> {
   try {
     return await on(node, async (client) => {
-      const members = await readMembers(client);
+      const topology = await readTopology(client);
       const { rows } = await client.query<{ name: string }>(
         `select j.arguments ->> 'node' as name from pgquorum.job j where j.kind = $1
           and j.state in ('waiting', 'running') and not j.cancel_requested and (j.arguments ->> 'lost')::boolean`,
@@ -404,7 +407,7 @@ async function lookAt(node: ClusterNode): Promise<Look> {
       );
       const joining = await client.query('select from pgquorum.node where joining_since is not null');
       const joins = joining.rows.length > 0;
-      return { kind: 'seen', node, members, joins, declared: rows.map(({ name }) => name) };
+      return { kind: 'seen', node, topology, joins, declared: rows.map(({ name }) => name) };
     });
   } catch (cause) {
     if (isUnreachable(cause) || hasLeft(cause)) return { kind: 'unreachable', node, cause };
@@ -417,7 +420,7 @@ const hasLeft = (cause: unknown): boolean => hasCondition(cause, 'undefined_tabl
 
 /** Returns null after the cleanup. */
 async function urlOf(name: string, survivors: readonly ClusterNode[]): Promise<string | null> {
-  const members = joinMembers(await Promise.all(survivors.map(membersOf)));
-  const url = members.find((one) => one.name === name && one.url !== null)?.url ?? null;
+  const topology = newestOf(await Promise.all(survivors.map((node) => on(node, readTopology))));
+  const url = nodesEverNamed(topology, name).at(-1)?.url ?? null;
   return url === null ? null : openAddress(url, addressesOf(survivors));
 }

@@ -1,0 +1,62 @@
+/** The state that a database reports about itself. Times are in ms since 1970, by its own clock. Pure. */
+import type { ChangedTable } from '../../collections/changed-table.ts';
+import type { Unwritable } from '../../postgres/cluster-node.ts';
+import type { Generation, NodeTopology } from './topology.ts';
+
+/** Who a node is, and whether it can serve. Both the probe and the report begin with this. */
+export interface NodeState {
+  readonly number: number;
+  readonly nowMs: number;
+  /** The node is still copying its data, and serves no requests yet. */
+  readonly joining: boolean;
+  /** The node is being removed from the cluster. */
+  readonly leaving: boolean;
+  /** Null if the node can write. */
+  readonly unwritable: Unwritable | null;
+  /** Collections whose table was dropped, renamed or replaced on this node. */
+  readonly changedTables: readonly ChangedTable[];
+  readonly topology: NodeTopology;
+}
+
+/** The state of the Raft member of a node or a witness. */
+export interface MemberStatus {
+  readonly cluster: string;
+  readonly name: string;
+  readonly member: number;
+  /** The index of the topology in its tables. */
+  readonly index: number;
+  /** The index up to which its replicator has reconciled the node with the topology. */
+  readonly carriedOut: number;
+  readonly nowMs: number;
+  /** Whether a process runs its Raft member. If not, `leader` is out of date. */
+  readonly isRunning: boolean;
+  /** Null if the database can write. */
+  readonly unwritable: Unwritable | null;
+  readonly term: number;
+  /** The last entry of the log that its member had applied when it reported. */
+  readonly applied: number;
+  readonly leader: number | null;
+  /** When its member learned of this leader. */
+  readonly since: string | null;
+  readonly voters: readonly number[];
+  readonly learners: readonly number[];
+  /** The start of its server, if its member has not taken part since then. */
+  readonly restartedMs: number | null;
+  /** Only meaningful with `restartedMs`. */
+  readonly waitsFor?: WaitsFor | null;
+  readonly generation?: Generation | null;
+}
+
+/** The status that knows most about the voters. */
+export const latestStatus = <S extends Pick<MemberStatus, 'applied' | 'term'>>(
+  all: readonly S[],
+): S | undefined => all.toSorted((a, b) => b.applied - a.applied || b.term - a.term)[0];
+
+/**
+ * What a member waits for after a start of its server, while too few voters answer it.
+ * - `majority`: with those who have answered it is no majority, so resuming would not help.
+ * - `time`: it resumes by itself.
+ * - `setting`: an operator, because the settings say so.
+ * - `loss`: an operator, because its database has lost writes, or has another timeline.
+ */
+export type WaitsFor = 'majority' | 'time' | 'setting' | 'loss';

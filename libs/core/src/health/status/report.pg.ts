@@ -1,0 +1,119 @@
+/**
+ * Reads the report of a node (report.ts), in one statement. A caller names the sections that it needs, because they
+ * differ in cost: replicators read `facts` all the time, so it must not scan the locks or the sessions of the server.
+ */
+import type pg from 'pg';
+import { memberStatusSql } from '../../cluster/control/tables.pg.ts';
+import { nodeStateSql, parseState, type StateJson } from '../../cluster/nodes/probe.pg.ts';
+import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
+import { brokenIndexesSql } from '../../collections/broken-index.ts';
+import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
+import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
+import { unconfirmed } from '../../membership/identity/identity.ts';
+import { quoteText } from '../../postgres/identifier.ts';
+import { msSql } from '../../postgres/time.ts';
+import { reachedSql } from '../../replication/apply/reached.ts';
+import { addReplicaJob, removeReplicaJob } from '../../cluster/topology/replica-request.ts';
+import { moveJob } from '../../shards/moves/move.pg.ts';
+import { takeShardsJob } from '../../shards/moves/move-request.ts';
+import { rebalanceJob } from '../../shards/moves/rebalance-job.ts';
+import type { NodeFacts, Report } from './report.ts';
+
+const countedMax = 10_000;
+
+const factsSql = `select json_build_object(${nodeStateSql},
+  'identity', case when n.started is distinct from pg_postmaster_start_time()
+    then coalesce(n.identity_problem, ${quoteText(unconfirmed.restarted)}) end,
+  'flushPosition', case when pg_is_in_recovery() then null else (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::text end,
+  'heartbeatMs', (select ${msSql('h.at')} from pgquorum.heartbeat h where h.number = n.number),
+  'dot', (select last_value::float8 from pgquorum.dot),
+  'pulses', (select coalesce(json_agg(json_build_array(${msSql('p.at')}, p.dot, p.position) order by p.position), '[]')
+     from pgquorum.pulse p),
+  'sources', (select coalesce(json_agg(json_build_object(
+       'origin', s.origin, 'log', s.log, 'state', s.state, 'slot', s.slot,
+       'sinceMs', ${msSql('coalesce(r.started_at, s.problem_since)')},
+       'problem', coalesce('resync: ' || r.reason || coalesce('; it waits: ' || s.problem, ''), s.problem))), '[]')
+     from pgquorum.source s
+     left join pgquorum.resync r on r.origin = s.origin and r.log = s.log and s.state = 'resync'),
+  'progress', (select coalesce(json_agg(json_build_object(
+       'origin', p.origin, 'log', p.log, 'reached', p.reached, 'commitTimeMs', p.commit_time_ms,
+       'changes', p.changes)), '[]')
+     from (select origin, log, min(${reachedSql('g')})::float8 as reached, sum(changes)::text as changes,
+             case when bool_or(commit_time is null) then null else ${msSql('min(commit_time)')} end as commit_time_ms
+           from pgquorum.progress g group by origin, log) p),
+  'slots', (select coalesce(json_agg(json_build_object('name', slot_name, 'active', active, 'kept',
+       case when pg_is_in_recovery() then null
+         else greatest(0, pg_current_wal_lsn() - restart_lsn)::float8 end)), '[]')
+     from pg_replication_slots where database = current_database()),
+  'pauses', (select coalesce(json_agg(json_build_object(
+       'origin', origin, 'collection', collection, 'code', code, 'reason', reason, 'sqlstate', sqlstate,
+       'sinceMs', ${msSql('since')})), '[]') from pgquorum.pause),
+  'parked', (select coalesce(json_agg(json_build_object(
+       'origin', o.origin, 'count', o.waiting, 'oldestMs', ${msSql('o.oldest')})), '[]')
+     from (select p.origin, count(*) as waiting, min(p.at) as oldest
+       from (select origin, at from pgquorum.parked order by id limit ${countedMax}) p group by p.origin) o),
+  'brokenIndexes', ${brokenIndexesSql},
+  'unversioned', ${unversionedWritesSql},
+  'children', ${childTablesSql},
+  'joiningShards', (select count(*) from pgquorum.shard_role where role = 'joining'),
+  'leavingShards', (select count(*) from pgquorum.shard_role where role = 'leaving'),
+  'shards', (select count(*) from pgquorum.shard_role where role = 'replica'),
+  'openConflicts', (select count(*) from (select from pgquorum.conflict where state = 'open' limit ${countedMax}) c),
+  'deadLetters', (select count(*) from (select from pgquorum.dead_letter limit ${countedMax}) d),
+  'limits', (${limitsSql}),
+  'clocks', (select json_build_object('atMs', ${msSql('c.at')}, 'found', c.found) from pgquorum.clock_view c)
+) from pgquorum.node n`;
+
+const rowsSql = (select: string): string => `(select coalesce(json_agg(found), '[]') from (${select}) found)`;
+const sinceSql = (time: string): string => `${msSql(time)} as "sinceMs"`;
+
+const leasedSql = `select c.name as collection, (c.definition ->> 'shards')::integer as shards, t.lease_index as index,
+    ${msSql('clock_timestamp()')} as "nowMs",
+    ${rowsSql(`select ${shardOfLeaseSql}::integer as shard, l.holder, l.details ->> 'since' as since,
+      l.details -> 'waiting' <> '[]' as "isAwaited" from pgquorum.lease l where ${isShardLeaseSql}`)} as leases,
+    array(select w.shard from pgquorum.shard_writer w
+      join pgquorum.lease l on l.resource = w.resource and l.epoch = w.epoch
+      where w.collection = c.name and w.started = pg_postmaster_start_time()) as open
+  from pgquorum.collection c join pgquorum.carried_out o on o.collection = c.name, pgquorum.topology t
+  where c.definition ->> 'writes' = 'leased'`;
+
+const detailsSql = `select pg_is_in_recovery() as "isStandby",
+  exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
+  ${rowsSql(`select origin, target, state, ${sinceSql('since')} from pgquorum.watched
+    where kind = 'edge' and state <> 'active'`)} as watched,
+  ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.carried_out
+    where problem is not null order by collection`)} as behind,
+  ${rowsSql(leasedSql)} as leased,
+  (select to_json(d) from (select sqlstate, ${sinceSql('at')} from pgquorum.dead_letter order by at, id limit 1) d)
+    as "oldestDeadLetter",
+  array(select distinct collection from (select collection from pgquorum.dead_letter limit 10000) d
+    where collection is not null) as "withDeadLetters",
+  ${rowsSql(`select collection, sum(keys) as keys, bool_or(in_rows) as "inRows", ${sinceSql('min(since)')}
+    from pgquorum.difference group by collection order by collection`)} as differences,
+  (select coalesce(json_object_agg(c.name, ${msSql('c.unversioned_at')}), '{}') from pgquorum.collection c
+    where c.unversioned_at is not null) as "unversionedMs"`;
+
+const jobKinds = [addReplicaJob, removeReplicaJob, moveJob, takeShardsJob, rebalanceJob].map(
+  ({ kind }) => kind,
+);
+
+const sectionsSql: Readonly<Record<keyof Report, string>> = {
+  facts: `(${factsSql})`,
+  member: memberStatusSql,
+  details: `(select to_json(details) from (${detailsSql}) details)`,
+  jobs: rowsSql(`select j.id, j.kind from pgquorum.job j
+    where j.state in ('waiting', 'running') and j.kind in (${jobKinds.map(quoteText).join(', ')})`),
+};
+
+/** The statement has a name, so that a connection plans it only once. Planning takes much longer than running it. */
+export async function readReport<S extends keyof Report>(
+  client: Pick<pg.ClientBase, 'query'>,
+  ...sections: S[]
+): Promise<Pick<Report, S>> {
+  const { rows } = await client.query<Pick<Report, S> & { facts?: StateJson<NodeFacts> | null }>({
+    name: `report ${sections.join(' ')}`,
+    text: `select ${sections.map((section) => `${sectionsSql[section]} as ${section}`).join(', ')}`,
+  });
+  const row = rows[0]!;
+  return row.facts === undefined ? row : { ...row, facts: parseState<NodeFacts>(row.facts) };
+}

@@ -1,0 +1,137 @@
+/**
+ * The report of a node: all that status and health know about it. report.pg.ts reads it. Times are in ms since 1970 by
+ * the clock of the database. Positions are in bytes. Pure.
+ */
+import type { MemberStatus, NodeState } from '../../cluster/topology/node-state.ts';
+import type { BrokenIndex } from '../../collections/broken-index.ts';
+import type { ChildTable } from '../../collections/unversioned-writes.ts';
+import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
+
+/** A witness has only `member`. */
+export interface Report {
+  readonly facts: NodeFacts;
+  /** Null if the database has no topology yet. */
+  readonly member: MemberStatus | null;
+  readonly details: NodeDetails;
+  /** Its unfinished jobs that change nodes or shards. */
+  readonly jobs: readonly { readonly id: string; readonly kind: string }[];
+}
+
+/** The section for status, which replicators read all the time. */
+export interface NodeFacts extends NodeState {
+  /** Why it is not confirmed that this is the database that the others remember. Null if it is confirmed. */
+  readonly identity: string | null;
+  readonly flushPosition: string | null;
+  readonly heartbeatMs: number | null;
+  /**
+   * `dot` is the number of dots that the node has given out. `pulses` contains past heartbeats, oldest first: [ms, dots
+   * given out, position in its WAL].
+   */
+  readonly dot: number;
+  readonly pulses: readonly (readonly [number, number, number])[];
+  readonly sources: readonly {
+    readonly origin: number;
+    readonly log: string;
+    readonly state: string;
+    readonly slot: string | null;
+    readonly problem: string | null;
+    /** When the resync or the problem began. */
+    readonly sinceMs?: number | null;
+  }[];
+  /** For each origin and log: how far the slowest lane has applied the WAL of the origin, and the commit time there. */
+  readonly progress: readonly {
+    readonly origin: number;
+    readonly log: string;
+    readonly reached: number;
+    readonly commitTimeMs: number | null;
+    readonly changes: string;
+  }[];
+  readonly slots: readonly {
+    readonly name: string;
+    readonly active: boolean;
+    /** Bytes of WAL that the server keeps because of the slot. */
+    readonly kept: number | null;
+  }[];
+  readonly pauses: readonly {
+    readonly origin: number;
+    readonly collection: string;
+    readonly code: string;
+    readonly reason: string;
+    readonly sqlstate?: string | null;
+    readonly sinceMs?: number;
+  }[];
+  /** Parked changes by origin: how many (counted up to a limit), and the time of the oldest. */
+  readonly parked: readonly { readonly origin: number; readonly count: number; readonly oldestMs: number }[];
+  /** Vector indexes that find only some of their rows. */
+  readonly brokenIndexes: readonly BrokenIndex[];
+  /** Collections with rows that were written while the triggers were off. */
+  readonly unversioned: readonly string[];
+  readonly children: readonly ChildTable[];
+  readonly shards: number;
+  /** Shards that the node is receiving, and shards that it is giving up. */
+  readonly joiningShards: number;
+  readonly leavingShards: number;
+  /** Counted up to a limit. */
+  readonly openConflicts: number;
+  readonly deadLetters: number;
+  /** The limits on what edges read, as this node knows them. Null if they were never set. */
+  readonly limits: StoredLimits | null;
+  /**
+   * The clocks of all nodes as measured by the replicator of this node, and when: node number -> [offset, round trip].
+   * Null if they were never measured.
+   */
+  readonly clocks: {
+    readonly atMs: number;
+    readonly found: Readonly<Record<string, readonly [number, number]>>;
+  } | null;
+}
+
+/** A node reports this about the writers of a leased collection. */
+export interface LeasedFacts {
+  readonly collection: string;
+  readonly shards: number;
+  /** The index of its leases. */
+  readonly index: number;
+  readonly nowMs: number;
+  /** `isAwaited`: another node waits for the lease, so the shard may be closed for its hand-over. */
+  readonly leases: readonly {
+    readonly shard: number;
+    readonly holder: string;
+    readonly since: string;
+    readonly isAwaited: boolean;
+  }[];
+  /** The shards that this node writes. */
+  readonly open: readonly number[];
+}
+
+/** The section that is read only when somebody asks for health. */
+export interface NodeDetails {
+  readonly isStandby: boolean;
+  /** A commit waits for a synchronous standby. */
+  readonly awaitsStandby?: boolean;
+  /** The edges that were not active in the last event about them. */
+  readonly watched: readonly {
+    readonly origin: number;
+    readonly target: number;
+    readonly state: string;
+    readonly sinceMs: number;
+  }[];
+  /** Collections that the node cannot bring up to date. */
+  readonly behind: readonly {
+    readonly collection: string;
+    readonly problem: string;
+    readonly sinceMs: number;
+  }[];
+  readonly leased?: readonly LeasedFacts[];
+  readonly oldestDeadLetter: { readonly sqlstate: string | null; readonly sinceMs: number } | null;
+  readonly withDeadLetters: readonly string[];
+  /** What verifications have found and not repaired. `inRows`: versions do not show some of it. */
+  readonly differences: readonly {
+    readonly collection: string;
+    readonly keys: number;
+    readonly inRows: boolean;
+    readonly sinceMs: number;
+  }[];
+  /** Collection -> when rows were last written without its triggers. */
+  readonly unversionedMs: Readonly<Record<string, number>>;
+}
