@@ -1,5 +1,6 @@
 /**
  * Counts the connections of a gateway to each node. Whatever the gateway does, there must never be more than the limit.
+ * A running decision has one connection beside them.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { setTimeout as pause } from 'node:timers/promises';
@@ -44,6 +45,7 @@ class Census implements AsyncDisposable {
   readonly #clients: readonly pg.Client[];
   readonly #counting: Promise<void>[];
   readonly most: number[] = [];
+  mostOfDecisions = 0;
   #over = false;
 
   static async begin(): Promise<Census> {
@@ -60,11 +62,13 @@ class Census implements AsyncDisposable {
   async #count(client: pg.Client, at: number): Promise<void> {
     this.most[at] = 0;
     while (!this.#over) {
-      const { rows } = await client.query<{ count: number }>(
-        `select count(*)::integer as count from pg_stat_activity where datname = current_database()
-          and application_name like 'pgquorum%'`,
+      const { rows } = await client.query<{ count: number; decisions: number }>(
+        `select count(*) filter (where application_name <> 'pgquorum control')::integer as count,
+           count(*) filter (where application_name = 'pgquorum control')::integer as decisions
+         from pg_stat_activity where datname = current_database() and application_name like 'pgquorum%'`,
       );
       this.most[at] = Math.max(this.most[at]!, rows[0]!.count);
+      this.mostOfDecisions = Math.max(this.mostOfDecisions, rows[0]!.decisions);
       await pause(2);
     }
   }
@@ -128,6 +132,7 @@ test('writes, reads, searches, streams of changes and changes of collections sha
     );
   }
   expect(Math.max(...census.most)).toBeLessThanOrEqual(most);
+  expect(census.mostOfDecisions).toBeLessThanOrEqual(1);
   expect(Math.min(...census.most)).toBeGreaterThanOrEqual(requestsMost - 1);
 });
 

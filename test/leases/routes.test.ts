@@ -250,10 +250,16 @@ describe.each(['one', 'quorum', 'all'])('writes at %s', (level) => {
     const kinds = [named(old), named(next), {}, named({ ...next, epoch: '999999999' })];
     const statuses = [409, 200, 200, 409];
     const places = Array.from({ length: 48 }, (_, at) => at);
+    // On a slow machine, a write may find no free connection in time. It has done nothing then, and is sent again.
     const answers = await Promise.all(
-      places.map((at) => upsert(`${level}-${statuses[at % 4]}-${at}`, kinds[at % 4])),
+      places.map((at) =>
+        eventually('the write gets a connection', async () => {
+          const answer = await upsert(`${level}-${statuses[at % 4]}-${at}`, kinds[at % 4]);
+          return (answer.body as { code?: string }).code !== 'overloaded' && answer;
+        }),
+      ),
     );
-    expect(answers.map(({ status }) => status)).toEqual(places.map((at) => statuses[at % 4]));
+    expect(answers).toMatchObject(places.map((at) => ({ status: statuses[at % 4] })));
     expect(await rowsLike(`${level}-409-%`)).toEqual([]);
   });
 });

@@ -153,7 +153,9 @@ function exact(
     .map(({ id }) => id);
 }
 
-const searches = isLarge ? 40 : 10;
+const fewSearches = isLarge ? 40 : 10;
+/** One search that misses its group is a tenth of a few searches. So a low recall is measured again, with many. */
+const manySearches = 200;
 const promises = [
   { k: 10, least: 0.95 },
   { k: 100, least: 0.9 },
@@ -177,7 +179,7 @@ async function searchEachNode(body: object): Promise<Map<string, string[]>> {
 }
 
 /** For each node and `k`, the part of the nearest rows that was found. No search may return fewer rows than exist. */
-async function recalls({ name, filter, passes }: Case) {
+async function recalls({ name, filter, passes }: Case, searches: number) {
   const sums = promises.flatMap((promise) =>
     gateway.nodes.map((node) => ({ name, node: node.name, ...promise, found: 0, wanted: 0 })),
   );
@@ -202,7 +204,8 @@ async function recalls({ name, filter, passes }: Case) {
 async function expectRecall(of: readonly Case[]): Promise<void> {
   const all = [];
   for (const one of of) {
-    const found = await recalls(one);
+    const few = await recalls(one, fewSearches);
+    const found = few.every(({ least, recall }) => recall >= least) ? few : await recalls(one, manySearches);
     const told = found.map(({ node, k, recall }) => `${node} k=${k} ${recall.toFixed(3)}`);
     if (isLarge) process.stderr.write(`recall, ${one.name}: ${told.join(', ')}\n`);
     all.push(...found);
