@@ -29,9 +29,13 @@ import { runWatching } from './watch.mjs';
 const daily = '.*(?<!\\.slow)\\.test\\.ts$';
 /** The laws of the model run again, with five times as many histories. */
 const rest = '.*\\.(slow|property)\\.test\\.ts$';
-/** `test:rest` runs these files again with random pauses before each statement. The long form does so with more. */
+/** `test:delayed` runs these files again with random pauses before each statement. The long form does so with more. */
 const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|changelog/feed)\\.test\\.ts$';
 const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|tidy)';
+
+/** The daily run names what is above these limits. Move such tests into slow files. */
+const dailySecondsMax = 600;
+const dailyShareMax = 0.05;
 
 /**
  * There is one worker more than there are processors, because tests spend part of their time waiting for servers.
@@ -63,6 +67,7 @@ await buildWhatIsOld();
 const missing = whatIsMissing();
 const results = mkdtempSync(join(tmpdir(), 'pgquorum-results-'));
 const files = [];
+const tooLong = [];
 try {
   for (const run of runsOf()) files.push(...(await runFiles(run)));
 } finally {
@@ -79,7 +84,7 @@ function runsOf() {
   };
   if (options.includes('--delayed')) return [again];
   const of = (name) => ({ name, patterns: [{ daily, rest }[name]] });
-  if (options.includes('--rest')) return [of('rest'), again];
+  if (options.includes('--rest')) return [of('rest')];
   return options.includes('--all') || isLong ? [of('daily'), of('rest'), again] : [of('daily')];
 }
 
@@ -183,6 +188,14 @@ function tellTimes(name, testResults) {
   const longest = testResults.toSorted((a, b) => seconds(b) - seconds(a)).slice(0, 12);
   const list = longest.map((file) => `${relative(projectRoot, file.name)} ${seconds(file)}`).join(', ');
   process.stderr.write(`\n=== ${name} took ${took} s; the longest, in s: ${list}\n`);
+  if (name !== 'daily') return;
+  const sum = testResults.reduce((all, file) => all + seconds(file), 0);
+  for (const file of longest.filter((one) => seconds(one) > dailyShareMax * sum))
+    tooLong.push(
+      `${relative(projectRoot, file.name)} took more than ${100 * dailyShareMax} % of the time of all files`,
+    );
+  if (took > dailySecondsMax)
+    tooLong.push(`the run took ${took} s, and the README promises ${dailySecondsMax}`);
 }
 
 function report() {
@@ -191,6 +204,7 @@ function report() {
   out('');
   for (const [name, reason] of missing) out(`left out: ${name}, because ${reason}`);
   for (const name of all('skipped')) out(`skipped: ${name}`);
+  for (const what of tooLong) out(`too long: ${what}`);
   for (const name of all('failed')) out(`failed: ${name}`);
   if (isDaily) out('left for npm run test:rest: the files named *.slow.test.ts');
   const passed = files.reduce((sum, file) => sum + file.passed, 0);

@@ -4,8 +4,8 @@
  * last run, which a new clone does not have. If a long test is missing in this list, the run only takes longer.
  */
 const longest = `
-  containers/cluster simulation/leases guarantees/mixed leases/leased-collections shards/membership gateway/starvation
-  guarantees/convergence cluster/unwritable-node shards/rebalance guarantees/failpoints-membership cluster/liveness
+  containers/cluster guarantees/mixed leases/takeovers shards/membership simulation/leases guarantees/convergence
+  cluster/unwritable-node gateway/starvation shards/rebalance-kills guarantees/failpoints-membership cluster/liveness
   cluster/control-plane health/control attach/foreign-clients shards/filling shards/cleaning cluster/witness
 `
   .trim()

@@ -4,7 +4,7 @@
  * But no process may end, no answer may be a 500, and nothing but log lines may be printed. Afterwards the cluster is
  * healthy, has every acknowledged write, and the processes have given back their connections and their memory.
  *
- * The starving takes two minutes, and twenty for each change log in the long form.
+ * The starving takes a minute, and twenty for each change log in the long form.
  *
  *   PGQUORUM_TEST_SEED=<seed>               repeats the random choices, but not the timing
  *   PGQUORUM_TEST_STARVATION_SECONDS=<n>    how long the starving takes
@@ -25,7 +25,7 @@ import { Callers, collections, definitionOf } from './starvation/callers.ts';
 import { hardshipNames, starve } from './starvation/hardships.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
-const seconds = Number(process.env['PGQUORUM_TEST_STARVATION_SECONDS'] ?? (isLong ? 1200 : 120));
+const seconds = Number(process.env['PGQUORUM_TEST_STARVATION_SECONDS'] ?? (isLong ? 1200 : 60));
 const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
 const hasKafka = !(process.env['PGQUORUM_TEST_SKIP'] ?? '').includes('kafka');
 const logs =

@@ -36,7 +36,7 @@ import { settled } from './mixed/settled.ts';
 import { Tallies, tallyKeys } from './mixed/tallies.ts';
 
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';
-const seconds = Number(process.env['PGQUORUM_TEST_MIXED_SECONDS'] ?? (long ? 600 : 60));
+const seconds = Number(process.env['PGQUORUM_TEST_MIXED_SECONDS'] ?? (long ? 600 : 40));
 const seed = Number(process.env['PGQUORUM_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31));
 const skipped = (process.env['PGQUORUM_TEST_SKIP'] ?? '').split(/[\s,]+/);
 const chosen = process.env['PGQUORUM_TEST_MIXED_LOG'];

@@ -1,468 +1,259 @@
-/**
- * Leased collections on real servers while clients write (leases/load.ts): planned hand-overs, and faults of the node
- * that writes. PGQUORUM_TEST_ROUNDS sets the number of hand-overs. The long form has 100 of them, all faults on each
- * node, and the removal of a node.
- */
-import { setTimeout as sleep } from 'node:timers/promises';
-import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { shardOf } from '#core/model/placement/partitioning.ts';
+/** Collections with `writes: leased`, on three nodes without faults. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
+import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { readWriters, wishWriter, type WriterRequest } from '#core/shards/writers/requests.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { query } from '#testing/query.pg.ts';
-import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { convergedServers } from '../guarantees/convergence/compare.ts';
-import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { clusterName, FaultyCluster, partition } from './holders/cluster.ts';
-import { Load, losersOn } from './holders/load.ts';
-import { Registers } from './holders/registers.ts';
-import { nowMs, Times } from './holders/times.ts';
-import { Writers } from './holders/writers.ts';
-import { check, hasGo } from './linearizability/check.ts';
+import { granted, leaseScene, type LeaseScene } from './scene.ts';
 
-const long = process.env['PGQUORUM_TEST_LONG'] === '1';
-const handOvers = Number(process.env['PGQUORUM_TEST_ROUNDS'] ?? (long ? 100 : 3));
-const shards = 64;
-/** The default of PGQUORUM_FAILURE_TIMEOUT_MS. */
-const writerTtlMs = 5000;
-const times = new Times();
-let cluster: FaultyCluster;
-let writers: Writers;
+let scene: LeaseScene;
+let leases: RenewedLeases;
+const addresses = () => scene.fresh.nodes.map((node) => ({ ...node, weight: 1 }));
 
-function withCluster(options: Parameters<typeof FaultyCluster.start>[0]): void {
-  beforeAll(async () => {
-    cluster = await FaultyCluster.start(options);
-    writers = new Writers(cluster);
-  });
-  afterAll(async () => {
-    await writers[Symbol.asyncDispose]();
-    await cluster[Symbol.asyncDispose]();
+beforeAll(async () => {
+  scene = await leaseScene();
+  leases = new RenewedLeases(new PostgresLeaseNetwork(scene.fresh.cluster, addresses()));
+});
+afterAll(async () => {
+  await leases.close();
+  await scene[Symbol.asyncDispose]();
+});
+
+const about = (collection: string): WriterRequest => ({
+  nodes: addresses().map((address) => ({ name: address.name, address })),
+  reader: leases.reader,
+  collection,
+  waitMs: 60_000,
+});
+async function handTo(collection: string, to: string, shards?: number[]): Promise<void> {
+  expect(await wishWriter({ ...about(collection), to, shards, by: 'a test' })).toMatchObject({
+    isReached: true,
   });
 }
-afterAll(() => times.print('Leased collections'));
-
-async function create(name: string, writer: TestNode, more: object = {}): Promise<void> {
-  await cluster.isWhole();
-  await cluster.create(name, { shards, writes: 'leased', ...more });
-  await writers.handTo(name, writer.name);
+async function create(name: string, more: object = {}): Promise<void> {
+  const body = { dimension: 2, shards: 8, index: { type: 'none' }, writes: 'leased', ...more };
+  expect(await scene.gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({ status: 201 });
 }
-
-async function drop(name: string): Promise<void> {
-  expect(await cluster.gateway.send('DELETE', `/v1/collections/${name}`)).toMatchObject({ status: 204 });
-}
-
-const upsert = (name: string, ids: readonly string[], count: number, how = 'quorum&timeoutMs=60000') =>
-  cluster.gateway.send('POST', `/v1/collections/${name}/vectors?consistency=${how}`, {
-    body: { vectors: ids.map((id) => ({ id, embedding: [1, 2], metadata: { count } })) },
+const write = (name: string, id: string, metadata: object = {}, level = 'quorum') =>
+  scene.gateway.send('POST', `/v1/collections/${name}/vectors?consistency=${level}&timeoutMs=60000`, {
+    body: { vectors: [{ id, embedding: [1, 2], metadata }] },
   });
-const upsertBySql = (node: TestNode, name: string, id: string, count: number) =>
-  query(
-    node,
-    `insert into ${name} (id, metadata) values ($1, $2) on conflict (id) do update set metadata = excluded.metadata`,
-    [id, { count }],
+const insert = (place: number, name: string, id: string) =>
+  scene.gateway.sql(place, `insert into ${name} (id) values ($1)`, [id]);
+const conflictsOf = async (name: string) =>
+  (
+    await Promise.all(
+      [0, 1, 2].map((place) =>
+        scene.gateway.sql(place, 'select key from pgquorum.conflict where collection = $1', [name]),
+      ),
+    )
+  ).flat();
+
+/** Each client counts one key up, and expects every request to succeed. Returns how far each has counted. */
+async function underLoad(name: string, work: () => Promise<void>): Promise<number[]> {
+  let isOver = false;
+  const clients = ['quorum', 'one', 'all', 'quorum'].map(async (level, at) => {
+    let count = 0;
+    while (!isOver)
+      expect(await write(name, `k${at}`, { count: (count += 1) }, level)).toMatchObject({ status: 200 });
+    return count;
+  });
+  const [counts] = await Promise.all([Promise.all(clients), work().finally(() => (isOver = true))]);
+  return counts;
+}
+const hasCounts = (name: string, counts: readonly number[]) =>
+  eventually('all nodes have the last writes', async () => {
+    for (const place of [0, 1, 2])
+      expect(
+        await scene.gateway.sql(place, `select metadata from ${name} where id like 'k%' order by id`),
+      ).toEqual(counts.map((count) => ({ metadata: { count } })));
+    return true;
+  });
+
+test('each shard has one writer, and SQL on another node is told which', async () => {
+  await create('named');
+  // The gateway waits for the first writer.
+  expect(await write('named', 'first')).toMatchObject({ status: 200 });
+  await handTo('named', 'n2');
+  await insert(1, 'named', 'a');
+  await expect(insert(0, 'named', 'b')).rejects.toMatchObject({
+    code: 'PQ022',
+    message: expect.stringMatching(/^shard \d of collection named is written on node n2$/),
+    hint: 'Write on node n2, or through the gateway.',
+  });
+  await eventually(
+    'n1 has the row',
+    async () => (await scene.gateway.sql(0, `select from named where id = 'a'`)).length,
   );
-const countsOn = async (node: TestNode, name: string): Promise<Record<string, number>> =>
-  Object.fromEntries(
-    (
-      await query<{ id: string; count: number }>(node, `select id, metadata -> 'count' as count from ${name}`)
-    ).map(({ id, count }) => [id, count]),
-  );
-
-/** Calls `look` for each node until they have opened all shards. `look` returns the shards that are open there. */
-async function takenOver(nodes: readonly TestNode[], look: (node: TestNode) => Promise<number[]>) {
-  // This is no `eventually`, because the first error of `look` must count.
-  for (const untilMs = nowMs() + 300_000; nowMs() < untilMs; await sleep(30))
-    if (new Set((await Promise.all(nodes.map(look))).flat()).size === shards) return;
-  throw new Error('the other nodes have not opened all shards');
-}
-
-const openSql = `select o.shard from pgquorum.shard_writer o join pgquorum.lease l using (resource, epoch)
-  where o.collection = $1`;
-const openOn = async (node: TestNode, name: string): Promise<number[]> =>
-  (await query<{ shard: number }>(node, openSql, [name])).map(({ shard }) => shard);
-
-/** Freezes the process that sends the change log of one node to another one. It ends with its server. */
-async function stopLog(from: TestServer, to: TestServer): Promise<void> {
-  const edge = [from, to].map((node) => cluster.nodes.indexOf(node) + 1).join('_');
-  const { pid } = await eventually('the change log is read', async () => {
-    const sql = `select active_pid as pid from pg_replication_slots where active and slot_name ~ '_${edge}$'`;
-    return (await query<{ pid: number }>(from, sql))[0];
+  for (const statement of [`update named set metadata = '{}'`, 'delete from named', 'truncate named'])
+    await expect(scene.gateway.sql(0, statement)).rejects.toMatchObject({ code: 'PQ022' });
+  await scene.gateway.sql(0, 'delete from named where false');
+  const nearest = await scene.gateway.send('POST', '/v1/collections/named/vectors?coordinator=nearest', {
+    body: { vectors: ['c', 'd', 'e', 'f'].map((id) => ({ id, embedding: [1, 2] })) },
   });
-  // A process that waits for WAL holds no lock that others need.
-  await eventually('it is frozen while it waits', async () => {
-    process.kill(pid, 'SIGSTOP');
-    const sql = `select from pg_stat_activity where pid = $1 and wait_event ~* '^WalSenderWaitForWal$'`;
-    const waiting = query({ url: from.superUrl }, sql, [pid]).then(({ length }) => length === 1);
-    if (await Promise.race([waiting, sleep(5000, false, { ref: false })])) return true;
-    process.kill(pid, 'SIGCONT');
-    return false;
+  expect(nearest.body).toMatchObject({ results: Array.from({ length: 4 }, () => ({ coordinator: 'n2' })) });
+  await handTo('named', 'n3', [1, 2]);
+  const { writers } = await readWriters(about('named'));
+  expect(writers.map(({ writer }) => writer).join()).toBe('n2,n3,n3,n2,n2,n2,n2,n2');
+});
+
+test('shards are handed over under load without a failed request or a conflict', async () => {
+  await create('handed', { conflicts: { strategy: 'vector-clock' } });
+  const counts = await underLoad('handed', async () => {
+    for (const to of ['n1', 'n2', 'n3', 'n1']) await handTo('handed', to);
   });
-}
+  await hasCounts('handed', counts);
+  expect(await conflictsOf('handed')).toEqual([]);
+});
 
-type Mend = () => unknown;
-const replicatorOf = ({ name }: TestNode) => cluster.replicators.get(name)!;
-const faults: [string, (node: TestServer) => Promise<Mend> | Mend][] = [
-  ['its server is killed', (node) => node.kill9().then(() => () => node.start())],
-  [
-    'its server is frozen',
-    (node) => {
-      node.signal('SIGSTOP');
-      return () => node.signal('SIGCONT');
-    },
-  ],
-  [
-    // Clients still reach both sides.
-    'it is cut off from the other nodes',
-    ({ name }) => partition(cluster.proxies((from, to) => from !== 'gateway' && [from, to].includes(name))),
-  ],
-  ['its server is shut down', (node) => node.stop().then(() => () => node.start())],
-  [
-    'its replicator is killed',
-    async (node) => {
-      await replicatorOf(node).kill('SIGKILL');
-      return () => replicatorOf(node).start();
-    },
-  ],
-  [
-    'its replicator is frozen',
-    (node) => {
-      replicatorOf(node).signal('SIGSTOP');
-      return () => replicatorOf(node).signal('SIGCONT');
-    },
-  ],
-];
-
-const secondGateway = async (): Promise<TestGateway> =>
-  startGateway({ nodes: await cluster.through('second'), cluster: clusterName });
-
-/** The connections between a node with the first gateway, and the other nodes with the second gateway. */
-const around = ({ name }: TestNode) =>
-  cluster.proxies((from, to) => ['gateway', name].includes(from) !== (to === name));
-
-describe('on three nodes', () => {
-  withCluster({ proxied: true });
-
-  test(`${handOvers} planned hand-overs fail no request and make no conflict`, async () => {
-    await create('handed', cluster.nodes[0]!);
-    await using load = new Load(cluster, 'handed');
-    await load.goesOn();
-    for (let round = 1; round <= handOvers; round += 1) {
-      const to = cluster.nodes[round % cluster.nodes.length]!;
-      const beganMs = nowMs();
-      await writers.handTo('handed', to.name);
-      times.add('a hand-over, from the wish until all shards are open', nowMs() - beganMs);
-      expect(await load.checkOpen(to)).toHaveLength(shards);
-      times.add('a hand-over, the slowest request', await load.goesOn());
-    }
-    await load.stop();
-    expect(load.failures).toEqual([]);
-    await convergedServers(cluster.nodes, 'handed');
-    await load.checkFinal(cluster.nodes[0]!);
-    for (const node of cluster.nodes) expect(await losersOn(node, 'handed')).toEqual([]);
-    await drop('handed');
+test('a hand-over waits for a transaction that has written', async () => {
+  await create('patient');
+  await handTo('patient', 'n1');
+  await withConnection(scene.fresh.nodes[0]!, { application: 'a test' }, async (client) => {
+    await client.query(`begin; insert into patient (id) values ('open')`);
+    const handing = handTo('patient', 'n2');
+    await eventually('the hand-over is put off', () =>
+      scene.log.some((line) => line.includes('is still open')),
+    );
+    await client.query('commit');
+    await handing;
   });
+  expect(await scene.gateway.sql(1, 'select id from patient')).toEqual([{ id: 'open' }]);
+});
 
-  // A node that fails again and again returns later each time. So the short form fails each node once.
-  const cases = (long ? [0, 1, 2] : [0]).flatMap((turn) =>
-    (long ? faults : faults.slice(0, 3)).map(([how, fail], at) => ({
-      how,
-      fail,
-      place: (at + turn) % 3,
-      name: `failed_${at}_${turn}`,
-    })),
-  );
-  test.each(cases)('when $how, others take over from node $place, and give back', async (fault) => {
-    const { how, fail, place, name } = fault;
-    const old = cluster.nodes[place]!;
-    await create(name, old);
-    await using load = new Load(cluster, name);
-    await load.goesOn();
-    const beganMs = nowMs();
-    const mend = await fail(old);
-    try {
-      const others = cluster.nodes.filter((node) => node !== old);
-      await takenOver(others, (node) => load.checkOpen(node));
-      times.add(`takeover when ${how}`, nowMs() - beganMs);
-      if (long) expect(nowMs() - beganMs).toBeLessThan(2 * writerTtlMs);
-      expect(await upsert(name, ['meanwhile'], 1)).toMatchObject({ status: 200 });
-      times.add(`first write when ${how}`, nowMs() - beganMs);
-    } finally {
-      await mend();
-    }
-    const mendedMs = nowMs();
-    await writers.areOn(name, old.name);
-    times.add(`return after ${how}`, nowMs() - mendedMs);
-    await load.goesOn();
-    expect(await load.checkOpen(old)).toHaveLength(shards);
-    await load.stop();
-    for (const { body } of load.failures) expect(body).toMatchObject({ code: 'write_outcome_unknown' });
-    await convergedServers(cluster.nodes, name);
-    await load.checkFinal(old);
-    await drop(name);
-  });
-
-  test('a new writer opens with what only the third node had, and what nobody had comes back later', async () => {
-    const [old, behind, third] = cluster.nodes as [TestServer, TestServer, TestServer];
-    await create('merged', old);
-    const ids = Array.from({ length: 3 * shards }, (_, at) => `k${at}`);
-    const [toBehind] = cluster.proxies((from, to) => from === 'gateway' && to === behind.name);
-    try {
-      await stopLog(old, behind);
-      toBehind!.refuse = true;
-      toBehind!.reset();
-      expect(await upsert('merged', ids, 1)).toMatchObject({ status: 200 });
-      await stopLog(old, third);
-      for (const id of ['alone', 'contested']) await upsertBySql(old, 'merged', id, 2);
-      expect(await countsOn(behind, 'merged')).toEqual({});
-    } finally {
-      await old.kill9();
-    }
-    try {
-      await takenOver([behind, third], async (node) => {
-        const sql = `select array(${openSql}) as open, array(select id from merged) as ids`;
-        const [found] = await query<{ open: number[]; ids: string[] }>(node, sql, ['merged']);
-        const needed = ids.filter((id) => found!.open.includes(shardOf(id, { shards })));
-        expect(needed.filter((id) => !found!.ids.includes(id))).toEqual([]);
-        // On a busy machine the third node may take all shards first. It then hands some of them over.
-        return node === third && found!.open.length === shards ? [] : found!.open;
-      });
-      toBehind!.heal();
-      await eventually(
-        'a new writer writes',
-        async () => (await upsert('merged', ['contested'], 3)).status === 200,
-      );
-    } finally {
-      toBehind!.heal();
-      await old.start();
-    }
-    await writers.areOn('merged', old.name);
-    await convergedServers(cluster.nodes, 'merged');
-    expect(await countsOn(old, 'merged')).toMatchObject({ alone: 2, contested: 3 });
-    expect(await losersOn(old, 'merged')).toContainEqual({ key: 'contested', count: 2 });
-    await drop('merged');
-  });
-
-  test('late writes of an old writer lose to the new writer, although their clock is later', async () => {
-    const [old, ...others] = cluster.nodes as [TestServer, TestServer, TestServer];
-    await create('late', old);
-    // The node does not learn that its leases have ended.
-    await replicatorOf(old).kill('SIGKILL');
-    try {
-      await takenOver(others, (node) => openOn(node, 'late'));
-      // For a moment the gateway may still write on the old node. At QUORUM that is not acknowledged.
-      await eventually(
-        'the gateway knows the new writers',
-        async () => (await upsert('late', ['probe'], 1)).status === 200,
-      );
-      // At ONE, only the change log would bring this to the old writer. At ALL, the gateway does.
-      expect(await upsert('late', ['unseen'], 1, 'one&timeoutMs=60000')).toMatchObject({ status: 200 });
-      expect(await upsert('late', ['seen'], 1, 'all&timeoutMs=60000')).toMatchObject({ status: 200 });
-      await upsertBySql(old, 'late', 'unseen', 2);
-      // A write that has seen the row of the new writer could not lose to it.
-      await expect(upsertBySql(old, 'late', 'seen', 2)).rejects.toMatchObject({ code: 'PQ022' });
-    } finally {
-      replicatorOf(old).start();
-    }
-    await writers.areOn('late', old.name);
-    await convergedServers(cluster.nodes, 'late');
-    expect(await countsOn(old, 'late')).toEqual({ probe: 1, seen: 1, unseen: 1 });
-    const losers = (await losersOn(old, 'late')).filter(({ key }) => key !== 'probe');
-    expect(losers).toEqual([{ key: 'unseen', count: 2 }]);
-    await drop('late');
-  });
-
-  test('a repeated request is not told that its write was done if that has lost against the new writer', async () => {
-    const [old, ...others] = cluster.nodes as [TestServer, TestServer, TestServer];
-    await create('repeated', old, { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
-    await using second = await secondGateway();
-    const vectors = '/v1/collections/repeated/vectors';
-    const contested = ['compared', 'buried', 'patched', 'upserted', 'deleted', 'counted', 'both'];
-    const ids = [...contested, 'alone', 'replaced'];
-    const { body } = await upsert('repeated', [...ids, 'ahead'], 1, 'all&timeoutMs=60000');
-    const { results } = body as { results: { id: string; version: { text: string } }[] };
-    const versions = new Map(results.map(({ id, version }) => [id, version.text]));
-    const patch = (gateway: TestGateway, id: string, ifMatch: string, level = 'quorum') =>
-      gateway.send('PATCH', `${vectors}/${id}?consistency=${level}`, {
-        body: { metadata: { count: 3 } },
-        headers: { 'if-match': ifMatch, 'idempotency-key': `${id} ${ifMatch}` },
-      });
-    const send = (id: string, level: string) => {
-      const how = `?consistency=${level}&timeoutMs=60000`;
-      const isCompared = ['compared', 'buried', 'both', 'alone', 'replaced'].includes(id);
-      const headers = { 'idempotency-key': id, ...(isCompared ? { 'if-match': versions.get(id)! } : {}) };
-      const [metadata, crdt] = [{ count: 2 }, { views: { increment: 1 } }];
-      if (id === 'deleted') return cluster.gateway.send('DELETE', `${vectors}/${id}${how}`, { headers });
-      if (id === 'upserted')
-        return cluster.gateway.send('POST', vectors + how, {
-          body: { vectors: [{ id, embedding: [1, 2], metadata }] },
-          headers,
-        });
-      const changes = ['counted', 'both'].includes(id) ? { metadata, crdt } : { metadata };
-      return cluster.gateway.send('PATCH', `${vectors}/${id}${how}`, { body: changes, headers });
-    };
-    const versionOf = (answer: { body: unknown }) =>
-      (answer.body as { version: { text: string } }).version.text;
-
-    // The old writer does not learn that its leases have ended.
-    await replicatorOf(old).kill('SIGKILL');
-    const heal = partition(around(old));
-    try {
-      await takenOver(others, (node) => openOn(node, 'repeated'));
-      for (const id of ids) expect(await send(id, 'one')).toMatchObject({ status: 200 });
-      for (const id of contested)
-        await eventually(
-          'the new writer writes',
-          async () => (await patch(second, id, versions.get(id)!)).status === 200,
-        );
-      // This try takes effect when the old writer is back. So its repeat must not be refused.
-      const ahead = versionOf(await patch(cluster.gateway, 'ahead', versions.get('ahead')!, 'one'));
-      expect(await patch(cluster.gateway, 'ahead', ahead, 'one')).toMatchObject({ status: 200 });
-      expect(await patch(second, 'ahead', ahead)).toMatchObject({ body: { code: 'write_outcome_unknown' } });
-    } finally {
-      heal();
-      replicatorOf(old).start();
-    }
-    await writers.areOn('repeated', old.name);
-    await cluster.isWhole();
-    await convergedServers(cluster.nodes, 'repeated');
-    // These writes have seen winner and loser alike, and the records of their conflicts expire.
-    expect(await upsert('repeated', ['buried', 'replaced'], 4, 'all&timeoutMs=60000')).toMatchObject({
-      status: 200,
-    });
-    await convergedServers(cluster.nodes, 'repeated');
-    for (const node of cluster.nodes) await query(node, `delete from pgquorum.conflict where key = 'buried'`);
-    const repeatAll = async () => {
-      const answers = await Promise.all(ids.map((id) => send(id, 'quorum')));
-      const refused = ids.filter((_, at) => answers[at]!.status !== 200);
-      expect(refused).toEqual(['compared', 'buried', 'both']);
-      for (const id of refused) expect(answers[ids.indexOf(id)]).toMatchObject({ status: 412 });
-    };
-    await repeatAll();
-    const counts = { compared: 3, buried: 4, both: 3, counted: 2, alone: 2, replaced: 4, ahead: 3 };
-    expect(await countsOn(old, 'repeated')).toEqual({ ...counts, patched: 2, upserted: 2 });
-    expect(await query(old, `select pgquorum.crdt_get('repeated', 'counted') as crdt`)).toEqual([
-      { crdt: { views: 1 } },
-    ]);
-    // What was done again is not done a third time.
-    expect(await upsert('repeated', ['patched', 'upserted', 'deleted'], 5)).toMatchObject({ status: 200 });
-    await repeatAll();
-    expect(await countsOn(old, 'repeated')).toEqual({ ...counts, patched: 5, upserted: 5, deleted: 5 });
-    await drop('repeated');
-  });
-
-  const linearizable = 'compare-and-set with repeats and partitions is linearizable';
-  if (hasGo)
-    test(linearizable, async () => {
-      await create('compared', cluster.nodes[1]!, { shards: 4, conflicts: { strategy: 'lww' } });
-      await using second = await secondGateway();
-      await using registers = new Registers('compared', [cluster.gateway, second]);
-      expect(await upsert('compared', registers.ids, 0)).toMatchObject({ status: 200 });
-      await registers.start();
-      for (let round = 1; round <= (long ? 12 : 1); round += 1) {
-        const old = cluster.nodes[round % cluster.nodes.length]!;
-        await writers.handTo('compared', old.name);
-        await registers.goOn();
-        // The lock makes sure that the writer is cut off just before it commits.
-        const heal = await withConnection(old, { application: 'a test' }, async (client) => {
-          await registers.pause();
-          await client.query('begin; select from compared for update');
-          registers.resume([cluster.gateway]);
-          const waiting = `select from pg_locks where locktype = 'transactionid' and not granted`;
-          await eventually(
-            'writes wait',
-            async () => (await client.query(waiting)).rows.length >= registers.ids.length,
-          );
-          return partition(around(old));
-        });
-        try {
-          registers.resume([second]);
-          await registers.goOn([second]);
-        } finally {
-          heal();
-        }
-        await cluster.isWhole();
-        await registers.goOn();
-      }
-      const histories = await registers.stop();
-      expect(registers.repeated).toBeGreaterThan(0);
-      // The checker must find two successes for one version, and a refusal of the current version.
-      const won = { client: 0, write: 1, found: 0, call: 1, return: 4 };
-      const refused = { client: 1, write: null, found: null, missed: 1, call: 5, return: 6 };
-      expect(await check([...histories, [won, { ...won, client: 1, write: 2 }], [won, refused]])).toEqual([
-        ...histories.map(() => 'Ok'),
-        'Illegal',
-        'Illegal',
-      ]);
-      await drop('compared');
-    });
-  else test.skip(`${linearizable}: Go is not available`, () => {});
-
-  test('without a majority nobody takes over, and the gateway says so', async () => {
-    const [alone, ...failed] = cluster.nodes as [TestServer, TestServer, TestServer];
-    await create('stuck', failed[0]);
-    expect(await upsert('stuck', ['before'], 1, 'all&timeoutMs=60000')).toMatchObject({ status: 200 });
-    await Promise.all(failed.map((node) => node.kill9()));
-    try {
-      expect(await upsert('stuck', ['refused'], 1, 'one&timeoutMs=3000')).toMatchObject({
-        status: 503,
-        body: { code: 'writer_elsewhere' },
-      });
-      await expect(upsertBySql(alone, 'stuck', 'refused', 1)).rejects.toMatchObject({ code: 'PQ022' });
-    } finally {
-      await Promise.all(failed.map((node) => node.start()));
-    }
-    await cluster.isWhole();
-    expect(await upsert('stuck', ['after'], 1)).toMatchObject({ status: 200 });
-    await convergedServers(cluster.nodes, 'stuck');
-    expect(await countsOn(alone, 'stuck')).toEqual({ before: 1, after: 1 });
+test('a session that keeps the turn of the writers without writing does not stop a hand-over', async () => {
+  await create('kept');
+  await handTo('kept', 'n1');
+  await withConnection(scene.fresh.nodes[0]!, { application: 'a test' }, async (client) => {
+    await client.query(`select pg_advisory_lock_shared(pgquorum.writer_turn_key('kept'))`);
+    await handTo('kept', 'n2');
   });
 });
 
-describe('with each shard on three of four nodes', () => {
-  withCluster({ count: 4 });
-  const few = 8;
-
-  async function replicas(): Promise<string[][]> {
-    const { body } = await cluster.gateway.send('GET', '/v1/cluster/shards/parts');
-    return (body as { items: { replicas: string[] }[] }).items.map((shard) => shard.replicas);
-  }
-
-  async function runJob(method: string, path: string, body?: object): Promise<void> {
-    const begun = await cluster.gateway.send(method, path, { body });
-    expect(begun).toMatchObject({ status: 202 });
-    const ended = await eventually('the job ends', async () => {
-      const { id } = (begun.body as { job: { id: string } }).job;
-      const job = (await cluster.gateway.send('GET', `/v1/jobs/${id}`)).body as { state: string };
-      return ['done', 'failed', 'cancelled'].includes(job.state) && job;
+test('a transaction with an old snapshot cannot write a shard that was handed over', async () => {
+  await create('snapshot');
+  await handTo('snapshot', 'n1');
+  await withConnection(scene.fresh.nodes[0]!, { application: 'a test' }, async (client) => {
+    await client.query('begin isolation level repeatable read; select from snapshot');
+    await handTo('snapshot', 'n2');
+    await expect(client.query(`insert into snapshot (id) values ('late')`)).rejects.toMatchObject({
+      code: '40001',
     });
-    expect(ended).toMatchObject({ state: 'done' });
-  }
-
-  test(`${long ? 'a shard moves and its writer is removed' : 'a shard moves'} without a failed request`, async () => {
-    const leaving = cluster.nodes[3]!;
-    await create('parts', leaving, { shards: few, replicationFactor: 3 });
-    await using load = new Load(cluster, 'parts');
-    await load.goesOn();
-    const shard = (await writers.of('parts')).indexOf(leaving.name);
-    const before = (await replicas())[shard]!;
-    const to = cluster.nodes.find(({ name }) => !before.includes(name))!.name;
-    await runJob('POST', `/v1/cluster/shards/parts/${shard}/move`, { from: leaving.name, to });
-    await eventually('the shard has another writer', async () => (await writers.of('parts'))[shard] !== 'n4');
-    times.add('a move, the slowest request', await load.goesOn());
-    if (long) {
-      expect(await writers.of('parts')).toContain(leaving.name);
-      await runJob('DELETE', `/v1/replication/replicas/${leaving.name}`);
-      await eventually('others write its shards', async () => !(await writers.of('parts')).includes('n4'));
-      times.add('a removal, the slowest request', await load.goesOn());
-    }
-    await load.stop();
-    expect(load.failures).toEqual([]);
-    const placed = await replicas();
-    for (const node of long ? cluster.nodes.filter((one) => one !== leaving) : cluster.nodes) {
-      const isHeld = (id: string) => placed[shardOf(id, { shards: few })]!.includes(node.name);
-      await eventually(`${node.name} has the last rows`, () =>
-        load.checkFinal(node, isHeld).then(() => true),
-      );
-      expect(await losersOn(node, 'parts')).toEqual([]);
-    }
   });
+});
+
+test('a collection becomes leased and free again while it is written', async () => {
+  await create('switched', { writes: 'any' });
+  const set = async (writes: string) =>
+    expect(await scene.gateway.send('PATCH', '/v1/collections/switched', { body: { writes } })).toMatchObject(
+      {
+        status: 200,
+      },
+    );
+  const counts = await underLoad('switched', async () => {
+    await set('leased');
+    await handTo('switched', 'n3');
+    await expect(insert(0, 'switched', 'refused')).rejects.toMatchObject({ code: 'PQ022' });
+    await set('any');
+    await insert(0, 'switched', 'taken');
+    await eventually('the leases are released', async () => {
+      return (
+        (await leases.reader.list({ prefix: 'pgquorum:shard:switched:', after: '', limit: 1 })).length === 0
+      );
+    });
+  });
+  await hasCounts('switched', counts);
+});
+
+test('a write waits for a locked table on the writer, and is then told who holds the lock', async () => {
+  await create('locked');
+  await handTo('locked', 'n2');
+  await withConnection(scene.fresh.nodes[1]!, { application: 'a migration' }, async (client) => {
+    await client.query('begin; lock table locked in share mode');
+    const body = { vectors: [{ id: 'a', embedding: [1, 2] }] };
+    const detail = expect.stringMatching(
+      /^on node n2, session \d+ .*"a migration".* table (public.)?locked in SHARE mode/,
+    );
+    expect(
+      await scene.gateway.send('POST', '/v1/collections/locked/vectors?timeoutMs=2000', { body }),
+    ).toMatchObject({
+      status: 503,
+      body: { code: 'table_busy', detail },
+    });
+    const waiting = write('locked', 'a');
+    await client.query('commit');
+    expect(await waiting).toMatchObject({ status: 200, body: { results: [{ coordinator: 'n2' }] } });
+  });
+});
+
+test('a version that only the writer has is no reason for 412 at QUORUM: it may still be lost', async () => {
+  await create('refusing', { shards: 1 });
+  await handTo('refusing', 'n1');
+  const { results } = (await write('refusing', 'a', {}, 'all')).body as {
+    results: { version: { text: string } }[];
+  };
+  const compare = (timeoutMs: number) =>
+    scene.gateway.send(
+      'PATCH',
+      `/v1/collections/refusing/vectors/a?consistency=quorum&timeoutMs=${timeoutMs}`,
+      {
+        body: { metadata: { n: 2 } },
+        headers: { 'if-match': results[0]!.version.text },
+      },
+    );
+  const whileLocked = (place: number, work: () => Promise<void>) =>
+    withConnection(scene.fresh.nodes[place]!, { application: 'a test' }, async (client) => {
+      await client.query('begin; select from refusing for update');
+      await work();
+    });
+  await whileLocked(1, () =>
+    whileLocked(2, async () => {
+      expect(await write('refusing', 'a', { n: 1 }, 'one')).toMatchObject({ status: 200 });
+      expect(await compare(2000)).toMatchObject({ status: 503, body: { code: 'replicas_unavailable' } });
+    }),
+  );
+  expect(await compare(60_000)).toMatchObject({ status: 412 });
+});
+
+test('operations on CRDT fields are writes too', async () => {
+  await create('counted', { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
+  await handTo('counted', 'n1');
+  expect(await write('counted', 'a', {}, 'all')).toMatchObject({ status: 200 });
+  const body = { crdt: { views: { increment: 1 } } };
+  expect(await scene.gateway.send('PATCH', '/v1/collections/counted/vectors/a', { body })).toMatchObject({
+    body: { coordinator: 'n1' },
+  });
+  const increment = `select pgquorum.counter_add('counted', 'a', 'views', 1)`;
+  await scene.gateway.sql(0, increment);
+  await expect(scene.gateway.sql(1, increment)).rejects.toMatchObject({ code: 'PQ022' });
+});
+
+test('a leased collection that is dropped and created again has new writers', async () => {
+  for (const id of ['old', 'new']) {
+    await create('again', { replicationFactor: 2 });
+    expect(await write('again', id)).toMatchObject({ status: 200 });
+    expect((await scene.gateway.send('GET', '/v1/collections/again')).body).toMatchObject({ rows: 1 });
+    expect(await scene.gateway.send('DELETE', '/v1/collections/again')).toMatchObject({ status: 204 });
+  }
+});
+
+test('a new Raft group ends all leases, and its writers come after those of the old one', async () => {
+  await create('regrouped');
+  const keys = Array.from({ length: 24 }, (_, at) => `r${at}`);
+  const writeAll = async (): Promise<{ low: string; high: string }> => {
+    for (const key of keys) expect(await write('regrouped', key, {}, 'all')).toMatchObject({ status: 200 });
+    const text = 'select min(epoch) as low, max(epoch) as high from pgquorum.version_regrouped';
+    return (await scene.gateway.sql<{ low: string; high: string }>(0, text))[0]!;
+  };
+  const before = await writeAll();
+  const store = scene.store('a', { ttlMs: 8000 });
+  const lease = await granted(store.acquire('regrouped'));
+  await using topology = new TopologyStore(addresses());
+  await topology.decideWithoutMajority({ kind: 'set', name: 'regrouped', revision: 0, value: true });
+  await eventually('the lease has ended', () => lease.signal.aborted);
+  expect(Number((await granted(store.acquire('regrouped'))).epoch)).toBeGreaterThan(Number(lease.epoch));
+  expect(await readWriters(about('regrouped'))).toMatchObject({ isReached: true });
+  expect(Number((await writeAll()).low)).toBeGreaterThan(Number(before.high));
 });

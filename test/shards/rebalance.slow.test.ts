@@ -1,154 +1,167 @@
 /**
- * On six nodes, a rebalance and a move run while clients write and search. Replicators and a server are killed
- * meanwhile. No search may miss a row, no acknowledged write may be lost, and at the end all replicas must be equal.
+ * Rebalances through the API. For kills and load see test/shards/rebalance-kills.slow.test.ts, and for the automatic
+ * modes test/shards/rebalance-automatic.slow.test.ts.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
-import { expect, test } from '@jest/globals';
+import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 import type { RebalancePlan } from '#core/shards/plan/plan.ts';
-import type { JobView } from '#core/jobs/job.ts';
+import { decideOn, newestTopology } from '#core/cluster/control/store.pg.ts';
+import { storing } from '#core/shards/plan/state.ts';
+import { changeEntry } from '#core/shards/moves/change.pg.ts';
+import { RebalanceSurvey } from '#core/shards/rebalance/survey.pg.ts';
+import { startJob } from '#core/jobs/job-store.pg.ts';
+import { isFinished, type JobView } from '#core/jobs/job.ts';
+import { shardOf } from '#core/model/placement/partitioning.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
-import { withServers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { Scene } from '../membership/scene.ts';
-import { placedExactly } from './placed.ts';
+import { GrpcClient } from '../support/grpc-client.ts';
+import { shardedCluster, type ShardedCluster } from './cluster.ts';
 
-const definition = { ...testDefinition, shards: 6, replicationFactor: 3 };
-const oldRows = 240;
+let cluster: ShardedCluster;
+beforeAll(async () => {
+  cluster = await shardedCluster({ count: 3, env: { PGQUORUM_REBALANCE: 'off' } });
+});
+afterEach(async () => {
+  for (const name of made.splice(0)) await cluster.gateway.send('DELETE', `/v1/collections/${name}`);
+});
+afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
-/** Clients of the gateway. A request may be refused while a server is down, but an answer must be right. */
-class Clients {
-  /** Key -> the last number that was acknowledged at QUORUM. */
-  readonly written = new Map<string, number>();
-  readonly wrong: string[] = [];
-  searches = 0;
-  readonly #scene: Scene;
-  readonly #running: Promise<unknown>;
-  #isStopped = false;
+const path = '/v1/cluster/rebalance';
+const made: string[] = [];
 
-  constructor(scene: Scene) {
-    this.#scene = scene;
-    this.#running = Promise.all([this.#repeat((at) => this.#write(at)), this.#repeat(() => this.#search())]);
-    this.#running.catch(() => undefined); // `stop` rejects
-  }
-
-  async stop(): Promise<void> {
-    this.#isStopped = true;
-    await this.#running;
-  }
-
-  async #repeat(work: (at: number) => Promise<void>): Promise<void> {
-    for (let at = 0; !this.#isStopped; at += 1) await Promise.all([work(at), sleep(100)]);
-  }
-
-  async #post<T>(path: string, body: object): Promise<T | null> {
-    const answer = await this.#scene.gateway.send('POST', `/v1/collections/docs/${path}`, { body });
-    if (![200, 503, 504].includes(answer.status)) this.wrong.push(JSON.stringify(answer.body));
-    return answer.status === 200 ? (answer.body as T) : null;
-  }
-
-  async #write(at: number): Promise<void> {
-    const vectors = [`new${at}`, `again${at % 20}`].map((id) => ({
-      id,
-      embedding: [at, 1, 1],
-      metadata: { at },
-    }));
-    const answer = await this.#post<{ results: { id: string; error?: object }[] }>(
-      'vectors?consistency=quorum',
-      {
-        vectors,
-      },
-    );
-    for (const { id, error } of answer?.results ?? []) if (error === undefined) this.written.set(id, at);
-  }
-
-  async #search(): Promise<void> {
-    const search = { embedding: [1, 1, 1], k: 2 * oldRows, filter: { old: true }, exact: true };
-    const answer = await this.#post<{ matches: { id: string }[] }>('search', search);
-    if (answer === null) return;
-    this.searches += 1;
-    const found = new Set(answer.matches.map(({ id }) => id)).size;
-    if (found !== oldRows || answer.matches.length !== oldRows)
-      this.wrong.push(`a search has ${answer.matches.length} matches with ${found} different keys`);
-  }
+/** All shards are on n1 and n2, and n1 is their primary. */
+async function uneven(name: string, shards: number, rows: number): Promise<void> {
+  await createCollection({
+    nodes: cluster.nodes.map(({ address }) => address),
+    name,
+    definition: { ...testDefinition, shards, replicationFactor: 2 },
+    replicas: Array.from({ length: shards }, () => ['n1', 'n2']),
+  });
+  made.push(name);
+  await cluster.clients[0]!.query(
+    `insert into ${name} select 'k' || i, '[1,2,3]' from generate_series(1, ${rows}) i`,
+  );
+  await cluster.settled(name);
 }
 
-test('a rebalance and a move survive kills under load, and searches miss nothing meanwhile', async () => {
-  await withServers({ count: 6 }, async (servers) => {
-    // Each copy takes two seconds, so that the kills meet moves that have begun.
-    const env = {
-      PGQUORUM_RESYNC_KEYS_PER_S: '20',
-      PGQUORUM_VERIFY_ROWS_PER_S: '0',
-      PGQUORUM_HEARTBEAT_INTERVAL_MS: '1000',
-    };
-    await using scene = await Scene.start({ log: 'wal', databases: 6, members: 6, servers, each: true, env });
-    for (const replicator of scene.replicators) replicator.start();
-    const nodes = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
-    const replicas = Array.from({ length: definition.shards }, () => ['n1', 'n2', 'n3']);
-    await eventually('the collection exists', () =>
-      createCollection({ nodes, name: 'docs', definition, replicas }).then(() => true),
-    );
-    await scene.query(
-      0,
-      `insert into docs select 'k' || i, '[1,2,3]', '{"old": true}' from generate_series(1, ${oldRows}) i`,
-    );
-    await placedExactly(servers.nodes, 'docs', definition);
-    const start = (path: string, body: object): Promise<string> =>
-      eventually(
-        `${path} starts`,
-        async () => (await scene.call<{ job?: JobView }>('POST', path, body)).job?.id,
-      );
-    const dryRun = () => scene.call<RebalancePlan>('POST', '/v1/cluster/rebalance', { dryRun: true });
-    const moving = (): Promise<string> =>
-      eventually('a shard is moving', async () => {
-        const sql =
-          'select n.name from pgquorum.shard_map m, unnest(m.next) n(name) where n.name <> all (m.replicas)';
-        return (await scene.query<{ name: string }>(0, sql))[0]?.name;
-      });
-    const placeOf = (name: string): number => servers.nodes.findIndex((node) => node.name === name);
-    const restart = async (name: string): Promise<void> => {
-      await scene.replicators[placeOf(name)]!.kill('SIGKILL');
-      scene.replicators[placeOf(name)]!.start();
-    };
-    await eventually('all nodes are up', async () => (await dryRun()).steps.length === 9);
+const planned = async (by: string): Promise<RebalancePlan> =>
+  (await cluster.gateway.send('POST', path, { body: { dryRun: true, by } })).body as RebalancePlan;
 
-    const clients = new Clients(scene);
-    try {
-      const id = await start('/v1/cluster/rebalance', {});
-      const { home } = await scene.job(id);
-      await moving();
-      await restart(home);
-      await eventually('a shard was switched', async () => {
-        const sql = `select from pgquorum.event where type = 'shard-moved'`;
-        return (await scene.query(0, sql)).length > 0;
-      });
-      const victim = servers.nodes[placeOf(await moving())]!;
-      await victim.kill9();
-      await restart('n2');
-      const searched = clients.searches;
-      await eventually('searches go on', () => clients.searches > searched + 5);
-      await victim.start();
-      expect(await scene.finished(id)).toMatchObject({ state: 'done', result: { moved: 9, skipped: 0 } });
-      expect((await dryRun()).nodes.map(({ before }) => before.shards)).toEqual([3, 3, 3, 3, 3, 3]);
+async function started(body: object = {}): Promise<string> {
+  const answer = await cluster.gateway.send('POST', path, { body });
+  expect(answer).toMatchObject({ status: 202 });
+  return (answer.body as { job: JobView }).job.id;
+}
 
-      const [first] = await scene.query<{ replicas: string[] }>(
-        0,
-        'select replicas from pgquorum.shard_map where shard = 0',
-      );
-      const to = servers.nodes.find(({ name }) => !first!.replicas.includes(name))!.name;
-      const move = await start('/v1/cluster/shards/docs/0/move', { from: first!.replicas[0], to });
-      await moving();
-      await restart((await scene.job(move)).home);
-      expect(await scene.finished(move)).toMatchObject({ state: 'done' });
-    } finally {
-      await clients.stop();
-    }
-
-    expect(clients.wrong).toEqual([]);
-    expect(Math.min(clients.searches, clients.written.size)).toBeGreaterThan(20);
-    const states = await placedExactly(servers.nodes, 'docs', definition);
-    expect([...states.keys()].filter((key) => key.startsWith('k'))).toHaveLength(oldRows);
-    const numberOf = (key: string): number => Number(/""at"": (\d+)/.exec(states.get(key) ?? '')?.[1] ?? -1);
-    expect([...clients.written].filter(([key, at]) => numberOf(key) < at)).toEqual([]);
+const jobWhen = (id: string, holds: (job: JobView) => boolean): Promise<JobView> =>
+  eventually('the job is that far', async () => {
+    const job = (await cluster.gateway.send('GET', `/v1/jobs/${id}`)).body as JobView;
+    return holds(job) || isFinished(job.state) ? job : null;
   });
+const ended = (id: string): Promise<JobView> => jobWhen(id, () => false);
+
+test('a dry run changes nothing, the job does what it has shown, and an older plan is refused', async () => {
+  await uneven('docs', 3, 30);
+  const before = await cluster.map('docs');
+  const plan = await planned('count');
+  expect(plan).toMatchObject({
+    needed: 2,
+    moved: 2,
+    steps: [{ to: 'n3' }, { to: 'n3' }],
+    nodes: [3, 3, 0].map((shards) => ({ share: 2, before: { shards }, after: { shards: 2 } })),
+  });
+  using client = new GrpcClient(cluster.gateway.gateway.grpcPort);
+  expect(await client.call('Cluster', 'Rebalance', { dryRun: true, by: 'bytes' })).toMatchObject({
+    plan: { by: 'bytes', steps: expect.arrayContaining([expect.objectContaining({ to: 'n3' })]) },
+  });
+  expect(await cluster.map('docs')).toEqual(before);
+  const rival = await RebalanceSurvey.of(cluster.nodes);
+
+  const keys = plan.steps[0]!.rows + plan.steps[1]!.rows;
+  expect(await ended(await started())).toMatchObject({
+    state: 'done',
+    progress: { done: keys, total: keys, unit: 'keys' },
+    result: { moved: 2, skipped: 0 },
+  });
+  await cluster.settled('docs');
+  expect((await cluster.places('docs')).size).toBe(30);
+  const map = await cluster.map('docs');
+  for (const { shard, from } of plan.steps) expect(map[shard]!.replicas).not.toContain(from);
+  expect(await planned('count')).toMatchObject({ summary: 'nothing to do', steps: [] });
+
+  // Two gateways may plan at the same moment.
+  const late = await startJob(cluster.clients[1]!, rival.jobFor(plan));
+  expect(await ended(late.id)).toMatchObject({ state: 'failed', error: { code: 'rebalance_running' } });
+});
+
+test('a rebalance takes the place of one whose job is gone, and undoes the move that it had begun', async () => {
+  const { nodes } = cluster;
+  await cluster.create('left', { shards: 3 });
+  made.push('left');
+  await decideOn(nodes, storing(await newestTopology(nodes), 'rebalance-job', { job: 'gone', ended: false }));
+  const [from] = await cluster.map('left');
+  await changeEntry({ nodes, from: from!, to: { replicas: ['n1', 'n2'], next: ['n3', 'n2'] } });
+  expect(await ended(await started())).toMatchObject({ state: 'done', result: { moved: 0 } });
+  expect((await cluster.map('left'))[0]).toMatchObject({ replicas: ['n1', 'n2'], next: null });
+});
+
+test('a throttled rebalance shows the time left, keeps others out, and is taken back when cancelled', async () => {
+  const { gateway } = cluster;
+  await uneven('slow', 3, 6000);
+  const throttle = (bytesPerSecond: number | null) =>
+    gateway.send('PUT', '/v1/replication/throttle', { body: { bytesPerSecond } });
+  await throttle(20_000);
+  const id = await started();
+  const { state, progress } = await jobWhen(id, (job) => job.progress.secondsLeft !== undefined);
+  expect(state).toBe('running');
+  expect(progress.done).toBeLessThan(progress.total!);
+  expect((await cluster.map('slow')).filter(({ next }) => next !== null)).toHaveLength(2);
+  expect(await gateway.send('POST', path)).toMatchObject({
+    status: 409,
+    body: { code: 'rebalance_running', detail: expect.stringContaining(id) },
+  });
+  await gateway.send('DELETE', `/v1/jobs/${id}`);
+  expect(await ended(id)).toMatchObject({ state: 'cancelled' });
+  await throttle(null);
+  for (const entry of await cluster.map('slow'))
+    expect(entry).toMatchObject({ replicas: ['n1', 'n2'], next: null });
+  await cluster.settled('slow');
+});
+
+test('hot shards are reported, and a rebalance by load gives one of them another primary', async () => {
+  const { gateway } = cluster;
+  await uneven('hot', 8, 1);
+  const hot = async () =>
+    (
+      (await gateway.send('GET', '/v1/cluster/hot-shards')).body as {
+        items: { id: number; primary: string }[];
+      }
+    ).items;
+  expect(await hot()).toEqual([]);
+  const keys = Array.from({ length: 4000 }, (_, at) => `k${at}`);
+  for (const shard of [2, 5]) {
+    const ids = keys.filter((key) => shardOf(key, { shards: 8 }) === shard).slice(0, 400);
+    for (let times = 0; times < 3; times += 1)
+      await gateway.send('POST', '/v1/collections/hot/vectors/get', { body: { ids } });
+  }
+  expect((await hot()).map(({ id, primary }) => `${id} ${primary}`).toSorted()).toEqual(['2 n1', '5 n1']);
+  using client = new GrpcClient(gateway.gateway.grpcPort);
+  expect(await client.call('Cluster', 'ListHotShards', {})).toMatchObject({
+    items: [{ collection: 'hot', shard: { primary: 'n1' } }, { collection: 'hot' }],
+  });
+  const { job } = (await client.call('Cluster', 'Rebalance', { by: 'load' })) as { job: JobView };
+  expect(await ended(job.id)).toMatchObject({ state: 'done', result: { preferred: 1, moved: 0 } });
+  expect((await hot()).map(({ primary }) => primary).toSorted()).toEqual(['n1', 'n2']);
+});
+
+test('the mode overrides the setting until it is set to null', async () => {
+  const { gateway } = cluster;
+  const mode = async (method: string, body?: object) =>
+    (await gateway.send(method, `${path}/mode`, body === undefined ? {} : { body })).body;
+  expect(await mode('GET')).toEqual({ mode: 'off', overridden: false });
+  expect(await mode('PUT', { mode: 'suggest' })).toEqual({ mode: 'suggest', overridden: true });
+  expect(await mode('PUT', { mode: 'often' })).toMatchObject({ code: 'invalid_request' });
+  using client = new GrpcClient(gateway.gateway.grpcPort);
+  expect(await client.call('Cluster', 'GetRebalanceMode', {})).toMatchObject({ mode: 'suggest' });
+  expect(await client.call('Cluster', 'SetRebalanceMode', {})).toMatchObject({ mode: 'off' });
 });

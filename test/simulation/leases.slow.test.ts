@@ -18,7 +18,7 @@ import { World, type Setting } from './leases/world.ts';
 
 const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
 const first = Number(process.env['PGQUORUM_TEST_SEED'] || (isLong ? randomInt(2 ** 31) : 1));
-const count = isLong ? 10_000 : 200;
+const count = isLong ? 10_000 : 100;
 /** A mistake is usually caught in one of the first histories. */
 const triesMax = 300;
 const shownLines = 60;

@@ -1,0 +1,75 @@
+/** Detaches while applications go on working, and with Kafka as the change log. */
+import { expect, test } from '@jest/globals';
+import { detachCollection } from '#core/schema/attach/detach.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { sharedKafka } from '#testing/broker.kafka.ts';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { attach, rowsOf } from './attaching.ts';
+import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
+
+/** Runs transactions that read and then write, as an ORM does. The result stops them, and rejects if one failed. */
+async function keepWriting(cluster: TestCluster, place: number): Promise<() => Promise<void>> {
+  const user = await cluster.client(place);
+  let written = 0;
+  let isOver = false;
+  const writing = (async () => {
+    for (; !isOver; written += 1) {
+      await user.query('begin; select from orders limit 1; select pg_sleep(0.005)');
+      await user.query(
+        `insert into orders select '${place}-${written}', exists (select from pgquorum.collection); commit`,
+      );
+    }
+  })();
+  writing.catch(() => undefined); // the caller awaits it later
+  await eventually('the writer runs', () => written > 5);
+  return () => {
+    isOver = true;
+    return writing;
+  };
+}
+
+test('writers on several nodes refuse a detach, a writer on one node does not, and none gets an error', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  cluster.replicate();
+  await cluster.everywhere('create table orders (id text primary key, is_attached boolean)');
+  await attach(cluster, 'orders', { table: 'public.orders' });
+  const nodes = cluster.nodes.map(({ address }) => address);
+  const detach = () => detachCollection({ nodes, name: 'orders', waitMs: 120_000 });
+  const [stopFirst, stopSecond] = [await keepWriting(cluster, 0), await keepWriting(cluster, 1)];
+  await expect(detach()).rejects.toMatchObject({ code: 'detach_refused', extra: { reason: 'writes' } });
+  await stopFirst();
+  await detach();
+  await stopSecond();
+  const attached = '(select id from orders where is_attached)';
+  expect(await rowsOf(cluster, 0, attached)).toEqual(await rowsOf(cluster, 1, attached));
+});
+
+test('with Kafka, a detach is refused without a replicator, and waits for the rows with one', async () => {
+  await using fresh = await freshNodes({ count: 2 });
+  const env = { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') };
+  await using gateway = await startGateway({ nodes: fresh.nodes, cluster: fresh.cluster, env });
+  const post = (verb: string, body: object) =>
+    gateway.send('POST', `/v1/collections/notes/${verb}`, { body });
+  await gateway.sql(0, 'create table notes (id integer primary key)');
+  expect((await post('attach', { table: 'public.notes' })).status).toBe(202);
+  await gateway.sql(0, 'insert into notes select generate_series(1, 5000)');
+  expect(await post('detach', { waitMs: 100 })).toMatchObject({
+    status: 409,
+    body: { code: 'detach_refused', reason: 'behind' },
+  });
+
+  const replicator = await startReplicator(
+    settingsFor(fresh.nodes, fresh.cluster, env),
+    createLogger({ app: 'test', level: 'silent' }),
+  );
+  try {
+    await gateway.sql(1, 'insert into notes values (0)');
+    expect(await post('detach', { waitMs: 200_000 })).toMatchObject({ status: 204 });
+    for (const node of [0, 1]) expect(await gateway.sql(node, 'select from notes')).toHaveLength(5001);
+  } finally {
+    await replicator.close();
+  }
+});

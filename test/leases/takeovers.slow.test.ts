@@ -1,0 +1,468 @@
+/**
+ * Leased collections on real servers while clients write (leases/load.ts): planned hand-overs, and faults of the node
+ * that writes. PGQUORUM_TEST_ROUNDS sets the number of hand-overs. The long form has 100 of them, all faults on each
+ * node, and the removal of a node.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import type { TestNode, TestServer } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { convergedServers } from '../guarantees/convergence/compare.ts';
+import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { clusterName, FaultyCluster, partition } from './holders/cluster.ts';
+import { Load, losersOn } from './holders/load.ts';
+import { Registers } from './holders/registers.ts';
+import { nowMs, Times } from './holders/times.ts';
+import { Writers } from './holders/writers.ts';
+import { check, hasGo } from './linearizability/check.ts';
+
+const long = process.env['PGQUORUM_TEST_LONG'] === '1';
+const handOvers = Number(process.env['PGQUORUM_TEST_ROUNDS'] ?? (long ? 100 : 3));
+const shards = 64;
+/** The default of PGQUORUM_FAILURE_TIMEOUT_MS. */
+const writerTtlMs = 5000;
+const times = new Times();
+let cluster: FaultyCluster;
+let writers: Writers;
+
+function withCluster(options: Parameters<typeof FaultyCluster.start>[0]): void {
+  beforeAll(async () => {
+    cluster = await FaultyCluster.start(options);
+    writers = new Writers(cluster);
+  });
+  afterAll(async () => {
+    await writers[Symbol.asyncDispose]();
+    await cluster[Symbol.asyncDispose]();
+  });
+}
+afterAll(() => times.print('Leased collections'));
+
+async function create(name: string, writer: TestNode, more: object = {}): Promise<void> {
+  await cluster.isWhole();
+  await cluster.create(name, { shards, writes: 'leased', ...more });
+  await writers.handTo(name, writer.name);
+}
+
+async function drop(name: string): Promise<void> {
+  expect(await cluster.gateway.send('DELETE', `/v1/collections/${name}`)).toMatchObject({ status: 204 });
+}
+
+const upsert = (name: string, ids: readonly string[], count: number, how = 'quorum&timeoutMs=60000') =>
+  cluster.gateway.send('POST', `/v1/collections/${name}/vectors?consistency=${how}`, {
+    body: { vectors: ids.map((id) => ({ id, embedding: [1, 2], metadata: { count } })) },
+  });
+const upsertBySql = (node: TestNode, name: string, id: string, count: number) =>
+  query(
+    node,
+    `insert into ${name} (id, metadata) values ($1, $2) on conflict (id) do update set metadata = excluded.metadata`,
+    [id, { count }],
+  );
+const countsOn = async (node: TestNode, name: string): Promise<Record<string, number>> =>
+  Object.fromEntries(
+    (
+      await query<{ id: string; count: number }>(node, `select id, metadata -> 'count' as count from ${name}`)
+    ).map(({ id, count }) => [id, count]),
+  );
+
+/** Calls `look` for each node until they have opened all shards. `look` returns the shards that are open there. */
+async function takenOver(nodes: readonly TestNode[], look: (node: TestNode) => Promise<number[]>) {
+  // This is no `eventually`, because the first error of `look` must count.
+  for (const untilMs = nowMs() + 300_000; nowMs() < untilMs; await sleep(30))
+    if (new Set((await Promise.all(nodes.map(look))).flat()).size === shards) return;
+  throw new Error('the other nodes have not opened all shards');
+}
+
+const openSql = `select o.shard from pgquorum.shard_writer o join pgquorum.lease l using (resource, epoch)
+  where o.collection = $1`;
+const openOn = async (node: TestNode, name: string): Promise<number[]> =>
+  (await query<{ shard: number }>(node, openSql, [name])).map(({ shard }) => shard);
+
+/** Freezes the process that sends the change log of one node to another one. It ends with its server. */
+async function stopLog(from: TestServer, to: TestServer): Promise<void> {
+  const edge = [from, to].map((node) => cluster.nodes.indexOf(node) + 1).join('_');
+  const { pid } = await eventually('the change log is read', async () => {
+    const sql = `select active_pid as pid from pg_replication_slots where active and slot_name ~ '_${edge}$'`;
+    return (await query<{ pid: number }>(from, sql))[0];
+  });
+  // A process that waits for WAL holds no lock that others need.
+  await eventually('it is frozen while it waits', async () => {
+    process.kill(pid, 'SIGSTOP');
+    const sql = `select from pg_stat_activity where pid = $1 and wait_event ~* '^WalSenderWaitForWal$'`;
+    const waiting = query({ url: from.superUrl }, sql, [pid]).then(({ length }) => length === 1);
+    if (await Promise.race([waiting, sleep(5000, false, { ref: false })])) return true;
+    process.kill(pid, 'SIGCONT');
+    return false;
+  });
+}
+
+type Mend = () => unknown;
+const replicatorOf = ({ name }: TestNode) => cluster.replicators.get(name)!;
+const faults: [string, (node: TestServer) => Promise<Mend> | Mend][] = [
+  ['its server is killed', (node) => node.kill9().then(() => () => node.start())],
+  [
+    'its server is frozen',
+    (node) => {
+      node.signal('SIGSTOP');
+      return () => node.signal('SIGCONT');
+    },
+  ],
+  [
+    // Clients still reach both sides.
+    'it is cut off from the other nodes',
+    ({ name }) => partition(cluster.proxies((from, to) => from !== 'gateway' && [from, to].includes(name))),
+  ],
+  ['its server is shut down', (node) => node.stop().then(() => () => node.start())],
+  [
+    'its replicator is killed',
+    async (node) => {
+      await replicatorOf(node).kill('SIGKILL');
+      return () => replicatorOf(node).start();
+    },
+  ],
+  [
+    'its replicator is frozen',
+    (node) => {
+      replicatorOf(node).signal('SIGSTOP');
+      return () => replicatorOf(node).signal('SIGCONT');
+    },
+  ],
+];
+
+const secondGateway = async (): Promise<TestGateway> =>
+  startGateway({ nodes: await cluster.through('second'), cluster: clusterName });
+
+/** The connections between a node with the first gateway, and the other nodes with the second gateway. */
+const around = ({ name }: TestNode) =>
+  cluster.proxies((from, to) => ['gateway', name].includes(from) !== (to === name));
+
+describe('on three nodes', () => {
+  withCluster({ proxied: true });
+
+  test(`${handOvers} planned hand-overs fail no request and make no conflict`, async () => {
+    await create('handed', cluster.nodes[0]!);
+    await using load = new Load(cluster, 'handed');
+    await load.goesOn();
+    for (let round = 1; round <= handOvers; round += 1) {
+      const to = cluster.nodes[round % cluster.nodes.length]!;
+      const beganMs = nowMs();
+      await writers.handTo('handed', to.name);
+      times.add('a hand-over, from the wish until all shards are open', nowMs() - beganMs);
+      expect(await load.checkOpen(to)).toHaveLength(shards);
+      times.add('a hand-over, the slowest request', await load.goesOn());
+    }
+    await load.stop();
+    expect(load.failures).toEqual([]);
+    await convergedServers(cluster.nodes, 'handed');
+    await load.checkFinal(cluster.nodes[0]!);
+    for (const node of cluster.nodes) expect(await losersOn(node, 'handed')).toEqual([]);
+    await drop('handed');
+  });
+
+  // A node that fails again and again returns later each time. So the short form fails each node once.
+  const cases = (long ? [0, 1, 2] : [0]).flatMap((turn) =>
+    (long ? faults : faults.slice(0, 3)).map(([how, fail], at) => ({
+      how,
+      fail,
+      place: (at + turn) % 3,
+      name: `failed_${at}_${turn}`,
+    })),
+  );
+  test.each(cases)('when $how, others take over from node $place, and give back', async (fault) => {
+    const { how, fail, place, name } = fault;
+    const old = cluster.nodes[place]!;
+    await create(name, old);
+    await using load = new Load(cluster, name);
+    await load.goesOn();
+    const beganMs = nowMs();
+    const mend = await fail(old);
+    try {
+      const others = cluster.nodes.filter((node) => node !== old);
+      await takenOver(others, (node) => load.checkOpen(node));
+      times.add(`takeover when ${how}`, nowMs() - beganMs);
+      if (long) expect(nowMs() - beganMs).toBeLessThan(2 * writerTtlMs);
+      expect(await upsert(name, ['meanwhile'], 1)).toMatchObject({ status: 200 });
+      times.add(`first write when ${how}`, nowMs() - beganMs);
+    } finally {
+      await mend();
+    }
+    const mendedMs = nowMs();
+    await writers.areOn(name, old.name);
+    times.add(`return after ${how}`, nowMs() - mendedMs);
+    await load.goesOn();
+    expect(await load.checkOpen(old)).toHaveLength(shards);
+    await load.stop();
+    for (const { body } of load.failures) expect(body).toMatchObject({ code: 'write_outcome_unknown' });
+    await convergedServers(cluster.nodes, name);
+    await load.checkFinal(old);
+    await drop(name);
+  });
+
+  test('a new writer opens with what only the third node had, and what nobody had comes back later', async () => {
+    const [old, behind, third] = cluster.nodes as [TestServer, TestServer, TestServer];
+    await create('merged', old);
+    const ids = Array.from({ length: 3 * shards }, (_, at) => `k${at}`);
+    const [toBehind] = cluster.proxies((from, to) => from === 'gateway' && to === behind.name);
+    try {
+      await stopLog(old, behind);
+      toBehind!.refuse = true;
+      toBehind!.reset();
+      expect(await upsert('merged', ids, 1)).toMatchObject({ status: 200 });
+      await stopLog(old, third);
+      for (const id of ['alone', 'contested']) await upsertBySql(old, 'merged', id, 2);
+      expect(await countsOn(behind, 'merged')).toEqual({});
+    } finally {
+      await old.kill9();
+    }
+    try {
+      await takenOver([behind, third], async (node) => {
+        const sql = `select array(${openSql}) as open, array(select id from merged) as ids`;
+        const [found] = await query<{ open: number[]; ids: string[] }>(node, sql, ['merged']);
+        const needed = ids.filter((id) => found!.open.includes(shardOf(id, { shards })));
+        expect(needed.filter((id) => !found!.ids.includes(id))).toEqual([]);
+        // On a busy machine the third node may take all shards first. It then hands some of them over.
+        return node === third && found!.open.length === shards ? [] : found!.open;
+      });
+      toBehind!.heal();
+      await eventually(
+        'a new writer writes',
+        async () => (await upsert('merged', ['contested'], 3)).status === 200,
+      );
+    } finally {
+      toBehind!.heal();
+      await old.start();
+    }
+    await writers.areOn('merged', old.name);
+    await convergedServers(cluster.nodes, 'merged');
+    expect(await countsOn(old, 'merged')).toMatchObject({ alone: 2, contested: 3 });
+    expect(await losersOn(old, 'merged')).toContainEqual({ key: 'contested', count: 2 });
+    await drop('merged');
+  });
+
+  test('late writes of an old writer lose to the new writer, although their clock is later', async () => {
+    const [old, ...others] = cluster.nodes as [TestServer, TestServer, TestServer];
+    await create('late', old);
+    // The node does not learn that its leases have ended.
+    await replicatorOf(old).kill('SIGKILL');
+    try {
+      await takenOver(others, (node) => openOn(node, 'late'));
+      // For a moment the gateway may still write on the old node. At QUORUM that is not acknowledged.
+      await eventually(
+        'the gateway knows the new writers',
+        async () => (await upsert('late', ['probe'], 1)).status === 200,
+      );
+      // At ONE, only the change log would bring this to the old writer. At ALL, the gateway does.
+      expect(await upsert('late', ['unseen'], 1, 'one&timeoutMs=60000')).toMatchObject({ status: 200 });
+      expect(await upsert('late', ['seen'], 1, 'all&timeoutMs=60000')).toMatchObject({ status: 200 });
+      await upsertBySql(old, 'late', 'unseen', 2);
+      // A write that has seen the row of the new writer could not lose to it.
+      await expect(upsertBySql(old, 'late', 'seen', 2)).rejects.toMatchObject({ code: 'PQ022' });
+    } finally {
+      replicatorOf(old).start();
+    }
+    await writers.areOn('late', old.name);
+    await convergedServers(cluster.nodes, 'late');
+    expect(await countsOn(old, 'late')).toEqual({ probe: 1, seen: 1, unseen: 1 });
+    const losers = (await losersOn(old, 'late')).filter(({ key }) => key !== 'probe');
+    expect(losers).toEqual([{ key: 'unseen', count: 2 }]);
+    await drop('late');
+  });
+
+  test('a repeated request is not told that its write was done if that has lost against the new writer', async () => {
+    const [old, ...others] = cluster.nodes as [TestServer, TestServer, TestServer];
+    await create('repeated', old, { conflicts: { strategy: 'crdt', crdt: { views: 'g-counter' } } });
+    await using second = await secondGateway();
+    const vectors = '/v1/collections/repeated/vectors';
+    const contested = ['compared', 'buried', 'patched', 'upserted', 'deleted', 'counted', 'both'];
+    const ids = [...contested, 'alone', 'replaced'];
+    const { body } = await upsert('repeated', [...ids, 'ahead'], 1, 'all&timeoutMs=60000');
+    const { results } = body as { results: { id: string; version: { text: string } }[] };
+    const versions = new Map(results.map(({ id, version }) => [id, version.text]));
+    const patch = (gateway: TestGateway, id: string, ifMatch: string, level = 'quorum') =>
+      gateway.send('PATCH', `${vectors}/${id}?consistency=${level}`, {
+        body: { metadata: { count: 3 } },
+        headers: { 'if-match': ifMatch, 'idempotency-key': `${id} ${ifMatch}` },
+      });
+    const send = (id: string, level: string) => {
+      const how = `?consistency=${level}&timeoutMs=60000`;
+      const isCompared = ['compared', 'buried', 'both', 'alone', 'replaced'].includes(id);
+      const headers = { 'idempotency-key': id, ...(isCompared ? { 'if-match': versions.get(id)! } : {}) };
+      const [metadata, crdt] = [{ count: 2 }, { views: { increment: 1 } }];
+      if (id === 'deleted') return cluster.gateway.send('DELETE', `${vectors}/${id}${how}`, { headers });
+      if (id === 'upserted')
+        return cluster.gateway.send('POST', vectors + how, {
+          body: { vectors: [{ id, embedding: [1, 2], metadata }] },
+          headers,
+        });
+      const changes = ['counted', 'both'].includes(id) ? { metadata, crdt } : { metadata };
+      return cluster.gateway.send('PATCH', `${vectors}/${id}${how}`, { body: changes, headers });
+    };
+    const versionOf = (answer: { body: unknown }) =>
+      (answer.body as { version: { text: string } }).version.text;
+
+    // The old writer does not learn that its leases have ended.
+    await replicatorOf(old).kill('SIGKILL');
+    const heal = partition(around(old));
+    try {
+      await takenOver(others, (node) => openOn(node, 'repeated'));
+      for (const id of ids) expect(await send(id, 'one')).toMatchObject({ status: 200 });
+      for (const id of contested)
+        await eventually(
+          'the new writer writes',
+          async () => (await patch(second, id, versions.get(id)!)).status === 200,
+        );
+      // This try takes effect when the old writer is back. So its repeat must not be refused.
+      const ahead = versionOf(await patch(cluster.gateway, 'ahead', versions.get('ahead')!, 'one'));
+      expect(await patch(cluster.gateway, 'ahead', ahead, 'one')).toMatchObject({ status: 200 });
+      expect(await patch(second, 'ahead', ahead)).toMatchObject({ body: { code: 'write_outcome_unknown' } });
+    } finally {
+      heal();
+      replicatorOf(old).start();
+    }
+    await writers.areOn('repeated', old.name);
+    await cluster.isWhole();
+    await convergedServers(cluster.nodes, 'repeated');
+    // These writes have seen winner and loser alike, and the records of their conflicts expire.
+    expect(await upsert('repeated', ['buried', 'replaced'], 4, 'all&timeoutMs=60000')).toMatchObject({
+      status: 200,
+    });
+    await convergedServers(cluster.nodes, 'repeated');
+    for (const node of cluster.nodes) await query(node, `delete from pgquorum.conflict where key = 'buried'`);
+    const repeatAll = async () => {
+      const answers = await Promise.all(ids.map((id) => send(id, 'quorum')));
+      const refused = ids.filter((_, at) => answers[at]!.status !== 200);
+      expect(refused).toEqual(['compared', 'buried', 'both']);
+      for (const id of refused) expect(answers[ids.indexOf(id)]).toMatchObject({ status: 412 });
+    };
+    await repeatAll();
+    const counts = { compared: 3, buried: 4, both: 3, counted: 2, alone: 2, replaced: 4, ahead: 3 };
+    expect(await countsOn(old, 'repeated')).toEqual({ ...counts, patched: 2, upserted: 2 });
+    expect(await query(old, `select pgquorum.crdt_get('repeated', 'counted') as crdt`)).toEqual([
+      { crdt: { views: 1 } },
+    ]);
+    // What was done again is not done a third time.
+    expect(await upsert('repeated', ['patched', 'upserted', 'deleted'], 5)).toMatchObject({ status: 200 });
+    await repeatAll();
+    expect(await countsOn(old, 'repeated')).toEqual({ ...counts, patched: 5, upserted: 5, deleted: 5 });
+    await drop('repeated');
+  });
+
+  const linearizable = 'compare-and-set with repeats and partitions is linearizable';
+  if (hasGo)
+    test(linearizable, async () => {
+      await create('compared', cluster.nodes[1]!, { shards: 4, conflicts: { strategy: 'lww' } });
+      await using second = await secondGateway();
+      await using registers = new Registers('compared', [cluster.gateway, second]);
+      expect(await upsert('compared', registers.ids, 0)).toMatchObject({ status: 200 });
+      await registers.start();
+      for (let round = 1; round <= (long ? 12 : 1); round += 1) {
+        const old = cluster.nodes[round % cluster.nodes.length]!;
+        await writers.handTo('compared', old.name);
+        await registers.goOn();
+        // The lock makes sure that the writer is cut off just before it commits.
+        const heal = await withConnection(old, { application: 'a test' }, async (client) => {
+          await registers.pause();
+          await client.query('begin; select from compared for update');
+          registers.resume([cluster.gateway]);
+          const waiting = `select from pg_locks where locktype = 'transactionid' and not granted`;
+          await eventually(
+            'writes wait',
+            async () => (await client.query(waiting)).rows.length >= registers.ids.length,
+          );
+          return partition(around(old));
+        });
+        try {
+          registers.resume([second]);
+          await registers.goOn([second]);
+        } finally {
+          heal();
+        }
+        await cluster.isWhole();
+        await registers.goOn();
+      }
+      const histories = await registers.stop();
+      expect(registers.repeated).toBeGreaterThan(0);
+      // The checker must find two successes for one version, and a refusal of the current version.
+      const won = { client: 0, write: 1, found: 0, call: 1, return: 4 };
+      const refused = { client: 1, write: null, found: null, missed: 1, call: 5, return: 6 };
+      expect(await check([...histories, [won, { ...won, client: 1, write: 2 }], [won, refused]])).toEqual([
+        ...histories.map(() => 'Ok'),
+        'Illegal',
+        'Illegal',
+      ]);
+      await drop('compared');
+    });
+  else test.skip(`${linearizable}: Go is not available`, () => {});
+
+  test('without a majority nobody takes over, and the gateway says so', async () => {
+    const [alone, ...failed] = cluster.nodes as [TestServer, TestServer, TestServer];
+    await create('stuck', failed[0]);
+    expect(await upsert('stuck', ['before'], 1, 'all&timeoutMs=60000')).toMatchObject({ status: 200 });
+    await Promise.all(failed.map((node) => node.kill9()));
+    try {
+      expect(await upsert('stuck', ['refused'], 1, 'one&timeoutMs=3000')).toMatchObject({
+        status: 503,
+        body: { code: 'writer_elsewhere' },
+      });
+      await expect(upsertBySql(alone, 'stuck', 'refused', 1)).rejects.toMatchObject({ code: 'PQ022' });
+    } finally {
+      await Promise.all(failed.map((node) => node.start()));
+    }
+    await cluster.isWhole();
+    expect(await upsert('stuck', ['after'], 1)).toMatchObject({ status: 200 });
+    await convergedServers(cluster.nodes, 'stuck');
+    expect(await countsOn(alone, 'stuck')).toEqual({ before: 1, after: 1 });
+  });
+});
+
+describe('with each shard on three of four nodes', () => {
+  withCluster({ count: 4 });
+  const few = 8;
+
+  async function replicas(): Promise<string[][]> {
+    const { body } = await cluster.gateway.send('GET', '/v1/cluster/shards/parts');
+    return (body as { items: { replicas: string[] }[] }).items.map((shard) => shard.replicas);
+  }
+
+  async function runJob(method: string, path: string, body?: object): Promise<void> {
+    const begun = await cluster.gateway.send(method, path, { body });
+    expect(begun).toMatchObject({ status: 202 });
+    const ended = await eventually('the job ends', async () => {
+      const { id } = (begun.body as { job: { id: string } }).job;
+      const job = (await cluster.gateway.send('GET', `/v1/jobs/${id}`)).body as { state: string };
+      return ['done', 'failed', 'cancelled'].includes(job.state) && job;
+    });
+    expect(ended).toMatchObject({ state: 'done' });
+  }
+
+  test(`${long ? 'a shard moves and its writer is removed' : 'a shard moves'} without a failed request`, async () => {
+    const leaving = cluster.nodes[3]!;
+    await create('parts', leaving, { shards: few, replicationFactor: 3 });
+    await using load = new Load(cluster, 'parts');
+    await load.goesOn();
+    const shard = (await writers.of('parts')).indexOf(leaving.name);
+    const before = (await replicas())[shard]!;
+    const to = cluster.nodes.find(({ name }) => !before.includes(name))!.name;
+    await runJob('POST', `/v1/cluster/shards/parts/${shard}/move`, { from: leaving.name, to });
+    await eventually('the shard has another writer', async () => (await writers.of('parts'))[shard] !== 'n4');
+    times.add('a move, the slowest request', await load.goesOn());
+    if (long) {
+      expect(await writers.of('parts')).toContain(leaving.name);
+      await runJob('DELETE', `/v1/replication/replicas/${leaving.name}`);
+      await eventually('others write its shards', async () => !(await writers.of('parts')).includes('n4'));
+      times.add('a removal, the slowest request', await load.goesOn());
+    }
+    await load.stop();
+    expect(load.failures).toEqual([]);
+    const placed = await replicas();
+    for (const node of long ? cluster.nodes.filter((one) => one !== leaving) : cluster.nodes) {
+      const isHeld = (id: string) => placed[shardOf(id, { shards: few })]!.includes(node.name);
+      await eventually(`${node.name} has the last rows`, () =>
+        load.checkFinal(node, isHeld).then(() => true),
+      );
+      expect(await losersOn(node, 'parts')).toEqual([]);
+    }
+  });
+});
