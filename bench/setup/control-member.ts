@@ -6,7 +6,7 @@ import { loadSettings } from '#core/platform/config/settings.ts';
 import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
-import { runTopologyUpkeep } from '#core/schema/upkeep/upkeep.pg.ts';
+import { runNodeReconciler } from '#core/schema/reconcile-node.pg.ts';
 
 const settings = loadSettings(process.env);
 const { nodes: listed = [], cluster, replicatorNodes } = settings;
@@ -20,5 +20,5 @@ await Promise.all([
     { node: node.address, listed, settings: controlSettings(settings), logger },
     { everyMs: 0, signal },
   ),
-  runTopologyUpkeep({ node, nodes, isBehind: () => false, logger }, { everyMs: 500, signal }),
+  runNodeReconciler({ node, nodes, isBehind: () => false, logger }, { everyMs: 500, signal }),
 ]);

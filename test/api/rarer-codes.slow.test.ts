@@ -136,7 +136,7 @@ test('an attached table whose rows reach nobody', async () => {
   await cluster.query(0, 'create table items (id text primary key, v vector(3))');
   await cluster.query(0, `insert into items values ('a', '[1,2,3]')`);
   await attach(cluster, 'items', { table: 'public.items' });
-  const job = await runAttachJob(cluster, await startAttachJob(cluster, 'items'), { stillMs: 200 });
+  const job = await runAttachJob(cluster, await startAttachJob(cluster, 'items'), { stallMs: 200 });
   expect(job).toMatchObject({ state: 'failed', error: { code: 'attach_incomplete' } });
 });
 

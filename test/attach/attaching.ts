@@ -33,7 +33,7 @@ export async function runAttachJob(
 ): Promise<Job> {
   const logger = createLogger({ app: 'test', level: 'silent' });
   const { cluster: name } = cluster;
-  const works = attachJob.runBy(attachWork({ cluster: name, logger, stillMs: 60_000, ...options }));
+  const works = attachJob.runBy(attachWork({ cluster: name, logger, stallMs: 60_000, ...options }));
   await runJob(
     { id, home: cluster.nodes[0]!, nodes: cluster.nodes, works, logger },
     options.stop ?? new AbortController().signal,

@@ -15,7 +15,7 @@ import { whileWriting } from './ddl/users.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { carryOutCollection } from '#core/schema/create/carry-out.pg.ts';
+import { reconcileCollection } from '#core/schema/create/reconcile-collection.pg.ts';
 import { collectionNamed } from '#core/cluster/topology/topology.ts';
 
 let fresh: FreshNodes;
@@ -148,7 +148,7 @@ test('a statement waits for one that stands on some nodes only, so both come in 
   const addresses = fresh.nodes.map((node) => ({ ...node, weight: 1 }));
   const topology = await decideOn(addresses, { kind: 'alter-table', name: 'half', revision: 1, statement });
   await withConnection(addresses[0]!, { application: 'a runner' }, (client) =>
-    carryOutCollection(client, collectionNamed(topology, 'half'), { node: 'n1', when: 'late' }),
+    reconcileCollection(client, collectionNamed(topology, 'half'), { node: 'n1', when: 'late' }),
   );
   for (const node of fresh.nodes)
     await query(

@@ -14,7 +14,7 @@ import { settingsFor, startGateway, type TestGateway } from '../support/gateway-
 import { whileWriting } from './ddl/users.ts';
 import { decideOn } from '#core/cluster/control/store.pg.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
-import { carryOutCollection } from '#core/schema/create/carry-out.pg.ts';
+import { reconcileCollection } from '#core/schema/create/reconcile-collection.pg.ts';
 import { collectionNamed } from '#core/cluster/topology/topology.ts';
 
 const places = [0, 1, 2];
@@ -255,7 +255,7 @@ test('a statement that was committed on one node only is finished on the others 
   const addresses = servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
   const topology = await decideOn(addresses, { kind: 'alter-table', name: 'half', revision: 1, statement });
   await withConnection(addresses[0]!, { application: 'a runner' }, (client) =>
-    carryOutCollection(client, collectionNamed(topology, 'half'), { node: 'n1', when: 'late' }),
+    reconcileCollection(client, collectionNamed(topology, 'half'), { node: 'n1', when: 'late' }),
   );
   await gateway.sql(0, `insert into half (id, n) values ('a', 4)`);
   await gateway.sql(1, `insert into half (id) values ('b')`);

@@ -5,7 +5,7 @@ import type { NodeAddress } from '#core/platform/config/settings.ts';
 import type { CollectionChange } from '#core/cluster/topology/collection-commands.ts';
 import { decideOn, newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { collectionNamed } from '#core/cluster/topology/topology.ts';
-import { carryOutAll } from '#core/schema/upkeep/upkeep.pg.ts';
+import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
 import { attachRequest, parseAttach } from '#core/schema/attach/attach-request.ts';
 import { ownTable } from '#core/collections/definition.ts';
 import { attachCollection, previewAttach } from '#core/schema/attach/attach.pg.ts';
@@ -38,7 +38,7 @@ async function decideOnly(name: string, change: (epoch: number) => CollectionCha
 }
 
 const catchUp = async (place: number): Promise<boolean> =>
-  carryOutAll(await cluster.client(place), await newestTopology(nodes), {
+  reconcileNode(await cluster.client(place), await newestTopology(nodes), {
     peers: [nodes[1 - place]!],
     logger: listeningLogger().logger,
   });

@@ -6,7 +6,7 @@ import type { JobWorks } from '#core/jobs/job.ts';
 import { indexJob, indexWork } from '#core/schema/ddl/index-job.pg.ts';
 import { importIndexJob, importIndexWork } from '#core/schema/ddl/import-index.pg.ts';
 import { ddlJob } from '#core/schema/ddl/ddl-job.ts';
-import { ddlWork } from '#core/schema/ddl/work.pg.ts';
+import { ddlWork } from '#core/schema/ddl/ddl-job.pg.ts';
 import { addReplicaWork } from '#core/membership/joining/add-work.pg.ts';
 import { addReplicaJob, removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
 import { removeReplicaWork } from '#core/membership/leaving/remove-work.pg.ts';

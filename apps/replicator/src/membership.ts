@@ -14,7 +14,7 @@ import type { Replication } from './tokens.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
 import { openWitness } from '#core/membership/witness/witness.pg.ts';
 import type { TopologyNode } from '#core/cluster/topology/topology.ts';
-import { runTopologyUpkeep } from '#core/schema/upkeep/upkeep.pg.ts';
+import { runNodeReconciler } from '#core/schema/reconcile-node.pg.ts';
 
 type ProcessLoop = (r: Replication) => (turns: Turns) => Promise<void>;
 type NodeLoop = (r: Replication) => (turns: Turns, node: ClusterNode) => Promise<void>;
@@ -73,7 +73,7 @@ export const serveWitness =
 export const followTopology: NodeLoop =
   ({ nodes, view, logger }) =>
   (turns, node) =>
-    runTopologyUpkeep(
+    runNodeReconciler(
       {
         node,
         nodes,

@@ -20,11 +20,11 @@ export interface CollectionRow {
   readonly table: CollectionTable;
   readonly definition: CollectionDefinition;
   readonly createdAt: Date;
-  /** Tells it from earlier collections of its name. */
+  /** Distinguishes the collection from earlier ones of the same name. */
   readonly epoch: number;
-  /** As the queried node has it. Undefined if every node holds every shard. */
+  /** The copy on the queried node. Undefined if every node holds every shard. */
   readonly map?: ShardMap;
-  /** As the queried node has them. Undefined unless the collection is leased. */
+  /** The copy on the queried node. Undefined unless the collection is leased. */
   readonly writers?: Writers;
 }
 

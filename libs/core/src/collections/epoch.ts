@@ -1,5 +1,5 @@
 /**
- * Tells a collection from earlier and later ones of the same name. Pure.
+ * Distinguishes a collection from earlier and later ones of the same name. Pure.
  *
  * When a collection is dropped, some of its changes may still be on their way, or on a node that is down. They must not
  * enter the next collection with that name. So each drop gives the name a higher epoch, and every version has the epoch

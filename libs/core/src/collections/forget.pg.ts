@@ -9,11 +9,11 @@ export async function forgetCollection(client: pg.Client, name: string): Promise
 }
 
 /**
- * Does the same for a collection whose versions start anew. Conflict records stay, because losing rows are stored
+ * Does the same for a collection whose versions start over. Conflict records stay, because losing rows are stored
  * nowhere else. But no conflict stays open: an open loser belongs to the state of its key, and could win against the
  * new row.
  */
-export async function beginAnew(client: pg.Client, name: string): Promise<void> {
+export async function resetCollection(client: pg.Client, name: string): Promise<void> {
   await forgetProgress(client, name);
   await client.query(supersedeOpenSql('true'), [name]);
 }

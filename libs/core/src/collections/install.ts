@@ -36,7 +36,7 @@ export const publishedTablesSql = (collection: string): string =>
     and m.prpubid = (select p.oid from pg_publication p where p.pubname = 'pgquorum')`;
 
 /** Records the publication entries. Run this after the collection has its row and its tables are in the publication. */
-const notePublished = (table: CollectionTable): string =>
+const recordPublished = (table: CollectionTable): string =>
   `update pgquorum.collection c set published = array(select t.member from (${publishedTablesSql('c')}) t)
     where c.name = ${quoteText(table.collection)}`;
 
@@ -69,7 +69,7 @@ export const installStatements = (
   `insert into pgquorum.shard_role (collection, shard, role)
     select ${quoteText(table.collection)}, s, '${definition.replicationFactor === undefined ? 'replica' : 'none'}'
     from generate_series(0, ${table.shards - 1}) s`,
-  notePublished(table),
+  recordPublished(table),
 ];
 
 const relationSql = (table: CollectionTable): string =>
@@ -92,7 +92,7 @@ export const reinstallStatements = (
   ...watchStatements(table, definition, ownRole, epoch),
   `update pgquorum.collection set relation = ${relationSql(table)}, refill = true
     where name = ${quoteText(table.collection)}`,
-  notePublished(table),
+  recordPublished(table),
 ];
 
 function watchStatements(

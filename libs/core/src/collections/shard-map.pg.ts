@@ -22,7 +22,7 @@ export const shardConnection = {
   answerWithinMs: 30_000,
 };
 
-/** How others are asked again and again: one that is away holds them up for a moment only. */
+/** Options for polling peers. A peer that is down delays the caller only briefly. */
 export const peerConnection = { ...shardConnection, patience: 'brief' } as const;
 
 const entryOf = (row: EntryRow): ShardEntry => ({

@@ -22,11 +22,9 @@
  */
 import type { ConflictRules } from './conflict-rules.ts';
 import type { CollectionTable } from './definition.ts';
-import { quoteName, quoteTable, quoteText } from '../postgres/identifier.ts';
+import { quoteName, quoteTable, quoteText, quoteTextInBody } from '../postgres/identifier.ts';
 import { guardStatements, refuseChangedKey, refuseRenamed } from './guard-trigger.ts';
-import { modelRank, modelVariables } from './model-rank.ts';
 import { shardOfKeySql } from './partition-sql.ts';
-import { unreadableMetadata } from './readable-metadata.ts';
 
 export interface TriggerOptions {
   readonly rules: ConflictRules;
@@ -115,7 +113,7 @@ const versionColumns = ({ isLeased }: CollectionTable): string =>
 const writerEpoch = (shard: string): string => `(__epochs ->> (${shard})::text)::bigint`;
 const firstEpoch = ({ isLeased }: CollectionTable, shard: string): string =>
   isLeased ? `${writerEpoch(shard)}, ` : '';
-/** A version with a higher epoch is from a later writer, of which this node has not learned yet. */
+/** Refuses to replace a version with a higher epoch: the shard has a newer writer that this node does not know yet. */
 const setEpoch = ({ isLeased, collection }: CollectionTable): string =>
   isLeased
     ? `epoch = case when v.epoch <= ${writerEpoch('v.shard')} then ${writerEpoch('v.shard')}
@@ -157,7 +155,7 @@ const newLifeSql = (node: string, counter: string): string =>
  */
 const anythingPurged = `pg_sequence_last_value('pgquorum.floor') > 1`;
 
-/** Most open conflicts that one key may have. */
+/** The maximum number of open conflicts of one key. */
 const siblingsMax = 1000;
 
 const ownClock = (counter: string): string => `jsonb_build_object(__me, ${counter})`;
@@ -171,7 +169,7 @@ const clockAfterPurge = (table: CollectionTable, shard: string, counter: string)
   `coalesce((select h.clock from pgquorum.horizon h where h.collection = ${quoteText(table.collection)}
     and h.shard = (${shard}) and h.hlc > 0), '{}') || ${ownClock(counter)}`;
 
-/** The table with the local variables as key columns. */
+/** Describes the table as if the local variables were its key columns. */
 const oneTable = (table: CollectionTable): CollectionTable => ({
   ...table,
   key: table.key.map((column, at) => ({ ...column, name: `__key_${at}` })),
@@ -193,7 +191,7 @@ const readRequest = (table: CollectionTable, event: TriggerEvent): string => `
       __request := __named;
     end if;`;
 
-/** The request of a key, in a statement for many keys. */
+/** SQL: the id of the request that writes a key, in a statement for many keys. */
 const requestOfSql = (table: CollectionTable, prefix: string): string =>
   `case when __requests is null then __request else (__requests ->> ${keyTextSql(table, prefix)})::uuid end`;
 
@@ -249,11 +247,15 @@ function oneKeyStatement(
 }
 
 /**
- * What a write does to open conflicts of its keys. It supersedes them, except with the strategy vector-clock. There,
+ * A write supersedes the open conflicts of its keys, except with the strategy vector-clock. With that strategy,
  * conflicts stay open through any number of writes, until a call resolves them. So a key with too many open conflicts
  * accepts no further writes.
  */
-function seeOpen(table: CollectionTable, event: TriggerEvent, { rules, ownRole }: TriggerOptions): string {
+function handleOpenConflicts(
+  table: CollectionTable,
+  event: TriggerEvent,
+  { rules, ownRole }: TriggerOptions,
+): string {
   const seen = `  -- Only what was seen beyond a version's clock can be an open loser of its key.
   if current_setting('pgquorum.seen_more', true) = 'on' then
     perform set_config('pgquorum.seen_more', 'off', true);`;
@@ -275,8 +277,8 @@ function seeOpen(table: CollectionTable, event: TriggerEvent, { rules, ownRole }
   end if;`;
 }
 
-/** Draws new counters for all keys of a statement, if the sequence was behind what one of them had seen. */
-function drawAgain(table: CollectionTable, event: TriggerEvent, { strategy }: ConflictRules): string {
+/** Draws new counters for all keys of a statement, if one key has already seen a higher counter of this node. */
+function redrawCounters(table: CollectionTable, event: TriggerEvent, { strategy }: ConflictRules): string {
   const version = versionTable(table);
   const keys = keyList(table, '');
   const distinctKeys = distinctKeysSql(table, event);
@@ -298,8 +300,8 @@ function drawAgain(table: CollectionTable, event: TriggerEvent, { strategy }: Co
 `;
 }
 
-/** A branch that is never taken, for its side effect. data/writes/lost-writes.pg.ts reads the notes. */
-const noteLost = (table: CollectionTable): string =>
+/** This `when` is never true. Its call records the lost writes, which data/writes/lost-writes.pg.ts reads. */
+const recordLostWrites = (table: CollectionTable): string =>
   table.isLeased
     ? `
       when not pgquorum.note_lost_writes(${quoteText(table.collection)}, ${keyTextSql(table, 'v.')}, v.clock, v.seen)
@@ -339,7 +341,7 @@ function bulkStatements(
       when excluded.counter > ${seenOwn} then excluded.counter
       when set_config('pgquorum.dot_behind', 'on', true) = 'on' then ${seenOwn} + 1 end,
     clock = coalesce(v.seen, v.clock) || ${inserts ? ownClock('excluded.counter') : 'excluded.clock'},
-    seen = case when v.seen is null then null${noteLost(table)}
+    seen = case when v.seen is null then null${recordLostWrites(table)}
       when set_config('pgquorum.seen_more', 'on', true) is null then v.seen end,
     deleted = excluded.deleted, applied = false, request = excluded.request${
       ranked
@@ -357,7 +359,7 @@ function bulkStatements(
       then ${newLifeSql('__me', `greatest(excluded.counter, ${seenOwn} + 1)`)} else v.crdt end`
         : ''
     };
-${drawAgain(table, event, rules)}${seeOpen(table, event, { rules, ownRole })}`;
+${redrawCounters(table, event, rules)}${handleOpenConflicts(table, event, { rules, ownRole })}`;
 }
 
 /**
@@ -384,7 +386,7 @@ const requireWriter = (table: CollectionTable, event: TriggerEvent): string =>
  * `pgquorum.touched`, and the triggers append the keys of each statement to that setting
  * (replication/apply/transaction/caused-changes.ts).
  */
-const noteTouched = (table: CollectionTable, event: TriggerEvent): string => `
+const recordTouchedKeys = (table: CollectionTable, event: TriggerEvent): string => `
     if current_setting('pgquorum.touched', true) <> '' then
       perform set_config('pgquorum.touched', current_setting('pgquorum.touched') || chr(10)
         || (select jsonb_build_array(${quoteText(table.collection)}, pg_trigger_depth(),
@@ -412,6 +414,64 @@ const rememberRequest = (table: CollectionTable, event: TriggerEvent, rules: Con
     on conflict do nothing;
   end if;
 `;
+
+/** The variables that modelRank sets. */
+const modelVariables = `  __model text := nullif(current_setting('pgquorum.model', true), '');
+  __rank smallint;
+`;
+
+/** A write may name its embedding model. The rank of its version is the place of the model in the list. */
+function modelRank({ models }: ConflictRules): string {
+  if (models === undefined) return '';
+  return `  if __model is not null then
+    __rank := array_position(array[${models.map(quoteTextInBody).join(', ')}], __model);
+    if __rank is null then
+      raise exception 'the collection does not list the model that the write names' using errcode = 'PQ010',
+      hint = 'Append the model to conflicts.models of the collection.';
+    end if;
+  end if;\n`;
+}
+
+/**
+ * Postgres limits a text to 1 GiB. Some JSON values are longer as text than in their stored form. Without this limit,
+ * such a value could be stored, but neither read nor replicated.
+ */
+const metadataTextMax = 16 * 1024 * 1024;
+/**
+ * A value that is not compressed and has at most this many bytes is always short enough as text, whatever its escapes
+ * and numbers are.
+ */
+const surelySmallBytes = 1000;
+/** Postgres can store JSON with more levels, but many programs cannot read it. Gateways have a lower limit. */
+const metadataLevelsMax = 500;
+
+/** Refuses rows whose metadata could not be read. */
+function unreadableMetadata(
+  table: CollectionTable,
+): { readonly maybeSql: (alias: string) => string; readonly refusal: string } | null {
+  // The owner of an attached table may rename or drop its columns. Writes must still work then.
+  if (table.attached !== undefined) return null;
+  const column = 'metadata';
+  // A value that was copied from another table may still be compressed.
+  const isLong = (alias: string): string =>
+    `(pg_column_size(${alias}.${column}) > ${surelySmallBytes}
+      or pg_column_compression(${alias}.${column}) is not null)`;
+  const isDeep = (alias: string): string =>
+    `jsonb_path_exists(${alias}.${column}, '$.**{${metadataLevelsMax}}')`;
+  return {
+    maybeSql: (alias) => `coalesce(${isLong(alias)} or ${isDeep(alias)}, false)`,
+    refusal: `  if __unreadable then
+    if exists (select from new_rows n
+        where ${isLong('n')} and octet_length(n.${column}::text) > ${metadataTextMax}) then
+      raise exception 'the column ${column} of a row has more than ${metadataTextMax / 1024 / 1024} MiB as text'
+        using errcode = '54000', hint = 'Such a row cannot be replicated. Split it, or store the text elsewhere.';
+    elsif exists (select from new_rows n where ${isDeep('n')}) then
+      raise exception 'the column ${column} of a row has more than ${metadataLevelsMax} levels'
+        using errcode = '54000', hint = 'Many programs cannot read such a value.';
+    end if;
+  end if;`,
+  };
+}
 
 /** A truncate has to see every row that it removes. */
 const truncateChecks = (table: CollectionTable): string =>
@@ -466,7 +526,7 @@ ${table.key.map(({ type }, at) => `  __key_${at} ${type};\n`).join('')}  __drawn
   __epochs jsonb;
 ${unreadable === null ? '' : '  __unreadable boolean;\n'}${models === '' ? '' : modelVariables}begin
   if current_setting('pgquorum.apply', true) = 'on'
-  and session_user = ${quoteText(ownRole)} then${noteTouched(table, event)}
+  and session_user = ${quoteText(ownRole)} then${recordTouchedKeys(table, event)}
     return null;
   end if;
 ${refuseRenamed(table)}${refuseChangedKey(table)}
@@ -486,7 +546,7 @@ const transitionTables: Readonly<Record<TriggerEvent, string>> = {
   truncate: '',
 };
 
-/** Only the functions. These must be replaced when the rules change. */
+/** Creates the functions without the triggers. They must be replaced when the rules change. */
 export const triggerFunctions = (table: CollectionTable, rules: ConflictRules, ownRole: string): string[] =>
   triggerEvents.map((event) => triggerFunction(table, event, { rules, ownRole }));
 

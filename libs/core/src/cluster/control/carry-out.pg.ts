@@ -2,7 +2,7 @@
  * Carries out on one node what the cluster has decided about nodes and shards. Writers and appliers lock the rows of
  * pgquorum.member and pgquorum.shard_role, so changing them may have to wait. That is why it is not done while the log
  * is applied. The proposer of a command does it at once, and the replicator of the node if the proposer could not
- * (upkeep.pg.ts). Both may do it at the same time, and neither can go back to an older topology.
+ * (schema/reconcile-node.pg.ts). Both may do it at the same time, and neither can go back to an older topology.
  */
 import type pg from 'pg';
 import { adoptEntries } from '../../collections/shard-map.pg.ts';

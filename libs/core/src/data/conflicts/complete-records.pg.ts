@@ -10,10 +10,17 @@
  * its transaction ends. So this job misses no record: it reads the columns first, and then completes all records.
  */
 import type pg from 'pg';
-import { tableOidSql } from '../../collections/table-oid.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
+
+/**
+ * SQL: the oid of the table of `c`, a row of pgquorum.collection. Null if there is no such table. This does not use
+ * to_regclass, which fails if our role may not use the schema: a statement about all collections would then fail
+ * because of one.
+ */
+const tableOidSql = `(select r.oid from pg_class r join pg_namespace s on s.oid = r.relnamespace
+  where s.nspname = c.table_schema and r.relname = c.table_name)`;
 
 const rowsPerStep = 500;
 /** Shorter than Postgres's deadlock_timeout, so that this job gives way to writes and to `alter table`. */

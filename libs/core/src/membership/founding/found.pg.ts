@@ -34,7 +34,7 @@ import { wantedVoters, withVoters } from '../../cluster/topology/voters.ts';
 import { beginTopology, beginLog } from '../../cluster/control/tables.pg.ts';
 import type { Command } from '../../cluster/topology/decide.ts';
 import { isUndecided, TopologyStore } from '../../cluster/control/store.pg.ts';
-import { tellNews } from '../../schema/upkeep/upkeep.pg.ts';
+import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
 import { adoptMembers } from '../../cluster/control/carry-out.pg.ts';
 import { adoptNumber } from '../../cluster/control/adopt.pg.ts';
 import { noteOwn } from '../identity/identity.pg.ts';
@@ -255,7 +255,7 @@ async function register(
   if (fresh.length === 0) return { topology, refusal: null };
   const members = places.filter(({ isSetUp }) => isSetUp);
   // A node may have finished joining a moment ago.
-  for (const { client } of members) await tellNews(store, client, topology);
+  for (const { client } of members) await proposeOwnState(store, client, topology);
   // Take the lock that joining needs before the new node is registered. Otherwise the node could be registered and then
   // be unable to join, and every process that starts would wait for it.
   const like = members.find(({ identity }) => !identity!.joining)?.client;

@@ -22,7 +22,7 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import { edgeSlot, type LogKind } from '../../model/names.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
-import { carryOutCollection } from '../../schema/create/carry-out.pg.ts';
+import { reconcileCollection } from '../../schema/create/reconcile-collection.pg.ts';
 
 export interface JoinOptions {
   readonly cluster: string;
@@ -48,7 +48,7 @@ export async function joinNode({ like, ...options }: JoinOptions): Promise<void>
       // The tables of the other node must stay as they are while they are copied.
       for (const one of [like, client]) await lockBriefly(one, () => lockCollections(one));
       for (const decided of (await readTopology(like)).collections.values())
-        await carryOutCollection(client, decided, { node: joiner.name, when: 'joining', like });
+        await reconcileCollection(client, decided, { node: joiner.name, when: 'joining', like });
       failpoint('join-collections-made');
       await beginEdges(options);
     }),

@@ -20,7 +20,7 @@ import {
   nodeNamed,
 } from '../../cluster/topology/topology.ts';
 import { hasTopologyTables, readTopology } from '../../cluster/control/tables.pg.ts';
-import { takesCollections } from '../../schema/create/carry-out.pg.ts';
+import { takesCollections } from '../../schema/create/reconcile-collection.pg.ts';
 import { checkServer } from '../preflight/check-server.pg.ts';
 
 export interface SurveyOptions {

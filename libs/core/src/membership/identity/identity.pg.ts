@@ -15,7 +15,7 @@ import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { dropPurged } from '../../replication/purging/drop-purged.pg.ts';
 import { TopologyStore, newestTopology } from '../../cluster/control/store.pg.ts';
 import { nextNumber } from '../../cluster/topology/topology.ts';
-import { carryOutAll } from '../../schema/upkeep/upkeep.pg.ts';
+import { reconcileNode } from '../../schema/reconcile-node.pg.ts';
 import { adoptNumber, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -298,7 +298,7 @@ class IdentityWatch {
     const topology = await newestTopology(others);
     // There is no deadline for answers, because a collection may be large.
     await withConnection(node.address, { application: 'pgquorum collections' }, async (client) => {
-      await carryOutAll(client, topology, { peers: others, logger });
+      await reconcileNode(client, topology, { peers: others, logger });
       await dropPurged({ client, peers, logger, signal });
     });
   }

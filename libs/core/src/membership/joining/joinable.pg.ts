@@ -8,8 +8,7 @@ import { listCollections, type CollectionRow } from '../../collections/catalog.p
 import { inspectTable, missingHere } from '../../schema/tables/inspect-table.pg.ts';
 import { keySequences } from '../../schema/tables/key-sequences.ts';
 import { createLikeStatements, notCreatable } from '../../schema/tables/table-ddl.ts';
-import { tableDifferences } from '../../schema/tables/table-differences.ts';
-import type { ExistingTable, NodeTable } from '../../schema/tables/existing-table.ts';
+import { type ExistingTable, type NodeTable, tableDifferences } from '../../schema/tables/existing-table.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';

@@ -46,7 +46,7 @@ import { giveShards, takeBackMoves, type SpreadOptions } from '../../shards/move
 import type { PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { TopologyStore, newestTopology, decideOn, isUndecided } from '../../cluster/control/store.pg.ts';
-import { tellNews } from '../../schema/upkeep/upkeep.pg.ts';
+import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
 import { decideOrRegroup } from '../founding/found.pg.ts';
 import {
   isRemoved,
@@ -245,7 +245,7 @@ class Removal {
     try {
       // A node may have finished joining a moment ago.
       for (const one of survivors)
-        await on(one, async (client) => tellNews(store, client, await store.read()));
+        await on(one, async (client) => proposeOwnState(store, client, await store.read()));
       await store.decide(command, this.#given.by);
     } catch (cause) {
       if (!lost || !isUndecided(cause)) throw cause;

@@ -34,7 +34,7 @@ export interface AttachJobOptions {
   readonly paces?: Paces | undefined;
   readonly batchRows?: number;
   /** The job gives up if nothing arrives on any node for this time. */
-  readonly stillMs?: number;
+  readonly stallMs?: number;
 }
 
 const countedMax = 1_000_000;
@@ -52,7 +52,7 @@ const columnsEveryMs = 500;
 const answerWithinMs = 120_000;
 
 export const attachWork =
-  ({ batchRows = 1000, stillMs = 120_000, ...options }: AttachJobOptions): JobWork<AttachJob> =>
+  ({ batchRows = 1000, stallMs = 120_000, ...options }: AttachJobOptions): JobWork<AttachJob> =>
   async (job, { nodes }) => {
     const { collection } = job.arguments;
     const connection = { application: `pgquorum attach ${collection}`, answerWithinMs };
@@ -62,12 +62,12 @@ export const attachWork =
     // make each statement look up only the keys of its batch. Otherwise every batch could read the whole table.
     for (const client of clients)
       await client.query('set jit = off; set enable_mergejoin = off; set random_page_cost = 0.1');
-    return await new Attaching({ ...options, job, nodes, clients, batchRows, stillMs }, collection).run();
+    return await new Attaching({ ...options, job, nodes, clients, batchRows, stallMs }, collection).run();
   };
 
 interface Place extends AttachJobOptions {
   readonly batchRows: number;
-  readonly stillMs: number;
+  readonly stallMs: number;
   readonly job: JobHandle<AttachJob>;
   readonly nodes: readonly JobNode[];
   readonly clients: readonly pg.Client[];
@@ -107,8 +107,8 @@ class Attaching {
    * columns.
    */
   async #awaitColumns(cause: Error): Promise<void> {
-    const { job, stillMs } = this.#place;
-    const patience = { everyMs: columnsEveryMs, withinMs: stillMs, signal: job.signal };
+    const { job, stallMs } = this.#place;
+    const patience = { everyMs: columnsEveryMs, withinMs: stallMs, signal: job.signal };
     if (!(await until(() => this.#haveSameColumns(), patience)))
       throw new PgquorumError(
         'attach_incomplete',
@@ -241,7 +241,7 @@ class Attaching {
   }
 
   async #verify(table: StampedTable, columns: readonly string[]): Promise<void> {
-    const { clients, nodes, job, batchRows, stillMs } = this.#place;
+    const { clients, nodes, job, batchRows, stallMs } = this.#place;
     const named = clients.map((client, at) => ({ client, name: nodes[at]!.name }));
     for (let node = this.#progress.at.node; node < named.length; node += 1)
       await verifyAttached({
@@ -251,7 +251,7 @@ class Attaching {
         columns,
         after: this.#progress.at.node === node ? this.#progress.at.after : null,
         batchRows,
-        stillMs,
+        stallMs,
         signal: job.signal,
         onBatch: ({ checked, after }) =>
           this.#progress.note({ node, after, done: this.#progress.at.done + checked }),

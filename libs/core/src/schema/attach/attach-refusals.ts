@@ -3,10 +3,9 @@
  * are found at once. Pure.
  */
 import type { AttachRequest } from './attach-request.ts';
-import type { ExistingTable, NodeTable } from '../tables/existing-table.ts';
+import { type ExistingTable, type NodeTable, tableDifferences } from '../tables/existing-table.ts';
 import { keySequences } from '../tables/key-sequences.ts';
 import { isVectorIndex } from '../tables/table-ddl.ts';
-import { tableDifferences } from '../tables/table-differences.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 
 export interface Refusal {
@@ -16,7 +15,7 @@ export interface Refusal {
   readonly wayOut: string;
 }
 
-export interface Judgement {
+export interface AttachCheck {
   readonly refusals: readonly Refusal[];
   readonly warnings: readonly string[];
 }
@@ -61,7 +60,11 @@ const migrationRecords = (table: string): string[] =>
 
 type Note = Omit<Refusal, 'node'>;
 
-export function judge(name: string, request: AttachRequest, nodes: readonly NodeTable[]): Judgement {
+export function checkAttachable(
+  name: string,
+  request: AttachRequest,
+  nodes: readonly NodeTable[],
+): AttachCheck {
   const { schema, name: table } = request.table;
   const target = quoteTable(request.table);
   const holders = nodes.flatMap((node) => (node.table === null ? [] : [{ ...node, table: node.table }]));
@@ -97,7 +100,7 @@ export function judge(name: string, request: AttachRequest, nodes: readonly Node
     ],
   };
 
-  function refused(reason: string, wayOut: string): Judgement {
+  function refused(reason: string, wayOut: string): AttachCheck {
     return { refusals: [{ node: null, reason, wayOut: `${wayOut} (${schema}.${table})` }], warnings: [] };
   }
 }

@@ -18,9 +18,9 @@ import { quoteName, quoteTable, type TableName } from '../../postgres/identifier
 import { sqlStateOf, hasCondition, isCondition } from '../../postgres/sqlstate.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
-import { dropEarlier, noteCarriedOut } from '../create/carry-out.pg.ts';
+import { dropEarlier, markReconciled } from '../create/reconcile-collection.pg.ts';
 import type { LiveCollection } from '../../cluster/topology/topology.ts';
-import { judge, type Refusal } from './attach-refusals.ts';
+import { checkAttachable, type Refusal } from './attach-refusals.ts';
 import type { AttachRequest, Merge } from './attach-request.ts';
 import { attachedDefinition, attachedTable } from './attached-definition.ts';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
@@ -28,7 +28,7 @@ import { describeChange, type ChangedTable } from '../../collections/changed-tab
 import { compareRows, type ComparedNode } from './compare-rows.pg.ts';
 import { sameDefinition, tableNameOf, type CollectionDefinition } from '../../collections/definition.ts';
 import type { ExistingTable, NodeTable } from '../tables/existing-table.ts';
-import { beginAnew } from '../../collections/forget.pg.ts';
+import { resetCollection } from '../../collections/forget.pg.ts';
 import { inspectTable, missingHere } from '../tables/inspect-table.pg.ts';
 import {
   createTableStatements,
@@ -80,7 +80,7 @@ interface Found {
   readonly inspected: NodeTable;
 }
 
-/** While this waits for running writes, new writes of users wait behind it. */
+/** The wait for the table lock must be short, because new writes of users queue behind it. */
 const lockTimeoutMs = 3000;
 
 export async function attachCollection(options: AttachOptions): Promise<AttachOutcome> {
@@ -90,11 +90,12 @@ export async function attachCollection(options: AttachOptions): Promise<AttachOu
     throw rowsDiffer(name, plan.definition.attached?.updatedAt ?? null, rows);
   // Dropping triggers or deleting rows needs the strongest lock. Take it at once. Taking it later may cause a deadlock
   // with readers that are about to write.
-  const takesAway = plan.way !== 'begin' || request.merge?.kind === 'only';
-  const mode = takesAway ? 'access exclusive' : 'share row exclusive';
+  const isDestructive = plan.mode !== 'begin' || request.merge?.kind === 'only';
+  const lock = isDestructive ? 'access exclusive' : 'share row exclusive';
   return changing({ ...options, needsAll }, async (change) => {
-    for (const { client, node } of change.open) await lockTable(client, { table: request.table, mode }, node);
-    return install(options, change, await lookAtAll(change, options));
+    for (const { client, node } of change.open)
+      await lockTable(client, { table: request.table, mode: lock }, node);
+    return install(options, change, await inspectAll(change, options));
   });
 }
 
@@ -109,7 +110,7 @@ export async function previewAttach(options: AttachOptions): Promise<AttachPrevi
 /** Changes nothing. Locks no table of users, because a request that is refused must not block anybody. */
 async function examine(options: AttachOptions): Promise<{ plan: Plan; rows: RowReport | null }> {
   const { found, plan } = await changing({ ...options, needsAll }, async (change) => {
-    const all = await lookAtAll(change, options);
+    const all = await inspectAll(change, options);
     change.discard();
     return { found: all, plan: check(options, all, change.decided.live) };
   });
@@ -142,19 +143,23 @@ function comparedNodes(found: readonly Found[]): ComparedNode[] {
     .map(({ one, versioned }) => ({ node: one.node, versioned }));
 }
 
-/** In the order of the request's nodes. A node that still has a dropped collection of this name drops it first. */
-async function lookAtAll(change: OpenChange, options: AttachOptions): Promise<Found[]> {
+/** Keeps the order of the request's nodes. A node that still has a dropped collection of this name drops it first. */
+async function inspectAll(change: OpenChange, options: AttachOptions): Promise<Found[]> {
   const { decided } = change;
   const found: Found[] = [];
   for (const { name } of options.nodes) {
     const { client, node } = change.open.find((one) => one.name === name)!;
     await dropEarlier(client, decided, 'late');
-    found.push(await look(client, node, options));
+    found.push(await inspect(client, node, options));
   }
   return found;
 }
 
-async function look(client: pg.Client, node: NodeAddress, { name, request }: AttachOptions): Promise<Found> {
+async function inspect(
+  client: pg.Client,
+  node: NodeAddress,
+  { name, request }: AttachOptions,
+): Promise<Found> {
   const existing = await readCollection(client, name);
 
   const { rows } = await client.query<ChangedTable>(
@@ -176,13 +181,13 @@ async function lockTable(
       and c.relname = $2) as found`,
     [table.schema, table.name],
   );
-  if (known.rows[0]!.found) await lockAlone(client, target, node.name, mode);
+  if (known.rows[0]!.found) await lockOutWriters(client, target, node.name, mode);
 }
 
 export type LockMode = 'share row exclusive' | 'access exclusive';
 
 /** Waits for running writes, and keeps new ones out. */
-export async function lockAlone(
+export async function lockOutWriters(
   client: pg.Client,
   target: string,
   node: string,
@@ -199,13 +204,13 @@ export async function lockAlone(
 
 /**
  * - `begin`: install the collection on the nodes that do not have it.
- * - `anew`: install it on all nodes, with new versions.
+ * - `reset`: install it on all nodes, with new versions.
  * - `refill`: install it on the nodes whose table was changed. They get the rows of the others.
  */
-type Way = 'begin' | 'anew' | 'refill';
+type AttachMode = 'begin' | 'reset' | 'refill';
 
 interface Plan {
-  readonly way: Way;
+  readonly mode: AttachMode;
   readonly definition: CollectionDefinition;
   readonly like: ExistingTable;
   /** Nodes without the table. */
@@ -221,7 +226,7 @@ function check(
 ): Plan {
   refuseUnknown(request.merge, found);
   const inspected = found.map((one) => one.inspected);
-  const { refusals, warnings } = judge(name, request, inspected);
+  const { refusals, warnings } = checkAttachable(name, request, inspected);
   const misnamed = found.flatMap(({ node, changed }) =>
     changed !== null && ['renamed', 'key', 'key_type'].includes(changed.change)
       ? [
@@ -235,7 +240,7 @@ function check(
   );
   if (misnamed.length > 0) throw refuse(misnamed);
   if (refusals.length > 0) throw refuse(refusals);
-  const way = wayOf(request.merge, found);
+  const mode = modeOf(request.merge, found);
   // Nodes that keep their collection come first, because the tables of all others must match theirs.
   const tables = found
     .toSorted((a, b) => Number(a.changed !== null) - Number(b.changed !== null))
@@ -245,9 +250,9 @@ function check(
   const like = tables.find(({ indexes }) => indexes.some(isVectorIndex)) ?? tables[0]!;
   const known = decided?.definition;
   const definition =
-    way === 'refill' ? known! : attachedDefinition(like, request, way === 'anew' ? undefined : known);
+    mode === 'refill' ? known! : attachedDefinition(like, request, mode === 'reset' ? undefined : known);
   if (
-    way !== 'anew' &&
+    mode !== 'reset' &&
     decided !== null &&
     (!sameDefinition(decided.definition, definition) ||
       decided.table.schema !== like.schema ||
@@ -255,7 +260,7 @@ function check(
   )
     throw new PgquorumError('collection_exists', `collection ${name} has a different definition`);
   const missing = inspected.filter(({ table }) => table === null).map(({ node }) => node);
-  const isOwn = way === 'refill' && definition.attached === undefined;
+  const isOwn = mode === 'refill' && definition.attached === undefined;
   const why = missing.length > 0 && !isOwn ? notCreatable(like) : [];
   if (why.length > 0)
     throw refuse(
@@ -267,7 +272,7 @@ function check(
         wayOut: 'create the table here with the same definition, without rows, and repeat the request',
       })),
     );
-  return { way, definition, like, missing, warnings, sequences: keySequences(inspected) };
+  return { mode, definition, like, missing, warnings, sequences: keySequences(inspected) };
 }
 
 function refuseUnknown(merge: Merge | null, found: readonly Found[]): void {
@@ -278,7 +283,7 @@ function refuseUnknown(merge: Merge | null, found: readonly Found[]): void {
     throw new PgquorumError('invalid_request', `merge: node ${merge.node} does not have the table`);
 }
 
-function wayOf(merge: Merge | null, found: readonly Found[]): Way {
+function modeOf(merge: Merge | null, found: readonly Found[]): AttachMode {
   const changed = found.filter((one) => one.changed !== null);
   if (changed.length === 0) return 'begin';
   const isNew = merge?.kind === 'only' && changed.some(({ node }) => node.name === merge.node);
@@ -289,7 +294,7 @@ function wayOf(merge: Merge | null, found: readonly Found[]): Way {
       'not_supported',
       'merge: only some nodes hold each shard of this collection, so merge must name a node that still has its table',
     );
-  return 'anew';
+  return 'reset';
 }
 
 function refuse(refusals: readonly Refusal[]): PgquorumError {
@@ -308,41 +313,41 @@ async function install(
   found: readonly Found[],
 ): Promise<AttachOutcome> {
   const plan = check(options, found, change.decided.live);
-  const { way, definition, like, warnings } = plan;
+  const { mode, definition, like, warnings } = plan;
   const { merge } = options.request;
   const table = attachedTable(options.name, like, definition);
-  const epoch = way === 'anew' ? change.nextEpoch : change.decided.epoch;
+  const epoch = mode === 'reset' ? change.nextEpoch : change.decided.epoch;
   const created: string[] = [];
   const notes = [...warnings];
   let attached = false;
   for (const one of found) {
     const { client, node, existing, changed, inspected } = one;
-    if (existing !== null && changed === null && way !== 'anew') continue;
+    if (existing !== null && changed === null && mode !== 'reset') continue;
     attached = true;
     if (inspected.table === null) {
       notes.push(...(await createTable(one, plan)));
       created.push(node.name);
     } else if (merge?.kind === 'only' && merge.node !== node.name) await empty(client, like);
-    if (way === 'anew' && existing !== null) {
+    if (mode === 'reset' && existing !== null) {
       for (const statement of detachStatements(existing.table)) await client.query(statement);
-      await beginAnew(client, options.name);
+      await resetCollection(client, options.name);
     }
     // Definitions from the catalog contain qualified names. Nothing must be found through the search path of this
     // session.
     await client.query('set local search_path = pg_catalog');
     const role = await sessionRole(client);
     const statements =
-      existing !== null && way === 'refill'
+      existing !== null && mode === 'refill'
         ? // if the table was gone, its node did not know the types of the key
           reinstallStatements({ ...existing.table, key: table.key }, definition, role, epoch)
         : installStatements(table, definition, role, epoch);
     for (const statement of statements) await client.query(statement);
   }
   // With a new epoch, changes of the old table that are still on their way do not get into the new one.
-  if (way === 'anew' || change.decided.live === null)
+  if (mode === 'reset' || change.decided.live === null)
     await change.decide({ kind: 'create-collection', table, definition, replicas: [], epoch });
-  else if (way === 'begin' && attached)
-    await change.onEach(({ client }) => noteCarriedOut(client, change.decided));
+  else if (mode === 'begin' && attached)
+    await change.onEach(({ client }) => markReconciled(client, change.decided));
   return { attached, definition, created, warnings: notes };
 }
 

@@ -67,7 +67,7 @@ interface Stamped {
 const givesWay = { settings: { lock_timeout: 200 } };
 const roundPauseMs = 500;
 
-/** Ends after a round that left no row. Rows that are written in the meantime get their versions from the triggers. */
+/** Repeats until a round skips no row. Rows that are written in the meantime get their versions from the triggers. */
 export async function backfill(options: BackfillOptions): Promise<void> {
   let from = options.from;
   while ((await round(options, from)) > 0) {
@@ -133,14 +133,14 @@ async function agree(
   let agreed: (readonly string[])[] = versions.map(({ key }) => key);
   const sent = JSON.stringify(versions);
   for (const other of others) {
-    const taken = await takeThere(other, agreeSql(table, columns), sent);
+    const taken = await applyOnPeer(other, agreeSql(table, columns), sent);
     const texts = new Set(taken.map((key) => JSON.stringify(key)));
     agreed = agreed.filter((key) => texts.has(JSON.stringify(key)));
   }
   return agreed;
 }
 
-async function takeThere(other: pg.Client, text: string, versions: string): Promise<string[][]> {
+async function applyOnPeer(other: pg.Client, text: string, versions: string): Promise<string[][]> {
   try {
     const taken = await transactionWith(other, givesWay, () =>
       other.query<{ key: string[] }>(text, [versions]),

@@ -17,8 +17,8 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import { type CollectionRequest, changing, type OpenChange } from '../create/change.pg.ts';
-import { dropEarlier } from '../create/carry-out.pg.ts';
-import { lockAlone, type LockMode } from './attach.pg.ts';
+import { dropEarlier } from '../create/reconcile-collection.pg.ts';
+import { lockOutWriters, type LockMode } from './attach.pg.ts';
 import { detachWaitMsDefault, type DetachRequest } from './attach-request.ts';
 import { detachRefused, Drain } from './drain.pg.ts';
 import { buildDeferredIfEmpty } from '../indexes/deferred.pg.ts';
@@ -39,7 +39,7 @@ const attempts: readonly LockMode[] = [
   'share row exclusive',
   'access exclusive',
 ];
-/** Writers wait while the last changes are drained. That may take `factor` times as long as the drain before it. */
+/** Limits how long writers are locked out during the last drain: `factor` times as long as the previous drain took. */
 const closed = { leastMs: 2000, mostMs: 10_000, factor: 3 };
 
 export async function detachCollection(options: DetachOptions): Promise<void> {
@@ -142,7 +142,7 @@ async function close(change: OpenChange, { drain, writer, mode, withinMs }: Clos
 
 async function lockAttached(one: Session<NodeAddress>, name: string, mode: LockMode): Promise<void> {
   const target = await attachedHere(one.client, name);
-  if (target !== null) await lockAlone(one.client, target, one.name, mode);
+  if (target !== null) await lockOutWriters(one.client, target, one.name, mode);
 }
 
 /** The table that has the triggers, by its present name. Null if it was dropped, or the node has no such collection. */

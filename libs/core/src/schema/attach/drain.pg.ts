@@ -25,10 +25,10 @@ export const detachRefused = (reason: Reason, detail: string, extra: object = {}
     { extra: { reason, ...extra } },
   );
 
-/** All waits have a time limit instead. */
+/** This signal never aborts. All waits have a time limit instead. */
 const signal = new AbortController().signal;
 const keysListed = 5;
-/** For the statements of one look at all nodes. */
+/** The time that the statements of one poll of all nodes may take. */
 const statementsMs = 5000;
 
 interface WaitOptions {

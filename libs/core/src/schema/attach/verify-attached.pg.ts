@@ -21,7 +21,7 @@ export interface VerifyOptions {
   readonly after: KeyPlace;
   readonly batchRows: number;
   /** Gives up if nothing arrives for this time. */
-  readonly stillMs: number;
+  readonly stallMs: number;
   readonly signal: AbortSignal;
   readonly onBatch: (batch: { readonly checked: number; readonly after: KeyPlace }) => Promise<void>;
 }
@@ -82,12 +82,12 @@ export async function verifyAttached(options: VerifyOptions): Promise<void> {
 }
 
 async function arrived(
-  { from, table, columns, stillMs, signal }: VerifyOptions,
+  { from, table, columns, stallMs, signal }: VerifyOptions,
   other: VerifyOptions['others'][number],
   marks: readonly VersionMark[],
 ): Promise<void> {
   let wanted = marks;
-  let deadline = Date.now() + stillMs;
+  let deadline = Date.now() + stallMs;
   for (;;) {
     const unlike = await other.client.query<{ version: VersionMark; arrived: boolean }>(
       unlikeSql(table, columns),
@@ -108,13 +108,13 @@ async function arrived(
         },
       );
     if (unlike.rows.length === 0) return;
-    if (unlike.rows.length < wanted.length) deadline = Date.now() + stillMs;
+    if (unlike.rows.length < wanted.length) deadline = Date.now() + stallMs;
     wanted = unlike.rows.map(({ version }) => version);
     if (Date.now() > deadline)
       throw new PgquorumError(
         'attach_incomplete',
         `${wanted.length} rows of ${table.collection} on ${from.name} are missing on ${other.name}, and none ` +
-          `has arrived for ${Math.round(stillMs / 1000)} s`,
+          `has arrived for ${Math.round(stallMs / 1000)} s`,
         { extra: { from: from.name, to: other.name, keys: wanted.slice(0, 5).map(({ key }) => key) } },
       );
     await delay(pollMs, undefined, { signal });

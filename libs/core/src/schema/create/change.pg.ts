@@ -2,7 +2,7 @@
  * Creates, changes and drops collections. A change is first made in one open transaction on each node that can be
  * reached. If a node refuses it, nothing has happened. Otherwise it is proposed, and the transactions commit when it is
  * decided. A node that is down, cannot write, has its table locked, or loses its commit catches up by itself
- * (catch-up.pg.ts).
+ * (schema/reconcile-node.pg.ts).
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -30,7 +30,12 @@ import {
   type CollectionCommand,
 } from '../../cluster/topology/collection-commands.ts';
 import { storeTopology } from '../../cluster/control/tables.pg.ts';
-import { takesCollections, readCarriedOut, carryOutCollection, noteCarriedOut } from './carry-out.pg.ts';
+import {
+  takesCollections,
+  readReconciled,
+  reconcileCollection,
+  markReconciled,
+} from './reconcile-collection.pg.ts';
 import { cannotWrite, isWriteRefused, readUnwritable } from '../../postgres/unwritable.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 
@@ -141,7 +146,7 @@ export async function changing<T>(
 type Open = Session<NodeAddress>;
 
 /** How long to wait for other changes of collections, and then for the transactions of users. */
-const turnWithinMs = 10_000;
+const collectionsLockWithinMs = 10_000;
 const tableWithinMs = 3000;
 /** The other nodes keep their tables locked while one commit hangs. */
 const commitWithinMs = 5000;
@@ -173,7 +178,7 @@ export class OpenChange {
           // A full disk may have the space for this change, and to drop a collection frees space.
           const why = await readUnwritable(client);
           if (why !== null && why !== 'disk_full') throw cannotWrite(name, why);
-          await begin(client, { settings: { lock_timeout: turnWithinMs } });
+          await begin(client, { settings: { lock_timeout: collectionsLockWithinMs } });
           await lockCollections(client);
           await client.query(`set local lock_timeout = ${tableWithinMs}`);
           if (!(await takesCollections(client))) unready.push(one);
@@ -242,11 +247,11 @@ export class OpenChange {
   /** Brings nodes up to date that have missed earlier decisions. A node on which that fails takes no further part. */
   async catchUp(): Promise<void> {
     const { decided } = this;
-    const done = await settled(this.open.map(({ client }) => readCarriedOut(client, decided.name)));
+    const done = await settled(this.open.map(({ client }) => readReconciled(client, decided.name)));
     const like = this.open.find((_, at) => done[at]!.revision === decided.revision)?.client;
     for (const one of this.open.filter((_, at) => done[at]!.revision < decided.revision))
       await this.onEach(
-        ({ client, name }) => carryOutCollection(client, decided, { node: name, when: 'late', like }),
+        ({ client, name }) => reconcileCollection(client, decided, { node: name, when: 'late', like }),
         [one],
         () => true,
       );
@@ -255,13 +260,13 @@ export class OpenChange {
   /** Makes the change on the nodes, and has it decided. */
   make(change: CollectionChange): Promise<void> {
     return this.#decideAfter(change, ({ client, name }, next) =>
-      carryOutCollection(client, next, { node: name, when: 'now' }),
+      reconcileCollection(client, next, { node: name, when: 'now' }),
     );
   }
 
   /** For a caller that has made the change on the nodes itself. */
   decide(change: CollectionChange): Promise<void> {
-    return this.#decideAfter(change, ({ client }, next) => noteCarriedOut(client, next));
+    return this.#decideAfter(change, ({ client }, next) => markReconciled(client, next));
   }
 
   /** `work` gets the collection as it will be. Throws before that if the change is not allowed. */
@@ -276,7 +281,7 @@ export class OpenChange {
     this.#topology = await this.#store.propose(command, this.#options.by);
   }
 
-  /** Nothing of what was done so far is committed. */
+  /** Rolls back the work so far, when the connections close. */
   discard(): void {
     this.open = [];
   }

@@ -3,7 +3,7 @@
  * statement. If no node refuses it, the statement is decided, and the nodes commit. So users do not write to the new
  * form of the table on one of these nodes while another one has the old form.
  *
- * A node that is down, or whose commit is lost, runs the statement when it catches up (schema/upkeep/). Until
+ * A node that is down, or whose commit is lost, runs the statement later (schema/reconcile-node.pg.ts). Until
  * then its edges pause for this collection, as for any table that differs.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -22,7 +22,7 @@ import { settled } from '../../postgres/settled.ts';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
 import { newestOf, collectionNamed, type DecidedCollection } from '../../cluster/topology/topology.ts';
 import { changedCollection } from '../../cluster/topology/collection-commands.ts';
-import { carryOutCollection } from '../create/carry-out.pg.ts';
+import { reconcileCollection } from '../create/reconcile-collection.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
 
@@ -72,8 +72,8 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
   const command = { kind: 'alter-table', name, revision: decided.revision, statement } as const;
   const next = changedCollection(topology, command);
   const run = async ({ name: node, client }: OpenNode): Promise<void> => {
-    await carryOutCollection(client, decided, { node, when: 'late' });
-    await carryOutCollection(client, next, { node, when: 'late' });
+    await reconcileCollection(client, decided, { node, when: 'late' });
+    await reconcileCollection(client, next, { node, when: 'late' });
   };
   await runAll(open, options, run, async () => {
     job.signal.throwIfAborted();

@@ -4,7 +4,7 @@
  * Meanwhile searches compare all rows.
  *
  * Gateways that import share a lock on the job's home (locks.imports). The job does not wait for it, because it would
- * keep other jobs from running, but looks again every few seconds. If a gateway dies, the server releases its lock, and
+ * keep other jobs from running, but polls every few seconds. If a gateway dies, the server releases its lock, and
  * the index is built.
  *
  * Invariant: a node is in the stored list `lacking` before its index is removed, until it has the index again. So no
@@ -45,12 +45,12 @@ interface Checkpoint {
   /** Names of the nodes whose index was removed. */
   readonly lacking: readonly string[];
   /** How many times the job has waited for rows that were still on their way, or for a long transaction. */
-  readonly looks: number;
+  readonly waits: number;
 }
 
 const arriveWithinMs = 5000;
 /** After about ten minutes the build begins all the same. Rows that come later are added one by one. */
-const looksMax = 60;
+const waitsMax = 60;
 /** A transaction that does not end within this time counts as long. */
 const longMs = 5000;
 
@@ -69,16 +69,16 @@ class ImportIndex {
   readonly #collection: string;
   readonly #place: JobPlace;
   readonly #lacking: Set<string>;
-  #looks: number;
+  #waits: number;
   #built = 0;
 
   constructor(job: JobHandle<ImportIndexJob>, place: JobPlace) {
     this.#job = job;
     this.#collection = job.arguments.collection;
     this.#place = place;
-    const { lacking, looks } = job.checkpoint ?? { lacking: [], looks: 0 };
+    const { lacking, waits } = job.checkpoint ?? { lacking: [], waits: 0 };
     this.#lacking = new Set(lacking);
-    this.#looks = looks;
+    this.#waits = waits;
   }
 
   async run(): Promise<ImportIndexJob['result']> {
@@ -88,8 +88,8 @@ class ImportIndex {
     await this.#waitForRows(here);
     for (const node of here) {
       await this.#waitForImports();
-      if (this.#looks < looksMax && (await this.#hasLongTransaction(node))) {
-        this.#looks += 1;
+      if (this.#waits < waitsMax && (await this.#hasLongTransaction(node))) {
+        this.#waits += 1;
         await this.#report(0, true);
         continue;
       }
@@ -150,7 +150,7 @@ class ImportIndex {
     );
   }
 
-  /** Looks at transactions that have a snapshot, or a lock on the table. Autovacuum has no user, and gives way. */
+  /** Checks transactions that have a snapshot, or a lock on the table. Autovacuum has no user, and gives way. */
   async #hasLongTransaction({ client }: OpenNode): Promise<boolean> {
     let running: readonly string[] | null = null;
     const haveEnded = async (): Promise<boolean> => {
@@ -170,12 +170,12 @@ class ImportIndex {
 
   /** Rows that arrive after the build are added one by one, so most of them should be there before. */
   async #waitForRows(nodes: readonly OpenNode[]): Promise<void> {
-    if (nodes.length === 0 || this.#looks >= looksMax || this.#job.isRollback) return;
+    if (nodes.length === 0 || this.#waits >= waitsMax || this.#job.isRollback) return;
     const { signal } = this.#job;
     const patience = { collection: this.#collection, keys: [], withinMs: arriveWithinMs, signal };
     const behind = await caughtUp(await markNow(this.#place.open), nodes, patience);
     if (behind.length === 0) return;
-    this.#looks += 1;
+    this.#waits += 1;
     await this.#report(0, true);
     throw jobWaits('the vector index is built when the rows of the import are on all nodes');
   }
@@ -199,7 +199,7 @@ class ImportIndex {
 
   /** `share`: how much of the next index is built. */
   #report(share: number, isCheckpoint: boolean): Promise<void> {
-    const checkpoint: Checkpoint = { lacking: [...this.#lacking], looks: this.#looks };
+    const checkpoint: Checkpoint = { lacking: [...this.#lacking], waits: this.#waits };
     const total = this.#built + this.#lacking.size;
     const done = total === 0 ? 0 : Math.round((1000 * (this.#built + share)) / total) / 10;
     return this.#job.report(

@@ -50,7 +50,7 @@ export function checkShapes(
 
 const inKey = 'in the key';
 
-/** An expression could give rows other keys than their versions have. */
+/** Refuses `using` for key columns: it could change the keys of the rows, but not those of their versions. */
 function checkKey(before: ColumnShape, now: ColumnShape | undefined, converted: readonly string[]): void {
   const isWidened =
     now !== undefined && isWidening(before.type, now.type) && isSame({ ...before, type: now.type }, now);

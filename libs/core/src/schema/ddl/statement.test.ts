@@ -33,7 +33,7 @@ describe('alter table', () => {
     expect(parseDdl(text)).toMatchObject({ kind: 'alter', table: { name: 'docs' }, additive });
   });
 
-  test('is put together anew with the full name', () => {
+  test('is put together again with the full name', () => {
     const statement = parseDdl(`alter table if exists docs add "A" text default ';' ;`);
     if (statement.kind !== 'alter') throw new Error('not an alter');
     expect(alterSql(statement, '"s"."t"')).toBe(`alter table "s"."t" add "A" text default ';'`);

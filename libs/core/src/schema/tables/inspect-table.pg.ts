@@ -165,7 +165,7 @@ async function withPositions(
   return columns;
 }
 
-/** Also returns false if the role may not read the table. That is refused for its own reason. */
+/** Also returns false if the role may not read the table. Attach refuses such a table anyway. */
 async function hasRows(client: pg.Client, table: Omit<ExistingTable, 'hasRows'>): Promise<boolean> {
   if (table.kind !== 'r') return false;
   if (!(await mayRun(client, `select from ${quoteTable(table)} limit 0`))) return false;

@@ -7,20 +7,25 @@
  */
 import type pg from 'pg';
 import { readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
-import { sameDefinition, tableNameOf, type CollectionDefinition } from '../../collections/definition.ts';
+import {
+  sameDefinition,
+  tableNameOf,
+  type CollectionDefinition,
+  type CollectionTable,
+  type TextSearch,
+} from '../../collections/definition.ts';
 import {
   dropStatements,
   detachStatements,
   installStatements,
   createTableStatements,
 } from '../../collections/install.ts';
-import { forgetCollection, beginAnew } from '../../collections/forget.pg.ts';
-import { checkTextSearch, refusedText } from '../../collections/text-search.pg.ts';
+import { forgetCollection, resetCollection } from '../../collections/forget.pg.ts';
 import { triggerFunctions } from '../../collections/trigger.ts';
 import { putMap } from '../../collections/shard-map.pg.ts';
 import { quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { sqlStateOf, isCondition } from '../../postgres/sqlstate.ts';
+import { sqlStateOf, isCondition, hasCondition, type Condition } from '../../postgres/sqlstate.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { attempt } from '../../postgres/transaction.pg.ts';
 import type { DecidedCollection, LiveCollection } from '../../cluster/topology/topology.ts';
@@ -30,15 +35,17 @@ import { runAll, tableLike, additionsOf, createAddition } from '../tables/own-ta
 import { keepLosers } from '../tables/losers-table.pg.ts';
 import { sessionRole } from '../../postgres/session-role.pg.ts';
 import { createdLate } from '../../changelog/resync-state.pg.ts';
+import { invalid } from '../../platform/requests/fields.ts';
+import { wordsOfTable } from '../../collections/indexes.ts';
 
-export interface CarriedOut {
+export interface Reconciled {
   readonly epoch: number;
   readonly revision: number;
   /** How many statements of the collection have run here. */
   readonly statements: number;
 }
 
-export interface Carrying {
+export interface ReconcileContext {
   /** The name of the node. */
   readonly node: string;
   /**
@@ -52,15 +59,15 @@ export interface Carrying {
   readonly logger?: Logger;
 }
 
-export async function readCarriedOut(client: pg.Client, name: string): Promise<CarriedOut> {
-  const { rows } = await client.query<CarriedOut>(
+export async function readReconciled(client: pg.Client, name: string): Promise<Reconciled> {
+  const { rows } = await client.query<Reconciled>(
     'select c.epoch::float8, c.revision, c.statements from pgquorum.carried_out c where c.collection = $1',
     [name],
   );
   return rows[0] ?? { epoch: 0, revision: 0, statements: 0 };
 }
 
-export async function noteCarriedOut(client: pg.Client, decided: DecidedCollection): Promise<void> {
+export async function markReconciled(client: pg.Client, decided: DecidedCollection): Promise<void> {
   await client.query(
     `insert into pgquorum.carried_out (collection, epoch, revision, statements) values ($1, $2, $3, $4)
      on conflict (collection) do update set epoch = excluded.epoch, revision = excluded.revision,
@@ -70,39 +77,39 @@ export async function noteCarriedOut(client: pg.Client, decided: DecidedCollecti
 }
 
 /** Does nothing if the node has this revision or a later one. */
-export async function carryOutCollection(
+export async function reconcileCollection(
   client: pg.Client,
   decided: DecidedCollection,
-  carrying: Carrying,
+  context: ReconcileContext,
 ): Promise<void> {
   const { name, live } = decided;
-  const done = await readCarriedOut(client, name);
+  const done = await readReconciled(client, name);
   if (done.revision >= decided.revision) return;
-  await dropEarlier(client, decided, carrying.when);
+  await dropEarlier(client, decided, context.when);
   const here = await readCollection(client, name);
   if (live !== null) {
-    const ran = here === null ? await create(client, { ...decided, live }, carrying) : done.statements;
+    const ran = here === null ? await create(client, { ...decided, live }, context) : done.statements;
     if (here !== null && !sameDefinition(here.definition, live.definition))
       await redefine(client, here, live.definition);
     const missed = live.statements.slice(ran);
     if (missed.length > 0 && !(await hasItsTable(client, name)))
       throw new PgquorumError(
         'table_changed',
-        `the table of ${name} was dropped, renamed or replaced on node ${carrying.node}`,
+        `the table of ${name} was dropped, renamed or replaced on node ${context.node}`,
       );
     for (const { sql } of missed) await client.query(sql);
   }
-  await noteCarriedOut(client, decided);
+  await markReconciled(client, decided);
 }
 
 /**
  * Drops or detaches the collection of this node if it is an earlier one of the name. Any time may have passed since a
- * decision that is carried out late. So a table is then dropped only if it is still ours, and not wanted again.
+ * decision that is applied late. So a table is then dropped only if it is still ours, and not wanted again.
  */
 export async function dropEarlier(
   client: pg.Client,
   decided: DecidedCollection,
-  when: Carrying['when'],
+  when: ReconcileContext['when'],
 ): Promise<void> {
   const { name, epoch, live, losers = null } = decided;
   const here = await readCollection(client, name);
@@ -119,7 +126,7 @@ export async function dropEarlier(
   if (definition.attached !== undefined && losers !== null && !isAttachedAgain)
     await keepLosers(client, table, losers);
   await runAll(client, isDropped ? dropStatements(table) : detachStatements(table));
-  await (isAttachedAgain ? beginAnew(client, name) : forgetCollection(client, name));
+  await (isAttachedAgain ? resetCollection(client, name) : forgetCollection(client, name));
 }
 
 /** False if the name of the collection's table leads to another table, or to none. */
@@ -149,17 +156,17 @@ async function redefine(
 type Live = DecidedCollection & { readonly live: LiveCollection };
 
 /** Returns how many statements of the collection the new table already reflects. */
-async function create(client: pg.Client, decided: Live, carrying: Carrying): Promise<number> {
+async function create(client: pg.Client, decided: Live, context: ReconcileContext): Promise<number> {
   const { name, epoch, live } = decided;
   const { table, definition, map } = live;
-  const { node, when } = carrying;
+  const { node, when } = context;
   let ran = live.statements.length;
   try {
-    if (definition.attached === undefined) ran = await createTable(client, decided, carrying);
+    if (definition.attached === undefined) ran = await createTable(client, decided, context);
     else if (when !== 'joining') await refuseRows(client, decided, node);
     await runAll(client, installStatements(table, definition, await sessionRole(client), epoch));
   } catch (cause) {
-    throw misfit(cause, node, live);
+    throw explainFailure(cause, node, live);
   }
   await putMap(client, node, map);
   if (when === 'late')
@@ -174,10 +181,10 @@ async function create(client: pg.Client, decided: Live, carrying: Carrying): Pro
 }
 
 /** If it can, this copies the table of another node, because users may have added columns there. */
-async function createTable(client: pg.Client, decided: Live, carrying: Carrying): Promise<number> {
+async function createTable(client: pg.Client, decided: Live, context: ReconcileContext): Promise<number> {
   const { table, definition } = decided.live;
-  const { like, when } = carrying;
-  const there = like === undefined ? undefined : await readCarriedOut(like, decided.name);
+  const { like, when } = context;
+  const there = like === undefined ? undefined : await readReconciled(like, decided.name);
   const isSame = there?.epoch === decided.epoch && there.revision <= decided.revision;
   const model = isSame ? await readCollection(like!, decided.name) : null;
   const isCopied =
@@ -189,15 +196,15 @@ async function createTable(client: pg.Client, decided: Live, carrying: Carrying)
     await reconcileIndexes(client, tableNameOf(table), wantedIndexes(decided.live, 0), {
       inTransaction: true,
     });
-  if (isCopied && when === 'late') await addAsThere(client, model, carrying);
+  if (isCopied && when === 'late') await copyAdditions(client, model, context);
   return isCopied ? there!.statements : 0;
 }
 
 /** Foreign keys are left to the owner, because copied rows do not arrive in the order that they need. */
-async function addAsThere(
+async function copyAdditions(
   client: pg.Client,
   model: CollectionRow,
-  { like, logger }: Carrying,
+  { like, logger }: ReconcileContext,
 ): Promise<void> {
   for (const addition of await additionsOf(like!, [model])) {
     const { kind, statement } = addition;
@@ -227,7 +234,7 @@ async function refuseRows(client: pg.Client, { name, live }: Live, node: string)
   );
 }
 
-function misfit(cause: unknown, node: string, live: LiveCollection): unknown {
+function explainFailure(cause: unknown, node: string, live: LiveCollection): unknown {
   const sqlstate = sqlStateOf(cause);
   if (isCondition(sqlstate, 'duplicate_table'))
     return new PgquorumError(
@@ -244,6 +251,41 @@ function misfit(cause: unknown, node: string, live: LiveCollection): unknown {
     );
   return refusedText(cause, live.definition);
 }
+
+/** There is no such column, there is no such language, or `to_tsvector` does not accept the type. */
+const refusals: readonly Condition[] = ['undefined_column', 'undefined_object', 'undefined_function'];
+
+/** Refuses a `textSearch` whose language or column does not exist on this node, or whose column contains no text. */
+async function checkTextSearch(
+  client: pg.ClientBase,
+  table: CollectionTable,
+  definition: CollectionDefinition,
+): Promise<void> {
+  if (definition.textSearch === undefined) return;
+  const words = wordsOfTable(table, definition.textSearch, '');
+  try {
+    await client.query(
+      `select ${words} from ${quoteTable({ schema: table.schema, name: table.table })} limit 0`,
+    );
+  } catch (cause) {
+    throw refusedText(cause, definition);
+  }
+}
+
+/** For a column of the wrong type, Postgres names the type but not the column. */
+const reasonOf = (cause: unknown, textSearch: TextSearch): string =>
+  hasCondition(cause, 'undefined_function') && 'column' in textSearch
+    ? `the column "${textSearch.column}" is not a text column`
+    : (cause as Error).message;
+
+/**
+ * Converts an error that Postgres reports because of `textSearch` into an error for the caller. Other errors are
+ * returned unchanged.
+ */
+const refusedText = (cause: unknown, { textSearch }: CollectionDefinition): unknown =>
+  textSearch !== undefined && hasCondition(cause, ...refusals)
+    ? invalid(`textSearch: ${reasonOf(cause, textSearch)}`)
+    : cause;
 
 /**
  * Whether the node may have collections. A joining node may not until the others have their slots on it. It gets all

@@ -1,0 +1,228 @@
+/**
+ * The loop `topology` of a replicator. It brings its node up to date with decisions that the proposers could not apply
+ * there: because the node was down, a table was locked, or the proposer died. Each collection has its own transaction.
+ * One that cannot be changed now records the reason, and does not hold up the others.
+ *
+ * The loop also proposes what only the node knows: that it has joined, or has taken another number.
+ */
+import type pg from 'pg';
+import type { ClusterNode } from '../postgres/cluster-node.ts';
+import { type Turns, every } from '../platform/turns.ts';
+import { WorkChecks } from '../postgres/work-checks.pg.ts';
+import { withConnection } from '../postgres/connect.pg.ts';
+import { answered } from '../postgres/answered.pg.ts';
+import type { Logger } from '../platform/observability/logger.ts';
+import { hasCondition, isUnreachable } from '../postgres/sqlstate.ts';
+import { carryingOut, carryOutPlacement } from '../cluster/control/carry-out.pg.ts';
+import { newestTopology, TopologyStore } from '../cluster/control/store.pg.ts';
+import { readTopology, readMemberStatus } from '../cluster/control/tables.pg.ts';
+import { type Topology, nodeNamed, type DecidedCollection } from '../cluster/topology/topology.ts';
+import type { NodeAddress } from '../platform/config/settings.ts';
+import { Sessions } from '../postgres/sessions.pg.ts';
+import { peerConnection } from '../collections/shard-map.pg.ts';
+import { transactionWith } from '../postgres/transaction.pg.ts';
+import { lockCollections, readCollection } from '../collections/catalog.pg.ts';
+import { isPgquorumError } from '../platform/errors/error.ts';
+import { failedOn } from './ddl/nodes.pg.ts';
+import { takesCollections, readReconciled, reconcileCollection } from './create/reconcile-collection.pg.ts';
+
+export interface NodeReconcilerOptions {
+  readonly node: ClusterNode;
+  readonly nodes: readonly ClusterNode[];
+  /** Whether other nodes have a newer topology than this one. */
+  readonly isBehind: () => boolean;
+  readonly logger: Logger;
+}
+
+/** SQL: whether the node has joined or taken another number, and the topology does not have that yet. */
+const isOwnStateNewSql = `exists (select from pgquorum.node n, pgquorum.topology t, pgquorum.topology_part p
+  where p.kind = 'nodes' and p.name = t.member::text and not (p.value ->> 'removed')::boolean and n.former is null
+  and n.started = pg_postmaster_start_time()
+  and ((p.value ->> 'number')::smallint <> n.number or p.value ->> 'joining' = 'copying' and n.joining_since is null))`;
+const hasWorkSql = `(exists (select from pgquorum.topology t where t.carried_out < t.index) or ${isOwnStateNewSql})`;
+
+/** The pause while a collection cannot be brought up to date. */
+const afterProblemMs = 2000;
+
+/** Runs until the signal aborts or an error occurs. */
+export async function runNodeReconciler(options: NodeReconcilerOptions, turns: Turns): Promise<void> {
+  const { node, isBehind } = options;
+  await using checks = WorkChecks.on(node.address);
+  const retryAt = new Map<string, number>();
+  await every(turns, async () => {
+    if (!isBehind() && !(await checks.isAny(hasWorkSql))) return;
+    // A statement may have to rewrite a large table.
+    const connection = { application: carryingOut.application, signal: turns.signal };
+    const isDone = await withConnection(node.address, connection, (client) =>
+      answered([{ node: node.address, client }], () => reconcileOnce(client, options, retryAt)),
+    );
+    if (isDone) retryAt.clear();
+    return isDone ? turns.everyMs : afterProblemMs;
+  });
+}
+
+async function reconcileOnce(
+  client: pg.Client,
+  { node, nodes, isBehind, logger }: NodeReconcilerOptions,
+  retryAt: Map<string, number>,
+): Promise<boolean> {
+  const topology = isBehind() ? await newestTopology(nodes) : await readTopology(client);
+  const peers = nodes.filter(({ name }) => name !== node.name).map(({ address }) => address);
+  const isDone = await reconcileNode(client, topology, { peers, logger, retryAt });
+  if (isDone)
+    await client.query('update pgquorum.topology set carried_out = $1 where carried_out < $1', [
+      topology.index,
+    ]);
+  const { rows } = await client.query<{ isNew: boolean }>(`select ${isOwnStateNewSql} as "isNew"`);
+  if (rows[0]!.isNew) {
+    await using store = new TopologyStore(nodes);
+    await proposeOwnState(store, client, await store.read());
+  }
+  return isDone;
+}
+
+/** Returns false if something has to wait. For a collection, the reason is in pgquorum.carried_out. */
+export async function reconcileNode(
+  client: pg.Client,
+  topology: Topology,
+  options: Omit<ReconcileNodeOptions, 'node'>,
+): Promise<boolean> {
+  const status = await readMemberStatus(client);
+  const self = topology.nodes.get(String(status?.member));
+  if (self === undefined || self.removed) return true;
+  const isPlaced = await carryOutPlacement(client, topology, self.member).then(
+    () => true,
+    (cause: unknown) => {
+      if (!hasCondition(cause, 'lock_not_available')) throw cause;
+      return false;
+    },
+  );
+  return (await reconcileCollections(client, topology, { ...options, node: self.name })) && isPlaced;
+}
+
+export interface ReconcileNodeOptions {
+  /** The name of the node. */
+  readonly node: string;
+  readonly peers: readonly NodeAddress[];
+  readonly logger: Logger;
+  /** For a caller that repeats this: the earliest time of the next attempt, by collection and revision. */
+  readonly retryAt?: Map<string, number> | undefined;
+}
+
+/** Users have to wait behind a lock request that waits, so it must not wait long. */
+const briefWait = { settings: { lock_timeout: '1s' } };
+
+/** A statement that fails may have locked its table for long. The pause before its retry is this many times longer. */
+const backoffFactor = 10;
+
+/** Returns false if a collection is still behind. */
+async function reconcileCollections(
+  client: pg.Client,
+  topology: Topology,
+  options: ReconcileNodeOptions,
+): Promise<boolean> {
+  const { rows } = await client.query<{ collection: string; revision: number }>(
+    'select c.collection, c.revision from pgquorum.carried_out c',
+  );
+  const done = new Map(rows.map(({ collection, revision }) => [collection, revision]));
+  const behind = [...topology.collections.values()].filter(
+    ({ name, revision }) => revision > (done.get(name) ?? 0),
+  );
+  if (behind.length === 0) return true;
+  if (!(await takesCollections(client))) return false;
+  await using peers = new Sessions(options.peers, peerConnection);
+  let isDone = true;
+  for (const decided of behind) {
+    const attempt = `${decided.name} ${decided.revision}`;
+    const beganMs = performance.now();
+    if (beganMs < (options.retryAt?.get(attempt) ?? 0)) {
+      isDone = false;
+      continue;
+    }
+    try {
+      await reconcileLate(client, decided, { ...options, sessions: peers });
+    } catch (cause) {
+      if (isUnreachable(cause)) throw cause;
+      options.retryAt?.set(attempt, beganMs + backoffFactor * (performance.now() - beganMs));
+      await recordProblem(client, decided, cause, options);
+      isDone = false;
+    }
+  }
+  return isDone;
+}
+
+async function reconcileLate(
+  client: pg.Client,
+  decided: DecidedCollection,
+  { node, logger, sessions }: ReconcileNodeOptions & { readonly sessions: Sessions<NodeAddress> },
+): Promise<void> {
+  await transactionWith(client, briefWait, async () => {
+    // The proposer has this lock until it has committed. Usually nothing is left to do then.
+    await lockCollections(client);
+    const done = await readReconciled(client, decided.name);
+    if (done.revision >= decided.revision) return;
+    const isNew =
+      decided.live !== null &&
+      (done.epoch < decided.epoch || (await readCollection(client, decided.name)) === null);
+    const like = isNew ? await upToDatePeer(sessions, decided) : undefined;
+    const reconcile = (): Promise<void> =>
+      reconcileCollection(client, decided, { node, when: 'late', like, logger });
+    // The snapshot keeps the table of the peer and its number of statements together.
+    await (like === undefined
+      ? reconcile()
+      : transactionWith(like, { isolation: 'repeatable read' }, reconcile));
+    logger.info(
+      { collection: decided.name },
+      'brought a collection up to date that was changed without this node',
+    );
+  });
+}
+
+async function upToDatePeer(
+  sessions: Sessions<NodeAddress>,
+  decided: DecidedCollection,
+): Promise<pg.Client | undefined> {
+  for (const { client } of await sessions.onLive())
+    if ((await readReconciled(client, decided.name)).revision === decided.revision) return client;
+  return undefined;
+}
+
+async function recordProblem(
+  client: pg.Client,
+  { name: collection, revision }: DecidedCollection,
+  cause: unknown,
+  { node, logger }: ReconcileNodeOptions,
+): Promise<void> {
+  const problem = isPgquorumError(cause) ? cause.detail : failedOn(node, cause);
+  const { rowCount } = await client.query(
+    `insert into pgquorum.carried_out as c (collection, problem, problem_since) values ($1, $2, clock_timestamp())
+     on conflict (collection) do update set problem = $2, problem_since = coalesce(c.problem_since, clock_timestamp())
+     where c.revision < $3 and c.problem is distinct from $2`,
+    [collection, problem, revision],
+  );
+  if (rowCount === 1)
+    logger.warn(
+      { collection, problem },
+      'a collection cannot be brought up to date yet, and will be retried',
+    );
+}
+
+/** Proposes what the topology does not know yet about the node of `client`. */
+export async function proposeOwnState(
+  store: TopologyStore,
+  client: pg.Client,
+  topology: Topology,
+): Promise<void> {
+  const { rows } = await client.query<{ name: string; number: number; former: number[]; joined: boolean }>(
+    `select n.name, n.number, n.joining_since is null as joined,
+      array(select m.number from pgquorum.member m where m.name = n.name and m.retired and m.change is null) as former
+    from pgquorum.node n where n.former is null and n.started = pg_postmaster_start_time()`,
+  );
+  if (rows[0] === undefined) return;
+  const { name, number, former, joined } = rows[0];
+  const known = nodeNamed(topology, name);
+  if (known === undefined) return;
+  if (known.number !== number && !known.former.includes(number))
+    await store.decide({ kind: 'renumber-node', name, number, former });
+  if (known.joining === 'copying' && joined) await store.decide({ kind: 'activate-node', name });
+}
