@@ -169,7 +169,7 @@ for (const { url, name } of servers.nodes) {
   while ((await count(client)) < rows) await sleep(200);
   // The rows count as old: nobody can repeat the requests that wrote them.
   await client.query(
-    `select setval('pgquorum.settled', (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16)`,
+    `select setval('pgquorum.request_horizon', (date_part('epoch', clock_timestamp()) * 1000)::bigint << 16)`,
   );
   await client.end();
 }

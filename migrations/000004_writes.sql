@@ -148,8 +148,8 @@ comment on column pgquorum.request.hlc is 'The time of the write; 0 for operatio
 comment on column pgquorum.request.clock is
   'What the write had seen, in collections with CRDT fields. Null for operations on such fields.';
 
-create sequence pgquorum.settled as bigint minvalue 0 start 0 cache 1;
-comment on sequence pgquorum.settled is
+create sequence pgquorum.request_horizon as bigint minvalue 0 start 0 cache 1;
+comment on sequence pgquorum.request_horizon is
   'An hlc: this node has everything that requests of that time have written, also those that were repeated on another'
   ' node. Without an idempotency key, nobody asks for them any more.';
 

@@ -3799,6 +3799,23 @@ COMMENT ON COLUMN pgquorum.request.hlc IS 'The time of the write; 0 for operatio
 COMMENT ON COLUMN pgquorum.request.clock IS 'What the write had seen, in collections with CRDT fields. Null for operations on such fields.';
 
 --
+-- Name: request_horizon; Type: SEQUENCE; Schema: pgquorum; Owner: -
+--
+
+CREATE SEQUENCE pgquorum.request_horizon
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    NO MAXVALUE
+    CACHE 1;
+
+--
+-- Name: SEQUENCE request_horizon; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON SEQUENCE pgquorum.request_horizon IS 'An hlc: this node has everything that requests of that time have written, also those that were repeated on another node. Without an idempotency key, nobody asks for them any more.';
+
+--
 -- Name: resync; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -3852,23 +3869,6 @@ CREATE TABLE pgquorum.sent (
 --
 
 COMMENT ON TABLE pgquorum.sent IS 'With Kafka: up to this position in its WAL this node had sent everything to its topic, which then ended at log_end. When the topic has lost its end, sending begins again at such a position.';
-
---
--- Name: settled; Type: SEQUENCE; Schema: pgquorum; Owner: -
---
-
-CREATE SEQUENCE pgquorum.settled
-    START WITH 0
-    INCREMENT BY 1
-    MINVALUE 0
-    NO MAXVALUE
-    CACHE 1;
-
---
--- Name: SEQUENCE settled; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON SEQUENCE pgquorum.settled IS 'An hlc: this node has everything that requests of that time have written, also those that were repeated on another node. Without an idempotency key, nobody asks for them any more.';
 
 --
 -- Name: shard_map; Type: TABLE; Schema: pgquorum; Owner: -

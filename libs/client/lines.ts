@@ -7,7 +7,7 @@
  */
 import { givenFloats, sentEmbedding, type Embedding } from './embedding.ts';
 import { answeredError, localError, PgquorumError } from './error.ts';
-import { isPassing, pause, pauseMs, type CallOptions, type Transport } from './transport.ts';
+import { isTransient, pause, pauseMs, type CallOptions, type Transport } from './transport.ts';
 import type { ExportedVector, ExportEnd, ImportItem, ImportReport } from './types.ts';
 
 const partLinesMax = 4000;
@@ -179,7 +179,7 @@ export async function* exportRows(
       throw localError('connection_failed', 'the connection was lost before the end of the answer');
     } catch (cause) {
       signal?.throwIfAborted();
-      if (failures >= failuresMax || (cause instanceof PgquorumError && !isPassing(cause.status)))
+      if (failures >= failuresMax || (cause instanceof PgquorumError && !isTransient(cause.status)))
         throw cause;
     } finally {
       end.abort();

@@ -68,7 +68,7 @@ export interface IfMatch extends CallOptions {
 
 export type SettleOptions = IfMatch & Fenceable & Omit<WriteQuery, 'coordinator'>;
 
-const settling = (
+const decisionOptions = (
   request: Request,
   { ifMatch, lease, consistency, timeoutMs, onTimeout }: SettleOptions,
 ): Request => ({
@@ -85,7 +85,7 @@ export class Conflicts extends ConflictsCalls {
   /** Writes the losing row again, whatever the current row is. */
   restore(id: string, options: SettleOptions = {}): Promise<RestoredConflict> {
     const request = requestTo(routes.restoreConflict, { id });
-    return this.transport.json(settling(request, options), options);
+    return this.transport.json(decisionOptions(request, options), options);
   }
 
   resolve(id: string, resolution: Resolution = {}, options: SettleOptions = {}): Promise<ResolvedConflict> {
@@ -93,7 +93,7 @@ export class Conflicts extends ConflictsCalls {
     const body =
       embedding === undefined ? resolution : { ...resolution, embedding: sentEmbedding(embedding) };
     const request = requestTo(routes.resolveConflict, { id }, { body });
-    return this.transport.json(settling(request, options), options);
+    return this.transport.json(decisionOptions(request, options), options);
   }
 }
 

@@ -3,7 +3,7 @@
  * that it returned.
  */
 import { PgquorumError } from './error.ts';
-import { isPassing, pause, pauseMs, type Transport } from './transport.ts';
+import { isTransient, pause, pauseMs, type Transport } from './transport.ts';
 
 export interface StreamOptions {
   /** Ends the stream when it aborts. */
@@ -51,7 +51,7 @@ export async function* serverEvents(
       }
     } catch (cause) {
       if (isOver()) return;
-      if (cause instanceof PgquorumError && !isPassing(cause.status)) throw cause;
+      if (cause instanceof PgquorumError && !isTransient(cause.status)) throw cause;
     } finally {
       end.abort();
     }

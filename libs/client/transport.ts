@@ -78,7 +78,7 @@ const deadlineMsDefault = 30_000;
 const retriesDefault = 4;
 
 /** Whether a stream that ended with this status may continue later. 0: the connection broke. 500: a gateway's fault. */
-export const isPassing = (status: number): boolean => status === 0 || status === 429 || status > 500;
+export const isTransient = (status: number): boolean => status === 0 || status === 429 || status > 500;
 
 export class Transport {
   readonly #options: TransportOptions;

@@ -3,7 +3,7 @@
  * have no effect.
  */
 import { expect, test } from '@jest/globals';
-import { LocalWriteSlippedIn } from '#core/replication/apply/target/outcomes.ts';
+import { ConcurrentLocalWrite } from '#core/replication/apply/target/outcomes.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction, type ApplyRequest } from '#core/replication/apply/transaction/transaction.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
@@ -80,7 +80,7 @@ test('nothing stays when a version is not what it was read as', async () => {
      create trigger keep_version before update on pgquorum.version_docs for each row execute function keep_version();
      alter table pgquorum.version_docs enable always trigger keep_version`,
   );
-  expect(await applyRows(cluster, 1, () => Promise.resolve())).toBeInstanceOf(LocalWriteSlippedIn);
+  expect(await applyRows(cluster, 1, () => Promise.resolve())).toBeInstanceOf(ConcurrentLocalWrite);
   expect(await cluster.query(1, 'select embedding::text as embedding from docs')).toEqual([
     { embedding: '[1,2,3]' },
   ]);

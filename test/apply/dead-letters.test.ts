@@ -1,6 +1,6 @@
 /** Dead letters over HTTP and gRPC, from the refused change to its replay or deletion. */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { deadLetter } from '#core/replication/apply/parking/parking.pg.ts';
+import { storeDeadLetter } from '#core/replication/apply/parking/parking.pg.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import type { DataChange } from '#core/model/changes/change.ts';
 import { changeCodec } from '#core/changelog/encoding/schema.ts';
@@ -213,7 +213,7 @@ test('a change that is delivered again is the letter that it was, and two replay
     originName: null,
   });
   const reason = { code: 'internal', sqlstate: '23514', message: 'again' };
-  await deadLetter(session, 'wal', { change: change as DataChange, commit }, reason);
+  await storeDeadLetter(session, 'wal', { change: change as DataChange, commit }, reason);
   await session.close();
   expect((await list('?key=again')).items.map((letter) => letter.id)).toEqual([id]);
   expect(await happened('again')).toMatchObject([{ happened: 'buried' }]);

@@ -1,7 +1,7 @@
 /** An idle lane writes its progress rarely. Whoever waits for that progress can ask for it. */
 import { expect, test } from '@jest/globals';
-import { hurryProgress } from '#core/replication/apply/lanes/edge.pg.ts';
-import { caughtUp, markNow } from '#core/replication/verify/catch-up.pg.ts';
+import { expediteProgress } from '#core/replication/apply/lanes/edge.pg.ts';
+import { waitForCatchUp, markNow } from '#core/replication/verify/catch-up.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 
@@ -15,10 +15,10 @@ test('an edge writes its progress at once when it is asked to', async () => {
   for (const _ of ['first', 'second']) {
     const marks = await markNow([from]);
     await eventually('the progress has passed the mark', async () => {
-      await hurryProgress(to.client, from.node);
-      return (await caughtUp(marks, [to], options)).length === 0;
+      await expediteProgress(to.client, from.node);
+      return (await waitForCatchUp(marks, [to], options)).length === 0;
     });
   }
-  const unasked = async () => (await caughtUp(await markNow([from]), [to], options)).length > 0;
+  const unasked = async () => (await waitForCatchUp(await markNow([from]), [to], options)).length > 0;
   expect(await eventually('the edge is slow again', unasked)).toBe(true);
 });

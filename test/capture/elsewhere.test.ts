@@ -1,6 +1,6 @@
 /** Changes whose rows are gone from their origin with a shard, while no replica of the shard can be reached. */
 import { expect, test } from '@jest/globals';
-import { Elsewhere } from '#core/changelog/wal/cleaned.pg.ts';
+import { ReplicaFallback } from '#core/changelog/wal/cleaned.pg.ts';
 import type { Reread } from '#core/changelog/wal/join.ts';
 import type { Version } from '#core/model/versioning/version.ts';
 import { eventually } from '#testing/wait.ts';
@@ -22,7 +22,7 @@ test('a log that nodes read too goes on without them, and has them again when a 
   const addresses = cluster.nodes.map(({ address }) => ({ ...address }));
   const urls = addresses.map(({ url }) => url);
   for (const address of addresses) address.url = 'postgres://nobody@127.0.0.1:1/none';
-  const elsewhere = new Elsewhere({
+  const elsewhere = new ReplicaFallback({
     nodes: addresses,
     onMissed: (collection, keys) => void missed.push(`${collection} ${keys.join()}`),
   });

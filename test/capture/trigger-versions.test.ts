@@ -325,11 +325,11 @@ describe.each([18, 16] as const)('triggers on Postgres %i', (major) => {
       .map(({ id, counter }) => ({ key: id, request, counter: String(counter) }));
     expect(await remembered()).toEqual(replaced);
     // Nobody repeats a request from before this time.
-    const before = await sql('select last_value::text as last from pgquorum.settled');
-    await sql(`select setval('pgquorum.settled', (select max(hlc) from pgquorum.version_docs))`);
+    const before = await sql('select last_value::text as last from pgquorum.request_horizon');
+    await sql(`select setval('pgquorum.request_horizon', (select max(hlc) from pgquorum.version_docs))`);
     await client.query(`update ${name} set metadata = '{"by":"another"}' where id = 'c'`);
     expect(await remembered()).toEqual(replaced);
-    await sql(`select setval('pgquorum.settled', $1::bigint)`, [before[0]!['last']]);
+    await sql(`select setval('pgquorum.request_horizon', $1::bigint)`, [before[0]!['last']]);
   });
 
   test('several requests can share a transaction: each key has its own', async () => {

@@ -5,8 +5,8 @@
 import { expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { MemoryLog } from '#core/changelog/memory.ts';
-import { FedCheck } from '#core/replication/resync/fed.pg.ts';
-import { runRemadeFeed } from '#core/replication/resync/remade-feed.pg.ts';
+import { FeedCheck } from '#core/replication/resync/fed.pg.ts';
+import { runResyncedFeed } from '#core/replication/resync/remade-feed.pg.ts';
 import { readSourceState } from '#core/changelog/resync-state.pg.ts';
 import { foundTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { logSlot } from '#core/model/names.ts';
@@ -17,8 +17,8 @@ test('who looked before and who never did both copy once the slot of the feed is
   const id = { origin: origin.number as number, log: 'kafka' };
   const look = async (place: number): Promise<{ state: string; reason: string | null } | null> => {
     const control: pg.Client = await cluster.client(place);
-    const check = new FedCheck(origin, id);
-    await check.look(control, await readSourceState(control, id));
+    const check = new FeedCheck(origin, id);
+    await check.poll(control, await readSourceState(control, id));
     await check.close();
     const found = await readSourceState(control, id);
     return found === null ? null : { state: found.state, reason: found.resync?.reason ?? null };
@@ -28,7 +28,7 @@ test('who looked before and who never did both copy once the slot of the feed is
   await cluster.query(0, 'select pg_drop_replication_slot($1)', [logSlot(cluster.cluster, origin.number)]);
   await cluster.query(0, `insert into docs values ('never in the topic', '[1,2,3]')`);
   const log = new MemoryLog({ origin: origin.number, streams: 1 });
-  const feeding = runRemadeFeed(
+  const feeding = runResyncedFeed(
     {
       cluster: cluster.cluster,
       origin,

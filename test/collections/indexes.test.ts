@@ -7,7 +7,7 @@ import { readCollection } from '#core/collections/catalog.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { parseSearch } from '#core/data/search/request.ts';
 import { searchStatement } from '#core/data/search/statement.ts';
-import type { Way } from '#core/data/search/way.ts';
+import type { SearchPlan } from '#core/data/search/way.ts';
 import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
@@ -172,7 +172,7 @@ test('rows that were deleted and are still in an index keep nobody from those be
 });
 
 /** Returns the query plan of a search on a node, with the settings that the search uses. */
-async function planOf(body: object, way: Way): Promise<string> {
+async function planOf(body: object, way: SearchPlan): Promise<string> {
   const client = cluster.clients[0]!;
   const collection = (await readCollection(client, 'docs'))!;
   const request = parseSearch({ embedding: apart, k, ...body }, collection.definition);
@@ -197,7 +197,7 @@ test('a search for what is nearer than anything ends as soon as one without a li
 });
 
 test('a search with a filter reads the vector index also where Postgres would rather sort the table', async () => {
-  const way: Way = { kind: 'index', read: 4000, wanted: 4000 };
+  const way: SearchPlan = { kind: 'index', read: 4000, wanted: 4000 };
   expect(await planOf({ filter: { group: { $gt: 250 } } }, way)).toContain('Index Scan using docs_embedding');
 });
 

@@ -12,7 +12,7 @@ import { attachCollection, previewAttach } from '#core/schema/attach/attach.pg.t
 import { newestEntry } from '#core/shards/moves/change.pg.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
-import { keepMissed } from '#core/replication/apply/parking/parking.pg.ts';
+import { recordMissed } from '#core/replication/apply/parking/parking.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { parseWith } from '#core/platform/requests/fields.ts';
@@ -114,7 +114,7 @@ test('a node that creates a collection late joins a shard that is moving to it',
 test('nothing is left to copy of a dropped collection', async () => {
   await cluster.create('gone');
   await dropCollection({ nodes, name: 'gone' });
-  await keepMissed(await cluster.client(0), {
+  await recordMissed(await cluster.client(0), {
     collection: 'gone',
     origin: cluster.nodes[1]!.number,
     reason: 'a gap',

@@ -3,7 +3,7 @@
  * of the collection are copied.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
-import { keepPublished } from '#core/changelog/wal/publication.pg.ts';
+import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -109,14 +109,14 @@ test('a table that was taken out of the publication is put back, and what it mis
   await cluster.query(0, 'alter publication pgquorum drop table docs');
   await cluster.query(0, `insert into docs (id) values ('unpublished')`);
   const origin = await cluster.client(0);
-  expect(await keepPublished(origin)).toEqual(['docs']);
+  expect(await reconcilePublication(origin)).toEqual(['docs']);
   await arrived('docs', 'unpublished');
   // The same if the person who removed the tables has added them again.
   await cluster.query(0, 'alter publication pgquorum drop table docs, pgquorum.version_docs');
   await cluster.query(0, `delete from docs where id = 'a'`);
   await cluster.query(0, 'alter publication pgquorum add table docs, pgquorum.version_docs');
-  expect(await keepPublished(origin)).toEqual(['docs']);
-  expect(await keepPublished(origin)).toEqual([]);
+  expect(await reconcilePublication(origin)).toEqual(['docs']);
+  expect(await reconcilePublication(origin)).toEqual([]);
   await eventually('the deletion is there', async () => {
     const rows = await cluster.query(1, `select from docs where id = 'a'`);
     return rows.length === 0;
@@ -135,7 +135,7 @@ test('a renamed or dropped table stops no other one, and a renamed one continues
   cluster.copier(0, 1);
   await othersFlow();
   const origin = await cluster.client(0);
-  expect(await keepPublished(origin)).toEqual([]);
+  expect(await reconcilePublication(origin)).toEqual([]);
   await cluster.query(0, 'alter table moved rename to docs');
   await cluster.query(0, `insert into docs (id) values ('after')`);
   await arrived('docs', 'before');

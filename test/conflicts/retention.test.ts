@@ -1,7 +1,7 @@
 /** How long conflict records are kept, and what the replicator reports about them. */
 import { expect, test } from '@jest/globals';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { forgetConflicts } from '#core/data/conflicts/forget.pg.ts';
+import { pruneConflicts } from '#core/data/conflicts/forget.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
@@ -43,15 +43,15 @@ test('records that are closed go after their time, the oldest go beyond the numb
     [1, 2, 3].map((hours) => hours * hour),
   );
   const client = await cluster.client(0);
-  expect(await forgetConflicts(client, { keptMax: 100, keptMs: 2.5 * hour })).toBe(3);
+  expect(await pruneConflicts(client, { keptMax: 100, keptMs: 2.5 * hour })).toBe(3);
   expect(await kept(cluster, 0)).toEqual({ open: 3, resolved: 2, restored: 2, superseded: 2 });
-  expect(await forgetConflicts(client, { keptMax: 4, keptMs: 100 * hour })).toBe(2);
+  expect(await pruneConflicts(client, { keptMax: 4, keptMs: 100 * hour })).toBe(2);
   const left = await cluster.query<{ key: string }>(
     0,
     `select key from pgquorum.conflict where state <> 'open'`,
   );
   expect(left.filter(({ key }) => key.endsWith(String(hour)))).toHaveLength(3);
-  expect(await forgetConflicts(client, { keptMax: 0, keptMs: 100 * hour })).toBe(4);
+  expect(await pruneConflicts(client, { keptMax: 0, keptMs: 100 * hour })).toBe(4);
   expect(await kept(cluster, 0)).toEqual({ open: 3 });
 });
 
@@ -63,7 +63,7 @@ test('many records go in steps, all of them', async () => {
     Array.from({ length: 900 }, (_, at) => hour + at),
   );
   const client = await cluster.client(0);
-  expect(await forgetConflicts(client, { keptMax: 10, keptMs: 2 * hour })).toBe(2690);
+  expect(await pruneConflicts(client, { keptMax: 10, keptMs: 2 * hour })).toBe(2690);
   expect(await kept(cluster, 0)).toMatchObject({ open: 900 });
 });
 

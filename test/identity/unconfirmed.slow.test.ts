@@ -10,8 +10,8 @@ import type { LogBatch } from '#core/model/changes/change.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
-import { noteSlot } from '#core/replication/resync/note.pg.ts';
-import { keepNoted, readSourceState } from '#core/changelog/resync-state.pg.ts';
+import { markSlotPosition } from '#core/replication/resync/note.pg.ts';
+import { saveMarkedPosition, readSourceState } from '#core/changelog/resync-state.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
@@ -85,13 +85,13 @@ test('no edge starts again from an unconfirmed server start, which would look li
     const control = await connect(target!.address, { application: 'test' });
     try {
       const source = await readSourceState(control, edge);
-      const noted = noteSlot({ cluster, origin: origin!, target: target! }, source!, {
+      const noted = markSlotPosition({ cluster, origin: origin!, target: target! }, source!, {
         signal: AbortSignal.timeout(60_000),
       });
       expect(await Promise.race([noted, sleep(1000, 'nothing')])).toBe('nothing');
 
       await using _ = confirming(origin!, [target!]);
-      await keepNoted(control, edge, await noted);
+      await saveMarkedPosition(control, edge, await noted);
       await sleep(500);
       const now = await query(servers.nodes[0]!, 'select number, former from pgquorum.node');
       expect(now).toEqual([{ number: origin!.number, former: null }]);

@@ -5,7 +5,11 @@ import { applyTransaction } from '#core/replication/apply/transaction/transactio
 import type { ChangeLogReader } from '#core/changelog/port.ts';
 import { isDataChange, type DataChange } from '#core/model/changes/change.ts';
 import { readCollection } from '#core/collections/catalog.pg.ts';
-import { askCounter, deleteTombstones, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
+import {
+  readCommittedCounter,
+  deleteTombstones,
+  raiseHorizon,
+} from '#core/replication/purging/horizon.pg.ts';
 import { foundTestCluster, openWal, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
@@ -63,7 +67,7 @@ const shardOf = async (cluster: TestCluster, key: string): Promise<ShardNumber> 
 /** The counters up to which every node has written. */
 async function written(cluster: TestCluster): Promise<Clock> {
   const counters = await Promise.all(
-    cluster.nodes.map(async (_, place) => askCounter(await cluster.client(place), signal)),
+    cluster.nodes.map(async (_, place) => readCommittedCounter(await cluster.client(place), signal)),
   );
   return Object.fromEntries(cluster.nodes.map((node, place) => [node.number, counters[place]!]));
 }
@@ -158,7 +162,7 @@ test('a write of a node that has deleted a tombstone is no conflict where that s
   const clients = await Promise.all([0, 1].map((place) => cluster.client(place)));
   const { table } = (await readCollection(clients[0]!, 'docs'))!;
   const shard = await shardOf(cluster, 'k');
-  const clock: Clock = { 1: await askCounter(clients[0]!, signal) };
+  const clock: Clock = { 1: await readCommittedCounter(clients[0]!, signal) };
   await expect(deleteTombstones(clients[0]!, { table, shard, clock, limit: 1 })).rejects.toMatchObject({
     code: 'invariant_broken',
   });
@@ -248,10 +252,10 @@ test('who asks to see a write of a key that was deleted and purged since is answ
 test('a counter is told once every transaction that drew one up to it has ended', async () => {
   await using cluster = await foundTestCluster({ count: 1, collections: ['docs'] });
   const [asking, writing] = [await cluster.client(0), await cluster.client(0)];
-  const before = await askCounter(asking, signal);
+  const before = await readCommittedCounter(asking, signal);
   await writing.query(`begin; insert into docs values ('k', '[1,2,3]')`);
   let told: number | null = null;
-  const asked = askCounter(asking, signal).then((counter) => (told = counter));
+  const asked = readCommittedCounter(asking, signal).then((counter) => (told = counter));
   const isAsking = async () =>
     (
       await cluster.query(

@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
-import { askCounter, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
+import { readCommittedCounter, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
 import { changeEntry, newestEntry } from '#core/shards/moves/change.pg.ts';
 import { moveShard, type MovePhase } from '#core/shards/moves/move.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -73,7 +73,10 @@ test('a row that is not copied yet is read at quorum in a cluster that has purge
   const { signal } = new AbortController();
   const clock: Clock = Object.fromEntries(
     await Promise.all(
-      clients.map(async (client, at) => [String(nodes[at]!.number), await askCounter(client, signal)]),
+      clients.map(async (client, at) => [
+        String(nodes[at]!.number),
+        await readCommittedCounter(client, signal),
+      ]),
     ),
   );
   for (const client of clients) {

@@ -9,7 +9,7 @@ import {
   type ContinuousOptions,
   type ShardFound,
 } from '#core/replication/verify/continuous.pg.ts';
-import type { PurgingWaits } from '#core/replication/verify/purge.pg.ts';
+import type { PurgeBlocker } from '#core/replication/verify/purge.pg.ts';
 import { pretendCaughtUp } from './run-verify.ts';
 
 const founded = (major: (16 | 18)[] = [18, 16, 18]) =>
@@ -238,10 +238,10 @@ test('a parked change, a running resync and an open transaction each delay purgi
   await cluster.query(0, `delete from docs where id = 'k'`);
   await cluster.caughtUp();
   /** On a busy machine an edge may be behind for a while. That is then reported first. Nothing is purged meanwhile. */
-  const waits = (expected: PurgingWaits) =>
+  const waits = (expected: PurgeBlocker) =>
     eventually(`it says ${expected.detail}`, async () => {
-      const told: (PurgingWaits | null)[] = [];
-      const onPurging = (_collection: string, one: PurgingWaits | null) => void told.push(one);
+      const told: (PurgeBlocker | null)[] = [];
+      const onPurging = (_collection: string, one: PurgeBlocker | null) => void told.push(one);
       expect(await rounds(cluster, 1, { catchUpMs: 1000, onPurging })).toBe(0);
       return told.some((one) => one?.detail === expected.detail && one.waits === expected.waits);
     });
@@ -273,7 +273,7 @@ test('a parked change, a running resync and an open transaction each delay purgi
   const detail = 'a writing transaction is still open on n2';
   await eventually('it says so', async () => {
     let open = false;
-    const onPurging = (_collection: string, one: PurgingWaits | null) =>
+    const onPurging = (_collection: string, one: PurgeBlocker | null) =>
       void (open ||= one?.detail === detail);
     await verifyDue(as(cluster, 0, { onPurging }), signal);
     return open;

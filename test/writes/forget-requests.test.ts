@@ -1,7 +1,7 @@
 /** A busy cluster remembers many requests. Forgetting the old ones must not read all others. */
 import { expect, test } from '@jest/globals';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
-import { forgetRequests } from '#core/data/writes/forget-requests.pg.ts';
+import { pruneRequests } from '#core/data/writes/forget-requests.pg.ts';
 
 const dayMs = 86_400_000;
 
@@ -24,8 +24,8 @@ test('requests are forgotten after their time, and only those are read', async (
     return rows[0]!.read;
   };
   const before = await read();
-  expect(await forgetRequests(client, dayMs)).toBe(10);
-  expect(await forgetRequests(client, dayMs)).toBe(0);
+  expect(await pruneRequests(client, dayMs)).toBe(10);
+  expect(await pruneRequests(client, dayMs)).toBe(0);
   expect((await read()) - before).toBeLessThan(100);
 });
 
@@ -39,12 +39,12 @@ test('requests without an idempotency key are forgotten when every log is applie
   );
   await client.query(`update pgquorum.source set state = 'ready'`);
   // Nothing was applied from the other node yet. A repeat may still come from there.
-  expect(await forgetRequests(client, dayMs)).toBe(0);
+  expect(await pruneRequests(client, dayMs)).toBe(0);
   await client.query(
     `insert into pgquorum.progress (origin, log, stream, lane, position, commit_time)
      select s.origin, s.log, 0, 0, 1, clock_timestamp() - interval '12 minutes' from pgquorum.source s
      on conflict (origin, log, stream, lane) do update set commit_time = excluded.commit_time`,
   );
   // Those that are older than 22 minutes.
-  expect(await forgetRequests(client, dayMs)).toBe(6);
+  expect(await pruneRequests(client, dayMs)).toBe(6);
 });

@@ -8,7 +8,7 @@ import { Node } from '#core/cluster/nodes/node.pg.ts';
 import { readCollection, type CollectionRow } from '#core/collections/catalog.pg.ts';
 import { embeddingBytes } from '#core/data/writes/embedding.ts';
 import type { KeyItem, WriteItem } from '#core/data/writes/item.ts';
-import { deleting, SharedWrites, upserting, type Verb } from '#core/data/writes/shared-writes.pg.ts';
+import { deleting, SharedWrites, upserting, type WriteKind } from '#core/data/writes/shared-writes.pg.ts';
 import type { CommitChecks, NodeOutcome, RequestIdentity } from '#core/data/writes/transaction.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { keyedRequestId } from '#core/model/versioning/request.ts';
@@ -64,7 +64,7 @@ interface Options {
 
 const keyItem = (id: string): KeyItem => ({ id, shard: shardOf(id, docs.definition) });
 
-function send<T extends KeyItem>(verb: Verb<T>, item: T, options: Options): Promise<NodeOutcome> {
+function send<T extends KeyItem>(verb: WriteKind<T>, item: T, options: Options): Promise<NodeOutcome> {
   return shared.write(node, {
     verb,
     collection: options.collection ?? docs,

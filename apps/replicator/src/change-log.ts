@@ -10,14 +10,14 @@ import { DebeziumEncoder, type DebeziumOptions } from '#core/changelog/encoding/
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
 import { changeCodec } from '#core/changelog/encoding/schema.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
-import type { ElsewhereOptions } from '#core/changelog/wal/cleaned.pg.ts';
+import type { ReplicaFallbackOptions } from '#core/changelog/wal/cleaned.pg.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import type { ChangeLogReader, ChangeLogWriter } from '#core/changelog/port.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deleteTopics, topicEnd, topicEndIfAny } from '#core/changelog/kafka/topic.kafka.ts';
 import { hasAppliedTopic } from '#core/replication/resync/hand-over.pg.ts';
-import { noteSlot, noteTopic, type NoteWait } from '#core/replication/resync/note.pg.ts';
-import type { NotedPosition, SourceState } from '#core/changelog/resync-state.pg.ts';
+import { markSlotPosition, markTopicPosition, type MarkOptions } from '#core/replication/resync/note.pg.ts';
+import type { MarkedPosition, SourceState } from '#core/changelog/resync-state.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
@@ -43,7 +43,7 @@ export function openWal(
     publication: start.source.publication,
     transactionBytesMax: settings.transactionBytesMax,
     pace,
-    ...(feeds ? { keepsBefore: true, elsewhere: elsewhereOf({ nodes, logger }, origin) } : {}),
+    ...(feeds ? { keepsBefore: true, fallback: elsewhereOf({ nodes, logger }, origin) } : {}),
     onRowless: (collection, keys) =>
       logger.warn(
         { collection, keys: keys.length },
@@ -56,7 +56,7 @@ export function openWal(
 const elsewhereOf = (
   { nodes, logger }: Pick<Replication, 'nodes' | 'logger'>,
   origin: ClusterNode,
-): ElsewhereOptions => ({
+): ReplicaFallbackOptions => ({
   nodes: nodes.flatMap((node) => (node.number === origin.number ? [] : [node.address])),
   onMissed: (collection, keys) =>
     logger.warn(
@@ -135,13 +135,13 @@ function keepingGeneration(
 export function notePosition(
   replication: Replication,
   edge: { origin: ClusterNode; target: ClusterNode; source: SourceState },
-  wait: NoteWait,
-): Promise<NotedPosition> {
+  wait: MarkOptions,
+): Promise<MarkedPosition> {
   const { origin, target, source } = edge;
   const { cluster } = replication.settings;
-  if (replication.log === 'wal') return noteSlot({ cluster, origin, target }, source, wait);
+  if (replication.log === 'wal') return markSlotPosition({ cluster, origin, target }, source, wait);
   const end = () => topicEnd(kafkaOf(replication), topicName(cluster, origin.name));
-  return noteTopic(origin, end, wait);
+  return markTopicPosition(origin, end, wait);
 }
 
 /** Opens the origin's own topic, to publish it in another format. */

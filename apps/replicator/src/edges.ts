@@ -34,7 +34,7 @@ export const applyChanges =
         idleProgressMs,
         logger: logger.child({ edge: `${origin.name} ${target.name}` }),
         onHealthy: healthy,
-        note: (source, wait) => notePosition(r, { origin, target, source }, wait),
+        markPosition: (source, wait) => notePosition(r, { origin, target, source }, wait),
         onResync: (resyncing) => metrics.resyncing.set(labels, resyncing ? 1 : 0),
         onSetAside: (outcome) => metrics.edge.setAside.inc({ ...labels, outcome }),
         onQueued: (changes) => metrics.edge.queued.set(labels, changes),

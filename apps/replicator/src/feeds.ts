@@ -3,7 +3,7 @@ import { runRepublish } from '#core/changelog/kafka/republish.pg.ts';
 import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
 import type { Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { runRemadeFeed } from '#core/replication/resync/remade-feed.pg.ts';
+import { runResyncedFeed } from '#core/replication/resync/remade-feed.pg.ts';
 import { openFormatWriter, openTopic, openWal, openWriter } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 
@@ -22,7 +22,7 @@ export const feedTopic =
               'but other consumers miss changes'
           : 'the topic has lost messages at its end: sending them again',
       );
-    await runRemadeFeed(
+    await runResyncedFeed(
       {
         cluster: settings.cluster,
         origin,

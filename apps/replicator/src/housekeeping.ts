@@ -4,11 +4,11 @@
  */
 import type pg from 'pg';
 import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
-import { keepPublished } from '#core/changelog/wal/publication.pg.ts';
+import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
 import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
 import { completeRecords } from '#core/data/conflicts/complete-records.pg.ts';
-import { countOpenConflicts, forgetConflicts } from '#core/data/conflicts/forget.pg.ts';
-import { forgetRequests } from '#core/data/writes/forget-requests.pg.ts';
+import { countOpenConflicts, pruneConflicts } from '#core/data/conflicts/forget.pg.ts';
+import { pruneRequests } from '#core/data/writes/forget-requests.pg.ts';
 import { pruneEvents } from '#core/jobs/events/log.pg.ts';
 import { pruneJobs } from '#core/jobs/job-store.pg.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -47,8 +47,8 @@ export const keepHouse =
     });
 
 async function forget({ settings }: Replication, client: pg.Client, logger: Logger): Promise<void> {
-  const requests = await forgetRequests(client, settings.requestRetentionMs);
-  const conflicts = await forgetConflicts(client, {
+  const requests = await pruneRequests(client, settings.requestRetentionMs);
+  const conflicts = await pruneConflicts(client, {
     keptMax: settings.conflictsKeptMax,
     keptMs: settings.conflictsKeptMs,
   });
@@ -64,7 +64,7 @@ async function forget({ settings }: Replication, client: pg.Client, logger: Logg
 /** A table that is locked, or has another owner now, must not stop the rest of the maintenance. */
 async function publish(client: pg.Client, logger: Logger): Promise<void> {
   try {
-    const collections = await keepPublished(client);
+    const collections = await reconcilePublication(client);
     if (collections.length > 0)
       logger.warn(
         { collections },

@@ -1,7 +1,7 @@
 /** The work of each kind of job. */
 import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { attachWork } from '#core/schema/attach/attach-job.pg.ts';
-import { settleConflictsJob, settleConflictsWork } from '#core/data/conflicts/settle-many.pg.ts';
+import { bulkDecisionJob, bulkDecisionWork } from '#core/data/conflicts/settle-many.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
 import { indexJob, indexWork } from '#core/schema/ddl/index-job.pg.ts';
 import { importIndexJob, importIndexWork } from '#core/schema/ddl/import-index.pg.ts';
@@ -46,7 +46,7 @@ export function jobWorks({ settings, log, paces, logger }: Replication): JobWork
     ),
     ...rebalanceJob.runBy(rebalanceWork({ ...shards, rebalance, rebalanceAfterMs })),
     ...takeShardsJob.runBy(takeShardsWork({ ...shards, rebalance, rebalanceAfterMs })),
-    ...settleConflictsJob.runBy(settleConflictsWork(settings)),
+    ...bulkDecisionJob.runBy(bulkDecisionWork(settings)),
     ...syncJob.runBy(syncWork()),
     ...verifyJob.runBy(verifyWork({ cluster, logger, paces })),
   };

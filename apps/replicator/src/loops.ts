@@ -9,7 +9,7 @@ import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/nodes/clock-drift.pg.ts';
 import { watchReplication } from '#core/health/watch/watch.pg.ts';
 import { witnessesOf, type TopologyNode } from '#core/cluster/topology/topology.ts';
-import { runFolding } from '#core/replication/folding/compactor.pg.ts';
+import { runCompactor } from '#core/replication/folding/compactor.pg.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { keepHouse } from './housekeeping.ts';
@@ -189,7 +189,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     name: 'folding',
     everyMs: 1000,
     does: 'compacts the counters of CRDT fields; pauses while a node is away',
-    run: (r) => (turns, node) => runFolding({ node, nodes: r.nodes }, turns),
+    run: (r) => (turns, node) => runCompactor({ node, nodes: r.nodes }, turns),
   },
   {
     name: 'resolvers',

@@ -7,7 +7,7 @@ import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
 import { verifyDue } from '#core/replication/verify/continuous.pg.ts';
-import type { PurgingWaits } from '#core/replication/verify/purge.pg.ts';
+import type { PurgeBlocker } from '#core/replication/verify/purge.pg.ts';
 import { anyDueSql } from '#core/replication/verify/verified.pg.ts';
 import type { Replication } from './tokens.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
@@ -55,8 +55,8 @@ export function verifyShards(r: Replication): (turns: Turns, me: ClusterNode) =>
 
 /** Logs each reason only once, even if it lasts. */
 function purgingTold({ metrics, logger }: Replication) {
-  const waiting = new Map<string, PurgingWaits | null>();
-  return (node: string, collection: string, waits: PurgingWaits | null): void => {
+  const waiting = new Map<string, PurgeBlocker | null>();
+  return (node: string, collection: string, waits: PurgeBlocker | null): void => {
     const place = `${node} ${collection}`;
     const before = waiting.get(place) ?? null;
     if (before?.detail === waits?.detail) return;

@@ -103,7 +103,7 @@ export const conflictCount = shows<ConflictCount>()(
   z.object({ collection: z.string(), state: z.string(), kind: z.string(), count: z.int() }),
 );
 
-const settled = {
+const decisionFields = {
   id: z.string(),
   collection: z.string(),
   key: z.string(),
@@ -117,7 +117,7 @@ const settled = {
 export const restored = shows<RestoreResult>()(
   z
     .object({
-      ...settled,
+      ...decisionFields,
       replaced: z
         .string()
         .nullable()
@@ -128,7 +128,7 @@ export const restored = shows<RestoreResult>()(
 export const resolved = shows<ResolveResult>()(
   z
     .object({
-      ...settled,
+      ...decisionFields,
       resolved: z.array(z.string()).describe('Ids of all conflict records that this call closed.'),
     })
     .meta({ id: 'ResolvedConflict' }),
@@ -149,7 +149,7 @@ const filter = {
 };
 
 /** In gRPC, the deadline of the call says how long to try. */
-const settleQuery = levelQuery.extend({ timeoutMs: httpOnly(levelQuery.shape.timeoutMs.clone()) });
+const decisionQuery = levelQuery.extend({ timeoutMs: httpOnly(levelQuery.shape.timeoutMs.clone()) });
 const byId = z.object({ id: uuid });
 
 export const resolution = z
@@ -233,7 +233,7 @@ export const conflictOperations = operations('conflicts', {
     fenced: true,
     audit: { action: 'conflicts.restore', fields: ['id'] },
     params: byId,
-    query: settleQuery,
+    query: decisionQuery,
     headers: ifMatch.extend(leaseHeader.shape),
     body: emptyBody,
     bodyOptional: true,
@@ -249,7 +249,7 @@ export const conflictOperations = operations('conflicts', {
     fenced: true,
     audit: { action: 'conflicts.resolve', fields: ['id'] },
     params: byId,
-    query: settleQuery,
+    query: decisionQuery,
     headers: ifMatch.extend(leaseHeader.shape),
     body: resolution,
     bodyOptional: true,

@@ -1,12 +1,12 @@
 /** Changes that a node could not apply. */
 import { z } from 'zod';
-import type { InspectedLetter, LetterPage } from '#core/data/dead-letters/dead-letter-store.pg.ts';
+import type { InspectedDeadLetter, DeadLetterPage } from '#core/data/dead-letters/dead-letter-store.pg.ts';
 import type { ReplayResult } from '#core/data/dead-letters/replay.pg.ts';
-import type { LetterView } from '#core/replication/dead-letters/letter.ts';
+import type { DeadLetterView } from '#core/replication/dead-letters/letter.ts';
 import { operations } from '../operation.ts';
 import { answer, emptyBody, filters, nothing, page, pageQuery, shows, time } from '../schemas.ts';
 
-const letterFields = {
+const deadLetterFields = {
   id: z.string(),
   node: z.string(),
   origin: z.string(),
@@ -24,17 +24,17 @@ const letterFields = {
   triedAt: time.nullable(),
   bytes: z.int(),
 };
-export const letter = shows<LetterView>()(z.object(letterFields).meta({ id: 'DeadLetter' }));
-export const inspectedLetter = shows<InspectedLetter>()(
+export const deadLetter = shows<DeadLetterView>()(z.object(deadLetterFields).meta({ id: 'DeadLetter' }));
+export const inspectedDeadLetter = shows<InspectedDeadLetter>()(
   z
     .object({
-      ...letterFields,
+      ...deadLetterFields,
       payload: z.record(z.string(), z.unknown()).describe('The message pgquorum.v1.Change.'),
     })
     .meta({ id: 'InspectedDeadLetter' }),
 );
-export const letterPage = shows<LetterPage>()(
-  page(letter)
+export const deadLetterPage = shows<DeadLetterPage>()(
+  page(deadLetter)
     .extend({ unreachable: z.array(z.string()).optional() })
     .meta({ id: 'DeadLetterPage' }),
 );
@@ -50,7 +50,7 @@ export const replayed = shows<ReplayResult>()(
     .meta({ id: 'ReplayedDeadLetter' }),
 );
 
-const byLetter = z.object({ id: z.string().regex(/^[a-z][a-z0-9_-]{0,31}\.[1-9]\d{0,18}$/) });
+const byId = z.object({ id: z.string().regex(/^[a-z][a-z0-9_-]{0,31}\.[1-9]\d{0,18}$/) });
 
 export const deadLetterOperations = operations('dead letters', {
   listDeadLetters: {
@@ -76,7 +76,7 @@ export const deadLetterOperations = operations('dead letters', {
         ...pageQuery,
       })
       .meta({ id: 'DeadLetterQuery' }),
-    answers: answer('A page.', letterPage),
+    answers: answer('A page.', deadLetterPage),
   },
   getDeadLetter: {
     summary: 'A dead letter with its change.',
@@ -84,8 +84,8 @@ export const deadLetterOperations = operations('dead letters', {
     rpc: 'Replication/GetDeadLetter',
     client: 'deadLetters.get',
     needs: ['cluster:admin'],
-    params: byLetter,
-    answers: answer('The dead letter.', inspectedLetter),
+    params: byId,
+    answers: answer('The dead letter.', inspectedDeadLetter),
   },
   replayDeadLetter: {
     summary: 'Tries to apply the change again.',
@@ -94,7 +94,7 @@ export const deadLetterOperations = operations('dead letters', {
     client: 'deadLetters.replay',
     needs: ['cluster:admin'],
     audit: { action: 'letters.replay', fields: ['id'] },
-    params: byLetter,
+    params: byId,
     body: emptyBody,
     bodyOptional: true,
     answers: answer('The result.', replayed),
@@ -106,7 +106,7 @@ export const deadLetterOperations = operations('dead letters', {
     client: 'deadLetters.discard',
     needs: ['cluster:admin'],
     audit: { action: 'letters.discard', fields: ['id'] },
-    params: byLetter,
+    params: byId,
     answers: nothing,
   },
 });

@@ -16,7 +16,7 @@ import { anonymous, Rights, type Capability } from '#core/platform/access/rights
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
-import { looksLikeToken, takesTokens, Tokens, type TokenSettings } from './tokens.ts';
+import { looksLikeToken, acceptsTokens, Tokens, type TokenSettings } from './tokens.ts';
 
 /** The parts of a request that identify its caller. */
 export interface Credentials {
@@ -50,7 +50,8 @@ export const isLoopbackHost = (host: string): boolean => {
 
 export type GuardSettings = TokenSettings & Pick<Settings, 'apiKeys'>;
 
-const asksWho = (settings: GuardSettings): boolean => settings.apiKeys !== undefined || takesTokens(settings);
+const asksWho = (settings: GuardSettings): boolean =>
+  settings.apiKeys !== undefined || acceptsTokens(settings);
 
 /** Refuses to bind an address that other machines can reach if no API keys or tokens are configured. */
 export function checkBinding(settings: GuardSettings & Pick<Settings, 'host'>): void {
@@ -72,7 +73,7 @@ export class Guard {
   constructor(settings: GuardSettings, options: GuardOptions) {
     this.#asks = asksWho(settings);
     this.#keys = (settings.apiKeys ?? []).map(parseApiKey);
-    this.#tokens = takesTokens(settings) ? new Tokens(settings) : null;
+    this.#tokens = acceptsTokens(settings) ? new Tokens(settings) : null;
     this.#options = options;
   }
 

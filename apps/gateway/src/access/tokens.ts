@@ -38,7 +38,7 @@ const keySetAgeMaxMs = 600_000;
 
 type FindKey = (header: JWTHeaderParameters, token: FlattenedJWSInput) => Promise<KeyObject | CryptoKey>;
 
-export const takesTokens = ({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl }: TokenSettings): boolean =>
+export const acceptsTokens = ({ jwtSecret, jwtPublicKeyFile, jwtJwksUrl }: TokenSettings): boolean =>
   jwtSecret !== undefined || jwtPublicKeyFile !== undefined || jwtJwksUrl !== undefined;
 
 /** Whether the text has the form of a token. */

@@ -78,5 +78,5 @@ export const httpsOptions = ({ cert, key, clientCa }: Certificates): object => (
  * Whether the client has shown a certificate that one of the authorities has signed. Both conditions are needed: a
  * resumed session can count as authorized without a certificate.
  */
-export const showsCertificate = (socket: Socket): boolean =>
+export const presentsCertificate = (socket: Socket): boolean =>
   socket instanceof TLSSocket && socket.authorized && socket.getPeerCertificate().raw !== undefined;

@@ -6,13 +6,13 @@ import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
 import {
   conflictFilter,
   conflictQuery,
-  type SettleArguments,
-  type SettleMany,
+  type BulkDecisionArguments,
+  type BulkDecision,
 } from '#core/data/conflicts/query.ts';
 import { RecordTransactions } from '#core/data/conflicts/record-transaction.pg.ts';
 import { ResolveCalls } from '#core/data/conflicts/resolve-call.pg.ts';
 import { ConflictRestorer } from '#core/data/conflicts/restorer.pg.ts';
-import { settleConflictsJob } from '#core/data/conflicts/settle-many.pg.ts';
+import { bulkDecisionJob } from '#core/data/conflicts/settle-many.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
@@ -51,42 +51,45 @@ export class ConflictsController {
 
   @Serves(api.restoreConflict)
   restore(input: Input<'restoreConflict'>, call: Call): Promise<Result<'restoreConflict'>> {
-    return this.restorer.restore(settling(input, call));
+    return this.restorer.restore(decisionCall(input, call));
   }
 
   @Serves(api.resolveConflict)
   resolve(input: Input<'resolveConflict'>, call: Call): Promise<Result<'resolveConflict'>> {
     const { metadata, embedding, deleted } = input;
-    return this.resolver.resolve({ ...settling(input, call), resolution: { metadata, embedding, deleted } });
+    return this.resolver.resolve({
+      ...decisionCall(input, call),
+      resolution: { metadata, embedding, deleted },
+    });
   }
 
   @Serves(api.restoreConflicts)
   restoreMany(selection: Input<'restoreConflicts'>, call: Call): Promise<Result<'restoreConflicts'>> {
-    return this.#settleMany('restore', selection, call);
+    return this.#decideMany('restore', selection, call);
   }
 
   @Serves(api.resolveConflicts)
   resolveMany(selection: Input<'resolveConflicts'>, call: Call): Promise<Result<'resolveConflicts'>> {
-    return this.#settleMany('resolve', selection, call);
+    return this.#decideMany('resolve', selection, call);
   }
 
   /** Checks the caller's rights here, because the body names the collection. */
-  async #settleMany(
-    action: SettleMany['action'],
+  async #decideMany(
+    action: BulkDecision['action'],
     { state = 'open', ...selection }: Input<'restoreConflicts'>,
     { rights }: Call,
   ): Promise<{ job: JobView }> {
     if (action === 'resolve' && state !== 'open') throw invalid('state: only open conflicts can be resolved');
     if (!rights.has(needed, selection.collection))
       throw new PgquorumError('permission_denied', `needs ${needed} on ${selection.collection}`);
-    const asked: SettleArguments = { action, state, ...selection };
-    return { job: await this.jobs.start(settleConflictsJob.request(asked)) };
+    const asked: BulkDecisionArguments = { action, state, ...selection };
+    return { job: await this.jobs.start(bulkDecisionJob.request(asked)) };
   }
 }
 
 const needed = 'conflicts:write';
 
-const settling = (
+const decisionCall = (
   { id, ifMatch, lease, consistency, timeoutMs, onTimeout = 'fail' }: Input<'restoreConflict'>,
   call: Call,
 ) => ({

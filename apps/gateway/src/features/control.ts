@@ -28,7 +28,7 @@ import { Replicas, ReplicationModule } from './replication.ts';
 import { StatusViews, StatusModule } from './status.ts';
 
 const transferWithinMs = 10_000;
-const lookEveryMs = 50;
+const pollEveryMs = 50;
 
 @Controller()
 export class ControlController implements OnModuleDestroy, OnApplicationShutdown {
@@ -174,7 +174,7 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   ): Promise<ControlReading> {
     const calledMs = performance.now();
     return this.#waiting.during(caller, async (signal) => {
-      for (; !signal.aborted; await pause(lookEveryMs, signal)) {
+      for (; !signal.aborted; await pause(pollEveryMs, signal)) {
         const reading = await this.board.read();
         const isOver = performance.now() >= calledMs + withinMs;
         if (reading.beganMs >= calledMs && (isOver || isDone(reading))) return reading;

@@ -6,7 +6,7 @@ import { DeadLetterStore } from '#core/data/dead-letters/dead-letter-store.pg.ts
 import { DeadLetterReplay } from '#core/data/dead-letters/replay.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { letterQuery } from '#core/replication/dead-letters/query.ts';
+import { deadLetterQuery } from '#core/replication/dead-letters/query.ts';
 import { loggerToken, provide } from '../core.module.ts';
 import type { Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
@@ -20,7 +20,7 @@ export class DeadLettersController {
 
   @Serves(api.listDeadLetters)
   list(query: Input<'listDeadLetters'>): Promise<Result<'listDeadLetters'>> {
-    return this.store.list(letterQuery(query), deadlineIn(defaultTimeoutMs));
+    return this.store.list(deadLetterQuery(query), deadlineIn(defaultTimeoutMs));
   }
 
   @Serves(api.getDeadLetter)

@@ -25,7 +25,7 @@ import { OpenStreams } from '../serving/open-streams.ts';
 import { checkIdempotencyKey } from './vectors/write-context.ts';
 import { WritersController } from './writers.ts';
 
-const lookEveryMs = 200;
+const pollEveryMs = 200;
 
 @Controller()
 export class LeasesController implements OnModuleDestroy {
@@ -67,7 +67,7 @@ export class LeasesController implements OnModuleDestroy {
       view = lease === null ? free : leaseInfo(lease);
       return epoch === undefined || view.epoch !== epoch;
     };
-    await this.#waiting.during(caller, (signal) => until(isOver, { everyMs: lookEveryMs, withinMs, signal }));
+    await this.#waiting.during(caller, (signal) => until(isOver, { everyMs: pollEveryMs, withinMs, signal }));
     return view;
   }
 

@@ -31,7 +31,7 @@ const messageWithinMs = 120_000;
 export interface Admitted {
   readonly identity: Identity;
   /** Gives the place back. Does nothing for streams, which have a limit of their own. */
-  readonly leave: Leave;
+  readonly release: Leave;
 }
 
 interface Waiting extends Admitted {
@@ -89,14 +89,14 @@ export class Admission {
     // Reflection is a service of the library. It has no handler of ours that would give the place back.
     if (path.startsWith('grpc.reflection.')) return;
     const isStream = operationOfMethod(path)?.stream === true;
-    const leave = isStream ? () => undefined : await limits.room.enter(gone, callerOf(identity));
+    const release = isStream ? () => undefined : await limits.room.enter(gone, callerOf(identity));
     const timer = setTimeout(
       () => refuse(new PgquorumError('timeout', `no message arrived within ${messageWithinMs} ms`)),
       messageWithinMs,
     );
-    this.#waiting.set(metadata, { identity, leave, timer });
+    this.#waiting.set(metadata, { identity, release, timer });
     const onGone = (): void => {
-      if (this.#waiting.has(metadata)) this.take(metadata).leave();
+      if (this.#waiting.has(metadata)) this.take(metadata).release();
     };
     gone.addEventListener('abort', onGone, { once: true });
     if (gone.aborted) onGone();

@@ -165,7 +165,7 @@ export class RpcCall {
     const { metrics, access } = this.#parts;
     metrics.observeCall({ method: this.#path, code }, (performance.now() - this.#startedAt) / 1000);
     if (this.#admitted === undefined) return;
-    this.#admitted.leave();
+    this.#admitted.release();
     access.audit.write({
       operation: this.operation,
       principal: this.#admitted.identity.principal,

@@ -1,6 +1,6 @@
 /** Reads the messages of gRPC requests, also of calls that send a stream of them. */
 import type { Readable } from 'node:stream';
-import { setImmediate as turn } from 'node:timers/promises';
+import { setImmediate as yieldToEventLoop } from 'node:timers/promises';
 import { Metadata, type ServiceDefinition } from '@grpc/grpc-js';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 
@@ -79,7 +79,7 @@ export class RequestStream<T extends object = object> {
    */
   async #checkComplete(): Promise<void> {
     this.#call.sendMetadata(new Metadata());
-    await turn();
+    await yieldToEventLoop();
   }
 
   #want(): void {

@@ -10,7 +10,7 @@ import type { Leave, WaitingRoom } from '#core/platform/requests/waiting-room.ts
 import type { Access } from '../access/access.ts';
 import type { AuditLog } from '../access/audit.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
-import { showsCertificate } from '../access/transport.ts';
+import { presentsCertificate } from '../access/transport.ts';
 import type { RightsGuard } from '../serving/rights.guard.ts';
 
 declare module 'fastify' {
@@ -40,7 +40,7 @@ export function installAccess(
     const { url } = request.routeOptions;
     request.route = url;
     request.operation = url === undefined ? undefined : operationOfRoute(request.method, url);
-    if (needsCertificate && request.operation?.needs !== 'no key' && !showsCertificate(request.socket))
+    if (needsCertificate && request.operation?.needs !== 'no key' && !presentsCertificate(request.socket))
       throw new PgquorumError('unauthenticated', 'the request needs a client certificate');
     request.identity = await guard.identifyHttp(request.headers, request.operation);
     if (request.operation?.needs !== 'no key') limits.count(request.identity);
@@ -49,7 +49,7 @@ export function installAccess(
       throw new PgquorumError('permission_denied', 'the route is not declared');
     await rights.checkHttp(request, request.operation);
     if (request.operation.needs !== 'no key' && request.operation.stream !== true)
-      await takePlace(request, reply, limits.room);
+      await acquireSlot(request, reply, limits.room);
   });
   // When an answer is sent, the handler has finished.
   instance.addHook('onSend', (request, _reply, payload, done) => {
@@ -71,9 +71,9 @@ export function installAccess(
  * A request keeps its place until its handler has finished and its connection is done with the answer. If the caller
  * disconnects, the handler still works, so the request still counts.
  */
-async function takePlace(request: FastifyRequest, reply: FastifyReply, room: WaitingRoom): Promise<void> {
+async function acquireSlot(request: FastifyRequest, reply: FastifyReply, room: WaitingRoom): Promise<void> {
   const caller = callerOf(request.identity);
-  const leave = room.enterNow(caller) ?? (await waitForPlace(reply, room, caller));
+  const leave = room.enterNow(caller) ?? (await waitForSlot(reply, room, caller));
   let isHalfDone = false;
   const onPart = (): void => {
     if (isHalfDone) leave();
@@ -85,7 +85,7 @@ async function takePlace(request: FastifyRequest, reply: FastifyReply, room: Wai
 }
 
 /** If the caller disconnects, the request stops waiting. */
-async function waitForPlace(reply: FastifyReply, room: WaitingRoom, caller: string | null): Promise<Leave> {
+async function waitForSlot(reply: FastifyReply, room: WaitingRoom, caller: string | null): Promise<Leave> {
   const gone = new AbortController();
   const leaveRow = (): void => gone.abort();
   reply.raw.once('close', leaveRow);

@@ -23,7 +23,7 @@ export function beginLines(
 ): LineAnswer {
   reply.hijack();
   const { raw } = reply;
-  const isPacked = packed && takesGzip(request.headers['accept-encoding']);
+  const isPacked = packed && acceptsGzip(request.headers['accept-encoding']);
   raw.writeHead(200, {
     ...(reply.getHeaders() as Record<string, string>),
     'content-type': `${linesType}; charset=utf-8`,
@@ -54,7 +54,7 @@ export function beginLines(
 }
 
 /** Whether the header names gzip or `*`, with a weight above 0. */
-export const takesGzip = (accepted: string | string[] | undefined): boolean =>
+export const acceptsGzip = (accepted: string | string[] | undefined): boolean =>
   String(accepted ?? '')
     .split(',')
     .some((one) => /^\s*(gzip|\*)\s*(;\s*q=(0\.0*[1-9]\d*|1(\.0*)?)\s*)?$/i.test(one));

@@ -35,7 +35,7 @@ export class OpenStreams {
     { principal, signal: gone }: StreamCaller,
     make: (signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    this.#checkRoom(principal);
+    this.#checkLimit(principal);
     const signal = AbortSignal.any([gone, this.#end.signal]);
     this.#count(principal, 1);
     let released = false;
@@ -75,7 +75,7 @@ export class OpenStreams {
    * One caller may use half of the places, so that others find room. Without keys callers cannot be told apart, so
    * there is only the total limit.
    */
-  #checkRoom(principal: string): void {
+  #checkLimit(principal: string): void {
     const { of, max } = this.#kind;
     const all = [...this.#open.values()].reduce((sum, count) => sum + count, 0);
     if (all >= max) throw new PgquorumError('overloaded', `${max} streams of ${of} are already open`);

@@ -145,7 +145,7 @@ export async function beginResyncWithin(client: Client, options: BeginOptions): 
       'insert into pgquorum.resync (origin, log, reason, phase, went_back) values ($1, $2, $3, $4, $5)',
       [origin, log, reason, phase, wentBack || row.went_back === true],
     );
-    await tellResync(client, { origin, happened: 'started', reason });
+    await emitResyncEvent(client, { origin, happened: 'started', reason });
   }
   if (!begins && wentBack)
     await client.query('update pgquorum.resync set went_back = true where origin = $1 and log = $2', [
@@ -155,7 +155,7 @@ export async function beginResyncWithin(client: Client, options: BeginOptions): 
   return begins;
 }
 
-export interface NotedPosition {
+export interface MarkedPosition {
   readonly slot: string | null;
   readonly publication: number | null;
   readonly generation: string;
@@ -168,10 +168,10 @@ export interface NotedPosition {
  * Stores the noted position, from which the log is read from now on, and starts copying. Everything that the origin
  * commits after this position arrives through the log.
  */
-export async function keepNoted(
+export async function saveMarkedPosition(
   client: Client,
   { origin, log }: SourceId,
-  noted: NotedPosition,
+  noted: MarkedPosition,
 ): Promise<void> {
   await transaction(client, async () => {
     await client.query('delete from pgquorum.progress where origin = $1 and log = $2', [origin, log]);
@@ -226,7 +226,7 @@ export async function saveCursor(
 }
 
 /** Stores which feed writes the topic that is read here, as far as this node knows. */
-export async function saveFed(client: Client, { origin, log }: SourceId, fed: string): Promise<void> {
+export async function saveFeed(client: Client, { origin, log }: SourceId, fed: string): Promise<void> {
   await client.query('update pgquorum.source set fed = $3 where origin = $1 and log = $2', [
     origin,
     log,
@@ -262,7 +262,7 @@ export async function finishResync(
         [origin, log],
       );
       const { reason, copied, written, refused } = row;
-      await tellResync(client, {
+      await emitResyncEvent(client, {
         origin,
         happened: 'finished',
         reason,
@@ -275,7 +275,7 @@ export async function finishResync(
   });
 }
 
-export async function tellResync(
+export async function emitResyncEvent(
   client: Client,
   { origin, ...body }: { readonly origin: number } & Readonly<Record<string, unknown>>,
 ): Promise<void> {

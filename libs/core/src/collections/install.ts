@@ -193,7 +193,7 @@ function versionTriggerStatements(table: CollectionTable): string[] {
   return [
     `create trigger pgquorum_replaced after update on ${version} for each row when (
         old.request is distinct from new.request and not ${isKeyedSql('old.request')}
-        and old.hlc > coalesce(pg_sequence_last_value('pgquorum.settled'), 0))
+        and old.hlc > coalesce(pg_sequence_last_value('pgquorum.request_horizon'), 0))
       execute function pgquorum.keep_request(${columns.map(quoteText).join(', ')})`,
     `alter table ${version} enable always trigger pgquorum_replaced`,
   ];

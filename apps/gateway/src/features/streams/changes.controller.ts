@@ -4,7 +4,7 @@ import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
 import { changeCodec, changeType } from '#core/changelog/encoding/schema.ts';
 import { changeJson, operationOf } from '#core/changelog/encoding/change-json.ts';
-import { placeText, type Place } from '#core/changelog/streams/place.ts';
+import { positionText, type StreamPosition } from '#core/changelog/streams/place.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { unknownField } from '#core/platform/requests/fields.ts';
 import { whileKnown } from '../../access/identity.ts';
@@ -75,10 +75,10 @@ export class ChangesController {
         from: from === '' ? 'now' : from,
         caller: { ...caller, signal },
       });
-      yield { position: placeText(place) };
+      yield { position: positionText(place) };
       let sentAt = performance.now();
       for await (const { changes, batch, origin, place: reached } of steps) {
-        const position = batch?.position === null ? '' : placeText(reached);
+        const position = batch?.position === null ? '' : positionText(reached);
         for (const [at, change] of changes.entries()) {
           // This is exactly the message of the change log.
           const { value } = changeCodec().encode(change, batch!, origin);
@@ -88,7 +88,7 @@ export class ChangesController {
           };
         }
         if (changes.length === 0 && performance.now() - sentAt <= silenceMaxMs) continue;
-        if (changes.length === 0) yield { position: placeText(reached) };
+        if (changes.length === 0) yield { position: positionText(reached) };
         sentAt = performance.now();
       }
     } finally {
@@ -113,7 +113,7 @@ export class ChangesController {
    * transaction again. Yields one change at a time, because a transaction may be large.
    */
   *#show({ changes, batch, place, origin }: CollectionStep): Generator<string, void> {
-    const id = batch!.position === null ? '' : `id: ${placeText(place)}\n`;
+    const id = batch!.position === null ? '' : `id: ${positionText(place)}\n`;
     const context = { commit: batch!, origin, nameOf: (number: number) => this.nodes.nameOf(number) };
     for (const [at, change] of changes.entries())
       yield (
@@ -123,8 +123,8 @@ export class ChangesController {
   }
 }
 
-const showPosition = (place: Place, waiting: ReadonlyMap<string, string>): string =>
-  `id: ${placeText(place)}\nevent: position\ndata: ${JSON.stringify({
+const showPosition = (place: StreamPosition, waiting: ReadonlyMap<string, string>): string =>
+  `id: ${positionText(place)}\nevent: position\ndata: ${JSON.stringify({
     at: new Date().toISOString(),
     waiting: Object.fromEntries(waiting),
   })}\n\n`;

@@ -1,6 +1,6 @@
 /** Streams of the changes of a collection. A gateway serves a limited number at once, and ends them when it stops. */
 import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
-import type { Place } from '#core/changelog/streams/place.ts';
+import type { StreamPosition } from '#core/changelog/streams/place.ts';
 import type { ChangeStep, ChangeStreams } from '#core/changelog/streams/streams.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
@@ -22,7 +22,7 @@ export interface CollectionStep extends ChangeStep {
 }
 
 export interface OpenChangeStream {
-  readonly place: Place;
+  readonly place: StreamPosition;
   readonly steps: AsyncGenerator<CollectionStep, void>;
   /** Aborts when the client has disconnected or the gateway stops. */
   readonly signal: AbortSignal;

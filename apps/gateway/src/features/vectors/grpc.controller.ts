@@ -163,10 +163,10 @@ function showWrite({ results, consistency, token }: WriteAnswer): object {
  * before anything else.
  */
 function errorOfAll(errors: readonly PgquorumError[]): PgquorumError {
-  const standing = errors.filter((error) => receiptOf(error) !== undefined);
-  const [shown] = standing;
+  const committed = errors.filter((error) => receiptOf(error) !== undefined);
+  const [shown] = committed;
   if (shown === undefined) return errors[0]!;
-  const extra = { ...shown.extra, receipts: standing.map(receiptOf) };
+  const extra = { ...shown.extra, receipts: committed.map(receiptOf) };
   return new PgquorumError(shown.code, shown.detail, { cause: shown, extra });
 }
 

@@ -95,7 +95,7 @@ export class VectorOperations {
     if (isObject(body)) checkPatched(context.collection, body);
     const item = parsePatch(body, context.collection.definition, { id: key, ifMatch });
     try {
-      const result = await this.#onWhoHasIt(context, item, (where) => this.#patcher.patch(where, item));
+      const result = await this.#onNodeWithKey(context, item, (where) => this.#patcher.patch(where, item));
       this.#metrics.countWrite(name, 'ok');
       return { ...result, consistency: result.reached ?? context.level };
     } catch (cause) {
@@ -139,7 +139,7 @@ export class VectorOperations {
   async #remove(context: WriteContext, parsed: readonly ParsedItem<KeyItem>[]): Promise<WriteResults> {
     const first = await this.#writer.remove(context, parsed);
     const missed = parsed.filter((_, at) => isNotFound(first.results[at]!));
-    const { preferred, unknown } = await this.#whoHas(context, missed);
+    const { preferred, unknown } = await this.#locate(context, missed);
     const elsewhere = missed.filter((one) => one.ok && preferred.has(one.item.id));
     const second = await this.#writer.remove({ ...context, preferred }, elsewhere);
     const again = new Map<string | null, ItemResult>(
@@ -152,7 +152,7 @@ export class VectorOperations {
   }
 
   /** The same for one vector, with a call that rejects if the node lacks it. */
-  async #onWhoHasIt<T>(
+  async #onNodeWithKey<T>(
     context: WriteContext,
     item: KeyItem,
     work: (context: WriteContext) => Promise<T>,
@@ -162,14 +162,14 @@ export class VectorOperations {
     } catch (cause) {
       const missing = isPgquorumError(cause) && cause.code === 'vector_not_found';
       if (!missing) throw cause;
-      const { preferred, unknown } = await this.#whoHas(context, [{ ok: true, item }]);
+      const { preferred, unknown } = await this.#locate(context, [{ ok: true, item }]);
       if (preferred.size === 0) throw unknown[0]?.error ?? cause;
       return work({ ...context, preferred });
     }
   }
 
   /** Finds a node for each vector that has it. `unknown`: vectors for which that failed. At ONE, no node is asked. */
-  async #whoHas(
+  async #locate(
     { collection, deadline, level }: WriteContext,
     missed: readonly ParsedItem<KeyItem>[],
   ): Promise<{ preferred: ReadonlyMap<string, string>; unknown: readonly Failed[] }> {

@@ -47,7 +47,7 @@ export class BackwardBytes {
     return this.#buffer.subarray(this.#buffer.length - upTo, this.#buffer.length - after);
   }
 
-  #room(bytes: number): void {
+  #reserve(bytes: number): void {
     if (bytes <= this.#at) return;
     const written = this.length;
     const grown = Buffer.allocUnsafeSlow(Math.max(this.#buffer.length * 2, written + bytes));
@@ -57,7 +57,7 @@ export class BackwardBytes {
   }
 
   #take(bytes: number): number {
-    if (bytes > this.#at) this.#room(bytes);
+    if (bytes > this.#at) this.#reserve(bytes);
     this.#at -= bytes;
     return this.#at;
   }

@@ -66,7 +66,7 @@ describe('the writer of common changes', () => {
 
   test('leaves whole states to it', () => {
     const [sample] = fc.sample(change, 1);
-    expect(ChangeWriter.takes(sample!)).toBe(true);
-    expect(ChangeWriter.takes({ ...sample!, seen: { 1: 2 } })).toBe(false);
+    expect(ChangeWriter.canWrite(sample!)).toBe(true);
+    expect(ChangeWriter.canWrite({ ...sample!, seen: { 1: 2 } })).toBe(false);
   });
 });

@@ -57,7 +57,7 @@ export class ChangeWriter {
   }
 
   /** False for whole states, which the writer of the schema writes. */
-  static takes(change: WriteChange): boolean {
+  static canWrite(change: WriteChange): boolean {
     return change.seen === null && change.losers.length === 0 && change.requests.length === 0;
   }
 

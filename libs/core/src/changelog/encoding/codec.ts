@@ -81,7 +81,7 @@ export class ChangeCodec implements ChangeEncoder {
       key: messageKey(change),
       ...this.#headers.of(change, commit, id),
       writeValue: (into) => {
-        if (change.kind === 'write' && ChangeWriter.takes(change))
+        if (change.kind === 'write' && ChangeWriter.canWrite(change))
           this.#writer.write(change, commit, { id, originName }, into);
         else this.#write(this.#messages.message(change, commit, { id, originName }), into);
       },

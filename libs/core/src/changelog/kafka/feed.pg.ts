@@ -43,14 +43,17 @@ export async function runFeed(options: FeedOptions, signal: AbortSignal): Promis
   if (lock === null) return;
   const lost = new AbortController();
   try {
-    await Promise.race([feedAlone(options, lock, AbortSignal.any([signal, lost.signal])), lock.whenLost()]);
+    await Promise.race([
+      feedUnderLock(options, lock, AbortSignal.any([signal, lost.signal])),
+      lock.whenLost(),
+    ]);
   } finally {
     lost.abort();
     await lock.release();
   }
 }
 
-async function feedAlone(options: FeedOptions, lock: NodeLock, signal: AbortSignal): Promise<void> {
+async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: AbortSignal): Promise<void> {
   const { origin } = options;
   const about = { origin: origin.number as number, log: 'capture' };
   const control = await connect(origin.address, {
@@ -97,7 +100,7 @@ class Feed {
   private gathered: LogBatch[] = [];
   private gatheredBytes = 0;
   private gatheredChanges = 0;
-  private readonly underWay: Promise<void>[] = [];
+  private readonly inFlight: Promise<void>[] = [];
   private appended: bigint | null = null;
   private savedMs = -Infinity;
   private failure: unknown = null;
@@ -117,7 +120,7 @@ class Feed {
     this.gatheredChanges += batch.changes.length;
     if (this.gatheredChanges >= this.options.batchSize || this.gatheredBytes >= bytesPerAppend) this.flush();
     else this.flushTimer ??= setImmediate(() => this.flush());
-    while (this.underWay.length >= appendsAhead) await this.underWay[0];
+    while (this.inFlight.length >= appendsAhead) await this.inFlight[0];
   }
 
   private flush(): void {
@@ -131,9 +134,9 @@ class Feed {
     this.gatheredChanges = 0;
     const position = batches.findLast((batch) => batch.position !== null)?.position ?? null;
     const filled = batches.filter((batch) => batch.changes.length > 0);
-    const before = this.underWay.at(-1) ?? Promise.resolve();
+    const before = this.inFlight.at(-1) ?? Promise.resolve();
     const appending = filled.length === 0 ? Promise.resolve() : this.writer.append(filled);
-    this.underWay.push(this.advance(Promise.all([before, appending]), position, changes));
+    this.inFlight.push(this.advance(Promise.all([before, appending]), position, changes));
   }
 
   /**
@@ -150,7 +153,7 @@ class Feed {
     } catch (cause) {
       this.failure ??= cause;
     } finally {
-      void this.underWay.shift();
+      void this.inFlight.shift();
     }
   }
 
@@ -171,7 +174,7 @@ class Feed {
 
   async finish(): Promise<void> {
     this.flush();
-    await Promise.all(this.underWay);
+    await Promise.all(this.inFlight);
     if (this.failure !== null) throw this.failure;
     await this.saveHeld();
   }

@@ -13,9 +13,9 @@ const settled = async (work: Promise<unknown>): Promise<boolean> =>
 test('gives back values in order, and their room only when they are released', async () => {
   const queue = new FetchQueue<string>(10);
   queue.put('a', 6);
-  expect(await settled(queue.room())).toBe(true);
+  expect(await settled(queue.waitForCapacity())).toBe(true);
   queue.put('b', 6);
-  const room = queue.room();
+  const room = queue.waitForCapacity();
   expect(await settled(room)).toBe(false);
   const taken = await queue.take();
   expect(taken!.value).toBe('a');
@@ -49,7 +49,7 @@ test('the end frees everyone at once and drops what is left', async () => {
   expect(await taking).toBeNull();
   const full = new FetchQueue<string>(1);
   full.put('a', 5);
-  const room = full.room();
+  const room = full.waitForCapacity();
   full.end();
   await room;
   expect(await full.take()).toBeNull();

@@ -19,7 +19,7 @@ export class FetchQueue<T> {
     return this.#bytes;
   }
 
-  /** Never waits. Call `room` first. */
+  /** Never waits. Call `waitForCapacity` first. */
   put(value: T, bytes: number): void {
     if (this.#ended) return;
     this.#entries.push({ value, bytes });
@@ -28,7 +28,7 @@ export class FetchQueue<T> {
   }
 
   /** Resolves when the queue is below its limit or has ended. */
-  async room(): Promise<void> {
+  async waitForCapacity(): Promise<void> {
     while (!this.#ended && this.#bytes >= this.#bytesMax)
       await new Promise<void>((resolve) => this.#wakePutters.add(resolve));
   }

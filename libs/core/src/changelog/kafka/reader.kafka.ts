@@ -253,11 +253,11 @@ export class KafkaLogReader implements ChangeLogReader {
       try {
         const bytes = Math.ceil((bytesAhead * partitions.length) / next.size);
         for (let round = 0; !either.aborted && performance.now() < until; round += 1) {
-          await queue.room();
+          await queue.waitForCapacity();
           if (either.aborted) return;
           // Rotate the partitions, because the broker serves the first ones first if not everything fits.
-          const turn = round % partitions.length;
-          const order = [...partitions.slice(turn), ...partitions.slice(0, turn)];
+          const first = round % partitions.length;
+          const order = [...partitions.slice(first), ...partitions.slice(0, first)];
           const bytesMax = Math.ceil(Math.min(bytes, pace?.askBytesMax ?? bytes));
           const asked = {
             topic,

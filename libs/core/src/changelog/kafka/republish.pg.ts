@@ -70,7 +70,7 @@ class Republishing {
   readonly #lock: NodeLock;
   readonly #catalog: OriginCatalog;
   readonly #held = new Map<number, Position>();
-  readonly #underWay: Promise<void>[] = [];
+  readonly #inFlight: Promise<void>[] = [];
   #generation: string | null = null;
   #reader: ReturnType<RepublishOptions['openReader']> | null = null;
   #writer: ChangeLogWriter | null = null;
@@ -96,7 +96,7 @@ class Republishing {
     for await (const batch of this.#reader.read({ from, signal })) {
       await this.#take(batch);
     }
-    await Promise.all(this.#underWay);
+    await Promise.all(this.#inFlight);
     if (this.#failure !== null) throw this.#failure;
     await this.#save();
   }
@@ -143,7 +143,7 @@ class Republishing {
     this.#generation = this.#reader!.generation;
     const changes = batch.changes.filter(({ kind }) => kinds.has(kind));
     await this.#refresh(changes.length > 0);
-    const before = this.#underWay.at(-1) ?? Promise.resolve();
+    const before = this.#inFlight.at(-1) ?? Promise.resolve();
     const appended = changes.length === 0 ? Promise.resolve() : this.#writer!.append([{ ...batch, changes }]);
     const done = Promise.all([before, appended]).then(
       () => {
@@ -152,8 +152,8 @@ class Republishing {
       },
       (cause: unknown) => void (this.#failure ??= cause),
     );
-    this.#underWay.push(done);
-    if (this.#underWay.length > appendsAhead) await this.#underWay.shift();
+    this.#inFlight.push(done);
+    if (this.#inFlight.length > appendsAhead) await this.#inFlight.shift();
     if (performance.now() - this.#savedMs > saveEveryMs) await this.#save();
   }
 

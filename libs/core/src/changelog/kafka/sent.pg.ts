@@ -10,7 +10,7 @@
  */
 import type pg from 'pg';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { tellResync } from '../resync-state.pg.ts';
+import { emitResyncEvent } from '../resync-state.pg.ts';
 import type { Position } from '../../model/changes/change.ts';
 import type { ChangeLogWriter } from '../port.ts';
 
@@ -86,7 +86,11 @@ export class SentPositions {
             where origin = $1 and log = 'capture'`,
           [origin],
         );
-      await tellResync(this.#client, { origin, happened: lacksMore ? 'log lost' : 'sent again', reason });
+      await emitResyncEvent(this.#client, {
+        origin,
+        happened: lacksMore ? 'log lost' : 'sent again',
+        reason,
+      });
     });
   }
 

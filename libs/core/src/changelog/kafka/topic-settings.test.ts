@@ -1,8 +1,9 @@
 import { expect, test } from '@jest/globals';
-import { configOf, judgeSettings } from './topic-settings.ts';
+import { configOf, reviewSettings } from './topic-settings.ts';
 
 const wanted = configOf({}, 3);
-const judged = (name: string, value: string, isOwn = true) => judgeSettings([{ name, value, isOwn }], wanted);
+const judged = (name: string, value: string, isOwn = true) =>
+  reviewSettings([{ name, value, isOwn }], wanted);
 const nothing = { toSet: {}, unsafe: {} };
 
 test('a default of the brokers is replaced, whatever it is', () => {

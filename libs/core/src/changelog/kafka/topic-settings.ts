@@ -46,13 +46,13 @@ export interface FoundSetting {
   readonly isOwn: boolean;
 }
 
-export interface Judgement {
+export interface SettingsReview {
   readonly toSet: TopicConfig;
   /** Options that somebody chose and with which changes can be lost. */
   readonly unsafe: TopicConfig;
 }
 
-export function judgeSettings(found: readonly FoundSetting[], wanted: TopicConfig): Judgement {
+export function reviewSettings(found: readonly FoundSetting[], wanted: TopicConfig): SettingsReview {
   const differing = found.filter(({ name, value }) => name in wanted && value !== wanted[name]);
   const of = (settings: readonly FoundSetting[]): TopicConfig =>
     Object.fromEntries(settings.map(({ name }) => [name, wanted[name]!]));

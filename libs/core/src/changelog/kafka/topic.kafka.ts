@@ -21,7 +21,7 @@ import type { HeldPositions } from '../port.ts';
 import {
   configCommand,
   configOf,
-  judgeSettings,
+  reviewSettings,
   type TopicConfig,
   type TopicSettings,
 } from './topic-settings.ts';
@@ -42,7 +42,7 @@ export const ensureTopic = (
     const isNew = !(await exists(connection));
     if (isNew) await createTopic(connection, settings);
     const extent = await extentOnceVisible(connection);
-    if (!isNew) await settleTopic(connection, settings, observer);
+    if (!isNew) await reconcileConfig(connection, settings, observer);
     return extent;
   });
 
@@ -82,7 +82,7 @@ async function createTopic(connection: TopicConnection, settings: TopicSettings)
 }
 
 /** Sets the options that nobody chose for the topic, and reports chosen options with which changes can be lost. */
-async function settleTopic(
+async function reconcileConfig(
   connection: TopicConnection,
   settings: TopicSettings,
   observer: KafkaObserver,
@@ -106,7 +106,7 @@ async function settleTopic(
     value: value ?? '',
     isOwn: configSource === ConfigSources.DYNAMIC_TOPIC_CONFIG,
   }));
-  const { toSet, unsafe } = judgeSettings(found, wanted);
+  const { toSet, unsafe } = reviewSettings(found, wanted);
   // Compaction removes messages without expiring an offset, and a reader that was behind would have to copy all states.
   if ('cleanup.policy' in unsafe)
     throw new PgquorumError(

@@ -4,7 +4,7 @@ import { MemoryLog } from '../memory.ts';
 import type { Epoch, ShardNumber } from '../../model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { ChangeChannel } from './channel.ts';
-import type { OriginPlace } from './place.ts';
+import type { OriginPosition } from './place.ts';
 import type { ChangeSource } from './source.ts';
 
 const origin = 1 as NodeNumber;
@@ -74,7 +74,10 @@ function append(counter: number, bytes = 0): void {
   });
 }
 
-const beginning = (): OriginPlace => ({ generation: log.generation, positions: new Map<number, Position>() });
+const beginning = (): OriginPosition => ({
+  generation: log.generation,
+  positions: new Map<number, Position>(),
+});
 const counterOf = ({ changes: [change] }: LogBatch): number =>
   change?.kind === 'write' ? change.version.dot.counter : -1;
 

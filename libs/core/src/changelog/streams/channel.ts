@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { ChangeLogReader, Positions } from '../port.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { OriginPlace } from './place.ts';
+import type { OriginPosition } from './place.ts';
 import type { ChangeSource } from './source.ts';
 import { TailBuffer, type TailCursor } from './tail-buffer.ts';
 
@@ -57,7 +57,7 @@ export class ChangeChannel {
    * Returns all batches after `place`, at least once and in the order of the log, until the signal aborts. Throws if
    * reading fails, and may be called again.
    */
-  async *follow(place: OriginPlace, signal: AbortSignal): AsyncGenerator<LogBatch, void> {
+  async *follow(place: OriginPosition, signal: AbortSignal): AsyncGenerator<LogBatch, void> {
     const held = new Map<number, Position>(place.positions);
     for (let near = await this.#isNear(held); !signal.aborted; near = true) {
       const cursor = this.#join({ generation: place.generation, positions: held }, near);
@@ -78,7 +78,7 @@ export class ChangeChannel {
     return [...end].every(([stream, last]) => last - (held.get(stream) ?? -1n) <= this.source.nearMax);
   }
 
-  #join(place: OriginPlace, near: boolean): TailCursor | null {
+  #join(place: OriginPosition, near: boolean): TailCursor | null {
     if (this.#tail === null || this.#tail.buffer.failed) {
       if (!near) return null;
       this.#tail = this.#start(place);
@@ -105,7 +105,7 @@ export class ChangeChannel {
     if (this.#tail === tail) this.#tail = null;
   }
 
-  #start({ generation, positions }: OriginPlace): Tail {
+  #start({ generation, positions }: OriginPosition): Tail {
     const buffer = new TailBuffer({ from: positions, bytesMax: this.#bufferBytesMax });
     const tail = { generation, buffer, stop: new AbortController() };
     const running = this.#read(tail, new Map(positions)).finally(() => this.#running.delete(running));
@@ -121,7 +121,7 @@ export class ChangeChannel {
       for await (const batch of reader.read({ from: positions, signal: stop.signal })) {
         buffer.put(batch);
         if (batch.position !== null) reader.confirm(batch.stream, batch.position);
-        await this.#room(buffer, stop.signal);
+        await this.#waitForCapacity(buffer, stop.signal);
       }
       buffer.fail(
         new PgquorumError('shutting_down', `this process no longer reads the changes of ${this.origin}`),
@@ -133,7 +133,7 @@ export class ChangeChannel {
     }
   }
 
-  async #room(buffer: TailBuffer, signal: AbortSignal): Promise<void> {
+  async #waitForCapacity(buffer: TailBuffer, signal: AbortSignal): Promise<void> {
     const since = performance.now();
     while (buffer.full && !signal.aborted) {
       const leftMs = since + this.#slowMs - performance.now();
@@ -148,7 +148,11 @@ export class ChangeChannel {
   }
 
   /** Reads with a separate reader, and ends when the shared reader has everything that comes next. */
-  async *#catchUp(place: OriginPlace, held: Positions, signal: AbortSignal): AsyncGenerator<LogBatch, void> {
+  async *#catchUp(
+    place: OriginPosition,
+    held: Positions,
+    signal: AbortSignal,
+  ): AsyncGenerator<LogBatch, void> {
     if (this.#own >= this.source.readingsMax)
       throw new PgquorumError(
         'overloaded',

@@ -1,7 +1,14 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { checkHeld, parsePlace, placeText, type HeldLog, type OriginPlace, type Place } from './place.ts';
+import {
+  checkHeld,
+  parsePosition,
+  positionText,
+  type HeldLog,
+  type OriginPosition,
+  type StreamPosition,
+} from './place.ts';
 
 const positions = fc
   .array(fc.option(fc.bigInt({ min: -1n, max: 2n ** 63n - 1n }), { nil: undefined }), { maxLength: 12 })
@@ -9,11 +16,11 @@ const positions = fc
     (list) =>
       new Map(list.flatMap((position, stream) => (position === undefined ? [] : [[stream, position]]))),
   );
-const origin: fc.Arbitrary<OriginPlace> = fc.record({
+const origin: fc.Arbitrary<OriginPosition> = fc.record({
   generation: fc.stringMatching(/^[A-Za-z0-9_-]{0,40}$/),
   positions,
 });
-const place: fc.Arbitrary<Place> = fc
+const place: fc.Arbitrary<StreamPosition> = fc
   .uniqueArray(fc.tuple(fc.stringMatching(/^[a-z][a-z0-9_-]{0,31}$/), origin), {
     minLength: 1,
     maxLength: 5,
@@ -21,7 +28,7 @@ const place: fc.Arbitrary<Place> = fc
   })
   .map((entries) => new Map(entries));
 
-const withoutBeforeAll = (one: Place): Place =>
+const withoutBeforeAll = (one: StreamPosition): StreamPosition =>
   new Map(
     [...one].map(([name, { generation, positions: all }]) => [
       name,
@@ -32,9 +39,9 @@ const withoutBeforeAll = (one: Place): Place =>
 test('a place survives the way through its text, which is safe in URLs and headers', () => {
   fc.assert(
     fc.property(place, (one) => {
-      const text = placeText(one);
+      const text = positionText(one);
       expect(encodeURIComponent(text)).toBe(text);
-      expect(parsePlace(text)).toEqual(withoutBeforeAll(one));
+      expect(parsePosition(text)).toEqual(withoutBeforeAll(one));
     }),
   );
 });
@@ -59,7 +66,7 @@ test('other texts are no places', () => {
     '1~a~b~zzzzzzzzzzzzz',
     '1~a~b~11111111111111',
   ])
-    expect([text, codeOf(() => parsePlace(text))]).toEqual([text, 'invalid_request']);
+    expect([text, codeOf(() => parsePosition(text))]).toEqual([text, 'invalid_request']);
 });
 
 test('a place is held from the first position that the log has up to its end, in the same log', () => {

@@ -12,13 +12,13 @@ import { invalid } from '../../platform/requests/fields.ts';
  * How far the log of one origin was read, with an inclusive position for each stream. A stream that is missing is read
  * from its beginning.
  */
-export interface OriginPlace {
+export interface OriginPosition {
   readonly generation: string;
   readonly positions: Positions;
 }
 
 /** By name of the origin. */
-export type Place = ReadonlyMap<string, OriginPlace>;
+export type StreamPosition = ReadonlyMap<string, OriginPosition>;
 
 /** The part of an origin's change log that a stream can read now. */
 export interface HeldLog {
@@ -29,7 +29,7 @@ export interface HeldLog {
 }
 
 const format = '1';
-const placePattern = /^1(?:~[a-z][a-z0-9_-]{0,31}~[A-Za-z0-9_-]{0,64}~[0-9a-z.]{0,20000})+$/;
+const positionPattern = /^1(?:~[a-z][a-z0-9_-]{0,31}~[A-Za-z0-9_-]{0,64}~[0-9a-z.]{0,20000})+$/;
 const positionMax = 2n ** 63n - 1n;
 /** The position before the first message. It means the same as no position. */
 const beforeAll = -1n;
@@ -38,7 +38,7 @@ const beforeAll = -1n;
  * Uses only characters that need no escaping in URLs and headers. Positions are in base 36, in the order of the
  * streams. A position that is missing or before the first message is empty.
  */
-export function placeText(place: Place): string {
+export function positionText(place: StreamPosition): string {
   const parts = [...place].map(([name, { generation, positions }]) => {
     const streams = Math.max(-1, ...positions.keys()) + 1;
     const texts = Array.from({ length: streams }, (_, stream) => {
@@ -50,10 +50,10 @@ export function placeText(place: Place): string {
   return format + parts.join('');
 }
 
-export function parsePlace(text: string): Place {
-  if (!placePattern.test(text)) throw invalid('from: must be a position from this stream');
+export function parsePosition(text: string): StreamPosition {
+  if (!positionPattern.test(text)) throw invalid('from: must be a position from this stream');
   const parts = text.split('~').slice(1);
-  const place = new Map<string, OriginPlace>();
+  const place = new Map<string, OriginPosition>();
   for (let at = 0; at < parts.length; at += 3) {
     const texts = parts[at + 2]!.split('.');
     const positions = new Map<number, Position>();
@@ -72,7 +72,7 @@ function fromBase36(digits: string): bigint {
 }
 
 /** Throws `position_expired` unless everything after the place can still be read. */
-export function checkHeld(origin: string, place: OriginPlace, held: HeldLog): void {
+export function checkHeld(origin: string, place: OriginPosition, held: HeldLog): void {
   const expired = (why: string) =>
     new PgquorumError(
       'position_expired',

@@ -5,7 +5,7 @@ import type { ChangeLogReader } from '../port.ts';
 import { KafkaLogReader } from '../kafka/reader.kafka.ts';
 import { heldPositions, inspectTopic, translate } from '../kafka/topic.kafka.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import type { HeldLog, OriginPlace } from './place.ts';
+import type { HeldLog, OriginPosition } from './place.ts';
 import type { ChangeSource } from './source.ts';
 
 export interface KafkaSourceOptions {
@@ -48,7 +48,7 @@ export class KafkaSource implements ChangeSource {
     }
   }
 
-  open({ generation, positions: _from }: OriginPlace): Promise<ChangeLogReader> {
+  open({ generation, positions: _from }: OriginPosition): Promise<ChangeLogReader> {
     const { kafka, topic, origin, codec } = this.#options;
     return Promise.resolve(
       new KafkaLogReader({

@@ -13,7 +13,7 @@ import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { edgeSlot, followSlot } from '../../model/names.ts';
 import { ensureAnchor, readAnchor, touchAnchor, type Anchor } from './anchor.pg.ts';
-import type { HeldLog, OriginPlace } from './place.ts';
+import type { HeldLog, OriginPosition } from './place.ts';
 import type { ChangeSource } from './source.ts';
 
 /** The node whose changes are read, and its connections. */
@@ -69,7 +69,7 @@ export class WalSource implements ChangeSource {
     );
   }
 
-  async open({ generation, positions }: OriginPlace): Promise<ChangeLogReader> {
+  async open({ generation, positions }: OriginPosition): Promise<ChangeLogReader> {
     const { node, cluster, peers, transactionBytesMax } = this.#options;
     const anchor = await this.#anchor();
     await node.run(deadlineIn(answerWithinMs), touchAnchor);
@@ -80,7 +80,7 @@ export class WalSource implements ChangeSource {
       origin: node.number,
       slot: followSlot(cluster, node.number, randomBytes(4).toString('hex')),
       copyOf: [anchor.slot, ...peers.map((peer) => edgeSlot(cluster, node.number, peer.number))],
-      elsewhere: { nodes: peers.map((peer) => peer.address) },
+      fallback: { nodes: peers.map((peer) => peer.address) },
       publication: anchor.publication,
       confirmed: true,
       transactionBytesMax,

@@ -3,7 +3,7 @@
  * nodes.
  */
 import type { ChangeLogReader } from '../port.ts';
-import type { HeldLog, OriginPlace } from './place.ts';
+import type { HeldLog, OriginPosition } from './place.ts';
 
 export interface ChangeSource {
   /** The name of the origin. */
@@ -18,6 +18,6 @@ export interface ChangeSource {
    * Opens a reader after `place`. Call `held` first to check that the place still exists. If it has expired meanwhile,
    * reading throws `position_lost`.
    */
-  open(place: OriginPlace): Promise<ChangeLogReader>;
+  open(place: OriginPosition): Promise<ChangeLogReader>;
   close(): Promise<void>;
 }

@@ -8,7 +8,7 @@ import { FetchQueue } from '../kafka/fetch-queue.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import type { ChangeChannel } from './channel.ts';
-import { checkHeld, parsePlace, type HeldLog, type OriginPlace, type Place } from './place.ts';
+import { checkHeld, parsePosition, type HeldLog, type OriginPosition, type StreamPosition } from './place.ts';
 import { pause } from '../../platform/turns.ts';
 
 export interface ChangeStep {
@@ -17,14 +17,14 @@ export interface ChangeStep {
   /** The name of the origin of the batch. */
   readonly origin: string;
   /** Everything up to this place was returned, including this batch. */
-  readonly place: Place;
+  readonly place: StreamPosition;
   /** Origins that cannot be read at the moment, and the reason. */
   readonly waiting: ReadonlyMap<string, string>;
 }
 
 export interface OpenChanges {
   /** Where the stream starts. */
-  readonly place: Place;
+  readonly place: StreamPosition;
   readonly steps: AsyncGenerator<ChangeStep, void>;
 }
 
@@ -67,7 +67,7 @@ export class ChangeStreams {
     const place =
       from === 'now' || from === 'earliest'
         ? await this.#positionNow(from)
-        : await this.#placeAgain(parsePlace(from));
+        : await this.#placeAgain(parsePosition(from));
     return { place, steps: this.#steps(place, signal) };
   }
 
@@ -76,9 +76,9 @@ export class ChangeStreams {
    */
   async #positionNow(from: (typeof fromWords)[number]): Promise<Place> {
     const places = await Promise.all(
-      this.#channels.map(async (channel): Promise<[string, OriginPlace]> => {
+      this.#channels.map(async (channel): Promise<[string, OriginPosition]> => {
         const { generation, first, end } = await channel.source.held().catch((cause: unknown) => {
-          if (!mayPass(cause)) throw cause;
+          if (!isTransient(cause)) throw cause;
           throw new PgquorumError('replicas_unavailable', `the changes of ${channel.origin} cannot be read`, {
             cause,
           });
@@ -89,7 +89,7 @@ export class ChangeStreams {
     return new Map(places);
   }
 
-  async #placeAgain(place: Place): Promise<Place> {
+  async #placeAgain(place: StreamPosition): Promise<StreamPosition> {
     const origins = this.#channels.map(({ origin }) => origin);
     const gone = [...place.keys()].filter((origin) => !origins.includes(origin));
     const fresh = origins.filter((origin) => !place.has(origin));
@@ -101,7 +101,7 @@ export class ChangeStreams {
     await Promise.all(
       this.#channels.map(async ({ origin, source }) => {
         const held = await source.held().catch((cause: unknown): HeldLog | null => {
-          if (mayPass(cause)) return null; // checked again when the origin can be read
+          if (isTransient(cause)) return null; // checked again when the origin can be read
           throw cause;
         });
         if (held !== null) checkHeld(origin, place.get(origin)!, held);
@@ -110,7 +110,7 @@ export class ChangeStreams {
     return place;
   }
 
-  async *#steps(begin: Place, signal: AbortSignal): AsyncGenerator<ChangeStep, void> {
+  async *#steps(begin: StreamPosition, signal: AbortSignal): AsyncGenerator<ChangeStep, void> {
     const queue = new FetchQueue<{ origin: string; batch: LogBatch | null }>(1);
     this.#open.add(queue);
     const waiting = new Map<string, string>();
@@ -163,7 +163,7 @@ const advanced = (
 
 interface Pump {
   readonly channel: ChangeChannel;
-  readonly place: OriginPlace;
+  readonly place: OriginPosition;
   readonly queue: FetchQueue<{ origin: string; batch: LogBatch | null }>;
   readonly waiting: Map<string, string>;
   readonly signal: AbortSignal;
@@ -178,7 +178,7 @@ async function pump({ channel, place, queue, waiting, signal }: Pump): Promise<v
       checkHeld(origin, { generation: place.generation, positions: held }, await channel.source.held());
       for await (const batch of channel.follow({ generation: place.generation, positions: held }, signal)) {
         waiting.delete(origin);
-        await queue.room();
+        await queue.waitForCapacity();
         if (signal.aborted) return;
         queue.put({ origin, batch }, 1);
         if (batch.position !== null) held.set(batch.stream, batch.position);
@@ -203,7 +203,7 @@ const isGone = (cause: unknown): boolean =>
  * Whether the error may be temporary: the node or Kafka cannot be reached, is shutting down, has no resources left, or
  * an object is in use.
  */
-function mayPass(cause: unknown): boolean {
+function isTransient(cause: unknown): boolean {
   if (isPgquorumError(cause)) return cause.entry.retry;
   return (
     isConnectionError(cause) ||

@@ -16,7 +16,7 @@ import { OriginCatalog } from './catalog.pg.ts';
 import type { Reread } from './join.ts';
 import { isRowless, isVisible, readStates, visibleWithinMs, withRequest } from './reread.pg.ts';
 
-export interface ElsewhereOptions {
+export interface ReplicaFallbackOptions {
   /** All nodes except the origin. */
   readonly nodes: readonly NodeAddress[];
   /**
@@ -30,15 +30,15 @@ export interface ElsewhereOptions {
 const everyMs = 200;
 const missedAfterMs = 5000;
 /** How long a node is not asked again after it failed to answer. */
-const restMs = 1000;
+const retryAfterMs = 1000;
 
-export class Elsewhere {
-  readonly #options: ElsewhereOptions;
-  readonly #resting = new Map<string, number>();
+export class ReplicaFallback {
+  readonly #options: ReplicaFallbackOptions;
+  readonly #retryAtMs = new Map<string, number>();
   /** Nodes that did not return a change in time. Do not wait for them again until they return something. */
-  readonly #mute = new Set<string>();
+  readonly #unresponsive = new Set<string>();
 
-  constructor(options: ElsewhereOptions) {
+  constructor(options: ReplicaFallbackOptions) {
     this.#options = options;
   }
 
@@ -57,18 +57,18 @@ export class Elsewhere {
       missing = missing.filter((one) => places.has(keyText(one.key))); // else the collection was dropped
       for (const node of this.#options.nodes) {
         const here = missing.filter((one) => places.get(keyText(one.key))!.includes(node.name));
-        if (here.length === 0 || performance.now() < (this.#resting.get(node.name) ?? 0)) continue;
-        const told = await readAt(node, collection, here);
-        if (told === null) this.#resting.set(node.name, performance.now() + restMs);
+        if (here.length === 0 || performance.now() < (this.#retryAtMs.get(node.name) ?? 0)) continue;
+        const answer = await readAt(node, collection, here);
+        if (answer === null) this.#retryAtMs.set(node.name, performance.now() + retryAfterMs);
         else {
-          found.push(...told.changes);
-          missing = missing.filter((one) => !told.known.has(one));
-          if (told.known.size > 0) this.#mute.delete(node.name);
+          found.push(...answer.changes);
+          missing = missing.filter((one) => !answer.known.has(one));
+          if (answer.known.size > 0) this.#unresponsive.delete(node.name);
         }
       }
       if (missing.length === 0) break;
       const replicas = missing.flatMap((one) => places.get(keyText(one.key))!);
-      if (performance.now() > until || replicas.every((name) => this.#mute.has(name))) {
+      if (performance.now() > until || replicas.every((name) => this.#unresponsive.has(name))) {
         if (onMissed === undefined)
           throw new PgquorumError(
             'replicas_unavailable',
@@ -79,7 +79,7 @@ export class Elsewhere {
           collection,
           missing.map((one) => keyText(one.key)),
         );
-        for (const name of replicas) this.#mute.add(name);
+        for (const name of replicas) this.#unresponsive.add(name);
         break;
       }
       await sleep(everyMs, undefined, { signal });
@@ -102,7 +102,7 @@ async function findReplicas(
   return new Map(rows.map(({ key, replicas }) => [key, replicas]));
 }
 
-interface Told {
+interface ReplicaAnswer {
   readonly changes: readonly WriteChange[];
   /**
    * Changes whose current state this node knows. If the change is a deletion that was purged, there is no state to
@@ -116,7 +116,7 @@ async function readAt(
   node: NodeAddress,
   collection: string,
   wanted: readonly Reread[],
-): Promise<Told | null> {
+): Promise<ReplicaAnswer | null> {
   const options = { application: 'pgquorum re-read', patience: 'brief', answerWithinMs: 30_000 } as const;
   try {
     return await withConnection(node, options, async (client) => {

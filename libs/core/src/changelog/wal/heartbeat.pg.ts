@@ -45,7 +45,7 @@ export async function runHeartbeat(node: NodeAddress, idleMs: number, turns: Tur
   const answerWithinMs = Math.max(5000, 3 * turns.everyMs);
   let before: string | null = null;
   await withConnection(node, { application, answerWithinMs }, (client) => {
-    const heart = new Heart(client);
+    const heart = new HeartbeatWriter(client);
     return every(turns, async () => {
       const dot = await heart.beat();
       const isIdle = dot === before;
@@ -55,7 +55,7 @@ export async function runHeartbeat(node: NodeAddress, idleMs: number, turns: Tur
   });
 }
 
-class Heart {
+class HeartbeatWriter {
   readonly #client: pg.Client;
   #isDiskFull = false;
 

@@ -9,10 +9,10 @@ import type pg from 'pg';
 import { OriginCatalog } from './catalog.pg.ts';
 import { TransactionJoin, type Joined, type RelationRole, type Reread } from './join.ts';
 import { lsnFromText } from '../lsn.ts';
-import { PublishedCheck } from './published.pg.ts';
+import { PublicationCheck } from './published.pg.ts';
 import { parsePgoutput, type PgoutputMessage, type Tuple } from './pgoutput.ts';
 import { noteUnversionedSql } from '../../collections/unversioned-writes.ts';
-import { Elsewhere, type ElsewhereOptions } from './cleaned.pg.ts';
+import { ReplicaFallback, type ReplicaFallbackOptions } from './cleaned.pg.ts';
 import { rereadConflicts, rereadWrites } from './reread.pg.ts';
 import { SentStates } from './sent-states.ts';
 import { SlotStream } from './slot.pg.ts';
@@ -55,7 +55,7 @@ export interface WalOptions {
    * Set for readers outside the cluster. They also get rows that were cleaned away here because other nodes now hold
    * the shard.
    */
-  readonly elsewhere?: ElsewhereOptions;
+  readonly fallback?: ReplicaFallbackOptions;
   /** Called with keys whose row was removed without firing the triggers. */
   readonly onRowless?: (collection: string, keys: readonly string[]) => void;
 }
@@ -167,8 +167,8 @@ class Reading {
     readonly from: Position;
   };
   private readonly catalog: OriginCatalog;
-  private readonly published: PublishedCheck;
-  private readonly elsewhere: Elsewhere | null;
+  private readonly published: PublicationCheck;
+  private readonly fallback: ReplicaFallback | null;
   private readonly roles = new Map<number, RelationRole>();
   private readonly types = new Map<number, string>();
   private readonly sent = new SentStates();
@@ -182,8 +182,8 @@ class Reading {
     this.options = options;
     this.reached = options.from;
     this.catalog = new OriginCatalog(options.sql);
-    this.published = new PublishedCheck(options.sql, options);
-    this.elsewhere = options.elsewhere === undefined ? null : new Elsewhere(options.elsewhere);
+    this.published = new PublicationCheck(options.sql, options);
+    this.fallback = options.fallback === undefined ? null : new ReplicaFallback(options.fallback);
   }
 
   async begin(): Promise<void> {
@@ -295,7 +295,7 @@ class Reading {
   private finish(joined: Joined, position: Position | null): Handled {
     // Readers outside the cluster get every operation.
     const reread =
-      this.elsewhere === null ? joined.reread.filter((one) => !this.sent.hasOperation(one)) : joined.reread;
+      this.fallback === null ? joined.reread.filter((one) => !this.sent.hasOperation(one)) : joined.reread;
     if (reread.length === 0 && joined.rereadConflicts.length === 0)
       return this.batch(joined, joined.changes, position);
     return this.reread({ ...joined, reread }, position);
@@ -343,8 +343,8 @@ class Reading {
         if (result.rowless.length > 0) onRowless?.(collection, result.rowless.map(keyText));
         const { changes, cleaned } = result;
         for (const change of changes) this.sent.note(change);
-        if (cleaned.length > 0 && this.elsewhere !== null)
-          changes.push(...(await this.elsewhere.read(sql, { collection, wanted: cleaned }, signal)));
+        if (cleaned.length > 0 && this.fallback !== null)
+          changes.push(...(await this.fallback.read(sql, { collection, wanted: cleaned }, signal)));
         yield changes;
       }
     }

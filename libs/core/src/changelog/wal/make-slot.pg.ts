@@ -22,9 +22,9 @@ export interface NewSlot {
   readonly position: bigint;
 }
 
-export const tellEveryMs = 3000;
+export const reportEveryMs = 3000;
 
-export async function makeSlot(client: pg.Client, slot: string, wait: SlotWait): Promise<NewSlot> {
+export async function createSlot(client: pg.Client, slot: string, wait: SlotWait): Promise<NewSlot> {
   const backend = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
   const { pid } = backend.rows[0]!;
   const done = new AbortController();
@@ -44,7 +44,7 @@ export async function makeSlot(client: pg.Client, slot: string, wait: SlotWait):
 
 async function watch(pid: number, { node, signal, onWaiting }: SlotWait, done: AbortSignal): Promise<void> {
   const ask = async (text: string): Promise<string | undefined> => {
-    const options = { application: 'pgquorum new slot', answerWithinMs: tellEveryMs };
+    const options = { application: 'pgquorum new slot', answerWithinMs: reportEveryMs };
     const asking = withConnection(node, options, (client) => client.query<{ what: string }>(text, [pid]));
     return asking.then(
       ({ rows }) => rows[0]?.what,
@@ -52,15 +52,15 @@ async function watch(pid: number, { node, signal, onWaiting }: SlotWait, done: A
     );
   };
   const end = signal === undefined ? done : AbortSignal.any([done, signal]);
-  let told: string | undefined;
-  await pause(tellEveryMs, end);
-  await every({ everyMs: tellEveryMs, signal: end }, async () => {
+  let reported: string | undefined;
+  await pause(reportEveryMs, end);
+  await every({ everyMs: reportEveryMs, signal: end }, async () => {
     const what = await ask(waitedFor);
-    if (what !== undefined && what !== told)
+    if (what !== undefined && what !== reported)
       await onWaiting?.(
         `node ${node.name}: the new slot is created when all transactions that are now open have ended; ${what}`,
       );
-    told = what;
+    reported = what;
   });
   // Without this the server would continue to create the slot, and the slot would be in use at the next start.
   if (!done.aborted) await ask('select pg_cancel_backend($1)::text as what');

@@ -15,7 +15,7 @@ export const foreignMarksSql = `exists (select from pg_replication_origin o wher
   and o.roname ~ ('^pg_' || s.oid || '(_|$)')))`;
 
 /** Whether a slot may leave out marked changes. This needs Postgres 16 or later. */
-export async function maySpareMarked(client: pg.Client): Promise<boolean> {
+export async function maySkipMarked(client: pg.Client): Promise<boolean> {
   const { rows } = await client.query<{ spares: boolean }>(
     `select current_setting('server_version_num')::int >= 160000 and not ${foreignMarksSql} as spares`,
   );

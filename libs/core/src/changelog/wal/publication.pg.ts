@@ -13,7 +13,7 @@ import { publishedTablesSql } from '../../collections/install.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { publicationName } from '../../model/names.ts';
 
-const lookSql = `select c.name, array_agg(t.relation::text) filter (where t.member is null) as missing
+const checkSql = `select c.name, array_agg(t.relation::text) filter (where t.member is null) as missing
   from pgquorum.collection c cross join lateral (${publishedTablesSql('c')}) t
   where exists (select from pg_publication where pubname = '${publicationName}')
   and (t.member is null or t.member <> all(c.published)) group by c.name order by c.name`;
@@ -22,24 +22,24 @@ const lookSql = `select c.name, array_agg(t.relation::text) filter (where t.memb
  * Returns the collections for which changes were not published. Throws if a table is locked for long, or cannot be
  * published any more.
  */
-export async function keepPublished(client: pg.Client): Promise<readonly string[]> {
-  if ((await client.query(lookSql)).rows.length === 0) return [];
+export async function reconcilePublication(client: pg.Client): Promise<readonly string[]> {
+  if ((await client.query(checkSql)).rows.length === 0) return [];
   return transaction(client, async () => {
     await client.query(`set local lock_timeout = '2s'`);
     await lockCollections(client);
-    return publishMissing(client, { told: true });
+    return publishMissing(client, { emitsEvent: true });
   });
 }
 
 /**
- * Call this in a transaction that holds the lock of the collections. Set `told` to false if the readers copy everything
+ * Call this in a transaction that holds the lock of the collections. Set `emitsEvent` to false if the readers copy everything
  * anyway; then no gap is written.
  */
 export async function publishMissing(
   client: pg.Client,
-  { told }: { readonly told: boolean },
+  { emitsEvent }: { readonly emitsEvent: boolean },
 ): Promise<readonly string[]> {
-  const { rows } = await client.query<{ name: string; missing: string[] | null }>(lookSql);
+  const { rows } = await client.query<{ name: string; missing: string[] | null }>(checkSql);
   const names = rows.map(({ name }) => name);
   const missing = rows.flatMap((row) => row.missing ?? []);
   if (missing.length > 0)
@@ -50,7 +50,7 @@ export async function publishMissing(
       where c.name = any($1)`,
     [names],
   );
-  if (told)
+  if (emitsEvent)
     await client.query(
       `insert into pgquorum.gap (collection, reason)
         select n, 'its table was not in the publication ${publicationName} for a while' from unnest($1::text[]) n

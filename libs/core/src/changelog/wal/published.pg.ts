@@ -10,7 +10,7 @@ import { publicationName } from '../../model/names.ts';
 import { foreignMarksSql } from './marks.pg.ts';
 
 /** How often a running stream checks. */
-export const publishedCheckMs = 2000;
+export const publicationCheckMs = 2000;
 
 /** Reads only the catalog tables, in one MVCC snapshot. */
 const publishedSql = `select p.oid::text as publication, p.pubinsert and p.pubupdate as whole, t.relname as relation,
@@ -19,7 +19,7 @@ const publishedSql = `select p.oid::text as publication, p.pubinsert and p.pubup
   left join pg_publication_rel r on r.prpubid = p.oid and r.prrelid = t.oid
   where t.relnamespace = 'pgquorum'::regnamespace and t.relname in ('heartbeat', 'conflict', 'gap')`;
 
-export class PublishedCheck {
+export class PublicationCheck {
   private readonly client: pg.Client;
   private readonly slot: string;
   private readonly publication: number | null;
@@ -46,7 +46,7 @@ export class PublishedCheck {
   }
 
   isDue(nowMs: number): boolean {
-    return nowMs - this.atMs >= publishedCheckMs;
+    return nowMs - this.atMs >= publicationCheckMs;
   }
 
   /**

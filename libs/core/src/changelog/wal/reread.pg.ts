@@ -85,7 +85,7 @@ export async function rereadWrites(
     missing = invisible;
     if (missing.length === 0) break;
     signal.throwIfAborted(); // part of a chunk must not be taken for the whole chunk
-    if (missing.some((one) => !states.has(keyText(one.key))) && !(await isStill(client, source))) break;
+    if (missing.some((one) => !states.has(keyText(one.key))) && !(await isSameTable(client, source))) break;
     missing = await withoutPurged(client, source, missing);
     if (await visible.isReached(missing.some((one) => !states.has(keyText(one.key))))) {
       const gone = await findCleaned(client, source, { missing, states });
@@ -238,7 +238,7 @@ async function findCleaned(
 }
 
 /** Returns false if the table was dropped, even if a new table has its name. */
-async function isStill(client: pg.Client, source: PublishedCollection): Promise<boolean> {
+async function isSameTable(client: pg.Client, source: PublishedCollection): Promise<boolean> {
   const rows = await client.query(`select from pg_class where oid = $1`, [source.versionsOid]);
   return rows.rows.length > 0;
 }

@@ -29,7 +29,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { lsnFromText, lsnText } from '../lsn.ts';
-import { maySpareMarked } from './marks.pg.ts';
+import { maySkipMarked } from './marks.pg.ts';
 import { replicationService } from './replication-service.pg.ts';
 import { undecodable } from './undecodable.ts';
 
@@ -218,7 +218,7 @@ export class SlotStream {
     await this.copySlot(client);
     await this.lock(client);
     await this.checkSlot(client);
-    this.sparesMarked = await maySpareMarked(client);
+    this.sparesMarked = await maySkipMarked(client);
     return this;
   }
 

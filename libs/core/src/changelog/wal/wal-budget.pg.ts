@@ -34,7 +34,7 @@ const releaseSql = `with slots as (select * from unnest($1::text[], $2::smallint
      select s.slot, s.target, (pg_current_wal_lsn() - r.restart_lsn)::float8 as bytes from slots s
      join pg_replication_slots r on r.slot_name = s.slot
      where not r.active and r.database = current_database() and pg_current_wal_lsn() - r.restart_lsn > $3::numeric
-   ), told as (
+   ), emitted as (
      insert into pgquorum.event (type, body)
      select 'resync', jsonb_build_object('happened', 'released', 'from', n.number, 'to', o.target, 'slot', o.slot,
      'bytes', o.bytes, 'budgetBytes', $3::numeric)

@@ -41,13 +41,13 @@ import {
   dropCollection,
 } from '../../schema/create/change.pg.ts';
 
-const keptMs = 1000;
+const cachedMs = 1000;
 const lateAfterMs = 100;
 /** How often a request reads a newer shard map and retries before it gives up. */
 export const staleMapTries = 20;
 const staleMapPauseMs = 25;
 /** Time limit for reading a newer row. Callers share the read, so it does not depend on their deadlines. */
-const lookMs = 10_000;
+const rereadWithinMs = 10_000;
 const allGoneMs = 2000;
 const allGonePauseMs = 50;
 
@@ -103,17 +103,17 @@ export class CollectionDirectory {
    * or of the cluster's nodes. Requests that were refused with the same row share one read.
    */
   newerThan(row: CollectionRow, deadline: Deadline): Promise<CollectionRow> {
-    let looking = this.#newer.get(row);
-    if (looking === undefined) {
-      looking = this.#lookAgain(row);
-      this.#newer.set(row, looking);
-      looking.catch(() => this.#newer.delete(row)); // each caller gets the error from `looking`
+    let reading = this.#newer.get(row);
+    if (reading === undefined) {
+      reading = this.#reread(row);
+      this.#newer.set(row, reading);
+      reading.catch(() => this.#newer.delete(row)); // each caller gets the error from `looking`
     }
-    return within(deadline, looking);
+    return within(deadline, reading);
   }
 
-  async #lookAgain({ name, map }: CollectionRow): Promise<CollectionRow> {
-    const deadline = deadlineIn(lookMs);
+  async #reread({ name, map }: CollectionRow): Promise<CollectionRow> {
+    const deadline = deadlineIn(rereadWithinMs);
     // The change spreads from node to node. After a short pause more of them know it.
     await sleep(jittered(staleMapPauseMs));
     if (map === undefined) await this.#nodes.lookAgain(deadline);
@@ -167,7 +167,7 @@ export class CollectionDirectory {
       ...(found.map === undefined ? {} : { map }),
       ...(found.writers === undefined ? {} : { writers: writers! }),
     };
-    this.#entries.set(name, { row, untilMs: performance.now() + keptMs });
+    this.#entries.set(name, { row, untilMs: performance.now() + cachedMs });
     return row;
   }
 
@@ -263,7 +263,7 @@ export class CollectionDirectory {
     checkCollectionName(name);
     try {
       const result = await change({ nodes: this.#nodes.all.map((node) => node.address), name });
-      await this.#nodes.learnChange(name, deadlineIn(lookMs));
+      await this.#nodes.learnChange(name, deadlineIn(rereadWithinMs));
       return result;
     } finally {
       this.forget(name);

@@ -11,7 +11,7 @@ import { checkConflictId, filterConditions } from './query.ts';
 import type { ConflictFilter, ConflictQuery, ListPosition } from './query.ts';
 import { mergePages, type Page } from './pages.ts';
 import { conflictJsonSql } from '../../model/changes/conflict-record.ts';
-import { askSeats, seatCondition, type Seat } from './seats.pg.ts';
+import { queryScopes, scopeCondition, type ListScope } from './seats.pg.ts';
 import { readAttempts } from './resolver-attempts.pg.ts';
 import { columnsSql, type TableColumn } from '../../collections/row-statements.ts';
 import { conflictView, type ConflictView, type CurrentVersion, type StoredConflict } from './view.ts';
@@ -48,8 +48,8 @@ export class ConflictStore {
     query: ConflictQuery,
     deadline: Deadline,
   ): Promise<{ items: ConflictView[]; nextCursor?: string }> {
-    const pages = await askSeats(this.#stableOrder(), deadline, (client, seat) =>
-      readPage(client, { ...query, seat }),
+    const pages = await queryScopes(this.#stableOrder(), deadline, (client, scope) =>
+      readPage(client, { ...query, scope }),
     );
     const { rows, more } = mergePages(pages, query.limit, positionOf);
     return {
@@ -82,8 +82,8 @@ export class ConflictStore {
     filter: ConflictFilter,
     deadline: Deadline,
   ): Promise<{ items: ConflictCount[]; total: number }> {
-    const counts = await askSeats(this.#stableOrder(), deadline, (client, seat) =>
-      countOn(client, { ...filter, seat }),
+    const counts = await queryScopes(this.#stableOrder(), deadline, (client, scope) =>
+      countOn(client, { ...filter, scope }),
     );
     const items = addCounts(counts.flat());
     return { items, total: items.reduce((sum, { count }) => sum + count, 0) };
@@ -113,8 +113,8 @@ type ComparedConflict = StoredConflict & {
   readonly current: CurrentVersion | null;
 };
 
-interface Seated {
-  readonly seat: Seat | null;
+interface Scoped {
+  readonly scope: ListScope | null;
 }
 
 /** Adds up the counts of several nodes, sorted as a single node sorts them. */
@@ -129,11 +129,11 @@ function addCounts(counts: readonly ConflictCount[]): ConflictCount[] {
 
 async function readPage(
   client: pg.ClientBase,
-  query: ConflictQuery & Seated,
+  query: ConflictQuery & Scoped,
 ): Promise<Page<ComparedConflict>> {
   const kept: ComparedConflict[] = [];
   let after = query.after;
-  for (let looked = 0; ;) {
+  for (let scanned = 0; ;) {
     const rows = await readRows(client, query, after);
     const page = rows.slice(0, query.limit);
     for (const row of await compared(client, page)) {
@@ -146,8 +146,8 @@ async function readPage(
     }
     if (rows.length <= query.limit) return { rows: kept, more: null };
     after = positionOf(page.at(-1)!);
-    looked += page.length;
-    if (looked >= noiseScanMax) return { rows: kept, more: after };
+    scanned += page.length;
+    if (scanned >= noiseScanMax) return { rows: kept, more: after };
   }
 }
 
@@ -156,12 +156,12 @@ const positionOf = (row: StoredConflict): ListPosition => ({ foundAt: row.foundA
 /** Reads one record more than the limit, which shows whether there is a next page. */
 async function readRows(
   client: pg.ClientBase,
-  query: ConflictQuery & Seated,
+  query: ConflictQuery & Scoped,
   after: ListPosition | null,
 ): Promise<StoredConflict[]> {
   const values: unknown[] = [];
   const bind = (value: unknown): string => `$${values.push(value)}`;
-  const conditions = [seatCondition(query.seat, bind), ...filterConditions(query, bind)];
+  const conditions = [scopeCondition(query.scope, bind), ...filterConditions(query, bind)];
   if (after !== null) {
     const foundAt = bind(after.foundAt);
     conditions.push(
@@ -205,7 +205,7 @@ async function noiseOptions(
   return { table, columns, cosineTolerance: definition.conflicts.cosineTolerance };
 }
 
-async function countOn(client: pg.ClientBase, filter: ConflictFilter & Seated): Promise<ConflictCount[]> {
+async function countOn(client: pg.ClientBase, filter: ConflictFilter & Scoped): Promise<ConflictCount[]> {
   if (filter.noise === null)
     return countFrom(client, filter, { from: 'pgquorum.conflict c', conditions: [] });
   const collections =
@@ -224,12 +224,12 @@ async function countOn(client: pg.ClientBase, filter: ConflictFilter & Seated): 
 
 async function countFrom(
   client: pg.ClientBase,
-  filter: ConflictFilter & Seated,
+  filter: ConflictFilter & Scoped,
   { from, conditions }: { readonly from: string; readonly conditions: readonly string[] },
 ): Promise<ConflictCount[]> {
   const values: unknown[] = [];
   const bind = (value: unknown): string => `$${values.push(value)}`;
-  const where = [seatCondition(filter.seat, bind), ...filterConditions(filter, bind), ...conditions];
+  const where = [scopeCondition(filter.scope, bind), ...filterConditions(filter, bind), ...conditions];
   const { rows } = await client.query<Omit<ConflictCount, 'count'> & { count: string }>(
     `select c.collection, c.state, c.kind, count(*)::text as count from ${from} where ${where.join(' and ')}
       group by 1, 2, 3 order by 1, 2, 3`,

@@ -19,7 +19,7 @@ export interface ConflictRetention {
  * Returns the number of deleted records. The query uses `statement_timestamp()`, which is stable: no index serves a
  * comparison with `clock_timestamp()`.
  */
-export async function forgetConflicts(
+export async function pruneConflicts(
   client: Pick<pg.Client, 'query'>,
   { keptMax, keptMs }: ConflictRetention,
 ): Promise<number> {

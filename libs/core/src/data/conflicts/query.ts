@@ -54,13 +54,13 @@ export function conflictFilter(given: Partial<ConflictFilter>): ConflictFilter {
 }
 
 /** Restores or resolves many conflicts at once. */
-export interface SettleMany {
+export interface BulkDecision {
   readonly action: 'restore' | 'resolve';
   readonly filter: ConflictFilter;
 }
 
 /** The arguments of the job. It cannot filter by noise. */
-export type SettleArguments = Pick<SettleMany, 'action'> & Partial<Omit<ConflictFilter, 'noise'>>;
+export type BulkDecisionArguments = Pick<BulkDecision, 'action'> & Partial<Omit<ConflictFilter, 'noise'>>;
 
 export function checkConflictId(id: string): string {
   const lower = id.toLowerCase();

@@ -39,7 +39,7 @@ const lockTimeoutMs = 400;
 const pauseMs = 30;
 
 /** The result of the work: the version that the key has now. */
-export interface Settling {
+export interface Decided {
   readonly version: VersionColumns;
   /** False if the key had this version before. */
   readonly fresh: boolean;
@@ -57,7 +57,7 @@ export interface RecordCall {
 }
 
 /** The part of the answer that is about the write. */
-export interface SettledAnswer {
+export interface DecisionAnswer {
   readonly version: VersionView;
   readonly coordinator: string;
   readonly acks: readonly string[];
@@ -92,10 +92,10 @@ export class RecordTransactions {
    * Runs `work` and brings its write to the requested level. `work` gets the record unlocked, because rows and versions
    * must be locked before records.
    */
-  async run<T extends Settling>(
+  async run<T extends Decided>(
     call: RecordCall,
     work: Work<T>,
-  ): Promise<{ readonly done: T; readonly answer: SettledAnswer }> {
+  ): Promise<{ readonly done: T; readonly answer: DecisionAnswer }> {
     const id = checkConflictId(call.id);
     const place = await this.#find(id, call.deadline);
     if (place === null) throw new PgquorumError('conflict_not_found', `conflict ${id}`);
@@ -124,7 +124,7 @@ export class RecordTransactions {
     const { router, replicator } = this.#parts;
     const { deadline } = context;
     const { shard, key } = place;
-    let settled: { done: T; node: Node; collection: CollectionRow } | undefined;
+    let committed: { done: T; node: Node; collection: CollectionRow } | undefined;
     await router.run([place], {
       collection: context.collection,
       deadline,
@@ -141,10 +141,10 @@ export class RecordTransactions {
         const onLock = () => node.locks.check({ collection: collection.name, access: 'write' }, deadline);
         try {
           const found = await node.run(deadline, (client) =>
-            patiently(client, { id, deadline, progress, expected, onLock }, work),
+            retryOnLock(client, { id, deadline, progress, expected, onLock }, work),
           );
           if (found === null) return items; // this node does not have the record yet
-          settled = { done: found.done, node, collection };
+          committed = { done: found.done, node, collection };
           return [];
         } catch (cause) {
           if (!progress.commitSent) throw cause;
@@ -161,13 +161,13 @@ export class RecordTransactions {
         throw cause;
       },
     });
-    return settled!;
+    return committed!;
   }
 
   async #replicate(
     context: LevelContext,
-    { place, done, node }: { readonly place: RecordPlace; readonly done: Settling; readonly node: Node },
-  ): Promise<SettledAnswer> {
+    { place, done, node }: { readonly place: RecordPlace; readonly done: Decided; readonly node: Node },
+  ): Promise<DecisionAnswer> {
     const { router, replicator } = this.#parts;
     const { key: id, shard } = place;
     const dot = dotOf(done.version);
@@ -181,9 +181,9 @@ export class RecordTransactions {
     };
     const acknowledged = (await replicator.replicate(context, [written])).get(id)!;
     const version = versionView(done.version, (number) => router.nodes.nameOf(number));
-    const told = withAcks({ ...context, keyed: null }, { id, version }, acknowledged);
-    if ('error' in told) throw told.error;
-    const { acks, reached } = told;
+    const answer = withAcks({ ...context, keyed: null }, { id, version }, acknowledged);
+    if ('error' in answer) throw answer.error;
+    const { acks, reached } = answer;
     const token = encodeToken({
       collection: context.collection.name,
       writes: [{ id, dot }],
@@ -237,7 +237,7 @@ interface Attempt {
 }
 
 /** Repeats the transaction until it gets its locks. Returns null if the record is not on this node. */
-export async function patiently<T>(
+export async function retryOnLock<T>(
   client: pg.ClientBase,
   attempt: Attempt,
   work: Work<T>,

@@ -12,7 +12,7 @@ import { metadataText } from '../writes/item.ts';
 import { checkIfMatch, parseIfMatch } from '../writes/if-match.ts';
 import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import { nameLoserModel } from './loser-model.pg.ts';
-import type { RecordCall, RecordTransactions, SettledAnswer, Settling } from './record-transaction.pg.ts';
+import type { RecordCall, RecordTransactions, DecisionAnswer, Decided } from './record-transaction.pg.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import { resolveLocked, type ResolvedRow } from './resolution.pg.ts';
 import type pg from 'pg';
@@ -28,7 +28,7 @@ export interface ResolveCall extends RecordCall {
   readonly ifMatch: string | null;
 }
 
-export interface ResolveResult extends SettledAnswer {
+export interface ResolveResult extends DecisionAnswer {
   readonly id: string;
   readonly collection: string;
   readonly key: string;
@@ -76,7 +76,7 @@ interface ResolveOn {
 async function resolveOn(
   client: pg.ClientBase,
   { record, wanted, ifMatch }: ResolveOn,
-): Promise<Settling & { record: ConflictJson; version: LockedVersion; resolved: readonly string[] }> {
+): Promise<Decided & { record: ConflictJson; version: LockedVersion; resolved: readonly string[] }> {
   const collection = await readCollection(client, record.collection);
   if (collection === null) throw new PgquorumError('collection_not_found', `collection ${record.collection}`);
   const row = resolvedRow(collection, record, wanted);

@@ -27,7 +27,7 @@ export interface FailedAttempt {
 }
 
 /** The count of tries starts again when the text of the resolver changes. */
-export async function keepAttempt(
+export async function saveAttempt(
   client: pg.ClientBase,
   { records, resolver, version, error }: FailedAttempt,
 ): Promise<void> {

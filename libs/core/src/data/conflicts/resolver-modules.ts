@@ -103,7 +103,7 @@ class Thread {
   readonly #worker: Worker;
   readonly #limits: ModuleLimits;
   #ended: string | null = null;
-  #turn: Promise<unknown>;
+  #queue: Promise<unknown>;
   #waiting: ((answer: WorkerAnswer) => void) | null = null;
   readonly #loaded: Promise<unknown>;
 
@@ -128,7 +128,7 @@ class Thread {
     this.#worker.on('exit', () => this.#stop('stopped its own thread'));
     this.#loaded = this.#answer(loadTimeoutMs);
     // Questions wait until the module is loaded. If loading fails, each of them gets the reason.
-    this.#turn = this.#loaded.catch((cause: Error) => this.#stop(cause.message));
+    this.#queue = this.#loaded.catch((cause: Error) => this.#stop(cause.message));
   }
 
   get isUsable(): boolean {
@@ -141,13 +141,13 @@ class Thread {
 
   /** Answers one question at a time. */
   ask(ours: ResolverSide, theirs: ResolverSide, context: ResolverContext): Promise<unknown> {
-    const asked = this.#turn.then(() => {
+    const asked = this.#queue.then(() => {
       if (this.#ended !== null) throw new ResolverFailure(this.#ended);
       const answer = this.#answer(this.#limits.timeoutMs);
       this.#worker.postMessage({ ours, theirs, context } satisfies WorkerQuestion);
       return answer;
     });
-    this.#turn = asked.catch(() => undefined); // the caller gets the error from `asked`
+    this.#queue = asked.catch(() => undefined); // the caller gets the error from `asked`
     return asked;
   }
 

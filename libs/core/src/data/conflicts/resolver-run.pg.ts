@@ -17,7 +17,7 @@ import {
   type ConflictJson,
 } from '../../model/changes/conflict-record.ts';
 import { resolveLocked, type ResolvedRow } from './resolution.pg.ts';
-import { keepAttempt } from './resolver-attempt.pg.ts';
+import { saveAttempt } from './resolver-attempt.pg.ts';
 import { rowValues, verdictOf, type Exactness } from './resolver-values.ts';
 import { decidedByResolver, ResolverFailure, sideVersion, type Resolver } from './resolver.ts';
 import type { TableColumn } from '../../collections/row-statements.ts';
@@ -70,7 +70,7 @@ export async function runResolver(options: RunOptions): Promise<RunOutcome> {
   } catch (cause) {
     const error = failureText(cause);
     if (error === null) throw cause;
-    await keepAttempt(options.client, {
+    await saveAttempt(options.client, {
       records: competing.losers.map(({ id }) => id),
       resolver: options.resolver.name,
       version: options.resolver.version,

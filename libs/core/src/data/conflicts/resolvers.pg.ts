@@ -12,7 +12,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { attemptIsDueSql, keepAttempt } from './resolver-attempt.pg.ts';
+import { attemptIsDueSql, saveAttempt } from './resolver-attempt.pg.ts';
 import { openFunction } from './resolver-function.pg.ts';
 import type { ResolverModules } from './resolver-modules.ts';
 import { runResolver } from './resolver-run.pg.ts';
@@ -99,7 +99,7 @@ async function resolveCollection(options: InCollection): Promise<boolean> {
       logger.warn({ collection: collection.name, resolver: name, error }, 'a resolver failed');
     };
     if (opened instanceof ResolverFailure) {
-      await keepAttempt(client, { records, resolver: name, version: null, error: opened.message });
+      await saveAttempt(client, { records, resolver: name, version: null, error: opened.message });
       failed(opened.message);
       continue;
     }

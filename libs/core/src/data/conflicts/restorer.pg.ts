@@ -16,12 +16,12 @@ import {
   readRecord,
   type RecordCall,
   type RecordTransactions,
-  type SettledAnswer,
-  type Settling,
+  type DecisionAnswer,
+  type Decided,
 } from './record-transaction.pg.ts';
 import { conflictColumns, type ConflictJson } from '../../model/changes/conflict-record.ts';
 
-export interface RestoreResult extends SettledAnswer {
+export interface RestoreResult extends DecisionAnswer {
   readonly id: string;
   readonly collection: string;
   readonly key: string;
@@ -52,7 +52,7 @@ export class ConflictRestorer {
   }
 }
 
-type Restored = Omit<RestoreResult, keyof SettledAnswer> & Settling;
+type Restored = Omit<RestoreResult, keyof DecisionAnswer> & Decided;
 
 /** Runs in a transaction about the record (record-transaction.pg.ts). */
 export async function restoreOn(

@@ -9,7 +9,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 
-export interface Seat {
+export interface ListScope {
   readonly me: string;
   /** Names of the nodes that are asked, including this one. */
   readonly asked: readonly string[];
@@ -18,18 +18,18 @@ export interface Seat {
 }
 
 /** A condition on pgquorum.conflict c. A seat of null lists all records. */
-export function seatCondition(seat: Seat | null, bind: (value: unknown) => string): string {
-  if (seat === null) return 'true';
+export function scopeCondition(scope: ListScope | null, bind: (value: unknown) => string): string {
+  if (scope === null) return 'true';
   return `coalesce((select (select r.name from unnest(m.replicas) with ordinality r(name, place)
-    where r.name = any(${bind(seat.asked)}::text[]) order by r.place limit 1) is not distinct from ${bind(seat.me)}
-    from pgquorum.shard_map m where m.collection = c.collection and m.shard = c.shard), ${seat.first})`;
+    where r.name = any(${bind(scope.asked)}::text[]) order by r.place limit 1) is not distinct from ${bind(scope.me)}
+    from pgquorum.shard_map m where m.collection = c.collection and m.shard = c.shard), ${scope.first})`;
 }
 
 /** Returns the results of all nodes that were asked. If a node fails, asks the others again without it. */
-export async function askSeats<T>(
+export async function queryScopes<T>(
   nodes: readonly Node[],
   deadline: Deadline,
-  work: (client: pg.PoolClient, seat: Seat | null) => Promise<T>,
+  work: (client: pg.PoolClient, scope: ListScope | null) => Promise<T>,
 ): Promise<T[]> {
   let left = nodes;
   let lost: unknown;

@@ -16,13 +16,13 @@ import { deadlineIn } from '../../postgres/session.pg.ts';
 import { isConnectionError, isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { conflictFilter, filterConditions, type SettleArguments, type SettleMany } from './query.ts';
-import { patiently } from './record-transaction.pg.ts';
+import { conflictFilter, filterConditions, type BulkDecisionArguments, type BulkDecision } from './query.ts';
+import { retryOnLock } from './record-transaction.pg.ts';
 import type { ConflictJson } from '../../model/changes/conflict-record.ts';
 import { resolveKey } from './resolution.pg.ts';
 import { restoreOn } from './restorer.pg.ts';
 
-export interface SettleConflictsJob {
+export interface BulkDecisionJob {
   readonly arguments: SettleArguments;
   readonly unit: 'conflicts';
   readonly checkpoint: Checkpoint;
@@ -31,7 +31,7 @@ export interface SettleConflictsJob {
     readonly collection: string | null;
   };
 }
-export const settleConflictsJob = defineJob<SettleConflictsJob>({
+export const bulkDecisionJob = defineJob<BulkDecisionJob>({
   kind: 'settle-conflicts',
   unit: 'conflicts',
 });
@@ -59,8 +59,8 @@ interface OpenNode {
   readonly client: pg.Client;
 }
 
-export const settleConflictsWork =
-  (placement: PlacementSettings): JobWork<SettleConflictsJob> =>
+export const bulkDecisionWork =
+  (placement: PlacementSettings): JobWork<BulkDecisionJob> =>
   async (job, { nodes }) => {
     const { action, ...filter } = job.arguments;
     const wanted = { action, filter: conflictFilter(filter) };
@@ -74,7 +74,7 @@ export const settleConflictsWork =
         placed
           .replicasOf(collection, shard as ShardNumber)
           .find((name) => open.some((node) => node.name === name));
-      return await new Settling({ job, open, wanted, collection }, primaryOf).run();
+      return await new BulkDecisionRun({ job, open, wanted, collection }, primaryOf).run();
     } finally {
       await Promise.all(open.map(({ client }) => closeClient(client)));
     }
@@ -99,13 +99,13 @@ async function openNodes(nodes: readonly JobNode[]): Promise<OpenNode[]> {
 }
 
 interface Parts {
-  readonly job: JobHandle<SettleConflictsJob>;
+  readonly job: JobHandle<BulkDecisionJob>;
   readonly open: readonly OpenNode[];
-  readonly wanted: SettleMany;
+  readonly wanted: BulkDecision;
   readonly collection: CollectionRow;
 }
 
-class Settling {
+class BulkDecisionRun {
   readonly #parts: Parts;
   readonly #shards: ReadonlyMap<string, readonly number[]>;
   #at: Checkpoint;
@@ -119,7 +119,7 @@ class Settling {
     this.#at = parts.job.checkpoint ?? beginning;
   }
 
-  async run(): Promise<SettleConflictsJob['result']> {
+  async run(): Promise<BulkDecisionJob['result']> {
     const { open, wanted, job } = this.#parts;
     if (job.checkpoint === null) {
       const counts = await Promise.all(open.map((node) => this.#count(node)));
@@ -127,26 +127,26 @@ class Settling {
     }
     for (const node of open) {
       if (this.#at.past.includes(node.name)) continue;
-      await this.#settleOn(node);
+      await this.#decideOn(node);
       await this.#note({ past: [...this.#at.past, node.name], after: null });
     }
     const { settled, refused, listed } = this.#at;
     return { action: wanted.action, collection: wanted.filter.collection, settled, refused, listed };
   }
 
-  async #settleOn(node: OpenNode): Promise<void> {
+  async #decideOn(node: OpenNode): Promise<void> {
     for (;;) {
       const page = await this.#page(node, this.#at.after);
       for (const { id } of page) {
         this.#parts.job.signal.throwIfAborted();
-        await this.#settle(node, id);
+        await this.#decide(node, id);
       }
       if (page.length === 0) return;
       await this.#note({ after: page.at(-1)!.key });
     }
   }
 
-  async #settle({ client }: OpenNode, id: string): Promise<void> {
+  async #decide({ client }: OpenNode, id: string): Promise<void> {
     const progress = { commitSent: false };
     const attempt = {
       id,
@@ -155,7 +155,7 @@ class Settling {
       expected: [],
     };
     try {
-      const done = await patiently(client, attempt, (on, record) => this.#work(on, record));
+      const done = await retryOnLock(client, attempt, (on, record) => this.#work(on, record));
       if (done !== null) this.#at = { ...this.#at, settled: this.#at.settled + 1 };
     } catch (cause) {
       if (isConnectionError(cause)) throw cause;

@@ -11,30 +11,30 @@ import { makeCursor } from '../../platform/requests/list-query.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { discardedSql } from '../../replication/dead-letters/events.ts';
 import {
-  letterColumns,
-  letterView,
-  type LetterView,
-  type StoredLetter,
+  deadLetterColumns,
+  deadLetterView,
+  type DeadLetterView,
+  type StoredDeadLetter,
 } from '../../replication/dead-letters/letter.ts';
 import {
-  compareLetters,
-  letterConditions,
-  parseLetterId,
-  type LetterPosition,
-  type LetterQuery,
+  compareDeadLetters,
+  deadLetterConditions,
+  parseDeadLetterId,
+  type DeadLetterPosition,
+  type DeadLetterQuery,
 } from '../../replication/dead-letters/query.ts';
 
-const cursorOf = ({ at, node, number }: LetterPosition): string => makeCursor(at, node, number);
+const cursorOf = ({ at, node, number }: DeadLetterPosition): string => makeCursor(at, node, number);
 
-export interface LetterPage {
-  readonly items: LetterView[];
+export interface DeadLetterPage {
+  readonly items: DeadLetterView[];
   readonly nextCursor?: string;
   /** Nodes that could not be asked. Their letters are missing in the page. */
   readonly unreachable?: string[];
 }
 
 /** With its payload, in the JSON form of `pgquorum.v1.Change`. */
-export interface InspectedLetter extends LetterView {
+export interface InspectedDeadLetter extends DeadLetterView {
   readonly payload: Record<string, unknown>;
 }
 
@@ -46,7 +46,7 @@ export class DeadLetterStore {
   }
 
   /** Newest first. */
-  async list(query: LetterQuery, deadline: Deadline): Promise<LetterPage> {
+  async list(query: DeadLetterQuery, deadline: Deadline): Promise<DeadLetterPage> {
     const asked = query.node === null ? this.#nodes.all : [this.#node(query.node)];
     const unreachable: string[] = [];
     const pages = await Promise.all(
@@ -61,21 +61,23 @@ export class DeadLetterStore {
         }
       }),
     );
-    const found = pages.flat().toSorted((a, b) => compareLetters(a.place, b.place));
+    const found = pages.flat().toSorted((a, b) => compareDeadLetters(a.place, b.place));
     const shown = found.slice(0, query.limit);
     return {
-      items: shown.map(({ letter, place }) => letterView(letter, place.node, (n) => this.#nodes.nameOf(n))),
+      items: shown.map(({ letter, place }) =>
+        deadLetterView(letter, place.node, (n) => this.#nodes.nameOf(n)),
+      ),
       ...(found.length > shown.length ? { nextCursor: cursorOf(shown.at(-1)!.place) } : {}),
       ...(unreachable.length > 0 ? { unreachable: unreachable.toSorted() } : {}),
     };
   }
 
-  async get(id: string, deadline: Deadline): Promise<InspectedLetter> {
+  async get(id: string, deadline: Deadline): Promise<InspectedDeadLetter> {
     const { node, number } = this.place(id);
-    const { rows } = await reached(node, () =>
+    const { rows } = await onRequiredNode(node, () =>
       node.run(deadline, (client) =>
-        client.query<StoredLetter & { payload: string }>(
-          `select ${letterColumns}, encode(d.payload, 'base64') as payload from pgquorum.dead_letter d
+        client.query<StoredDeadLetter & { payload: string }>(
+          `select ${deadLetterColumns}, encode(d.payload, 'base64') as payload from pgquorum.dead_letter d
             where d.id = $1::bigint`,
           [number],
         ),
@@ -85,7 +87,7 @@ export class DeadLetterStore {
     if (found === undefined) throw new PgquorumError('dead_letter_not_found', `dead letter ${id}`);
     const { payload, ...letter } = found;
     return {
-      ...letterView(letter, node.name, (n) => this.#nodes.nameOf(n)),
+      ...deadLetterView(letter, node.name, (n) => this.#nodes.nameOf(n)),
       payload: changeCodec().inspect(Buffer.from(payload, 'base64')),
     };
   }
@@ -93,7 +95,7 @@ export class DeadLetterStore {
   /** Gives up the change. The node differs from the others in this key until the key is written again. */
   async discard(id: string, by: string, deadline: Deadline): Promise<void> {
     const { node, number } = this.place(id);
-    const gone = await reached(node, () =>
+    const gone = await onRequiredNode(node, () =>
       node.run(deadline, (client) => client.query(discardedSql, [number, by])),
     );
     if (gone.rowCount === 0) throw new PgquorumError('dead_letter_not_found', `dead letter ${id}`);
@@ -101,7 +103,7 @@ export class DeadLetterStore {
 
   /** Returns the node that keeps the letter with this id. The letter itself may no longer exist. */
   place(id: string): { readonly node: Node; readonly number: string } {
-    const { node: name, number } = parseLetterId(id);
+    const { node: name, number } = parseDeadLetterId(id);
     const node = this.#nodes.byName(name);
     if (node === undefined) throw new PgquorumError('dead_letter_not_found', `there is no node ${name}`);
     return { node, number };
@@ -115,7 +117,7 @@ export class DeadLetterStore {
 }
 
 /** Runs work that only this node can do. Fails with `node_unreachable` if the node cannot do it now. */
-export async function reached<T>(node: Node, work: () => Promise<T>): Promise<T> {
+export async function onRequiredNode<T>(node: Node, work: () => Promise<T>): Promise<T> {
   try {
     return await work();
   } catch (cause) {
@@ -130,18 +132,22 @@ export async function reached<T>(node: Node, work: () => Promise<T>): Promise<T>
   }
 }
 
-const placeOf = ({ at, number }: StoredLetter, node: Node): LetterPosition => ({
+const placeOf = ({ at, number }: StoredDeadLetter, node: Node): DeadLetterPosition => ({
   at,
   node: node.name,
   number,
 });
 
 /** Reads one letter more than the limit, which shows whether there is a next page. */
-async function readPage(client: pg.ClientBase, query: LetterQuery, node: string): Promise<StoredLetter[]> {
+async function readPage(
+  client: pg.ClientBase,
+  query: DeadLetterQuery,
+  node: string,
+): Promise<StoredDeadLetter[]> {
   const values: unknown[] = [];
-  const conditions = letterConditions(query, node, (value) => `$${values.push(value)}`);
-  const { rows } = await client.query<StoredLetter>(
-    `select ${letterColumns} from pgquorum.dead_letter d where ${conditions.join(' and ')} order by d.at desc, d.id desc
+  const conditions = deadLetterConditions(query, node, (value) => `$${values.push(value)}`);
+  const { rows } = await client.query<StoredDeadLetter>(
+    `select ${deadLetterColumns} from pgquorum.dead_letter d where ${conditions.join(' and ')} order by d.at desc, d.id desc
       limit ${query.limit + 1}`,
     values,
   );

@@ -8,7 +8,7 @@
  */
 import { applyTogether, type Obstacle } from '../../replication/apply/parking/apply-in-parts.pg.ts';
 import { nothingWritten, type ApplyCounts } from '../../replication/apply/target/outcomes.ts';
-import { togetherLimit } from '../../replication/apply/parking/parking.pg.ts';
+import { oneTransactionLimit } from '../../replication/apply/parking/parking.pg.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
 import { isDataChange, keyText, type Change, type DataChange } from '../../model/changes/change.ts';
@@ -17,10 +17,10 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { replayedSql, triedSql } from '../../replication/dead-letters/events.ts';
-import { reached, type DeadLetterStore } from './dead-letter-store.pg.ts';
+import { onRequiredNode, type DeadLetterStore } from './dead-letter-store.pg.ts';
 
 const lockTimeoutMs = 500;
-const redos = 3;
+const retries = 3;
 
 export interface ReplayResult {
   readonly id: string;
@@ -45,7 +45,7 @@ export class DeadLetterReplay {
 
   async replay(id: string, by: string): Promise<ReplayResult> {
     const { node, number } = this.#store.place(id);
-    return reached(node, async () => {
+    return onRequiredNode(node, async () => {
       const session = await ApplySession.open({
         node: node.address,
         application: 'pgquorum replay',
@@ -67,12 +67,12 @@ export class DeadLetterReplay {
    * Rows that exchange unique values can only be applied together. So a letter that waits for another row is tried with
    * all letters of the collection in one transaction.
    */
-  async #apply(session: ApplySession, letter: Letter): Promise<ApplyCounts> {
+  async #apply(session: ApplySession, letter: DeadLetter): Promise<ApplyCounts> {
     const alone = await this.#attempt(session, letter, [letter]);
     if (!('kind' in alone)) return alone;
     if ((await readChange(session, letter.number)) === null) throw notThere(letter.id);
     if (alone.kind !== 'wait-for-other') return this.#refuse(session, letter, alone);
-    const letters = await readLetters(session, letter.change.collection);
+    const letters = await readDeadLetters(session, letter.change.collection);
     if (letters.length < 2 || !letters.some(({ number }) => number === letter.number))
       return this.#refuse(session, letter, alone);
     const together = await this.#attempt(session, letter, letters);
@@ -82,22 +82,22 @@ export class DeadLetterReplay {
   /** Returns the reason if the letters cannot be applied. */
   async #attempt(
     session: ApplySession,
-    { by, node }: Letter,
-    letters: readonly Pick<Letter, 'number' | 'change'>[],
+    { by, node }: DeadLetter,
+    letters: readonly Pick<DeadLetter, 'number' | 'change'>[],
   ): Promise<ApplyCounts | Obstacle> {
     let counts = nothingWritten;
     const obstacle = await applyTogether(letters, {
       node: node.address,
       logger: this.#logger,
-      redos,
+      retries,
       session: () => session,
-      apply: async () => (counts = await applyLetters(session, by, letters)),
+      apply: async () => (counts = await applyDeadLetters(session, by, letters)),
     });
     return obstacle ?? counts;
   }
 
   /** Stores the reason in the letter. The error has no details, since its reader may not be allowed to see rows. */
-  async #refuse(session: ApplySession, { id, number }: Letter, failure: Obstacle): Promise<never> {
+  async #refuse(session: ApplySession, { id, number }: DeadLetter, failure: Obstacle): Promise<never> {
     await session.client.query(triedSql, [number, failure.code, failure.sqlstate, failure.message]);
     const why =
       failure.kind === 'retry'
@@ -113,7 +113,7 @@ export class DeadLetterReplay {
   }
 }
 
-interface Letter {
+interface DeadLetter {
   readonly id: string;
   readonly number: string;
   readonly by: string;
@@ -133,10 +133,10 @@ function outcomeOf({ written, conflicts }: ApplyCounts): ReplayResult['outcome']
  * Applies all letters or none. If foreign keys change further rows, these changes get versions as writes of this node,
  * because no other node will send them.
  */
-const applyLetters = (
+const applyDeadLetters = (
   session: ApplySession,
   by: string,
-  letters: readonly Pick<Letter, 'number' | 'change'>[],
+  letters: readonly Pick<DeadLetter, 'number' | 'change'>[],
 ): Promise<ApplyCounts> =>
   applyTransaction(session, {
     changes: letters.map(({ change }) => change),
@@ -159,17 +159,17 @@ async function readChange({ client }: ApplySession, number: string): Promise<Dat
   return rows.length === 0 ? null : changeOf(rows[0]!);
 }
 
-/** The letters of a collection, oldest first, up to `togetherLimit`. */
-async function readLetters(
+/** The letters of a collection, oldest first, up to `oneTransactionLimit`. */
+async function readDeadLetters(
   { client }: ApplySession,
   collection: string,
-): Promise<Pick<Letter, 'number' | 'change'>[]> {
+): Promise<Pick<DeadLetter, 'number' | 'change'>[]> {
   const { rows } = await client.query<PayloadRow>(
     `select id::text as number, encode(payload, 'base64') as payload
      from (select *, sum(length(payload)) over (order by id) as until
      from (select * from pgquorum.dead_letter where collection = $1 order by id limit $2) first) d
      where d.until <= $3 order by d.id`,
-    [collection, togetherLimit.changes, togetherLimit.bytes],
+    [collection, oneTransactionLimit.changes, oneTransactionLimit.bytes],
   );
   return rows.flatMap((row) => {
     const change = decoded(row);

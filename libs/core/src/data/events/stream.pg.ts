@@ -96,7 +96,7 @@ export class EventStreams {
       } catch (cause) {
         if (signal.aborted) return;
         if (!isNodeFailure(cause)) throw cause;
-        reading = await this.#elsewhere(reading, lastMs, signal);
+        reading = await this.#failOver(reading, lastMs, signal);
       }
       yield events;
       // The loop's condition notices the abort.
@@ -108,7 +108,7 @@ export class EventStreams {
    * Continues on another node. If no node answers, returns the same place, and the stream tries again until the client
    * disconnects.
    */
-  async #elsewhere(reading: Reading, lastMs: number, signal: AbortSignal): Promise<Reading> {
+  async #failOver(reading: Reading, lastMs: number, signal: AbortSignal): Promise<Reading> {
     try {
       return await this.#beginAnywhere(lastMs, deadlineIn(answerWithinMs, signal));
     } catch (cause) {

@@ -53,7 +53,7 @@ export class ImportTally {
   #line = 0;
   #written = 0;
   #failed = 0;
-  #told = 0;
+  #reported = 0;
   #errors: FailedLine[] = [];
   /** Undefined before the first block. */
   #names: Token | null | undefined;
@@ -72,9 +72,9 @@ export class ImportTally {
       this.#written += next.written;
       this.#names = short(this.#names === undefined ? next.names : joinTokens(this.#names, next.names));
       this.#failed += next.failures.length;
-      const told = next.failures.slice(0, errorsMax - this.#told);
-      this.#told += told.length;
-      this.#errors.push(...told);
+      const reported = next.failures.slice(0, errorsMax - this.#reported);
+      this.#reported += reported.length;
+      this.#errors.push(...reported);
     }
   }
 

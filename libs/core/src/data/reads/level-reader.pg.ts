@@ -31,7 +31,7 @@ import { type Consistency } from '../../platform/config/levels.ts';
 import { everyReplica, isMet, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { expectHolders, readExpecting, replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import { keyOf, type QuorumReplicator, type Spreading } from '../writes/quorum-replicator.pg.ts';
+import { keyOf, type QuorumReplicator, type PendingKey } from '../writes/quorum-replicator.pg.ts';
 import type { ReplicaStates } from '../writes/replica-states.pg.ts';
 import { notYetVisible, writesOf, type Token } from '../writes/token.ts';
 import { statement } from '../../collections/write-statements.ts';
@@ -336,7 +336,7 @@ export class LevelReader {
     });
     if (merged === null) return home;
     const rows = merged.versions;
-    const spreading = items.map(({ id, shard }): Spreading => ({
+    const spreading = items.map(({ id, shard }): PendingKey => ({
       id,
       shard,
       dots: [],

@@ -29,9 +29,9 @@ const tokenPollMs = 20;
  * time, it seems to hang, and another node is read. A node that is only slow is awaited, because others may not have
  * the latest writes yet.
  */
-const stillMs = 250;
+const stalledMs = 250;
 /** The same for a node that is known to hang. */
-const knownStillMs = 25;
+const knownStalledMs = 25;
 
 export interface ReadCallOptions {
   readonly deadline: Deadline;
@@ -176,14 +176,14 @@ export class Reader {
     let askedTwice = false;
     const { answer } = await firstAnswer({
       deadline: options.deadline,
-      lateAfterMs: node.silentMs < stillMs ? stillMs : knownStillMs,
+      lateAfterMs: node.silentMs < stalledMs ? stalledMs : knownStalledMs,
       first: (deadline) => readOn(node, deadline),
       second: (): Attempt<NodeRows> | null => {
         const other = this.#otherThan(node, collection, items);
         if (other === null) return null;
         return async (deadline) => {
           // The node answers, so it is only slow. The error ends only this second try; the first one is awaited.
-          if (await node.isProbed(Math.max(0, stillMs - node.silentMs))) throw notYetVisible();
+          if (await node.isProbed(Math.max(0, stalledMs - node.silentMs))) throw notYetVisible();
           askedTwice = true;
           const read = await readOn(other, deadline);
           // A row that is missing or deleted here may still be on its way. Only the first node can say that it does not
@@ -206,7 +206,7 @@ export class Reader {
       .inOrder(holders[0]!)
       .filter((one) => one !== node && one.isUp && !nodes.lacks(one, collection.name));
     return (
-      others.find((one) => one.silentMs < stillMs && holders.every((names) => names.includes(one.name))) ??
+      others.find((one) => one.silentMs < stalledMs && holders.every((names) => names.includes(one.name))) ??
       null
     );
   }

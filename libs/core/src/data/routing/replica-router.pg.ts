@@ -33,7 +33,7 @@ export interface Routed {
 }
 
 /** What was learned so far about a group of items that were sent to the same nodes. */
-export interface Journey {
+export interface RouteState {
   /** With the newest shard map that was read for them. */
   readonly collection: CollectionRow;
   /** Nodes that failed, or that had none of the items. */
@@ -56,9 +56,9 @@ export interface Route<T extends Routed> {
   /** The items must not go to another node because of a lock. */
   readonly waitsForLock?: boolean;
   /** The nodes that may serve an item, the best one first. */
-  readonly order: (item: T, journey: Journey) => readonly Node[];
+  readonly order: (item: T, state: RouteState) => readonly Node[];
   /** Resolves with the items for which the next node must be asked. */
-  readonly work: (node: Node, items: readonly T[], journey: Journey) => Promise<readonly T[]>;
+  readonly work: (node: Node, items: readonly T[], state: RouteState) => Promise<readonly T[]>;
   /**
    * Called with the items that no node has served. `node` is the one that refused them, or null when no node was left
    * to ask. In that case `cause` is null if none of the nodes failed.
@@ -97,7 +97,7 @@ export class ReplicaRouter {
   /** Resolves when each item is done or has failed. Rejects only when `failed` throws. */
   run<T extends Routed>(items: readonly T[], route: Route<T>): Promise<void> {
     const { collection } = route;
-    return this.#go(items, route, {
+    return this.#route(items, route, {
       collection,
       tried: new Set(),
       refused: new Set(),
@@ -106,27 +106,25 @@ export class ReplicaRouter {
     });
   }
 
-  async #go<T extends Routed>(items: readonly T[], route: Route<T>, journey: Journey): Promise<void> {
-    const writers = route.writes && journey.collection.writers;
+  async #route<T extends Routed>(items: readonly T[], route: Route<T>, state: RouteState): Promise<void> {
+    const writers = route.writes && state.collection.writers;
     const orderOf = (item: T): readonly Node[] => {
-      if (writers === undefined) return route.order(item, journey);
+      if (writers === undefined) return route.order(item, state);
       const writer = this.nodes.byName(writers.byShard[item.shard]?.node ?? '');
       return writer === undefined ? [] : [writer];
     };
     const nextOf = (item: T): Node | undefined =>
-      orderOf(item).find(
-        (node) => !journey.tried.has(node) && !this.nodes.lacks(node, journey.collection.name),
-      );
+      orderOf(item).find((node) => !state.tried.has(node) && !this.nodes.lacks(node, state.collection.name));
     await Promise.all(
       [...Map.groupBy(items, nextOf)].flatMap(([node, group]): unknown[] => {
-        if (node === undefined && writers !== undefined && journey.tried.size === 0)
-          return [this.#awaitWriter(group, route, journey)];
-        if (node === undefined && journey.lock !== undefined && journey.isAnswered === undefined)
-          return [this.#awaitLock(group, route, journey)];
-        if (node === undefined) return [route.failed(group, noneLeft(journey.cause), null)];
-        const apart = route.partsRefused === true && journey.refused.has(node);
+        if (node === undefined && writers !== undefined && state.tried.size === 0)
+          return [this.#awaitWriter(group, route, state)];
+        if (node === undefined && state.lock !== undefined && state.isAnswered === undefined)
+          return [this.#awaitLock(group, route, state)];
+        if (node === undefined) return [route.failed(group, noneLeft(state.cause), null)];
+        const apart = route.partsRefused === true && state.refused.has(node);
         const parts = apart ? [...Map.groupBy(group, ({ shard }) => shard).values()] : [group];
-        return parts.map((part) => this.#ask(node, part, route, journey));
+        return parts.map((part) => this.#ask(node, part, route, state));
       }),
     );
   }
@@ -135,68 +133,68 @@ export class ReplicaRouter {
     node: Node,
     items: readonly T[],
     route: Route<T>,
-    journey: Journey,
+    state: RouteState,
   ): Promise<void> {
-    const next = { ...journey, tried: new Set([...journey.tried, node]) };
+    const next = { ...state, tried: new Set([...state.tried, node]) };
     let left: readonly T[];
     try {
-      left = await route.work(node, items, journey);
+      left = await route.work(node, items, state);
     } catch (cause) {
       if (isTableBusy(cause))
         return route.waitsForLock === true
-          ? this.#awaitLock(items, route, { ...journey, lock: cause })
-          : this.#go(items, route, { ...next, lock: journey.lock ?? cause });
+          ? this.#awaitLock(items, route, { ...state, lock: cause })
+          : this.#route(items, route, { ...next, lock: state.lock ?? cause });
       const isElsewhere = isNodeFailure(cause) || lacksLeases(cause);
       const lacksWriter = isStaleMap(cause) || isElsewhere || (isTimeout(cause) && !node.isUp);
-      if (route.writes && journey.collection.writers !== undefined && lacksWriter)
-        return this.#awaitWriter(items, route, { ...journey, cause });
-      if (isStaleMap(cause) && journey.refusals < staleMapTries)
-        return this.#goByNewerMap(node, items, route, journey);
-      if (isElsewhere) return this.#go(items, route, { ...next, cause });
-      if (isStaleDefinition(cause)) this.directory.forget(journey.collection.name);
-      const use = { collection: journey.collection.name, access: route.writes ? 'write' : 'read' } as const;
+      if (route.writes && state.collection.writers !== undefined && lacksWriter)
+        return this.#awaitWriter(items, route, { ...state, cause });
+      if (isStaleMap(cause) && state.refusals < staleMapTries)
+        return this.#routeByNewerMap(node, items, route, state);
+      if (isElsewhere) return this.#route(items, route, { ...next, cause });
+      if (isStaleDefinition(cause)) this.directory.forget(state.collection.name);
+      const use = { collection: state.collection.name, access: route.writes ? 'write' : 'read' } as const;
       return route.failed(items, (isTimeout(cause) ? node.locks.errorFor(use) : undefined) ?? cause, node);
     }
-    if (left.length > 0) await this.#go(left, route, { ...next, isAnswered: true });
+    if (left.length > 0) await this.#route(left, route, { ...next, isAnswered: true });
   }
 
   /** Tries all nodes again, until the deadline. */
-  async #awaitLock<T extends Routed>(items: readonly T[], route: Route<T>, journey: Journey): Promise<void> {
-    if (!(await pauseForLock(route.deadline))) return route.failed(items, journey.lock, null);
-    await this.#go(items, route, { ...journey, tried: new Set(), lock: undefined });
+  async #awaitLock<T extends Routed>(items: readonly T[], route: Route<T>, state: RouteState): Promise<void> {
+    if (!(await pauseForLock(route.deadline))) return route.failed(items, state.lock, null);
+    await this.#route(items, route, { ...state, tried: new Set(), lock: undefined });
   }
 
   /** Tries again with the newest writers, until the deadline. */
   async #awaitWriter<T extends Routed>(
     items: readonly T[],
     route: Route<T>,
-    journey: Journey,
+    state: RouteState,
   ): Promise<void> {
     let collection: CollectionRow;
     try {
       if (isOver(route.deadline)) throw timeOver(route.deadline);
-      collection = await this.directory.newerThan(journey.collection, route.deadline);
+      collection = await this.directory.newerThan(state.collection, route.deadline);
     } catch (cause) {
       const isLate = isOver(route.deadline) || isTimeout(cause);
-      return route.failed(items, isLate ? noWriter(journey, items[0]!) : cause, null);
+      return route.failed(items, isLate ? noWriter(state, items[0]!) : cause, null);
     }
-    await this.#go(items, route, { ...journey, collection, tried: new Set() });
+    await this.#route(items, route, { ...state, collection, tried: new Set() });
   }
 
-  async #goByNewerMap<T extends Routed>(
+  async #routeByNewerMap<T extends Routed>(
     node: Node,
     items: readonly T[],
     route: Route<T>,
-    journey: Journey,
+    state: RouteState,
   ): Promise<void> {
     let collection: CollectionRow;
     try {
-      collection = await this.directory.newerThan(journey.collection, route.deadline);
+      collection = await this.directory.newerThan(state.collection, route.deadline);
     } catch (cause) {
       return route.failed(items, cause, null);
     }
-    const refused = new Set([...journey.refused, node]);
-    await this.#go(items, route, { ...journey, collection, refused, refusals: journey.refusals + 1 });
+    const refused = new Set([...state.refused, node]);
+    await this.#route(items, route, { ...state, collection, refused, refusals: state.refusals + 1 });
   }
 }
 
@@ -213,7 +211,7 @@ function noneLeft(cause: unknown): PgquorumError | null {
     : new PgquorumError('replicas_unavailable', 'no node with the shard could serve the request', { cause });
 }
 
-function noWriter({ collection: { name, writers }, cause }: Journey, { shard }: Routed): PgquorumError {
+function noWriter({ collection: { name, writers }, cause }: RouteState, { shard }: Routed): PgquorumError {
   if (isUnknownEpoch(cause)) return noneLeft(cause)!;
   // The node had confirmed that it writes the shards of the request. So the trigger has refused another shard.
   const other = otherWriterIn(cause);

@@ -26,7 +26,7 @@ import { isServedByIndex } from './filter.ts';
 import { FilterSamples, type TimedSample } from './filter-samples.pg.ts';
 import type { SearchRequest } from './request.ts';
 import { searchStatement, type Search, type SearchStatement, type Wanted } from './statement.ts';
-import { wayThroughFilter, type Explanation, type Way } from './way.ts';
+import { planFilteredSearch, type Explanation, type SearchPlan } from './way.ts';
 
 export interface Row extends Partial<VersionColumns> {
   readonly id: string;
@@ -78,7 +78,7 @@ export class NodeSearcher {
       deadline,
       lateAfterMs: this.#hedging.begin(kind) * part.length,
       first: (until) => this.#askOne(node, collection, part, { shards, deadline: until }),
-      second: () => this.#elsewhere(node, collection, part, shards),
+      second: () => this.#askOthers(node, collection, part, shards),
     });
     // If another node answered first, this node would have taken at least as long. So if all nodes become slow, that
     // soon counts as usual.
@@ -92,7 +92,7 @@ export class NodeSearcher {
    * Asks other nodes for the same rows. Returns null if they do not have all shards, or if there were too many second
    * reads.
    */
-  #elsewhere(
+  #askOthers(
     late: Node,
     collection: CollectionRow,
     part: readonly Search[],
@@ -219,7 +219,7 @@ interface Finding {
 /** A search, and how to run it. */
 interface Planned {
   readonly search: Search;
-  readonly way: Way;
+  readonly way: SearchPlan;
   readonly isFilterIndexed: boolean;
   readonly sample: TimedSample | null;
 }
@@ -297,9 +297,9 @@ async function plan(
     return { ...planned, way: request.exact ? { kind: 'all', isFilterIndexed: false } : { kind: 'nearest' } };
   const sample = await sampleOf(request);
   const isFilterIndexed = sample.isMetadataIndexed && isServedByIndex(request.filter);
-  const way: Way = request.exact
+  const way: SearchPlan = request.exact
     ? { kind: 'all', isFilterIndexed }
-    : wayThroughFilter(request.k, sample, isFilterIndexed);
+    : planFilteredSearch(request.k, sample, isFilterIndexed);
   return { search, sample, isFilterIndexed, way };
 }
 

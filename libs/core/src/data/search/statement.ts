@@ -18,7 +18,7 @@ import { notSupported } from '../../platform/requests/fields.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { compileFilter, type Bind } from './filter.ts';
 import { efSearchMax, type SearchRequest } from './request.ts';
-import type { Way } from './way.ts';
+import type { SearchPlan } from './way.ts';
 
 /** pgvector's default of 40 misses one in ten of the nearest rows in large tables. */
 export const efSearchLeast = 128;
@@ -71,7 +71,7 @@ export interface SearchStatement {
 export interface Wanted {
   /** Null: all rows of the node are searched. */
   readonly shards: readonly ShardNumber[] | null;
-  readonly way: Way;
+  readonly way: SearchPlan;
 }
 
 export const searchStatement = (
@@ -239,7 +239,7 @@ function searchSql(
 function shownColumns(
   { table, definition }: Collection,
   { include }: SearchRequest,
-  { id, way, bind }: { readonly id: string; readonly way: Way; readonly bind: Bind },
+  { id, way, bind }: { readonly id: string; readonly way: SearchPlan; readonly bind: Bind },
 ): string[] {
   const columns = [`${id} as id`, 'n.distance'];
   if (way.kind === 'text') columns.push('n.relevance');

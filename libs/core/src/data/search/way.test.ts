@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { wayThroughFilter, type Sample } from './way.ts';
+import { planFilteredSearch, type Sample } from './way.ts';
 
 /** A hundredth of a table of 100,000 rows. */
 const sample = (passing: number): Sample => ({
@@ -10,7 +10,7 @@ const sample = (passing: number): Sample => ({
   isMetadataIndexed: true,
 });
 const way = (k: number, given: Sample, isFilterIndexed = false) =>
-  wayThroughFilter(k, given, isFilterIndexed);
+  planFilteredSearch(k, given, isFilterIndexed);
 const all = { kind: 'all', isFilterIndexed: false };
 
 test('if many rows pass the filter, the vector index is read, up to twice as far as an even spread needs', () => {

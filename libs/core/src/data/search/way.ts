@@ -22,14 +22,14 @@ export interface Sample {
 /** How one node found its matches. */
 export interface Explanation {
   readonly node: string;
-  readonly way: Way['kind'];
+  readonly way: SearchPlan['kind'];
   /** Estimated from the sample. Null if there was none. */
   readonly rowsMatching: number | null;
   /** Time spent in Postgres, including the sample. */
   readonly ms: number;
 }
 
-export type Way =
+export type SearchPlan =
   /** No filter: returns the nearest rows, with any index that there is. */
   | { readonly kind: 'nearest' }
   /** Reads the nearest `read` rows, and takes the first `wanted` that pass. */
@@ -52,12 +52,12 @@ const filteredPerRead = 10;
 /** Reading one row through a vector index costs as much as comparing this many rows that another index has found. */
 const foundPerRead = 4;
 
-export function wayThroughFilter(
+export function planFilteredSearch(
   k: number,
   { rows, passing, share, isVectorIndexed }: Sample,
   isFilterIndexed: boolean,
-): Way {
-  const all: Way = { kind: 'all', isFilterIndexed };
+): SearchPlan {
+  const all: SearchPlan = { kind: 'all', isFilterIndexed };
   if (!isVectorIndexed || passing === 0) return all;
   const wanted = Math.ceil(k * takenPerMatch);
   const read = Math.ceil((readPerExpected * k * rows) / passing) + readMore;

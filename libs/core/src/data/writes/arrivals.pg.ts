@@ -35,22 +35,22 @@ interface Waiting extends AwaitedWrite {
   /** The nodes of which the caller needs enough. If there are others by now, the answer of this one says nothing. */
   readonly among: readonly Node[];
   /** `unknown`: the node could not be asked, which says nothing about the log. */
-  readonly end: (outcome: 'arrived' | 'late' | 'unknown') => void;
+  readonly end: (outcome: 'arrived' | 'timedOut' | 'unknown') => void;
 }
 
 /** The most writes that one look asks for. */
-const lookMax = 1000;
-const restMsMin = 1;
+const pollWritesMax = 1000;
+const pauseMsMin = 1;
 
 export class Arrivals {
   readonly #sessions: ApplySessions;
   readonly #nodes: Nodes;
   readonly #logger: Logger;
   readonly #waiting = new Set<Waiting>();
-  #isLooking = false;
+  #isPolling = false;
   /** When the next look is planned, and until when there is none. */
   #nextMs = Infinity;
-  #restsUntilMs = -Infinity;
+  #pausedUntilMs = -Infinity;
   #timer: NodeJS.Timeout | undefined;
 
   constructor(parts: { readonly sessions: ApplySessions; readonly nodes: Nodes; readonly logger: Logger }) {
@@ -75,34 +75,34 @@ export class Arrivals {
         resolve(outcome === 'arrived');
       };
       const waiting: Waiting = { ...write, pace, beganMs, among: this.#nodes.all, end };
-      const timer = setTimeout(() => end('late'), pace.patienceMs);
+      const timer = setTimeout(() => end('timedOut'), pace.timeoutMs);
       this.#waiting.add(waiting);
       // Opening a session takes a while.
-      this.#lookAt(this.#sessions.isOpen ? beganMs + pace.firstLookMs : beganMs);
+      this.#pollAt(this.#sessions.isOpen ? beganMs + pace.firstPollMs : beganMs);
     });
   }
 
   /** Plans the next look, unless an earlier one is planned. */
-  #lookAt(dueMs: number): void {
-    const atMs = Math.max(dueMs, this.#restsUntilMs);
-    if (this.#isLooking || atMs >= this.#nextMs) return;
+  #pollAt(dueMs: number): void {
+    const atMs = Math.max(dueMs, this.#pausedUntilMs);
+    if (this.#isPolling || atMs >= this.#nextMs) return;
     this.#nextMs = atMs;
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => void this.#look(), Math.max(0, atMs - performance.now()));
+    this.#timer = setTimeout(() => void this.#poll(), Math.max(0, atMs - performance.now()));
   }
 
-  async #look(): Promise<void> {
-    this.#isLooking = true;
+  async #poll(): Promise<void> {
+    this.#isPolling = true;
     const beganMs = performance.now();
     // By now, nobody may be waiting any more.
-    if (this.#waiting.size > 0) await this.#find([...this.#waiting].slice(0, lookMax));
+    if (this.#waiting.size > 0) await this.#find([...this.#waiting].slice(0, pollWritesMax));
     const endedMs = performance.now();
-    this.#isLooking = false;
+    this.#isPolling = false;
     this.#nextMs = Infinity;
     // Looking must not cost more than what is waited for.
     const [first] = this.#waiting;
-    this.#restsUntilMs = endedMs + Math.max(restMsMin, endedMs - beganMs, (first?.pace.usualMs ?? 0) / 4);
-    for (const { beganMs: sinceMs, pace } of this.#waiting) this.#lookAt(sinceMs + pace.firstLookMs);
+    this.#pausedUntilMs = endedMs + Math.max(pauseMsMin, endedMs - beganMs, (first?.pace.usualMs ?? 0) / 4);
+    for (const { beganMs: sinceMs, pace } of this.#waiting) this.#pollAt(sinceMs + pace.firstPollMs);
   }
 
   async #find(writes: readonly Waiting[]): Promise<void> {
@@ -124,10 +124,10 @@ export class Arrivals {
     session: ApplySession,
     groups: ReadonlyMap<CollectionRow, readonly Waiting[]>,
   ): Promise<readonly Waiting[]> {
-    const looks: (() => Promise<readonly Waiting[]>)[] = [];
+    const polls: (() => Promise<readonly Waiting[]>)[] = [];
     for (const [collection, writes] of groups) {
       const statements = new CollectionStatements(session, await session.catalog.table(collection.name));
-      looks.push(async () => {
+      polls.push(async () => {
         const expected = expectHolders(collection, writes, this.#nodes);
         const [, found] = await settled([
           assertTopology(session.client, expected),
@@ -136,7 +136,7 @@ export class Arrivals {
         return found;
       });
     }
-    return (await inOneAnswer(session.client, () => settled(looks.map((look) => look())))).flat();
+    return (await inOneAnswer(session.client, () => settled(polls.map((poll) => poll())))).flat();
   }
 
   /** Ends the waiting of all requests. */

@@ -6,7 +6,7 @@ import {
   hasDirection,
   parseEmbedding,
   textOfEmbedding,
-  VectorRoom,
+  VectorArena,
 } from './embedding.ts';
 
 const floats = (dimension: number) =>
@@ -41,7 +41,7 @@ test('the vectors of a batch share memory and keep their values, however many th
   const vectors = Array.from({ length: 500 }, () =>
     Array.from({ length: 700 }, () => Math.fround(Math.random())),
   );
-  const room = new VectorRoom(400);
+  const room = new VectorArena(400);
   const kept = vectors.map((vector) => embeddingBytes(vector, shape, room));
   expect(kept.map((bytes) => bytes.toString('hex'))).toEqual(
     vectors.map((vector) => embeddingBytes(vector, shape).toString('hex')),

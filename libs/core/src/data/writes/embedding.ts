@@ -53,7 +53,7 @@ const invalidVector = (detail: string) => new PgquorumError('invalid_vector', de
  * share one allocation, and none is copied before it is sent. With an allocation for each vector, a full garbage
  * collection ran every few batches.
  */
-export class VectorRoom {
+export class VectorArena {
   readonly #vectors: number;
   #slab = new ArrayBuffer(0);
   #used = 0;
@@ -77,7 +77,7 @@ export class VectorRoom {
 export function parseEmbedding(
   value: unknown,
   shape: EmbeddingShape,
-  room: VectorRoom = new VectorRoom(1),
+  room: VectorArena = new VectorArena(1),
 ): Embedding {
   switch (shape.vectorType) {
     case 'vector':
@@ -95,7 +95,7 @@ export function parseEmbedding(
 }
 
 /** Converts an embedding as users send it to the binary format of its type. */
-export const embeddingBytes = (value: unknown, shape: EmbeddingShape, room?: VectorRoom): Buffer =>
+export const embeddingBytes = (value: unknown, shape: EmbeddingShape, room?: VectorArena): Buffer =>
   encodeEmbedding(parseEmbedding(value, shape, room));
 
 /** Converts to the binary format. The memory of a dense embedding is reused, so the embedding itself is lost. */
@@ -104,7 +104,7 @@ export function encodeEmbedding(embedding: Embedding): Buffer {
   return embedding instanceof Float32Array ? encodeInPlace(embedding) : encodeSparse(embedding);
 }
 
-function parseDense(value: unknown, shape: EmbeddingShape, room: VectorRoom): Float32Array {
+function parseDense(value: unknown, shape: EmbeddingShape, room: VectorArena): Float32Array {
   if (Array.isArray(value)) return fromNumbers(value, shape, room);
   if (value instanceof Float32Array) return fromBytes(bytesOf(value), shape, room);
   if (value instanceof Uint8Array) return fromBytes(value, shape, room);
@@ -126,7 +126,7 @@ function checkDimension(length: number, { dimension }: EmbeddingShape): void {
 
 const limitOf = (shape: EmbeddingShape): number => (shape.vectorType === 'halfvec' ? halfLimit : valueLimit);
 
-function fromNumbers(numbers: readonly unknown[], shape: EmbeddingShape, room: VectorRoom): Float32Array {
+function fromNumbers(numbers: readonly unknown[], shape: EmbeddingShape, room: VectorArena): Float32Array {
   checkDimension(numbers.length, shape);
   const limit = limitOf(shape);
   const floats = room.take(numbers.length);
@@ -156,7 +156,7 @@ const notWithinLimit = (at: number, { vectorType }: EmbeddingShape): PgquorumErr
       : `embedding.${at}: must be a number below ${valueLimit}, because distances have single precision`,
   );
 
-function fromBase64(text: unknown, shape: EmbeddingShape, room: VectorRoom): Float32Array {
+function fromBase64(text: unknown, shape: EmbeddingShape, room: VectorArena): Float32Array {
   if (typeof text !== 'string' || text.length % 4 !== 0) throw notBase64();
   const padding = text.endsWith('==') ? 2 : text.endsWith('=') ? 1 : 0;
   const length = (text.length / 4) * 3 - padding;
@@ -179,7 +179,7 @@ function fromBase64(text: unknown, shape: EmbeddingShape, room: VectorRoom): Flo
 const notBase64 = (): PgquorumError => invalidVector('embedding.base64: must be valid base64');
 
 /** The bytes are little-endian single-precision numbers. */
-function fromBytes(bytes: Uint8Array, shape: EmbeddingShape, room: VectorRoom): Float32Array {
+function fromBytes(bytes: Uint8Array, shape: EmbeddingShape, room: VectorArena): Float32Array {
   checkLength(bytes.length, shape);
   const floats = room.take(shape.dimension);
   bytesOf(floats).set(bytes);

@@ -14,33 +14,33 @@ const rowsPerStep = 5000;
 const repeatedWithin = '10 minutes';
 
 /**
- * Raises pgquorum.settled to what this node has applied of every log. Changes that wait in pgquorum.parked may be such
+ * Raises pgquorum.request_horizon to what this node has applied of every log. Changes that wait in pgquorum.parked may be such
  * repeats.
  */
-const settleSql = `with reached as (
+const raiseHorizonSql = `with reached as (
     select least(clock_timestamp(), min(case when s.state = 'ready' then coalesce((
       select min(coalesce(p.commit_time, 'epoch')) from pgquorum.progress p
       where p.origin = s.origin and p.log = s.log), 'epoch') else 'epoch' end)) - interval '${repeatedWithin}' as at
     from pgquorum.source s where s.log <> 'capture'
   )
-  select setval('pgquorum.settled', m.mark) from (
+  select setval('pgquorum.request_horizon', m.mark) from (
     select (extract(epoch from r.at) * 1000)::bigint << 16 as mark from reached r
-  ) m where m.mark > coalesce(pg_sequence_last_value('pgquorum.settled'), 0)
+  ) m where m.mark > coalesce(pg_sequence_last_value('pgquorum.request_horizon'), 0)
   and not exists (select from pgquorum.parked)`;
 
-const settledAt = `to_timestamp((coalesce(pg_sequence_last_value('pgquorum.settled'), 0) >> 16) / 1000.0)`;
+const horizonAt = `to_timestamp((coalesce(pg_sequence_last_value('pgquorum.request_horizon'), 0) >> 16) / 1000.0)`;
 const retainedFrom = `statement_timestamp() - $1 * interval '1 millisecond'`;
 
 /**
  * Returns the number of deleted rows. The queries use `statement_timestamp()`, which is stable: with
  * `clock_timestamp()`, each step would read the whole table.
  */
-export async function forgetRequests(client: Pick<pg.Client, 'query'>, retentionMs: number): Promise<number> {
-  await client.query(settleSql);
+export async function pruneRequests(client: Pick<pg.Client, 'query'>, retentionMs: number): Promise<number> {
+  await client.query(raiseHorizonSql);
   let gone = 0;
   for (const [table, condition] of [
     ['request', `${isKeyedSql('r.request')} and r.at < ${retainedFrom}`],
-    ['request', `not ${isKeyedSql('r.request')} and r.at < greatest(${retainedFrom}, (select ${settledAt}))`],
+    ['request', `not ${isKeyedSql('r.request')} and r.at < greatest(${retainedFrom}, (select ${horizonAt}))`],
     ['lost_write', `r.at < ${retainedFrom}`],
     ['gateway_request', `r.at < ${retainedFrom}`],
   ] as const) {

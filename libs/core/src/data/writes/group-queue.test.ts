@@ -31,7 +31,7 @@ const makeQueue = (): GroupQueue<Work, string> =>
       await lock;
       return 'written alone';
     },
-    judge: () => 'again',
+    classify: () => 'again',
     allBusy: () => new PgquorumError('overloaded', 'all connections are busy'),
   });
 
@@ -65,7 +65,7 @@ function slowQueue(apartMs: number) {
       return end.promise;
     },
     runAlone: () => Promise.resolve('written alone'),
-    judge: () => 'all',
+    classify: () => 'all',
     allBusy: () => new PgquorumError('overloaded', 'all connections are busy'),
   });
   const send = async (...keys: string[]): Promise<void> => {

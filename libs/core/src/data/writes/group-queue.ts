@@ -44,7 +44,7 @@ export interface GroupQueueOptions<W extends Grouped, R> {
   /** Runs them in one transaction. All of them get its result. If it rejects, nothing was committed, or all of it. */
   readonly runGroup: (group: readonly W[], lockTimeoutMs: number) => Promise<R>;
   readonly runAlone: (one: W, lockTimeoutMs: number) => Promise<R>;
-  readonly judge: (cause: unknown) => Failure;
+  readonly classify: (cause: unknown) => Failure;
   /** The error for a request that finds no free session for two seconds. */
   readonly allBusy: () => PgquorumError;
 }
@@ -156,11 +156,11 @@ export class GroupQueue<W extends Grouped, R> {
       if (entry.state === 'waiting' && entry.blockedBy === 0 && !this.#locked.waiting.includes(entry))
         this.#leaveNow(entry, this.#options.allBusy());
     };
-    const patience = setTimeout(giveUp, sessionWaitMs);
+    const sessionTimer = setTimeout(giveUp, sessionWaitMs);
     deadline.signal?.addEventListener('abort', leave, { once: true });
     entry.stopWatch = () => {
       clearTimeout(timer);
-      clearTimeout(patience);
+      clearTimeout(sessionTimer);
       deadline.signal?.removeEventListener('abort', leave);
     };
   }
@@ -255,7 +255,7 @@ export class GroupQueue<W extends Grouped, R> {
   }
 
   async #runGroup(group: readonly Entry<W, R>[]): Promise<void> {
-    const { runGroup, judge } = this.#options;
+    const { runGroup, classify } = this.#options;
     for (const entry of group) entry.state = group.length === 1 ? 'single' : 'shared';
     const running = { beganMs: performance.now() };
     this.#groups.push(running);
@@ -266,7 +266,7 @@ export class GroupQueue<W extends Grouped, R> {
       );
       for (const entry of group) this.#end(entry, () => entry.done(result));
     } catch (cause) {
-      const meaning = judge(cause);
+      const meaning = classify(cause);
       if (meaning === 'all' || (meaning === 'own' && group.length === 1))
         for (const entry of group) this.#end(entry, () => entry.failed(cause));
       else if (meaning !== 'own') this.#alone.waiting.push(...this.#waitAgain(group));
@@ -290,7 +290,7 @@ export class GroupQueue<W extends Grouped, R> {
   }
 
   async #runAlone(entry: Entry<W, R>, line: Line<W, R>): Promise<void> {
-    const { runAlone, judge } = this.#options;
+    const { runAlone, classify } = this.#options;
     const waitMs = line === this.#locked || isLarge(entry.work) ? lockTimeoutMs.long : lockTimeoutMs.short;
     const beganMs = performance.now();
     entry.state = 'single';
@@ -300,7 +300,7 @@ export class GroupQueue<W extends Grouped, R> {
       this.#end(entry, () => entry.done(result));
     } catch (cause) {
       // A user's trigger that does not want to wait (`nowait`) fails earlier.
-      if (judge(cause) === 'locked' && performance.now() - beganMs >= waitMs)
+      if (classify(cause) === 'locked' && performance.now() - beganMs >= waitMs)
         this.#locked.waiting.push(...this.#waitAgain([entry]));
       else this.#end(entry, () => entry.failed(cause));
     } finally {
@@ -309,10 +309,10 @@ export class GroupQueue<W extends Grouped, R> {
     }
   }
 
-  #end(entry: Entry<W, R>, tell: () => void): void {
+  #end(entry: Entry<W, R>, respond: () => void): void {
     entry.stopWatch?.();
     this.#release(entry);
-    if (entry.state !== 'left') tell();
+    if (entry.state !== 'left') respond();
   }
 
   /** Lets the next requests with the same keys run. */

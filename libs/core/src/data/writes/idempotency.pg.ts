@@ -20,8 +20,8 @@ import { inOneAnswer } from '../../postgres/together.pg.ts';
 import { isNodeFailure, isOverloaded, type Node } from '../../cluster/nodes/node.pg.ts';
 import { requestStatement, statement } from '../../collections/write-statements.ts';
 import { GroupQueue, lastDeadline, type Grouped } from './group-queue.ts';
-import { cheapGroups, judgeFailure } from './shared-writes.pg.ts';
-import { noteRequests, run, type RecordedKey, type RequestIdentity } from './transaction.pg.ts';
+import { cheapGroups, classifyGroupFailure } from './shared-writes.pg.ts';
+import { recordRequests, run, type RecordedKey, type RequestIdentity } from './transaction.pg.ts';
 
 export interface AskOptions<R> {
   /** The home node first. */
@@ -154,7 +154,7 @@ const queueFor = (node: Node): GroupQueue<Question, Answers> =>
       node.run(lastDeadline(group), (client) => answer(client, group, lockTimeoutMs)),
     runAlone: (one, lockTimeoutMs) =>
       node.run(one.deadline, (client) => answer(client, [one], lockTimeoutMs)),
-    judge: judgeFailure,
+    classify: classifyGroupFailure,
     allBusy: () => node.allBusy(),
   });
 
@@ -178,7 +178,7 @@ async function answer(
         ),
         [String(lockTimeoutMs)],
       ),
-      group[0]!.note ? noteRequests(client, requests) : undefined,
+      group[0]!.note ? recordRequests(client, requests) : undefined,
       run<{ request: string; body_hash: string }>(client, bodiesStatement, [
         uuidArray(requests.map(({ id }) => id)),
       ]),

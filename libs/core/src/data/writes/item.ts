@@ -9,7 +9,7 @@ import { isRawNumber } from '../../platform/requests/lossless-json.ts';
 import type { CrdtFields } from '../../model/crdt/field.ts';
 import { valuesProblem } from '../../model/crdt/operation.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { embeddingBytes, VectorRoom, type EmbeddingShape } from './embedding.ts';
+import { embeddingBytes, VectorArena, type EmbeddingShape } from './embedding.ts';
 import { namedModel, type Models, type NamedModel } from './model.ts';
 
 export const keyBytesMax = 512;
@@ -72,7 +72,7 @@ export function parseItems(values: unknown, shape: ItemShape): ParsedItem<WriteI
   if (!Array.isArray(values)) throw invalid('vectors: must be an array');
   values.forEach((value, at) => checkItemFields(value, `vectors.${at}`));
   const repeated = repeatedIds(values.map((value: { id?: unknown }) => value.id));
-  const room = new VectorRoom(values.length);
+  const room = new VectorArena(values.length);
   return (values as Record<string, unknown>[]).map((value) =>
     attempt(value['id'], () => itemOf(value, shape, repeated, room)),
   );
@@ -155,7 +155,7 @@ function itemOf(
   value: Readonly<Record<string, unknown>>,
   shape: ItemShape,
   repeated: ReadonlySet<unknown>,
-  room?: VectorRoom,
+  room?: VectorArena,
 ): WriteItem {
   const id = checkNew(value['id'], repeated, shape.checkId);
   const { embedding } = value;

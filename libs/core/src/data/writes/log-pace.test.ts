@@ -17,7 +17,7 @@ test('on a machine where everything is slow, writes still wait for the log', () 
     else pace.sent(150);
   }
   expect(pace.isFast(20_000)).toBe(true);
-  expect(pace.patienceMs).toBeGreaterThan(300);
+  expect(pace.timeoutMs).toBeGreaterThan(300);
 });
 
 test('a log that stands still is asked ever more rarely, and used again when it goes on', () => {
@@ -26,7 +26,7 @@ test('a log that stands still is asked ever more rarely, and used again when it 
   for (let atMs = 0; atMs < 60_000; atMs += 10) {
     if (!pace.isFast(atMs)) continue;
     waited += 1;
-    pace.late({ atMs, tookMs: pace.patienceMs });
+    pace.timedOut({ atMs, tookMs: pace.timeoutMs });
   }
   expect(waited).toBeGreaterThan(3);
   expect(waited).toBeLessThan(10);
@@ -50,16 +50,16 @@ test('a log that takes much longer than sending is not waited for', () => {
 test('one write that is held up says nothing about the log', () => {
   const pace = new LogPace();
   pace.arrived({ atMs: 1000, tookMs: 4 });
-  pace.late({ atMs: 1010, tookMs: 20 });
+  pace.timedOut({ atMs: 1010, tookMs: 20 });
   expect(pace.isFast(1010)).toBe(true);
-  pace.late({ atMs: 1100, tookMs: 20 });
+  pace.timedOut({ atMs: 1100, tookMs: 20 });
   expect(pace.isFast(1100)).toBe(false);
 });
 
 test('the usual time follows a log that becomes faster, though a write is only found when somebody looks', () => {
   const pace = new LogPace();
   const write = (atMs: number, visibleMs: number): void => {
-    let tookMs = pace.firstLookMs;
+    let tookMs = pace.firstPollMs;
     while (tookMs < visibleMs) tookMs += pace.usualMs / 4;
     pace.arrived({ atMs, tookMs: tookMs + 0.5 });
   };

@@ -42,7 +42,7 @@ export interface EarlierWrite {
 /**
  * `stood`: the write is in the row, or was there until a later write replaced it. An error says why nobody can tell.
  */
-export type Fate = 'stood' | 'lost' | PgquorumError;
+export type EarlierOutcome = 'stood' | 'lost' | PgquorumError;
 
 /** What one node knows of one write. */
 interface Evidence {
@@ -81,11 +81,11 @@ const evidenceStatement = (table: CollectionTable): NamedStatement =>
  * Asks all replicas that are up. Beyond ONE, call it after the writes were brought to the writers of their shards: only
  * then is their fate decided.
  */
-export async function fatesOf(
+export async function earlierOutcomes(
   nodes: Nodes,
   context: LevelContext,
   writes: readonly EarlierWrite[],
-): Promise<Fate[]> {
+): Promise<EarlierOutcome[]> {
   const { collection } = context;
   const replicasOf = ({ shard }: EarlierWrite): string[] =>
     everyReplica(replicaSets(collection, shard, nodes));
@@ -100,7 +100,7 @@ export async function fatesOf(
     return writes.map(() => error);
   }
   return writes.map((write, at) =>
-    judge(context, write, {
+    outcomeOf(context, write, {
       evidence: replicasOf(write).flatMap((name) => answers.get(name)?.[at] ?? []),
       silent: replicasOf(write).filter((name) => answers.get(name) == null),
       nodes,
@@ -133,7 +133,7 @@ async function ask(
   }
 }
 
-function judge(
+function outcomeOf(
   { collection, level }: LevelContext,
   { dot, shard }: EarlierWrite,
   found: {
@@ -141,7 +141,7 @@ function judge(
     readonly silent: readonly string[];
     readonly nodes: Nodes;
   },
-): Fate {
+): EarlierOutcome {
   const { evidence, silent, nodes } = found;
   const newest = evidence.flatMap(versionOf).toSorted(compareVersions).at(-1);
   const isNewest = newest !== undefined && sameDot(newest.dot, dot);

@@ -18,7 +18,7 @@ const positionTimeoutMs = 2000;
  * Returns null if the token could not cover all writes. Must be called after the commits, so that the positions include
  * them.
  */
-export async function nameWrites(
+export async function tokenOfWrites(
   { collection: { name: collection }, deadline }: Pick<LevelContext, 'collection' | 'deadline'>,
   done: readonly CommittedWrite[],
   nodes: Nodes,
@@ -38,8 +38,8 @@ export async function nameWrites(
     deadline,
   );
   // A node that has taken a new number since cannot give a position for writes under its old number.
-  const told = new Set(positions?.map(({ origin }) => origin));
-  const isAll = done.every(({ dots }) => dots.every(({ origin }) => told.has(origin)));
+  const origins = new Set(positions?.map(({ origin }) => origin));
+  const isAll = done.every(({ dots }) => dots.every(({ origin }) => origins.has(origin)));
   return positions !== null && isAll ? { collection, writes: [], positions } : null;
 }
 

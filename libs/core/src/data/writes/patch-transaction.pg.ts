@@ -30,7 +30,7 @@ import {
   beginWrite,
   checkVersioned,
   byBytes,
-  holdRequests,
+  lockRequests,
   requestSetting,
   nameModel,
   run,
@@ -105,7 +105,9 @@ export function patchOn(options: PatchOptions): Promise<ReadonlyMap<string, Patc
       requestSetting(patches.map(({ request, item }) => ({ request, items: [item] }))),
     );
     const outcomes = new Map<string, PatchOutcome>();
-    const repeated = patches.filter(({ request }) => request.bodyHash !== null || request.mayStand === true);
+    const repeated = patches.filter(
+      ({ request }) => request.bodyHash !== null || request.mayBeCommitted === true,
+    );
     if (repeated.length > 0) {
       const [, recorded] = await settled([begun, recall(options, repeated)]);
       for (const [at, records] of recorded.entries())
@@ -133,7 +135,7 @@ export function patchOn(options: PatchOptions): Promise<ReadonlyMap<string, Patc
 async function recall({ client, table }: PatchOptions, repeated: readonly Patch[]): Promise<PatchRecord[][]> {
   const keyed = repeated.flatMap(({ request }) => (request.bodyHash === null ? [] : [request]));
   const [, ...records] = await settled([
-    keyed.length === 0 ? undefined : holdRequests(client, keyed),
+    keyed.length === 0 ? undefined : lockRequests(client, keyed),
     ...repeated.map(({ request, item }) =>
       patchRecords(client, table, { request: request.id, key: item.id }),
     ),

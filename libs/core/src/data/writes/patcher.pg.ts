@@ -26,7 +26,7 @@ import { foundInstead } from './if-match.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type Acknowledgement } from './acknowledgement.ts';
 import { askAboutRequest } from './idempotency.pg.ts';
-import { fatesOf } from './lost-writes.pg.ts';
+import { earlierOutcomes } from './lost-writes.pg.ts';
 import { patchesRow, type PatchItem } from './patch-item.ts';
 import {
   patchOn,
@@ -37,7 +37,7 @@ import {
 } from './patch-transaction.pg.ts';
 import type { QuorumReplicator } from './quorum-replicator.pg.ts';
 import { encodeToken } from './token.ts';
-import type { SharedWrites, Verb } from './shared-writes.pg.ts';
+import type { SharedWrites, WriteKind } from './shared-writes.pg.ts';
 import { writeName, type RequestIdentity } from './transaction.pg.ts';
 import { homesOf, writeOrder } from './write-order.pg.ts';
 import {
@@ -50,7 +50,7 @@ import {
 } from './writer.pg.ts';
 
 /** Each patch is a request of its own. */
-const patching: Verb<PatchItem, ReadonlyMap<string, PatchOutcome>> = {
+const patching: WriteKind<PatchItem, ReadonlyMap<string, PatchOutcome>> = {
   writeOn: (_node, { table, definition }, { parts, ...options }) =>
     patchOn({
       ...options,
@@ -108,7 +108,7 @@ export class Patcher {
       deadline,
       read: (client) => patchRecords(client, collection.table, { request: request.id, key: item.id }),
       // If one try has lost, another one may have won.
-      isAll: (found) => !mustHaveStood(context, item) && found.some((record) => isNow(record, record.now)),
+      isAll: (found) => !mustHaveWon(context, item) && found.some((record) => isNow(record, record.now)),
     });
   }
 
@@ -120,10 +120,10 @@ export class Patcher {
   ): Promise<PatchResult | null> {
     const { id, shard } = item;
     const acknowledged = await this.#replicate(context, this.#recorded(item, records), records, false);
-    const rows = mustHaveStood(context, item) ? records.filter(({ operation }) => !operation) : [];
+    const rows = mustHaveWon(context, item) ? records.filter(({ operation }) => !operation) : [];
     const earlier = rows.map((row) => ({ id, shard, dot: dotOf(row) }));
-    const fates = await fatesOf(this.#router.nodes, context, earlier);
-    if (fates.length > 0 && fates.every((fate) => fate === 'lost')) {
+    const results = await earlierOutcomes(this.#router.nodes, context, earlier);
+    if (results.length > 0 && results.every((outcome) => outcome === 'lost')) {
       if (item.ifMatch === null) return null;
       // In a leased collection the writer compares again. It may know a further try.
       if (context.collection.writers !== undefined && item.operations === null) return null;
@@ -133,8 +133,8 @@ export class Patcher {
           (item.operations === null ? '' : '; only its operations on CRDT fields count'),
       );
     }
-    const counting = records.filter((record) => (fates[rows.indexOf(record)] ?? 'stood') === 'stood');
-    const unknown = fates.includes('stood') ? undefined : fates.find(isPgquorumError);
+    const counting = records.filter((record) => (results[rows.indexOf(record)] ?? 'stood') === 'stood');
+    const unknown = results.includes('stood') ? undefined : results.find(isPgquorumError);
     const result = this.#recorded(item, unknown === undefined ? counting : records);
     const answer = answerOf(context, item, { result, dots: records, acknowledged });
     if (unknown !== undefined) throw unknown;
@@ -212,7 +212,7 @@ export class Patcher {
   ): Promise<{ outcome: DonePatch; node: Node; collection: CollectionRow }> {
     const { collection, deadline } = context;
     let done: { outcome: DonePatch; node: Node; collection: CollectionRow } | undefined;
-    let mayStand = false;
+    let mayBeCommitted = false;
     let current = context;
     await this.#router.run([item], {
       collection,
@@ -220,28 +220,28 @@ export class Patcher {
       writes: true,
       // Another gateway may not have met the lock yet. Two nodes would then accept the same version.
       waitsForLock: item.ifMatch !== null,
-      order: (_, journey) => writeOrder(this.#router, journey.collection, item, context),
-      work: async (node, _, journey) => {
-        current = { ...context, collection: journey.collection };
+      order: (_, routing) => writeOrder(this.#router, routing.collection, item, context),
+      work: async (node, _, routing) => {
+        current = { ...context, collection: routing.collection };
         const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
         try {
           const outcome = await this.#patchOn(node, current, {
             item,
-            request: { ...request, mayStand: mayStand || request.lost !== undefined },
+            request: { ...request, mayBeCommitted: mayBeCommitted || request.lost !== undefined },
             progress,
           });
-          done = { outcome, node, collection: journey.collection };
+          done = { outcome, node, collection: routing.collection };
           return [];
         } catch (cause) {
-          mayStand ||= progress.commitSent;
+          mayBeCommitted ||= progress.commitSent;
           // Operations on CRDT fields would count twice if another node repeated them.
-          const countsTwice = mayStand && item.operations !== null && request.bodyHash === null;
+          const countsTwice = mayBeCommitted && item.operations !== null && request.bodyHash === null;
           throw countsTwice && isNodeFailure(cause) ? outcomeUnknown(cause) : cause;
         }
       },
       // An earlier try may have been committed, and this node may refuse because of it. So the outcome is unknown.
       failed: async (_, cause, node) => {
-        if (mayStand) throw outcomeUnknown(cause);
+        if (mayBeCommitted) throw outcomeUnknown(cause);
         const found = current.collection.writers === undefined ? undefined : foundInstead(cause);
         if (found !== undefined && context.level !== 'one')
           await this.#confirmRefusal(current, item, node!, found);
@@ -321,7 +321,7 @@ export class Patcher {
  * Whether a repeat fails if its earlier write has lost. Otherwise concurrent writes are all acknowledged, and leave a
  * conflict.
  */
-const mustHaveStood = ({ collection }: WriteContext, { ifMatch }: PatchItem): boolean =>
+const mustHaveWon = ({ collection }: WriteContext, { ifMatch }: PatchItem): boolean =>
   collection.writers !== undefined || ifMatch !== null;
 
 function answerOf(
@@ -333,14 +333,14 @@ function answerOf(
     readonly acknowledged: Acknowledgement;
   },
 ): PatchResult {
-  const told = withAcks(context, done.result, done.acknowledged, operations === null);
-  if ('error' in told) throw told.error;
+  const answer = withAcks(context, done.result, done.acknowledged, operations === null);
+  if ('error' in answer) throw answer.error;
   const token = encodeToken({
     collection: context.collection.name,
     writes: done.dots.map((dot) => ({ id, dot: dotOf(dot) })),
     positions: [],
   });
-  return { ...told, token };
+  return { ...answer, token };
 }
 
 const isNow = (dot: DotColumns, now: VersionColumns | null): boolean =>

@@ -38,7 +38,7 @@ import type { ReplicaStates } from './replica-states.pg.ts';
 import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
 
 /** A key whose state is sent to its replicas. */
-export interface Spreading {
+export interface PendingKey {
   readonly id: string;
   readonly shard: ShardNumber;
   /** The writes that a replica must have seen. Empty: whatever the source has. */
@@ -59,7 +59,7 @@ export interface Spreading {
 export type ReadBack = Map<string, ReadonlyMap<string, WriteChange>>;
 
 /** Notes a failure after which it is worth trying again. */
-function noteFailure(key: Spreading, node: Node, cause: unknown): void {
+function noteFailure(key: PendingKey, node: Node, cause: unknown): void {
   key.isLost ||= isNodeFailure(cause) || isTableBusy(cause);
   if (isTableBusy(cause)) (key.locks ??= new Map()).set(node.name, cause);
 }
@@ -108,9 +108,9 @@ export class QuorumReplicator {
         sets(),
         new Set(replicas().flatMap(({ takesWrites, name }) => (takesWrites ? [name] : []))),
       );
-    const isTold = (): boolean => areUp() || !replicas().some(({ isInDoubt }) => isInDoubt);
-    if (!isTold())
-      await until(isTold, {
+    const isKnown = (): boolean => areUp() || !replicas().some(({ isInDoubt }) => isInDoubt);
+    if (!isKnown())
+      await until(isKnown, {
         everyMs: doubtPollMs,
         withinMs: remainingMs(deadline),
         signal: deadline.signal,
@@ -175,9 +175,9 @@ export class QuorumReplicator {
     if (item.isFirst && nodes.isSteady(node) && !node.holdsBack(collection.name)) return;
     await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
     const sets = replicaSets(collection, item.shard, nodes);
-    const told = new Set([node.name]);
+    const answered = new Set([node.name]);
     let refusal: unknown;
-    const isEnough = (): boolean => isMet('quorum', sets, told);
+    const isEnough = (): boolean => isMet('quorum', sets, answered);
     if (isEnough()) return;
     const wanted = {
       table: collection.table,
@@ -201,7 +201,7 @@ export class QuorumReplicator {
               refusal = cause;
               throw cause;
             });
-        told.add(other.name);
+        answered.add(other.name);
       });
     await enough(asked, () => isEnough() || isStaleMap(refusal));
     if (isEnough()) return;
@@ -221,7 +221,7 @@ export class QuorumReplicator {
    */
   #broughtByLog(
     source: Node,
-    { shard, sets, holders }: Pick<Spreading, 'shard' | 'sets' | 'holders'>,
+    { shard, sets, holders }: Pick<PendingKey, 'shard' | 'sets' | 'holders'>,
     { collection, level }: Pick<LevelContext, 'collection' | 'level'>,
   ): Node[] {
     const { nodes, placement } = this.#router;
@@ -248,7 +248,7 @@ export class QuorumReplicator {
   }
 
   /** Waits while the change log brings writes to other replicas, and adds these to the holders. */
-  async #waitForLog(source: Node, keys: readonly Spreading[], context: LevelContext): Promise<void> {
+  async #waitForLog(source: Node, keys: readonly PendingKey[], context: LevelContext): Promise<void> {
     const { collection, deadline } = context;
     const waits = keys.flatMap((key) =>
       this.#broughtByLog(source, key, context).map((node) => ({ node, key })),
@@ -272,7 +272,7 @@ export class QuorumReplicator {
   ): Promise<Map<string, Acknowledgement>> {
     const { collection, level } = context;
     const spreading = new Map(
-      writes.map((write): [string, Spreading] => {
+      writes.map((write): [string, PendingKey] => {
         const { id, shard, dots, coordinator, fresh } = write;
         // A repeated write: beyond ONE the nodes are asked who has it. At ONE it is enough that one node remembers it.
         const holders = new Set(fresh || level === 'one' ? [coordinator] : []);
@@ -286,7 +286,7 @@ export class QuorumReplicator {
       );
       await Promise.all(
         [...together.values()].map((group) =>
-          this.#spread(context, group, {
+          this.#replicateAll(context, group, {
             spreading: group.map(({ id }) => spreading.get(id)!),
             readBack,
           }),
@@ -311,13 +311,13 @@ export class QuorumReplicator {
   }
 
   /** Brings writes of one coordinator to the other replicas. If one cannot be reached, tries until the deadline. */
-  async #spread(
+  async #replicateAll(
     context: LevelContext,
     writes: readonly CommittedWrite[],
     {
       spreading,
       readBack,
-    }: { readonly spreading: readonly Spreading[]; readonly readBack: ReadBack | undefined },
+    }: { readonly spreading: readonly PendingKey[]; readonly readBack: ReadBack | undefined },
   ): Promise<void> {
     const { level, deadline } = context;
     const { coordinator, fresh } = writes[0]!;
@@ -339,7 +339,7 @@ export class QuorumReplicator {
   /** Reads the states from the coordinator. If that node is gone, reads them from another replica that has them. */
   async #fromAnySource(
     context: LevelContext,
-    spreading: readonly Spreading[],
+    spreading: readonly PendingKey[],
     {
       coordinator,
       fresh,
@@ -371,7 +371,7 @@ export class QuorumReplicator {
    */
   async replicateFrom(
     source: Node,
-    keys: readonly Spreading[],
+    keys: readonly PendingKey[],
     options: Omit<LevelContext, 'onTimeout'> & {
       /** The source committed the writes of this request, and checked the topology when it did. */
       readonly committedHere: boolean;
@@ -380,7 +380,7 @@ export class QuorumReplicator {
     },
   ): Promise<void> {
     const { known, deadline } = options;
-    const textOf = ({ id }: Spreading): string => keyText(keyOf(options.collection, id));
+    const textOf = ({ id }: PendingKey): string => keyText(keyOf(options.collection, id));
     const hasAll = known !== undefined && keys.every((key) => known.has(textOf(key)));
     const states = hasAll ? known : await this.#read(source, keys, options);
     const sent = keys.map(async (key) => {
@@ -397,7 +397,7 @@ export class QuorumReplicator {
   /** Returns an empty map if the states cannot be read. */
   async #read(
     source: Node,
-    keys: readonly Spreading[],
+    keys: readonly PendingKey[],
     { collection, deadline, committedHere }: Parameters<QuorumReplicator['replicateFrom']>[2],
   ): Promise<ReadonlyMap<string, WriteChange>> {
     for (let current = collection, refusals = 0; ; refusals += 1) {
@@ -434,7 +434,7 @@ export class QuorumReplicator {
    * delay others.
    */
   async #send(
-    key: Spreading,
+    key: PendingKey,
     state: WriteChange,
     { collection, level, deadline }: Omit<LevelContext, 'onTimeout'>,
   ): Promise<void> {
@@ -480,10 +480,10 @@ const doubtPollMs = 10;
 /** Resolves when enough of them have answered, or when all have. */
 function enough(asked: readonly Promise<unknown>[], isEnough: () => boolean): Promise<void> {
   return new Promise((resolve) => {
-    const look = (): void => {
+    const check = (): void => {
       if (isEnough()) resolve();
     };
-    for (const one of asked) one.then(look, look);
+    for (const one of asked) one.then(check, check);
     void Promise.allSettled(asked).then(() => resolve());
   });
 }

@@ -29,7 +29,7 @@ import {
 } from './transaction.pg.ts';
 
 /** What a request does. Only requests with the same object share a transaction. */
-export interface Verb<T extends KeyItem, R = NodeOutcome> {
+export interface WriteKind<T extends KeyItem, R = NodeOutcome> {
   readonly writeOn: (
     node: Node,
     collection: CollectionRow,
@@ -38,7 +38,7 @@ export interface Verb<T extends KeyItem, R = NodeOutcome> {
   readonly bytesOf: (item: T) => number;
 }
 
-export const upserting: Verb<WriteItem> = {
+export const upserting: WriteKind<WriteItem> = {
   writeOn: async (node, { table, definition }, options) => {
     const { vectorType, conflicts } = definition;
     const vectorOid = await node.vectorOid(sentAs[vectorType]);
@@ -46,13 +46,13 @@ export const upserting: Verb<WriteItem> = {
   },
   bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
 };
-export const deleting: Verb<KeyItem> = {
+export const deleting: WriteKind<KeyItem> = {
   writeOn: (_node, { table }, options) => deleteOn({ ...options, table }),
   bytesOf: () => 0,
 };
 
 export interface NodeWrite<T extends KeyItem, R = NodeOutcome> {
-  readonly verb: Verb<T, R>;
+  readonly verb: WriteKind<T, R>;
   readonly collection: CollectionRow;
   readonly part: WritePart<T>;
   readonly expected: CommitChecks['expected'];
@@ -110,7 +110,7 @@ function queueFor(node: Node, { definition }: CollectionRow): Queue {
     runGroup: (group, lockTimeoutMs) => runGroup(node, group, lockTimeoutMs),
     runAlone: (one, lockTimeoutMs) =>
       retryTransient(() => runOn(node, [one], { ...one, lockTimeoutMs, isGroup: false })),
-    judge: judgeFailure,
+    classify: classifyGroupFailure,
     allBusy: () => node.allBusy(),
   });
 }
@@ -122,7 +122,7 @@ const sessionCodes: readonly ErrorCode[] = ['node_unreachable', 'overloaded', 't
 const outOfResources = ['disk_full', 'out_of_memory', 'configuration_limit_exceeded'] as const;
 
 /** For a GroupQueue whose groups run on a node. */
-export function judgeFailure(cause: unknown): Failure {
+export function classifyGroupFailure(cause: unknown): Failure {
   // Thrown before the commit, for what one request would have written.
   if (isPgquorumError(cause) && !sessionCodes.includes(cause.code)) return 'own';
   const sqlstate = sqlStateOf(cause);

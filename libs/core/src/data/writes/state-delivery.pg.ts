@@ -22,7 +22,7 @@ import { isCondition } from '../../postgres/sqlstate.ts';
 import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { notUsed, type ApplySessions } from './apply-sessions.pg.ts';
 
-export interface Parcel {
+export interface Delivery {
   readonly changes: readonly DataChange[];
   readonly expected: ExpectedTopology;
   readonly deadline: Deadline;
@@ -39,7 +39,7 @@ export interface DeliveryOptions {
   readonly onLost: () => void;
 }
 
-interface Waiting extends Parcel {
+interface Waiting extends Delivery {
   readonly done: () => void;
   readonly failed: (cause: unknown) => void;
   readonly bytes: number;
@@ -67,15 +67,15 @@ export class StateDelivery {
    * Resolves when all changes are on the node's disk. If it rejects, the node may still have some of them, now or
    * later.
    */
-  send(parcel: Parcel): Promise<void> {
+  send(delivery: Delivery): Promise<void> {
     if (this.#options.sessions.closed) return Promise.reject(notUsed());
     if (this.#queuedBytes > queuedBytesMax)
       return Promise.reject(
         new PgquorumError('overloaded', 'too many writes are waiting to be sent to the node'),
       );
     return new Promise((done, failed) => {
-      const bytes = parcel.changes.reduce((sum, change) => sum + changeBytes(change), 0);
-      this.#enqueue({ ...parcel, bytes, done, failed, failures: 0 });
+      const bytes = delivery.changes.reduce((sum, change) => sum + changeBytes(change), 0);
+      this.#enqueue({ ...delivery, bytes, done, failed, failures: 0 });
       this.#start();
     });
   }
@@ -123,7 +123,7 @@ export class StateDelivery {
         applyInParts(batch, {
           node: target,
           logger,
-          redos: 0,
+          retries: 0,
           session: () => session,
           choose: (some) => Promise.resolve(some.filter((one) => open.has(one) && isStillWaiting(one))),
           apply: async (some) => {

@@ -43,7 +43,7 @@ export interface RequestIdentity {
   /** Set if the user gave an idempotency key. The write is then done once, however often the request is repeated. */
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
-  readonly mayStand?: boolean;
+  readonly mayBeCommitted?: boolean;
   /** Writes of earlier tries that have lost (lost-writes.pg.ts), by `writeName`. They do not count as done. */
   readonly lost?: ReadonlySet<string>;
 }
@@ -214,7 +214,7 @@ function proveNew<T extends KeyItem>({
   if (keyed.length === 0) return undefined;
   const pairs = keyed.flatMap(({ request, items }) => items.map(({ id }) => [request.id, id] as const));
   return settled([
-    holdRequests(
+    lockRequests(
       client,
       keyed.map(({ request }) => request),
     ),
@@ -267,7 +267,7 @@ async function recall<T extends KeyItem>({
 }: WriteOptions<T>): Promise<Map<string, RecordedKey>> {
   const keyed = keyedParts(parts);
   const [, ...found] = await settled([
-    holdRequests(
+    lockRequests(
       client,
       keyed.map(({ request }) => request),
     ),
@@ -293,7 +293,7 @@ const lockOf = ({ id }: RequestIdentity): bigint =>
   BigInt.asIntN(64, BigInt(`0x${id.replaceAll('-', '').slice(0, 16)}`));
 
 /** Takes locks, so that a repeat which runs at the same time waits for the first request to end. */
-export async function holdRequests(
+export async function lockRequests(
   client: pg.PoolClient,
   requests: readonly RequestIdentity[],
 ): Promise<void> {
@@ -302,12 +302,12 @@ export async function holdRequests(
     run(client, statement('select pg_advisory_xact_lock(l.one) from unnest($1::bigint[]) l(one)'), [
       int8Array(locks),
     ]),
-    noteRequests(client, requests),
+    recordRequests(client, requests),
   ]);
 }
 
 /** Inserts one row for each request that is not yet recorded on this node, and returns those. */
-export const noteRequests = (
+export const recordRequests = (
   client: pg.PoolClient,
   requests: readonly RequestIdentity[],
 ): Promise<pg.QueryResult<{ request: string }>> =>

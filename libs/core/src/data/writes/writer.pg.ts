@@ -33,11 +33,11 @@ import { withAcks, type CommittedWrite, type LevelContext } from './acknowledgem
 import { explainStale } from './explain-stale.pg.ts';
 import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
-import { fatesOf, type EarlierWrite } from './lost-writes.pg.ts';
-import { nameWrites } from './name-writes.pg.ts';
+import { earlierOutcomes, type EarlierWrite } from './lost-writes.pg.ts';
+import { tokenOfWrites } from './name-writes.pg.ts';
 import type { QuorumReplicator, ReadBack } from './quorum-replicator.pg.ts';
 import { bodyHash, requestIdOf } from './request-id.ts';
-import { deleting, upserting, type SharedWrites, type Verb } from './shared-writes.pg.ts';
+import { deleting, upserting, type SharedWrites, type WriteKind } from './shared-writes.pg.ts';
 import type { Token } from './token.ts';
 import {
   writeName,
@@ -118,7 +118,7 @@ export class Writer {
   async #write<T extends KeyItem>(
     context: WriteContext,
     parsed: readonly ParsedItem<T>[],
-    verb: Verb<T>,
+    verb: WriteKind<T>,
   ): Promise<WriteResults> {
     const lost = new Set<string>();
     const request = { ...identify(context), lost };
@@ -138,7 +138,7 @@ export class Writer {
       const writes = open.flatMap(({ id }) => outcomes.committed.get(id) ?? []);
       const [beaten, token] = await Promise.all([
         this.#replicate(current, outcomes, writes),
-        nameWrites(current, [...outcomes.committed.values()], this.#router.nodes),
+        tokenOfWrites(current, [...outcomes.committed.values()], this.#router.nodes),
       ]);
       if (beaten.length === 0) {
         const { results } = outcomes;
@@ -177,22 +177,22 @@ export class Writer {
   async #commit<T extends KeyItem>(
     context: WriteContext,
     request: RequestIdentity,
-    parts: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: Verb<T> },
+    parts: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: WriteKind<T> },
   ): Promise<WriteContext['collection']> {
     const { outcomes } = parts;
     const { deadline } = context;
     let { collection } = context;
     /** Items whose commit was sent to a node that did not answer. */
-    const mayStand = new Set<KeyItem>();
+    const mayBeCommitted = new Set<KeyItem>();
     await this.#router.run(
       parts.items.filter(({ id }) => !outcomes.results.has(id)),
       {
         collection,
         deadline,
         writes: true,
-        order: (item, journey) => writeOrder(this.#router, journey.collection, item, context),
-        work: async (node, items, journey) => {
-          collection = journey.collection;
+        order: (item, routing) => writeOrder(this.#router, routing.collection, item, context),
+        work: async (node, items, routing) => {
+          collection = routing.collection;
           const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
           const { expected, readBack } = this.#replicator.committingOn(
             node,
@@ -213,12 +213,12 @@ export class Writer {
               this.#note(outcomes, item, {
                 node,
                 outcome,
-                mayStand: mayStand.has(item),
-                line: lineOf(journey.collection, item),
+                mayBeCommitted: mayBeCommitted.has(item),
+                line: lineOf(routing.collection, item),
               });
             return [];
           } catch (cause) {
-            if (progress.commitSent) for (const item of items) mayStand.add(item);
+            if (progress.commitSent) for (const item of items) mayBeCommitted.add(item);
             throw cause;
           }
         },
@@ -227,7 +227,7 @@ export class Writer {
           for (const item of items)
             outcomes.results.set(item.id, {
               id: item.id,
-              error: mayStand.has(item) ? outcomeUnknown() : error,
+              error: mayBeCommitted.has(item) ? outcomeUnknown() : error,
             });
         },
       },
@@ -247,12 +247,12 @@ export class Writer {
     const earlier = writes.flatMap(({ id, shard, dots, fresh }) =>
       fresh ? [] : { id, shard, dot: dots[0]! },
     );
-    const fates = await fatesOf(this.#router.nodes, context, earlier);
+    const earlierResults = await earlierOutcomes(this.#router.nodes, context, earlier);
     for (const [at, { id }] of earlier.entries()) {
-      const fate = fates[at];
-      if (isPgquorumError(fate) && !('error' in results.get(id)!)) results.set(id, { id, error: fate });
+      const outcome = earlierResults[at];
+      if (isPgquorumError(outcome) && !('error' in results.get(id)!)) results.set(id, { id, error: outcome });
     }
-    return earlier.filter((_, at) => fates[at] === 'lost');
+    return earlier.filter((_, at) => earlierResults[at] === 'lost');
   }
 
   #note(
@@ -261,12 +261,12 @@ export class Writer {
     {
       node,
       outcome,
-      mayStand,
+      mayBeCommitted,
       line,
     }: {
       readonly node: Node;
       readonly outcome: NodeOutcome;
-      readonly mayStand: boolean;
+      readonly mayBeCommitted: boolean;
       readonly line: number | undefined;
     },
   ): void {
@@ -278,7 +278,7 @@ export class Writer {
     // Perhaps an earlier try on another node has deleted the row already.
     const error =
       outcome.refused?.get(id) ?? new PgquorumError('vector_not_found', 'there was nothing to delete');
-    outcomes.results.set(id, { id, error: mayStand ? outcomeUnknown() : error });
+    outcomes.results.set(id, { id, error: mayBeCommitted ? outcomeUnknown() : error });
   }
 
   #noteWritten(

@@ -38,7 +38,7 @@ import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
 import { adoptMembers } from '../../cluster/control/carry-out.pg.ts';
 import { adoptNumber } from '../../cluster/control/adopt.pg.ts';
 import { noteOwn } from '../identity/identity.pg.ts';
-import { makeSlot, type SlotWait } from '../../changelog/wal/make-slot.pg.ts';
+import { createSlot, type SlotWait } from '../../changelog/wal/make-slot.pg.ts';
 import { edgeSlot, logSlot, publicationName } from '../../model/names.ts';
 import { joinNode } from './join.pg.ts';
 import type { AddedBy } from '../../cluster/topology/replica-request.ts';
@@ -401,7 +401,7 @@ async function makeSource(options: SourceOptions): Promise<void> {
       'database = current_database()',
     [slot],
   );
-  const made = await makeSlot(origin, slot, options.wait);
+  const made = await createSlot(origin, slot, options.wait);
   failpoint('source-slot-made');
   const publication = await origin.query<{ oid: number }>(
     'select oid from pg_publication where pubname = $1',

@@ -22,7 +22,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
-import { runningEnded, withWaitSql } from '../../replication/resync/recreate-slot.pg.ts';
+import { waitForRunningTransactions, withWaitSql } from '../../replication/resync/recreate-slot.pg.ts';
 import { beginResync } from '../../changelog/resync-state.pg.ts';
 import { keepMember, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
@@ -89,7 +89,7 @@ export async function finishRenumbering(
   signal: AbortSignal,
   adoptFromPeers: () => Promise<void>,
 ): Promise<void> {
-  // Transactions with an older snapshot still see the former number in the table, and `runningEnded` does not wait for
+  // Transactions with an older snapshot still see the former number in the table, and `waitForRunningTransactions` does not wait for
   // transactions that have not written yet. So fill the cache first: writes read the new number from there.
   await client.query('select pgquorum.fill_number_cache()');
   await waitForTransactions(client, signal);
@@ -154,7 +154,7 @@ async function waitForTransactions(client: pg.Client, signal: AbortSignal): Prom
       [what],
     );
   };
-  await runningEnded(client, signal, { node: node!, onWaiting });
+  await waitForRunningTransactions(client, signal, { node: node!, onWaiting });
   await onWaiting(null);
 }
 

@@ -64,7 +64,7 @@ import { closeNode, openNode } from '../identity/close.pg.ts';
 import {
   compareAll,
   hasApplied,
-  nothingAside,
+  waitForNoParkedChanges,
   type HandOverOptions,
 } from '../../replication/resync/hand-over.pg.ts';
 import { leaveTables } from './left.pg.ts';
@@ -336,7 +336,7 @@ class Removal {
     const survivors = staying.map(({ node }) => node);
     if (lost) {
       if (survivors.length > 1) {
-        await nothingAside(name, survivors, this.#job.signal);
+        await waitForNoParkedChanges(name, survivors, this.#job.signal);
         await compareAll(this.#handing(survivors));
       }
       // Copy the shards that it held to other nodes, from the remaining replicas.

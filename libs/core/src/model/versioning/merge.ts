@@ -158,7 +158,7 @@ function lifeOf({ crdt, dot }: Version): string | undefined {
 function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>): Stamped<R>[] {
   const found = new Map<string, Stamped<R>>();
   const add = (one: Stamped<R>): void => {
-    if (isSettled(one.version, merged)) return;
+    if (needsNoRecord(one.version, merged)) return;
     const name = `${one.version.dot.origin} ${lifeOf(one.version)}`;
     const before = found.get(name);
     if (before === undefined || before.version.dot.counter < one.version.dot.counter) found.set(name, one);
@@ -188,7 +188,7 @@ function undoneOperations<R>(a: KeyState<R>, b: KeyState<R>, merged: Merged<R>):
  * A write that was dropped as a repetition counts too, even after it is forgotten, because its clock is remembered with
  * its request.
  */
-function isSettled<R>(operation: Version, merged: Merged<R>): boolean {
+function needsNoRecord<R>(operation: Version, merged: Merged<R>): boolean {
   if (merged.writes.some(({ version }) => covers(version.clock, operation.dot))) return true;
   for (const tries of merged.requests.values())
     if (tries.some(({ clock }) => clock !== undefined && covers(clock, operation.dot))) return true;

@@ -19,9 +19,9 @@ import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
 import { NodeSink, type NodeSinkOptions } from './node-sink.pg.ts';
 import { NodeSource, type BatchLimit } from './node-source.pg.ts';
-import type { StateBatch, StateSink, Taken } from './port.ts';
+import type { StateBatch, StateSink, SinkResult } from './port.ts';
 
-export interface CopyStep extends Taken, Pick<StateBatch, 'next'> {
+export interface CopyStep extends SinkResult, Pick<StateBatch, 'next'> {
   /** The number of states that were read. */
   readonly read: number;
 }

@@ -5,14 +5,14 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { jittered } from '../../platform/turns.ts';
 import { applyInParts, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
-import { deadLetter, park, type ApplyItem } from '../apply/parking/parking.pg.ts';
+import { storeDeadLetter, park, type ApplyItem } from '../apply/parking/parking.pg.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';
 import { applyTransaction } from '../apply/transaction/transaction.pg.ts';
 import type { DataChange } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import type { RefusedState, StateBatch, StateSink, Taken } from './port.ts';
+import type { RefusedState, StateBatch, StateSink, SinkResult } from './port.ts';
 
 export interface NodeSinkOptions {
   readonly cluster: string;
@@ -39,7 +39,7 @@ interface Left {
 }
 
 const lockTimeoutMs = 300;
-const redos = 2;
+const retries = 2;
 /** How long to wait for a locked key before the copy fails. */
 const keyWithinMs = 60_000;
 const pauseMs = 300;
@@ -57,7 +57,7 @@ export class NodeSink implements StateSink {
    * Rejects if the node is unreachable, if the collection is different there (`schema_drift`), or if a key stays locked
    * (`timeout`).
    */
-  async take(batch: StateBatch, signal: AbortSignal): Promise<Taken> {
+  async take(batch: StateBatch, signal: AbortSignal): Promise<SinkResult> {
     const counts = { written: 0, conflicts: 0 };
     const left = await this.#merge(batch, counts, signal);
     const keeps = this.#options.keeps?.kind;
@@ -65,7 +65,7 @@ export class NodeSink implements StateSink {
     const waiting = left.filter(waits);
     const refused = left.filter((one) => !waits(one));
     if (waiting.length > 0) await this.#park(waiting);
-    if (keeps === 'all') await this.#bury(batch, refused);
+    if (keeps === 'all') await this.#deadLetter(batch, refused);
     return { ...counts, refused: refused.map(refusedState), waiting: waiting.map(refusedState) };
   }
 
@@ -76,7 +76,7 @@ export class NodeSink implements StateSink {
     signal: AbortSignal,
   ): Promise<Left[]> {
     const deadline = performance.now() + keyWithinMs;
-    let left = await this.#settle(changes, counts, signal);
+    let left = await this.#applyAll(changes, counts, signal);
     // Rows that exchange unique values can only be written together. If that fails too, each row is retried alone
     // below.
     if (left.length > 1)
@@ -86,12 +86,12 @@ export class NodeSink implements StateSink {
       );
     // Retries all of them once: another row may have given up the unique value by now. After that it retries only while
     // keys are locked.
-    for (let again = left.length > 0; again; again = left.some(isPassing)) {
-      if (left.some(isPassing)) await sleep(jittered(pauseMs), undefined, { signal });
+    for (let again = left.length > 0; again; again = left.some(isTransient)) {
+      if (left.some(isTransient)) await sleep(jittered(pauseMs), undefined, { signal });
       const changesLeft = changesOf(left);
       left = [];
-      for (const change of changesLeft) left.push(...(await this.#settle([change], counts, signal)));
-      if (left.some(isPassing) && performance.now() > deadline)
+      for (const change of changesLeft) left.push(...(await this.#applyAll([change], counts, signal)));
+      if (left.some(isTransient) && performance.now() > deadline)
         throw new PgquorumError(
           'timeout',
           `another transaction has locked a key of ${collection} on ${this.#options.target.name} for too long`,
@@ -100,7 +100,7 @@ export class NodeSink implements StateSink {
     return left;
   }
 
-  async #settle(
+  async #applyAll(
     changes: readonly DataChange[],
     counts: { written: number; conflicts: number },
     signal: AbortSignal,
@@ -111,7 +111,7 @@ export class NodeSink implements StateSink {
       node: target.address,
       logger,
       signal,
-      redos,
+      retries,
       session: () => this.#session,
       apply: (some) => this.#apply(some, counts),
       reconnect: async (cause) => {
@@ -151,19 +151,19 @@ export class NodeSink implements StateSink {
     await park(await this.#open(), this.#options.source.number, items);
   }
 
-  async #bury({ collection, unsendable }: StateBatch, refused: readonly Left[]): Promise<void> {
+  async #deadLetter({ collection, unsendable }: StateBatch, refused: readonly Left[]): Promise<void> {
     const { source, keeps, logger } = this.#options;
     if (keeps?.kind !== 'all' || refused.length + unsendable.length === 0) return;
     const session = await this.#open();
     for (const { change, obstacle } of refused)
-      await deadLetter(session, keeps.log, { change, commit: this.#commit }, obstacle);
+      await storeDeadLetter(session, keeps.log, { change, commit: this.#commit }, obstacle);
     const reason =
       `a value is too long for Postgres to send as text: shorten or delete the row on ${source.name}, then ` +
       'discard this dead letter';
     const change = { kind: 'gap', collection, reason } as const;
     const failure = { code: 'not_supported', sqlstate: null, message: reason };
     for (const key of unsendable)
-      await deadLetter(session, keeps.log, { change, key, commit: this.#commit }, failure);
+      await storeDeadLetter(session, keeps.log, { change, key, commit: this.#commit }, failure);
     logger.error(
       { collection, keys: refused.length + unsendable.length },
       'some rows cannot be copied and were stored as dead letters',
@@ -188,7 +188,7 @@ export class NodeSink implements StateSink {
 
 const changesOf = (left: readonly Left[]): DataChange[] => left.map(({ change }) => change);
 
-const isPassing = ({ obstacle }: Left): boolean => obstacle.kind === 'retry';
+const isTransient = ({ obstacle }: Left): boolean => obstacle.kind === 'retry';
 
 const refusedState = ({ change: { key }, obstacle }: Left): RefusedState => ({
   key,

@@ -91,17 +91,19 @@ export class NodeSource implements StateSource {
 
   async *from(place: StatePlace, lastShard?: number): AsyncGenerator<StateBatch> {
     for (let next: StatePlace | null = place; next !== null;) {
-      const { batch, last } = await this.#onward(next, lastShard);
+      const { batch, last } = await this.#nextBatch(next, lastShard);
       yield { ...batch, next: last };
       next = last;
     }
   }
 
   /** Several small shards may share a batch. */
-  #onward({ shard, after }: StatePlace, lastShard: number | undefined): Promise<KeyedBatch> {
+  #nextBatch({ shard, after }: StatePlace, lastShard: number | undefined): Promise<KeyedBatch> {
     const values: unknown[] = [shard];
     const beyond =
-      after === null ? 'v.shard >= $1' : `(v.shard, ${this.#keyList}) > ($1, ${this.#given(after, values)})`;
+      after === null
+        ? 'v.shard >= $1'
+        : `(v.shard, ${this.#keyList}) > ($1, ${this.#bindKey(after, values)})`;
     const upTo = lastShard === undefined ? '' : ` and v.shard <= $${values.push(lastShard)}`;
     return this.#paced(() => this.#batchOf(`${beyond}${upTo}`, values, this.#limit.rows));
   }
@@ -228,7 +230,7 @@ export class NodeSource implements StateSource {
   }
 
   /** Adds a key to `values` and returns its parameters. */
-  #given(key: KeyTexts, values: unknown[]): string {
+  #bindKey(key: KeyTexts, values: unknown[]): string {
     return key.map((text, at) => `$${values.push(text)}::text::${this.#source.keyTypes[at]}`).join(', ');
   }
 

@@ -45,7 +45,7 @@ export interface RefusedState {
   readonly reason: string;
 }
 
-export interface Taken {
+export interface SinkResult {
   /** The number of keys that got another winner. */
   readonly written: number;
   readonly conflicts: number;
@@ -64,6 +64,6 @@ export interface Taken {
  * - If `take` rejects, a part of the batch may have been stored.
  */
 export interface StateSink {
-  take(batch: StateBatch, signal: AbortSignal): Promise<Taken>;
+  take(batch: StateBatch, signal: AbortSignal): Promise<SinkResult>;
   close(): Promise<void>;
 }

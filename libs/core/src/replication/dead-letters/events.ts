@@ -7,25 +7,25 @@ const body = (happened: string, further = ''): string =>
   `jsonb_build_object('happened', '${happened}', 'letter', d.id::text, 'origin', d.origin, 'collection', ` +
   `d.collection, 'key', d.key, 'sqlstate', d.sqlstate${further})`;
 
-const tell = (happened: string, from: string, further = ''): string =>
+const emitSql = (happened: string, from: string, further = ''): string =>
   `insert into pgquorum.event (type, body) select 'dead-letter', ${body(happened, further)} from ${from} d`;
 
 /** A change that is delivered again does not create a second letter. */
-export const burySql = `with d as (
+export const insertDeadLetterSql = `with d as (
     insert into pgquorum.dead_letter
     (origin, log, stream, position, collection, key, sqlstate, message, payload, change, code, commit_time)
     values ($1, $2, 0, $3, $4, $5, $6, $7, $8, $9, $10, to_timestamp($11::float8 / 1000))
     on conflict (origin, change, sha256(payload)) do nothing returning id, origin, collection, key, sqlstate)
-  ${tell('buried', 'd')}`;
+  ${emitSql('buried', 'd')}`;
 
-const takeSql = `delete from pgquorum.dead_letter where id = $1::bigint
+const deleteSql = `delete from pgquorum.dead_letter where id = $1::bigint
   returning id, origin, collection, key, sqlstate`;
 
 /** Divides by zero, and so fails, if the letter is gone: somebody else has replayed or discarded it. */
-export const replayedSql = `with d as (${takeSql}), told as (${tell('replayed', 'd', `, 'by', $2::text`)})
+export const replayedSql = `with d as (${deleteSql}), emitted as (${emitSql('replayed', 'd', `, 'by', $2::text`)})
   select 1 / count(*) from d`;
 
-export const discardedSql = `with d as (${takeSql}), told as (${tell('discarded', 'd', `, 'by', $2::text`)})
+export const discardedSql = `with d as (${deleteSql}), emitted as (${emitSql('discarded', 'd', `, 'by', $2::text`)})
   select * from d`;
 
 /** Run after a failed replay. Writes no event. */

@@ -1,9 +1,9 @@
 /** A dead letter as stored on its node, and as shown to users. Pure. */
 import type { NameOfNode } from '../../model/versioning/version-view.ts';
-import { letterIdText } from './query.ts';
+import { deadLetterIdText } from './query.ts';
 
 /** 64-bit numbers are texts. Times have microseconds and are in UTC. */
-export interface StoredLetter {
+export interface StoredDeadLetter {
   readonly number: string;
   readonly origin: number;
   readonly log: string;
@@ -21,7 +21,7 @@ export interface StoredLetter {
   readonly bytes: number;
 }
 
-export interface LetterView extends Omit<StoredLetter, 'number' | 'origin'> {
+export interface DeadLetterView extends Omit<StoredDeadLetter, 'number' | 'origin'> {
   readonly id: string;
   /** The node that cannot apply the change. */
   readonly node: string;
@@ -32,12 +32,12 @@ export interface LetterView extends Omit<StoredLetter, 'number' | 'origin'> {
 const time = (column: string): string =>
   `to_char(${column} at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')`;
 
-export const letterColumns = `d.id::text as number, d.origin, d.log, ('0/0'::pg_lsn + d.position)::text as lsn,
+export const deadLetterColumns = `d.id::text as number, d.origin, d.log, ('0/0'::pg_lsn + d.position)::text as lsn,
   d.collection, d.key, d.change, d.code, d.sqlstate, d.message, d.tries, length(d.payload) as bytes,
   ${time('d.commit_time')} as "commitTime", ${time('d.at')} as at, ${time('d.tried_at')} as "triedAt"`;
 
-export const letterView = (
-  { number, origin, ...letter }: StoredLetter,
+export const deadLetterView = (
+  { number, origin, ...letter }: StoredDeadLetter,
   node: string,
   nameOf: NameOfNode,
-): LetterView => ({ id: letterIdText({ node, number }), node, origin: nameOf(origin), ...letter });
+): DeadLetterView => ({ id: deadLetterIdText({ node, number }), node, origin: nameOf(origin), ...letter });

@@ -6,12 +6,12 @@ import { nodeNamePattern } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { limitDefault, parseCursor, type PageFields } from '../../platform/requests/list-query.ts';
 
-export interface LetterId {
+export interface DeadLetterId {
   readonly node: string;
   readonly number: string;
 }
 
-export interface LetterFilter {
+export interface DeadLetterFilter {
   /** Name of the node that stores the letter. */
   readonly node: string | null;
   /** Name of the node where the change was written. */
@@ -25,16 +25,16 @@ export interface LetterFilter {
 }
 
 /** The last letter of a page. */
-export interface LetterPosition extends LetterId {
+export interface DeadLetterPosition extends DeadLetterId {
   readonly at: string;
 }
 
-export interface LetterQuery extends LetterFilter {
+export interface DeadLetterQuery extends DeadLetterFilter {
   readonly limit: number;
-  readonly after: LetterPosition | null;
+  readonly after: DeadLetterPosition | null;
 }
 
-export function letterQuery(given: PageFields & Partial<LetterFilter>): LetterQuery {
+export function deadLetterQuery(given: PageFields & Partial<DeadLetterFilter>): DeadLetterQuery {
   const { node = null, origin = null, collection = null, key = null, sqlstate = null } = given;
   const { since = null, until = null, limit = limitDefault } = given;
   const last = parseCursor(given.cursor, [(name) => nodeNamePattern.test(name), isNumber]);
@@ -44,17 +44,17 @@ export function letterQuery(given: PageFields & Partial<LetterFilter>): LetterQu
 
 const isNumber = (text: string): boolean => /^[1-9]\d{0,18}$/.test(text) && BigInt(text) < 1n << 63n;
 
-export function parseLetterId(id: string): LetterId {
+export function parseDeadLetterId(id: string): DeadLetterId {
   const [, node, number] = /^([a-z][a-z0-9_-]{0,31})\.(\d+)$/.exec(id) ?? [];
   if (node === undefined || number === undefined || !isNumber(number))
     throw new PgquorumError('dead_letter_not_found', 'the id of a dead letter must be <node>.<number>');
   return { node, number };
 }
 
-export const letterIdText = ({ node, number }: LetterId): string => `${node}.${number}`;
+export const deadLetterIdText = ({ node, number }: DeadLetterId): string => `${node}.${number}`;
 
 /** Sorts newest first. Letters with the same time are sorted by node name, then by number, highest first. */
-export function compareLetters(a: LetterPosition, b: LetterPosition): number {
+export function compareDeadLetters(a: DeadLetterPosition, b: DeadLetterPosition): number {
   if (a.at !== b.at) return a.at < b.at ? 1 : -1;
   if (a.node !== b.node) return a.node < b.node ? -1 : 1;
   const difference = BigInt(b.number) - BigInt(a.number);
@@ -62,8 +62,8 @@ export function compareLetters(a: LetterPosition, b: LetterPosition): number {
 }
 
 /** Returns SQL conditions on pgquorum.dead_letter d for the letters of `node`. */
-export function letterConditions(
-  query: LetterQuery,
+export function deadLetterConditions(
+  query: DeadLetterQuery,
   node: string,
   bind: (value: unknown) => string,
 ): string[] {
@@ -81,7 +81,7 @@ export function letterConditions(
   return conditions;
 }
 
-function afterCondition(after: LetterPosition, node: string, bind: (value: unknown) => string): string {
+function afterCondition(after: DeadLetterPosition, node: string, bind: (value: unknown) => string): string {
   const at = `${bind(after.at)}::timestamptz`;
   if (node < after.node) return `d.at < ${at}`;
   if (node > after.node) return `d.at <= ${at}`;

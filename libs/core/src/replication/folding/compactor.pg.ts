@@ -1,6 +1,6 @@
 /**
  * Folds increments that came with a request id into the counters of one node, one page of listed keys per pass. The
- * rule is in stability.ts. The compactor takes the looks, keeps them until they are heard, and makes all members
+ * rule is in stability.ts. The compactor takes the snapshots, keeps them until they are heard, and makes all members
  * remember a request before it is folded.
  *
  * Until the fold an increment is stored under its request's id, after it in the node's cell. From then on only
@@ -19,13 +19,13 @@ import { livesOf } from '../../model/crdt/state.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import {
   foldKeys,
-  foldPatiently,
+  foldAwaitingLock,
   type FoldKey,
   type FoldKeysOptions,
   type StateRow,
 } from './fold-keys.pg.ts';
-import { Members, type Remembered, type SeenRow } from './members.pg.ts';
-import { hasUnfolded, isHeard, isSeenByAll, type Looks } from './stability.ts';
+import { FoldPeers, type Remembered, type SeenRow } from './members.pg.ts';
+import { hasUnfolded, isCaughtUpWith, isSeenByAll, type Snapshots } from './stability.ts';
 import { keyArrays, listedSql, placeSql, seenSql, statesSql } from './statements.ts';
 
 export interface CompactorOptions {
@@ -41,8 +41,8 @@ export interface FoldPass {
   readonly more: boolean;
 }
 
-interface Taken {
-  readonly looks: Looks;
+interface TakenSnapshots {
+  readonly snapshots: Snapshots;
   round: number;
 }
 
@@ -50,13 +50,13 @@ interface Taken {
 const busyMs = 20;
 /** The number of keys per transaction. Their rows are locked meanwhile. */
 const transactionKeys = 100;
-/** The maximum number of looks that wait to be heard. More keys must wait for their first look. */
-const looksMax = 20_000;
+/** The maximum number of snapshots that wait to be heard. More keys must wait for their first snapshot. */
+const snapshotsMax = 20_000;
 /** How many locked keys a pass waits for. A counter that is written all the time would rarely be found unlocked. */
-const patientKeys = 20;
+const lockWaitsMax = 20;
 
 /** Runs until the signal aborts or a member cannot be asked. */
-export async function runFolding(options: CompactorOptions, turns: Turns): Promise<void> {
+export async function runCompactor(options: CompactorOptions, turns: Turns): Promise<void> {
   const compactor = new CounterCompactor(options);
   await using checks = WorkChecks.on(options.node.address);
   try {
@@ -73,10 +73,10 @@ export async function runFolding(options: CompactorOptions, turns: Turns): Promi
 export class CounterCompactor {
   readonly #options: CompactorOptions;
   #client: pg.Client | null = null;
-  #members: Members | null = null;
+  #members: FoldPeers | null = null;
   #after: readonly [collection: string, key: string] = ['', ''];
-  /** Collection -> key -> a look that is not heard yet. */
-  readonly #looks = new Map<string, Map<string, Taken>>();
+  /** Collection -> key -> a snapshot that is not heard yet. */
+  readonly #snapshots = new Map<string, Map<string, TakenSnapshots>>();
   /** How often the whole list was processed. */
   #round = 0;
 
@@ -85,7 +85,7 @@ export class CounterCompactor {
   }
 
   /**
-   * Rejects if a member cannot be asked. Then close this compactor and create a new one: looks are valid only as long
+   * Rejects if a member cannot be asked. Then close this compactor and create a new one: snapshots are valid only as long
    * as the connections that they were taken on.
    */
   async pass(): Promise<FoldPass> {
@@ -104,7 +104,7 @@ export class CounterCompactor {
     }
     if (this.#members?.numbers.join() !== place.others.join()) {
       await this.forget();
-      this.#members = await Members.open(nodes, place.others);
+      this.#members = await FoldPeers.open(nodes, place.others);
     }
     const listed = await client.query<{ collection: string; key: string }>(listedSql, [
       ...this.#after,
@@ -131,20 +131,20 @@ export class CounterCompactor {
   /** Reads states in parts, and only those that may be folded, because a page of states may be large. */
   async #foldPage(client: pg.Client, keys: readonly string[], options: FoldKeysOptions): Promise<number> {
     const { table } = options;
-    const looks = await this.#look(table, keys);
-    // Read this after the looks, so that looks are heard as early as possible.
+    const snapshots = await this.#takeSnapshots(table, keys);
+    // Read this after the snapshots, so that snapshots are heard as early as possible.
     const seen = await client.query<SeenRow>(seenSql(table), keyArrays(table, keys));
-    const heard = seen.rows.flatMap((row): KeyLooks[] => {
+    const caughtUp = seen.rows.flatMap((row): KeySnapshots[] => {
       const key = keys[row.place - 1]!;
-      const taken = looks.get(key)?.looks;
-      if (taken === undefined || !isHeard(row.seen, taken)) return [];
-      looks.delete(key);
-      return [{ key, looks: taken }];
+      const taken = snapshots.get(key)?.snapshots;
+      if (taken === undefined || !isCaughtUpWith(row.seen, taken)) return [];
+      snapshots.delete(key);
+      return [{ key, snapshots: taken }];
     });
     let folded = 0;
-    let patience = patientKeys;
-    for (let at = 0; at < heard.length; at += transactionKeys) {
-      const ready = await readReady(client, heard.slice(at, at + transactionKeys), options);
+    let lockWaitsLeft = lockWaitsMax;
+    for (let at = 0; at < caughtUp.length; at += transactionKeys) {
+      const ready = await readReady(client, caughtUp.slice(at, at + transactionKeys), options);
       if (ready.length === 0) continue;
       const requests = ready.flatMap((one) => one.remembered);
       // This must be durable on every member before the fold. Once a member has the fold, only the remembered request
@@ -153,38 +153,45 @@ export class CounterCompactor {
         await this.#members!.remember({ collection: table.collection, origin: options.me, requests });
       const done = await foldKeys(client, ready, options);
       folded += done.changed;
-      for (const one of done.locked.slice(0, patience)) folded += await foldPatiently(client, one, options);
-      patience -= Math.min(patience, done.locked.length);
+      for (const one of done.locked.slice(0, lockWaitsLeft))
+        folded += await foldAwaitingLock(client, one, options);
+      lockWaitsLeft -= Math.min(lockWaitsLeft, done.locked.length);
     }
     return folded;
   }
 
-  /** Takes looks at those of `keys` that have none. Returns all looks of the collection. */
-  async #look(table: CollectionTable, keys: readonly string[]): Promise<Map<string, Taken>> {
-    let looks = this.#looks.get(table.collection);
-    if (looks === undefined) this.#looks.set(table.collection, (looks = new Map()));
-    const wanted = keys.filter((key) => !looks.has(key)).slice(0, Math.max(0, looksMax - looks.size));
+  /** Takes snapshots at those of `keys` that have none. Returns all snapshots of the collection. */
+  async #takeSnapshots(
+    table: CollectionTable,
+    keys: readonly string[],
+  ): Promise<Map<string, TakenSnapshots>> {
+    let snapshots = this.#snapshots.get(table.collection);
+    if (snapshots === undefined) this.#snapshots.set(table.collection, (snapshots = new Map()));
+    const wanted = keys
+      .filter((key) => !snapshots.has(key))
+      .slice(0, Math.max(0, snapshotsMax - snapshots.size));
     if (wanted.length > 0) {
-      const taken = await this.#members!.look(table, wanted);
-      for (const [at, key] of wanted.entries()) looks.set(key, { looks: taken[at]!, round: this.#round });
+      const taken = await this.#members!.snapshot(table, wanted);
+      for (const [at, key] of wanted.entries())
+        snapshots.set(key, { snapshots: taken[at]!, round: this.#round });
     }
     for (const key of keys) {
-      const taken = looks.get(key);
+      const taken = snapshots.get(key);
       if (taken !== undefined) taken.round = this.#round;
     }
-    return looks;
+    return snapshots;
   }
 
-  /** Forgets the looks of keys that are no longer on the list. */
+  /** Forgets the snapshots of keys that are no longer on the list. */
   #nextRound(): void {
-    for (const looks of this.#looks.values())
-      for (const [key, { round }] of looks) if (round < this.#round) looks.delete(key);
+    for (const snapshots of this.#snapshots.values())
+      for (const [key, { round }] of snapshots) if (round < this.#round) snapshots.delete(key);
     this.#round += 1;
   }
 
-  /** Call this while no key is listed. Looks that were taken before mean nothing for keys that are listed later. */
+  /** Call this while no key is listed. Snapshots that were taken before mean nothing for keys that are listed later. */
   async forget(): Promise<void> {
-    this.#looks.clear();
+    this.#snapshots.clear();
     await this.#members?.close();
     this.#members = null;
   }
@@ -196,21 +203,21 @@ export class CounterCompactor {
   }
 }
 
-interface KeyLooks {
+interface KeySnapshots {
   readonly key: string;
-  readonly looks: Looks;
+  readonly snapshots: Snapshots;
 }
 
 /** Returns keys that have something to fold now, or that have nothing left to fold. */
 async function readReady(
   client: pg.Client,
-  heard: readonly KeyLooks[],
+  caughtUp: readonly KeySnapshots[],
   options: FoldKeysOptions,
 ): Promise<FoldKey[]> {
-  const keys = heard.map((one) => one.key);
+  const keys = caughtUp.map((one) => one.key);
   const { rows } = await client.query<StateRow>(statesSql(options.table), keyArrays(options.table, keys));
   return rows.flatMap((row) => {
-    const one = heard[row.place - 1]!;
+    const one = caughtUp[row.place - 1]!;
     const remembered = row.deleted ? [] : stableRequests(row, one, options);
     return remembered.length === 0 && hasUnfolded(row.crdt, options.me) ? [] : [{ ...one, remembered }];
   });
@@ -219,13 +226,13 @@ async function readReady(
 /** Leaves out requests that `fold` would not fold because of their fields. */
 function stableRequests(
   { crdt }: StateRow,
-  { key, looks }: KeyLooks,
+  { key, snapshots }: KeySnapshots,
   { fields, me }: FoldKeysOptions,
 ): Remembered[] {
   const isCounter = (field: string): boolean =>
     fields[field] === 'g-counter' || fields[field] === 'pn-counter';
   return foldable(livesOf(crdt)).flatMap(({ request, at, d }) =>
-    lowestOrigin(at) === me && isSeenByAll(at, looks) && Object.keys(d).every(isCounter)
+    lowestOrigin(at) === me && isSeenByAll(at, snapshots) && Object.keys(d).every(isCounter)
       ? [{ key, request, counter: at[me]! }]
       : [],
   );

@@ -17,12 +17,12 @@ import { fold } from '../../model/crdt/fold.ts';
 import type { CrdtState } from '../../model/crdt/state.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { remember, type Remembered } from './members.pg.ts';
-import { hasUnfolded, isHeard, isSeenByAll, type Looks } from './stability.ts';
+import { hasUnfolded, isCaughtUpWith, isSeenByAll, type Snapshots } from './stability.ts';
 import { keyArrays, lockRowsSql, lockStatesSql, unlistSql, writeStatesSql } from './statements.ts';
 
 export interface FoldKey {
   readonly key: string;
-  readonly looks: Looks;
+  readonly snapshots: Snapshots;
   /** Requests that all other members remember now. Empty: only check whether the key has anything left to fold. */
   readonly remembered: readonly Remembered[];
 }
@@ -71,14 +71,14 @@ export function foldKeys(
  * Waits a short time for the locks of one key. It must be only one: a session that holds one key and waits for another
  * could cause a deadlock.
  */
-export async function foldPatiently(
+export async function foldAwaitingLock(
   client: pg.Client,
   key: FoldKey,
   options: FoldKeysOptions,
 ): Promise<number> {
-  const patient = { settings: { ...byIndex.settings, lock_timeout: lockTimeoutMs } };
+  const withLockTimeout = { settings: { ...byIndex.settings, lock_timeout: lockTimeoutMs } };
   try {
-    const done = await transactionWith(client, patient, () =>
+    const done = await transactionWith(client, withLockTimeout, () =>
       foldLocked(client, [key], { ...options, skip: false }),
     );
     return done.changed;
@@ -130,16 +130,16 @@ async function foldLocked(
 
 function foldOne(
   { seen, crdt }: StateRow,
-  { looks, remembered }: FoldKey,
+  { snapshots, remembered }: FoldKey,
   { fields, me }: FoldKeysOptions,
 ): CrdtState {
-  if (remembered.length === 0 || !isHeard(seen, looks)) return crdt;
-  const told = new Set(remembered.map((one) => one.request));
+  if (remembered.length === 0 || !isCaughtUpWith(seen, snapshots)) return crdt;
+  const known = new Set(remembered.map((one) => one.request));
   return fold({
     state: crdt,
     fields,
     me,
-    stable: (request, at) => told.has(request) && isSeenByAll(at, looks),
+    stable: (request, at) => known.has(request) && isSeenByAll(at, snapshots),
   });
 }
 

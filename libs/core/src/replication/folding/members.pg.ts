@@ -1,6 +1,6 @@
 /**
  * The other members, as seen by the node that folds. It asks them what they have seen of keys, and makes them remember
- * requests before these are folded. If one of them fails, nothing is folded: an error ends this object and all looks
+ * requests before these are folded. If one of them fails, nothing is folded: an error ends this object and all snapshots
  * taken through it.
  */
 import type pg from 'pg';
@@ -12,10 +12,10 @@ import { isConnectionError } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import type { Looks } from './stability.ts';
+import type { Snapshots } from './stability.ts';
 import { keyArrays, rememberSql, seenSql } from './statements.ts';
 
-/** A silent member must not keep old looks valid, nor delay the others for long. */
+/** A silent member must not keep old snapshots valid, nor delay the others for long. */
 const answerWithinMs = 10_000;
 
 /** A request that will be folded. A member that remembers it refuses repeats, like a node that carried it out. */
@@ -51,7 +51,7 @@ export async function remember(
   ]);
 }
 
-export class Members {
+export class FoldPeers {
   readonly numbers: readonly NodeNumber[];
   readonly #sessions: Sessions<ClusterNode>;
   #open: readonly Session<ClusterNode>[] = [];
@@ -61,7 +61,7 @@ export class Members {
     this.numbers = numbers;
   }
 
-  static async open(nodes: readonly ClusterNode[], numbers: readonly NodeNumber[]): Promise<Members> {
+  static async open(nodes: readonly ClusterNode[], numbers: readonly NodeNumber[]): Promise<FoldPeers> {
     const named = numbers.map((number) => {
       const node = nodes.find((one) => one.number === number);
       if (node === undefined)
@@ -69,7 +69,7 @@ export class Members {
       return node;
     });
     const connection = { application: 'pgquorum folding', patience: 'brief', answerWithinMs } as const;
-    const members = new Members(new Sessions(named, connection), numbers);
+    const members = new FoldPeers(new Sessions(named, connection), numbers);
     try {
       members.#open = await members.#sessions.onAll();
       return members;
@@ -83,7 +83,7 @@ export class Members {
    * Returns for each key what each member has seen of it; an empty clock if the member does not have the key. Each
    * statement sees only committed data, which is durable because our sessions commit with `synchronous_commit = on`.
    */
-  async look(table: CollectionTable, keys: readonly string[]): Promise<Looks[]> {
+  async snapshot(table: CollectionTable, keys: readonly string[]): Promise<Snapshots[]> {
     const found = keys.map(() => new Map<NodeNumber, Clock>(this.numbers.map((number) => [number, {}])));
     await this.#all(async (client, number) => {
       const { rows } = await client.query<SeenRow>(seenSql(table), keyArrays(table, keys));

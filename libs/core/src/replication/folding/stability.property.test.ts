@@ -12,7 +12,7 @@ import { fold, foldable, lowestOrigin } from '../../model/crdt/fold.ts';
 import { livesOf, mergeCrdt, type SeenCrdt } from '../../model/crdt/state.ts';
 import { valueOf } from '../../model/crdt/values.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
-import { hasUnfolded, isHeard, isSeenByAll, type Looks } from './stability.ts';
+import { hasUnfolded, isCaughtUpWith, isSeenByAll, type Snapshots } from './stability.ts';
 import { histories } from '#testing/histories.ts';
 
 const nodes = 3;
@@ -25,19 +25,19 @@ type Step =
   | { readonly kind: 'request'; readonly node: number; readonly n: number }
   | { readonly kind: 'publish'; readonly node: number }
   | { readonly kind: 'arrive'; readonly node: number; readonly which: number }
-  | { readonly kind: 'look'; readonly node: number; readonly at: number }
+  | { readonly kind: 'snapshot'; readonly node: number; readonly at: number }
   | { readonly kind: 'fold'; readonly node: number };
 
 interface Rule {
-  readonly isHeard: typeof isHeard;
+  readonly isHeard: typeof isCaughtUpWith;
   readonly isSeenByAll: typeof isSeenByAll;
   readonly remembers: boolean;
 }
-const rule: Rule = { isHeard, isSeenByAll, remembers: true };
+const rule: Rule = { isHeard: isCaughtUpWith, isSeenByAll, remembers: true };
 
 interface Node extends SeenCrdt {
   readonly remembered: Set<string>;
-  readonly looks: Map<NodeNumber, Clock>;
+  readonly snapshots: Map<NodeNumber, Clock>;
 }
 
 class Play {
@@ -45,7 +45,7 @@ class Play {
     crdt: { '0.0': {} },
     seen: {},
     remembered: new Set(),
-    looks: new Map(),
+    snapshots: new Map(),
   }));
   readonly published: SeenCrdt[] = [];
   readonly made = new Set<number>();
@@ -64,17 +64,17 @@ class Play {
     else if (step.kind === 'publish') this.published.push({ crdt: node.crdt, seen: node.seen });
     else if (step.kind === 'arrive') {
       if (this.published.length > 0) this.#merge(at, this.published[step.which % this.published.length]!);
-    } else if (step.kind === 'look') {
-      if (step.at !== at) node.looks.set(this.#number(step.at), this.nodes[step.at]!.seen);
+    } else if (step.kind === 'snapshot') {
+      if (step.at !== at) node.snapshots.set(this.#number(step.at), this.nodes[step.at]!.seen);
     } else this.#fold(at);
   }
 
-  /** Everything arrives everywhere, and all looks are taken at once. */
+  /** Everything arrives everywhere, and all snapshots are taken at once. */
   settle(): void {
     for (let round = 0; round < 2; round += 1)
       for (const at of this.nodes.keys()) for (const from of this.nodes) this.#merge(at, from);
     for (const node of this.nodes.keys())
-      for (const at of this.nodes.keys()) this.step({ kind: 'look', node, at });
+      for (const at of this.nodes.keys()) this.step({ kind: 'snapshot', node, at });
   }
 
   value(at: number): number {
@@ -114,15 +114,15 @@ class Play {
   }
 
   #fold(at: number): void {
-    const { crdt, seen, looks } = this.nodes[at]!;
+    const { crdt, seen, snapshots } = this.nodes[at]!;
     const me = this.#number(at);
-    const used: Looks = new Map(looks);
+    const used: Snapshots = new Map(snapshots);
     if (used.size < nodes - 1 || !this.#rule.isHeard(seen, used)) return;
     for (const { request, at: dots } of foldable(livesOf(crdt)))
       if (this.#rule.remembers && lowestOrigin(dots) === me && this.#rule.isSeenByAll(dots, used))
         for (const node of this.nodes) node.remembered.add(request);
     const folded = fold({ state: crdt, fields, me, stable: (_, dots) => this.#rule.isSeenByAll(dots, used) });
-    looks.clear();
+    snapshots.clear();
     if (folded === crdt) return;
     this.folds += 1;
     this.#write(at, folded);
@@ -141,7 +141,7 @@ const steps = fc.array(
       weight: 5,
       arbitrary: fc.record({ kind: fc.constant('arrive' as const), node, which: fc.nat({ max: 1000 }) }),
     },
-    { weight: 6, arbitrary: fc.record({ kind: fc.constant('look' as const), node, at: node }) },
+    { weight: 6, arbitrary: fc.record({ kind: fc.constant('snapshot' as const), node, at: node }) },
     { weight: 4, arbitrary: fc.record({ kind: fc.constant('fold' as const), node }) },
   ),
   { maxLength: 80, size: 'max' },
@@ -212,42 +212,43 @@ describe('a rule that lacks', () => {
   });
 });
 
-describe('looks', () => {
-  const looks = (entries: readonly [number, Clock][]): Looks => new Map(entries as [NodeNumber, Clock][]);
+describe('snapshots', () => {
+  const snapshots = (entries: readonly [number, Clock][]): Snapshots =>
+    new Map(entries as [NodeNumber, Clock][]);
 
   test('are heard when all that the members had seen of their own dots is here', () => {
-    const taken = looks([
+    const taken = snapshots([
       [2, { 1: 5, 2: 7 }],
       [3, { 1: 5, 3: 9 }],
     ]);
-    expect(isHeard({ 1: 5, 2: 7, 3: 9 }, taken)).toBe(true);
-    expect(isHeard({ 1: 5, 2: 6, 3: 9 }, taken)).toBe(false);
-    expect(isHeard({ 1: 5, 2: 7 }, taken)).toBe(false);
+    expect(isCaughtUpWith({ 1: 5, 2: 7, 3: 9 }, taken)).toBe(true);
+    expect(isCaughtUpWith({ 1: 5, 2: 6, 3: 9 }, taken)).toBe(false);
+    expect(isCaughtUpWith({ 1: 5, 2: 7 }, taken)).toBe(false);
   });
 
-  test('ask of third members nothing that a look at them does not ask, and all of numbers that nobody has', () => {
+  test('ask of third members nothing that a snapshot at them does not ask, and all of numbers that nobody has', () => {
     expect(
-      isHeard(
+      isCaughtUpWith(
         { 2: 7, 3: 9 },
-        looks([
+        snapshots([
           [2, { 2: 7, 3: 12 }],
           [3, { 3: 9 }],
         ]),
       ),
     ).toBe(true);
-    expect(isHeard({ 2: 7 }, looks([[2, { 2: 7, 8: 1 }]]))).toBe(false);
+    expect(isCaughtUpWith({ 2: 7 }, snapshots([[2, { 2: 7, 8: 1 }]]))).toBe(false);
   });
 
   test('show what all have seen only when each has seen each dot', () => {
-    const taken = looks([
+    const taken = snapshots([
       [2, { 1: 5, 3: 2 }],
       [3, { 1: 6, 3: 2 }],
     ]);
     expect(isSeenByAll({ 1: 5 }, taken)).toBe(true);
     expect(isSeenByAll({ 1: 6 }, taken)).toBe(false);
     expect(isSeenByAll({ 1: 5, 3: 3 }, taken)).toBe(false);
-    expect(isSeenByAll({ 1: 1 }, looks([[2, {}]]))).toBe(false);
-    expect(isSeenByAll({ 1: 1 }, looks([]))).toBe(true);
+    expect(isSeenByAll({ 1: 1 }, snapshots([[2, {}]]))).toBe(false);
+    expect(isSeenByAll({ 1: 1 }, snapshots([]))).toBe(true);
   });
 
   test('what a node has to fold is what it is the lowest to have carried out, in any life', () => {

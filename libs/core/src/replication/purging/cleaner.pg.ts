@@ -19,7 +19,7 @@
 import type pg from 'pg';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { causedRows } from '../apply/transaction/caused-changes.ts';
-import { RowsStillRefer } from '../apply/target/outcomes.ts';
+import { RowsStillReferenced } from '../apply/target/outcomes.ts';
 import { touchedSql, watchSql } from '../apply/transaction/statements.ts';
 import { keyText } from '../../model/changes/change.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -42,7 +42,7 @@ export interface CleanOptions {
   readonly holder: (name: string) => Promise<pg.Client | null>;
   readonly limit?: number;
   /** Nothing will ever be written here again, so states with a time in the future are deleted too. */
-  readonly forGood?: boolean;
+  readonly isPermanent?: boolean;
   readonly signal?: AbortSignal;
 }
 
@@ -61,7 +61,7 @@ export interface Cleaned {
 }
 
 /** A state on this node. */
-export interface Here {
+export interface LocalState {
   readonly key: readonly string[];
   readonly origin: number;
   readonly counter: string;
@@ -73,10 +73,10 @@ const limitDefault = 500;
 const lockTimeoutMs = 300;
 
 export async function cleanShard(options: CleanOptions): Promise<Cleaned> {
-  const { table, entry, client, forGood = false } = options;
+  const { table, entry, client, isPermanent = false } = options;
   const limit = options.limit ?? limitDefault;
-  const condition = forGood ? 'true' : 'v.hlc <= pgquorum.now_hlc()';
-  const removal = { client, table, mayGo: () => holdsNothing(client, entry, 'share') };
+  const condition = isPermanent ? 'true' : 'v.hlc <= pgquorum.now_hlc()';
+  const removal = { client, table, mayDelete: () => holdsNothing(client, entry, 'share') };
   let keys = 0;
   const kept: Kept = { rows: 0, reason: null };
   for (let after: readonly string[] | null = null; ;) {
@@ -120,7 +120,7 @@ export async function readPage(
     /** SQL condition on the version `v`. */
     readonly condition: string;
   },
-): Promise<Here[]> {
+): Promise<LocalState[]> {
   const { table, shard, after, limit, condition } = page;
   const keys = keyList(table, (name) => `v.${name}`);
   const behind =
@@ -147,7 +147,7 @@ export async function readPage(
 }
 
 /** Returns the states that all holders have. Returns null if a holder is unreachable or knows another shard map. */
-async function coveredBy(options: CleanOptions, page: readonly Here[]): Promise<Here[] | null> {
+async function coveredBy(options: CleanOptions, page: readonly LocalState[]): Promise<LocalState[] | null> {
   const { table, entry } = options;
   let covered = [...page];
   for (const name of holdersOf(entry)) {
@@ -189,7 +189,7 @@ async function holdsNothing(
 const asApplier = { settings: { 'pgquorum.apply': 'on', lock_timeout: lockTimeoutMs } };
 
 /** Runs `work` in a transaction that gives way to others. Returns `otherwise` if it meets a lock. */
-async function givingWay<T>(client: pg.Client, otherwise: T, work: () => Promise<T>): Promise<T> {
+async function unlessLocked<T>(client: pg.Client, otherwise: T, work: () => Promise<T>): Promise<T> {
   try {
     return await transactionWith(client, asApplier, work);
   } catch (cause) {
@@ -199,8 +199,8 @@ async function givingWay<T>(client: pg.Client, otherwise: T, work: () => Promise
 }
 
 /** These errors occur only if the role may not switch off users' triggers. */
-const isKept = (cause: unknown): boolean =>
-  cause instanceof RowsStillRefer ||
+const isDeleteRefused = (cause: unknown): boolean =>
+  cause instanceof RowsStillReferenced ||
   (isPgquorumError(cause) && cause.code === 'schema_drift') ||
   ['wait-for-other', 'poison'].includes(classifySqlState(sqlStateOf(cause) ?? ''));
 
@@ -208,7 +208,7 @@ export interface Removal {
   readonly client: pg.Client;
   readonly table: CollectionTable;
   /** Called in the transaction that deletes the states. */
-  readonly mayGo: () => Promise<boolean>;
+  readonly mayDelete: () => Promise<boolean>;
 }
 
 /**
@@ -216,11 +216,15 @@ export interface Removal {
  * states. States that are locked, or were written meanwhile, stay. A state that cannot be deleted does not keep the
  * others; it is counted in `kept`.
  */
-export async function removeStates(removal: Removal, keys: readonly Here[], kept: Kept): Promise<number> {
+export async function removeStates(
+  removal: Removal,
+  keys: readonly LocalState[],
+  kept: Kept,
+): Promise<number> {
   try {
     return await remove(removal, keys);
   } catch (cause) {
-    if (!isKept(cause)) throw cause;
+    if (!isDeleteRefused(cause)) throw cause;
     if (keys.length === 1) {
       kept.rows += 1;
       kept.reason ??= cause;
@@ -232,12 +236,12 @@ export async function removeStates(removal: Removal, keys: readonly Here[], kept
   }
 }
 
-async function remove({ client, table, mayGo }: Removal, keys: readonly Here[]): Promise<number> {
+async function remove({ client, table, mayDelete }: Removal, keys: readonly LocalState[]): Promise<number> {
   const rows = quoteTable({ schema: table.schema, name: table.table });
   const names = table.key.map((_, at) => `k${at}`).join(', ');
   const arrays = keyArrays(table, keys);
-  return givingWay(client, 0, async () => {
-    if (!(await mayGo())) return 0;
+  return unlessLocked(client, 0, async () => {
+    if (!(await mayDelete())) return 0;
     await becomeReplica(client, 'local');
     await client.query(
       `select from ${rows} t join ${wanted(table)}) u(${names}) on ${match(table, 't')}
@@ -281,12 +285,16 @@ async function remove({ client, table, mayGo }: Removal, keys: readonly Here[]):
  * A foreign key or a trigger may have changed rows that this node continues to hold. They would have no version, and no
  * other node would get the change.
  */
-async function checkTouched(client: pg.Client, collection: string, gone: readonly Here[]): Promise<void> {
+async function checkTouched(
+  client: pg.Client,
+  collection: string,
+  gone: readonly LocalState[],
+): Promise<void> {
   const { rows } = await client.query<{ touched: string }>(touchedSql);
-  const watched = { collection, removing: true, acting: true, told: rows[0]!.touched };
+  const watched = { collection, removing: true, acting: true, report: rows[0]!.touched };
   const removed = new Set(gone.map(({ key }) => keyText(key)));
   for (const other of causedRows([watched], new Map([[collection, { removed, upserted: new Set() }]])).keys())
-    throw new RowsStillRefer(`rows of ${other} refer to rows that would be deleted`);
+    throw new RowsStillReferenced(`rows of ${other} refer to rows that would be deleted`);
 }
 
 /**
@@ -295,7 +303,7 @@ async function checkTouched(client: pg.Client, collection: string, gone: readonl
  * states are left.
  */
 async function finish({ client, table, entry }: CleanOptions, kept: number): Promise<boolean> {
-  return givingWay(client, false, async () => {
+  return unlessLocked(client, false, async () => {
     if (!(await holdsNothing(client, entry, 'update'))) return false;
     await client.query(
       `update pgquorum.shard_role set role = 'none' where collection = $1 and shard = $2 and role = 'leaving'`,

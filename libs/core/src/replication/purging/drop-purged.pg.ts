@@ -18,7 +18,15 @@ import { versionTable } from '../../collections/trigger.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { epochSql } from '../../collections/epoch.ts';
-import { keyArrays, match, readPage, removeStates, wantedKeys, type Here, type Kept } from './cleaner.pg.ts';
+import {
+  keyArrays,
+  match,
+  readPage,
+  removeStates,
+  wantedKeys,
+  type LocalState,
+  type Kept,
+} from './cleaner.pg.ts';
 import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
 import { purgedSql } from './horizon.pg.ts';
 
@@ -82,7 +90,7 @@ async function dropShard(
   { table, shard, clock }: HeldShard & { readonly table: CollectionTable },
 ): Promise<{ keys: number; kept: Kept }> {
   const under = `pgquorum.clock_includes(${quoteText(JSON.stringify(clock))}::jsonb, coalesce(v.seen, v.clock))`;
-  const removal = { client, table, mayGo: () => Promise.resolve(true) };
+  const removal = { client, table, mayDelete: () => Promise.resolve(true) };
   let keys = 0;
   for (;;) {
     const kept: Kept = { rows: 0, reason: null };
@@ -108,8 +116,8 @@ async function dropShard(
 async function absentAmong(
   peer: pg.Client,
   { table, clock }: { readonly table: CollectionTable; readonly clock: Clock },
-  page: readonly Here[],
-): Promise<Here[]> {
+  page: readonly LocalState[],
+): Promise<LocalState[]> {
   if (page.length === 0) return [];
   const purged = purgedSql(table, 'v', `$${table.key.length + 1}::jsonb`);
   const { rows } = await peer.query<{ place: number }>(

@@ -19,7 +19,7 @@
 import { pauseTogether } from '../../platform/turns.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
-import { keepMissed } from '../apply/parking/parking.pg.ts';
+import { recordMissed } from '../apply/parking/parking.pg.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -28,7 +28,7 @@ import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { FedCheck } from './fed.pg.ts';
+import { FeedCheck } from './fed.pg.ts';
 import { MissedCollections, ofCollection } from './missed.pg.ts';
 import { republishFormer } from './republish-former.pg.ts';
 import {
@@ -58,7 +58,7 @@ export interface CopierOptions {
   readonly onResync?: (resyncing: boolean) => void;
 }
 
-const lookEveryMs = 1000;
+const pollEveryMs = 1000;
 const answerWithinMs = 60_000;
 
 /** Whether the target misses changes of the origin, or has no position in its log yet. */
@@ -75,12 +75,12 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
     answerWithinMs,
   });
   await using checks = WorkChecks.on(target.address);
-  const fed = new FedCheck(origin, id);
+  const fed = new FeedCheck(origin, id);
   const missed = new MissedCollections(origin, options.logger);
   try {
     options.onHealthy?.();
     while (!signal.aborted) {
-      if (log === 'kafka') await fed.look(control, await readSourceState(control, id));
+      if (log === 'kafka') await fed.poll(control, await readSourceState(control, id));
       const isAny = log === 'kafka' || (await checks.isAny(missesSql(id)));
       const state = isAny ? await readSourceState(control, id) : null;
       options.onResync?.(state?.state === 'resync');
@@ -88,8 +88,8 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
         state?.resync?.phase === 'copying' ||
         (state?.missed === true && (await missed.due(control)).length > 0)
       )
-        await copyAlone({ ...options, missed }, id, control, signal);
-      await pauseTogether(lookEveryMs, signal);
+        await copyUnderLock({ ...options, missed }, id, control, signal);
+      await pauseTogether(pollEveryMs, signal);
     }
   } catch (cause) {
     if (!signal.aborted) throw cause;
@@ -100,8 +100,8 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
 }
 
 /** Only one process copies at a time. */
-async function copyAlone(
-  options: CopyingOptions,
+async function copyUnderLock(
+  options: CopierParts,
   id: SourceId,
   control: pg.Client,
   signal: AbortSignal,
@@ -110,8 +110,8 @@ async function copyAlone(
   if (lock === null) return;
   try {
     const state = await readSourceState(control, id);
-    if (state?.resync?.phase === 'copying') await new Copying(options, id, control).run(state.resync, signal);
-    else if (state?.state === 'ready') await new Copying(options, id, control).runMissed(signal);
+    if (state?.resync?.phase === 'copying') await new Copier(options, id, control).run(state.resync, signal);
+    else if (state?.state === 'ready') await new Copier(options, id, control).runMissed(signal);
   } finally {
     await lock.release();
   }
@@ -122,18 +122,18 @@ interface SourceCollection {
   readonly shards: number;
 }
 
-type CopyingOptions = CopierOptions & { readonly missed: MissedCollections };
+type CopierParts = CopierOptions & { readonly missed: MissedCollections };
 
 /** Saves the progress of a collection. Returns false if this copy is no longer needed. */
-type Reached = (step: CopyStep) => Promise<boolean>;
+type SaveProgress = (step: CopyStep) => Promise<boolean>;
 
-class Copying {
-  readonly #options: CopyingOptions;
+class Copier {
+  readonly #options: CopierParts;
   readonly #id: SourceId;
   readonly #control: pg.Client;
   #copied = 0;
 
-  constructor(options: CopyingOptions, id: SourceId, control: pg.Client) {
+  constructor(options: CopierParts, id: SourceId, control: pg.Client) {
     this.#options = options;
     this.#id = id;
     this.#control = control;
@@ -144,7 +144,7 @@ class Copying {
 
     if (await this.#wentBack()) await this.#options.ownTopicApplied?.(signal);
     await using copy = await this.#open(signal);
-    if (!(await this.#everything(resync, copy, signal))) return;
+    if (!(await this.#copyAll(resync, copy, signal))) return;
     const republished = await republishFormer(this.#control, signal);
     if (republished > 0)
       logger.info(
@@ -159,7 +159,7 @@ class Copying {
   /** Copies only the collections that have missed changes. */
   async runMissed(signal: AbortSignal): Promise<void> {
     await using copy = await this.#open(signal);
-    await this.#missed(copy, signal);
+    await this.#copyMissed(copy, signal);
   }
 
   /** States that cannot be sent, or that the target cannot store, become dead letters, as with the change log. */
@@ -169,37 +169,37 @@ class Copying {
   }
 
   /** Returns false if this resync was ended or restarted by somebody else. */
-  async #everything(resync: Resync, copy: NodeCopy, signal: AbortSignal): Promise<boolean> {
+  async #copyAll(resync: Resync, copy: NodeCopy, signal: AbortSignal): Promise<boolean> {
     const { cursor, startedAt } = resync;
     for (const { name, shards } of await this.#collections(copy.client)) {
       if (cursor !== null && name < cursor.collection) continue;
       const from = cursor?.collection === name ? cursor : { shard: 0, after: null };
-      const reached: Reached = ({ next, read, written, refused }) => {
+      const reached: SaveProgress = ({ next, read, written, refused }) => {
         const at = { collection: name, ...(next ?? { shard: shards, after: null }) };
         const copied = { read, written, refused: refused.length };
         return saveCursor(this.#control, this.#id, { startedAt, cursor: at, copied });
       };
       try {
-        if (!(await this.#collection(copy.from(name, from), reached))) return false;
+        if (!(await this.#copyCollection(copy.from(name, from), reached))) return false;
       } catch (cause) {
         const { reason } = ofCollection(cause, signal);
-        await keepMissed(this.#control, { collection: name, origin: this.#id.origin, reason });
+        await recordMissed(this.#control, { collection: name, origin: this.#id.origin, reason });
       }
     }
     for (;;) {
-      await this.#missed(copy, signal);
+      await this.#copyMissed(copy, signal);
       const state = await readSourceState(this.#control, this.#id);
       if (state?.resync?.startedAt !== startedAt) return false;
       if (!state.missed) return true;
-      await sleep(lookEveryMs, undefined, { signal });
+      await sleep(pollEveryMs, undefined, { signal });
     }
   }
 
-  #missed(copy: NodeCopy, signal: AbortSignal): Promise<void> {
+  #copyMissed(copy: NodeCopy, signal: AbortSignal): Promise<void> {
     return this.#options.missed.copy(
       { control: this.#control, source: copy.client },
       async (collection, from, keep) => {
-        await this.#collection(copy.from(collection, from), async ({ next }) => {
+        await this.#copyCollection(copy.from(collection, from), async ({ next }) => {
           if (next !== null) await keep(next);
           return true;
         });
@@ -221,7 +221,7 @@ class Copying {
   }
 
   /** Returns false if this copy is no longer needed. */
-  async #collection(steps: AsyncIterable<CopyStep>, reached: Reached): Promise<boolean> {
+  async #copyCollection(steps: AsyncIterable<CopyStep>, reached: SaveProgress): Promise<boolean> {
     for await (const step of steps) {
       if (step.read > 0) failpoint('resync-chunk-merged');
       if (!(await reached(step))) return false;

@@ -6,15 +6,15 @@ import type pg from 'pg';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { beginResync, saveFed, type SourceId, type SourceState } from '../../changelog/resync-state.pg.ts';
+import { beginResync, saveFeed, type SourceId, type SourceState } from '../../changelog/resync-state.pg.ts';
 
-const lookEveryMs = 2000;
+const pollEveryMs = 2000;
 
-export class FedCheck {
+export class FeedCheck {
   readonly #origin: ClusterNode;
   readonly #id: SourceId;
   #client: pg.Client | null = null;
-  #lookedMs = -Infinity;
+  #polledMs = -Infinity;
 
   constructor(origin: ClusterNode, id: SourceId) {
     this.#origin = origin;
@@ -22,9 +22,9 @@ export class FedCheck {
   }
 
   /** If the origin is unreachable, it is checked again later. Meanwhile it does not feed the topic. */
-  async look(control: pg.Client, state: SourceState | null): Promise<void> {
-    if (state === null || performance.now() - this.#lookedMs < lookEveryMs) return;
-    this.#lookedMs = performance.now();
+  async poll(control: pg.Client, state: SourceState | null): Promise<void> {
+    if (state === null || performance.now() - this.#polledMs < pollEveryMs) return;
+    this.#polledMs = performance.now();
     const feed = await this.#feed();
     if (feed === null || feed.generation === state.fed) return;
     // At the first check, changes are missing too if the slot is not the original one.
@@ -42,7 +42,7 @@ export class FedCheck {
       // If a position is being noted right now, that also records which slot feeds the topic.
       if (!begun) return;
     }
-    await saveFed(control, this.#id, feed.generation);
+    await saveFeed(control, this.#id, feed.generation);
   }
 
   async #feed(): Promise<{ readonly generation: string; readonly remade: boolean } | null> {

@@ -13,7 +13,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { caughtUp, markNow, parkedPair } from '../verify/catch-up.pg.ts';
+import { waitForCatchUp, markNow, parkedPair } from '../verify/catch-up.pg.ts';
 import { CollectionPass } from '../verify/collection-pass.pg.ts';
 import { emptyReport, kindsText } from '../verify/report.ts';
 
@@ -47,7 +47,7 @@ export async function hasApplied(
   const marks = await markNow([origin!]);
   // Without collections, only the log itself has to be applied.
   for (const collection of collections.length === 0 ? [''] : collections) {
-    const missing = await caughtUp(marks, targets, { collection, withinMs, signal });
+    const missing = await waitForCatchUp(marks, targets, { collection, withinMs, signal });
     if (missing.length > 0)
       throw new PgquorumError(
         'not_ready',
@@ -69,13 +69,13 @@ const everyMs = 100;
  * node. Each node retries them automatically (replication/unparking/parked-drain.pg.ts). Throws `not_ready` if that
  * takes too long.
  */
-export async function nothingAside(
+export async function waitForNoParkedChanges(
   node: string,
   others: readonly ClusterNode[],
   signal: AbortSignal,
 ): Promise<void> {
   await using sessions = new Sessions(others, connection);
-  const patience = { everyMs, withinMs, signal };
+  const polling = { everyMs, withinMs, signal };
   await settled(
     (await sessions.onAll()).map(async ({ name, client }) => {
       let left: string | undefined;
@@ -88,7 +88,7 @@ export async function nothingAside(
         left = rows[0]?.collection;
         return left === undefined;
       };
-      if (!(await until(isDone, patience)))
+      if (!(await until(isDone, polling)))
         throw new PgquorumError('not_ready', `changes of ${node} in ${left} are parked on ${name}`);
     }),
   );
@@ -117,7 +117,7 @@ export async function hasAppliedTopic(
   await using sessions = new Sessions(others, connection);
   await settled(
     (await sessions.onAll()).map(async ({ name, client }) => {
-      let isTold = false;
+      let isReported = false;
       const isApplied = async (): Promise<boolean> => {
         const { rows } = await client.query<{ stream: number; position: string; lost: boolean }>(
           `select p.stream, min(p.position)::text as position,
@@ -130,8 +130,8 @@ export async function hasAppliedTopic(
           ([stream, end]) => offsetOf(end) > offsetOf(at.get(stream) ?? beforeAll),
         );
         if (!behind || rows.some(({ lost }) => lost)) return true;
-        if (!isTold) onBehind?.(name);
-        isTold = true;
+        if (!isReported) onBehind?.(name);
+        isReported = true;
         return false;
       };
       if (!(await until(isApplied, { everyMs, withinMs: limitMs, signal })))

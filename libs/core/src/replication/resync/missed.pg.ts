@@ -11,7 +11,7 @@ import { isPgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { StatePlace } from '../../model/changes/change.ts';
-import { runningEnded, withWaitSql } from './recreate-slot.pg.ts';
+import { waitForRunningTransactions, withWaitSql } from './recreate-slot.pg.ts';
 
 interface Missed {
   readonly collection: string;
@@ -27,7 +27,7 @@ export type CopyCollection = (
   reached: (place: StatePlace) => Promise<void>,
 ) => Promise<void>;
 
-const restMs = { first: 500, max: 30_000 };
+const retryMs = { first: 500, max: 30_000 };
 
 /** Returns the error if it concerns only this collection. Throws all other errors. */
 export function ofCollection(cause: unknown, signal: AbortSignal): { code: string; reason: string } {
@@ -44,7 +44,7 @@ export class MissedCollections {
   readonly #origin: { readonly name: string; readonly number: number };
   readonly #logger: Logger;
   /** Collection -> the time of its next attempt, and the pause before that. */
-  readonly #resting = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
+  readonly #retries = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
 
   constructor(origin: { readonly name: string; readonly number: number }, logger: Logger) {
     this.#origin = origin;
@@ -66,7 +66,7 @@ export class MissedCollections {
       [this.#origin.number],
     );
     return rows.filter(
-      ({ collection }) => performance.now() >= (this.#resting.get(collection)?.untilMs ?? 0),
+      ({ collection }) => performance.now() >= (this.#retries.get(collection)?.untilMs ?? 0),
     );
   }
 
@@ -80,14 +80,14 @@ export class MissedCollections {
       const { collection } = missed;
       try {
         await this.#copyOne(missed, control, source, copyCollection, signal);
-        this.#resting.delete(collection);
+        this.#retries.delete(collection);
       } catch (cause) {
         const { code, reason } = ofCollection(cause, signal);
         const pauseMs = Math.min(
-          restMs.max,
-          2 * (this.#resting.get(collection)?.pauseMs ?? restMs.first / 2),
+          retryMs.max,
+          2 * (this.#retries.get(collection)?.pauseMs ?? retryMs.first / 2),
         );
-        this.#resting.set(collection, { untilMs: performance.now() + pauseMs, pauseMs });
+        this.#retries.set(collection, { untilMs: performance.now() + pauseMs, pauseMs });
         const { rowCount } = await control.query(
           'update pgquorum.pause set code = $3, reason = $4 where collection = $1 and origin = $2 and missed and ' +
             '(code, reason) is distinct from ($3, $4)',
@@ -117,7 +117,7 @@ export class MissedCollections {
           [collection, this.#origin.number, what],
         );
       };
-      await runningEnded(source, signal, { node: this.#origin, onWaiting });
+      await waitForRunningTransactions(source, signal, { node: this.#origin, onWaiting });
       await onWaiting(null);
     }
     const began = place?.times ?? times;

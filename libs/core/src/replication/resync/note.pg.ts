@@ -11,8 +11,8 @@ import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
 import type { SlotWait } from '../../changelog/wal/make-slot.pg.ts';
 import { edgeSlot } from '../../model/names.ts';
-import { remakeSlot, runningEnded } from './recreate-slot.pg.ts';
-import type { NotedPosition, SourceState } from '../../changelog/resync-state.pg.ts';
+import { recreateSlot, waitForRunningTransactions } from './recreate-slot.pg.ts';
+import type { MarkedPosition, SourceState } from '../../changelog/resync-state.pg.ts';
 
 interface Place {
   readonly number: NodeNumber;
@@ -26,7 +26,7 @@ export interface EdgePlaces {
   readonly target: Place;
 }
 
-export interface NoteWait {
+export interface MarkOptions {
   readonly signal: AbortSignal;
   /** Called with the reason if waiting takes long. */
   readonly onWaiting?: SlotWait['onWaiting'];
@@ -37,16 +37,16 @@ export interface NoteWait {
  * Otherwise the target could hold a position that includes unconfirmed writes. The origin would then see that others
  * have read more than it had at its start, and would conclude that it was restored from a backup.
  */
-export async function noteSlot(
+export async function markSlotPosition(
   { cluster, origin, target }: EdgePlaces,
   source: SourceState,
-  { signal, onWaiting }: NoteWait,
-): Promise<NotedPosition> {
+  { signal, onWaiting }: MarkOptions,
+): Promise<MarkedPosition> {
   const slot = source.slot ?? edgeSlot(cluster, origin.number, target.number);
   return onOrigin(origin, signal, async (client) => {
     await requireConfirmedOn(client, origin, signal);
     await refuseRemoved(client, target);
-    const made = await remakeSlot(client, slot, { node: origin.address, signal, onWaiting });
+    const made = await recreateSlot(client, slot, { node: origin.address, signal, onWaiting });
     return {
       slot,
       publication: made.publication,
@@ -67,17 +67,17 @@ async function refuseRemoved(client: pg.Client, target: Place): Promise<void> {
 }
 
 /** Notes the end of a topic. When this resolves, everything in the topic up to there is visible on the origin. */
-export async function noteTopic(
+export async function markTopicPosition(
   origin: Place,
   end: () => Promise<{ readonly generation: string; readonly positions: ReadonlyMap<number, bigint> }>,
-  { signal, onWaiting }: NoteWait,
-): Promise<NotedPosition> {
+  { signal, onWaiting }: MarkOptions,
+): Promise<MarkedPosition> {
   return onOrigin(origin, signal, async (client) => {
     const { rows } = await client.query<{ fed: string }>(
       `select coalesce((select s.generation from pgquorum.source s where s.log = 'capture'), '') as fed`,
     );
     const { generation, positions } = await end();
-    await runningEnded(client, signal, { node: origin, onWaiting });
+    await waitForRunningTransactions(client, signal, { node: origin, onWaiting });
     return { slot: null, publication: null, generation, positions, fed: rows[0]!.fed };
   });
 }

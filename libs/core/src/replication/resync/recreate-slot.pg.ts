@@ -15,26 +15,26 @@ import { quoteText } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import {
-  makeSlot,
-  tellEveryMs,
+  createSlot,
+  reportEveryMs,
   transactionTextSql,
   type NewSlot,
   type SlotWait,
 } from '../../changelog/wal/make-slot.pg.ts';
 import { publicationName } from '../../model/names.ts';
 
-export interface MadeSlot extends NewSlot {
+export interface RecreatedSlot extends NewSlot {
   readonly publication: number;
 }
 
 const ownTables = 'pgquorum.heartbeat, pgquorum.conflict, pgquorum.gap';
 const runningPollMs = 20;
 
-export async function remakeSlot(
+export async function recreateSlot(
   client: pg.Client,
   slot: string,
   wait: SlotWait & { readonly signal: AbortSignal },
-): Promise<MadeSlot> {
+): Promise<RecreatedSlot> {
   await completePublication(client);
   await client.query(
     'select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = $1 and not active and ' +
@@ -48,13 +48,13 @@ export async function remakeSlot(
   );
   if (publication.rows.length === 0)
     throw new PgquorumError('not_ready', `the publication ${publicationName} was dropped again`);
-  await runningEnded(client, wait.signal, wait);
+  await waitForRunningTransactions(client, wait.signal, wait);
   return { ...made, publication: Number(publication.rows[0]!.oid) };
 }
 
 async function create(client: pg.Client, slot: string, wait: SlotWait): Promise<NewSlot> {
   try {
-    return await makeSlot(client, slot, wait);
+    return await createSlot(client, slot, wait);
   } catch (cause) {
     if (!hasCondition(cause, 'duplicate_object')) throw cause;
     throw new PgquorumError(
@@ -95,7 +95,7 @@ async function completePublication(client: pg.Client): Promise<void> {
         `alter publication ${publicationName} add table ${rows.map(({ missing }) => missing).join(', ')}`,
       );
     // If the publication is new, no existing slot was made for it, and all readers of slots will copy everything.
-    await publishMissing(client, { told: !created });
+    await publishMissing(client, { emitsEvent: !created });
   });
 }
 
@@ -107,33 +107,33 @@ export const withWaitSql = (reason: string, what: string): string =>
  * Waits until all currently running transactions have ended; their writes are visible then. It draws a transaction id
  * of its own, because a snapshot does not show running transactions that are newer than every finished one.
  */
-export async function runningEnded(
+export async function waitForRunningTransactions(
   client: pg.Client,
   signal: AbortSignal,
   wait?: { readonly node: { readonly name: string }; readonly onWaiting?: SlotWait['onWaiting'] },
 ): Promise<void> {
   const now = await client.query<{ xid: string }>('select pg_current_xact_id()::text as xid');
-  let lookedAtMs = performance.now();
-  let told: string | null = null;
-  const tellOldest = async (): Promise<void> => {
-    if (wait?.onWaiting === undefined || performance.now() - lookedAtMs < tellEveryMs) return;
-    lookedAtMs = performance.now();
+  let checkedAtMs = performance.now();
+  let reported: string | null = null;
+  const reportOldest = async (): Promise<void> => {
+    if (wait?.onWaiting === undefined || performance.now() - checkedAtMs < reportEveryMs) return;
+    checkedAtMs = performance.now();
     const { rows } = await client.query<{ what: string | null }>(
       `select ${transactionTextSql('pg_snapshot_xmin(pg_current_snapshot())::xid')} as what`,
     );
     const { what } = rows[0]!;
-    if (what !== null && what !== told)
+    if (what !== null && what !== reported)
       await wait.onWaiting(
         `node ${wait.node.name}: the copy begins when all transactions that were open have ended; ${what}`,
       );
-    told = what;
+    reported = what;
   };
   const areEnded = async (): Promise<boolean> => {
     const { rows } = await client.query<{ ended: boolean }>(
       'select pg_snapshot_xmin(pg_current_snapshot()) > $1::xid8 as ended',
       [now.rows[0]!.xid],
     );
-    if (!rows[0]!.ended) await tellOldest();
+    if (!rows[0]!.ended) await reportOldest();
     return rows[0]!.ended;
   };
   await until(areEnded, { everyMs: runningPollMs, signal });

@@ -9,11 +9,11 @@ import { isPgquorumError } from '../../platform/errors/error.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { logSlot } from '../../model/names.ts';
-import { remakeSlot } from './recreate-slot.pg.ts';
-import { readSourceState, tellResync, type SourceState } from '../../changelog/resync-state.pg.ts';
+import { recreateSlot } from './recreate-slot.pg.ts';
+import { readSourceState, emitResyncEvent, type SourceState } from '../../changelog/resync-state.pg.ts';
 
 /** Runs the feed like runFeed, and creates a new slot if its position is lost. */
-export async function runRemadeFeed(
+export async function runResyncedFeed(
   options: FeedOptions & { readonly cluster: string },
   signal: AbortSignal,
 ): Promise<void> {
@@ -21,12 +21,12 @@ export async function runRemadeFeed(
   const synced = source?.synced ?? null;
   // If the node continues under another number, changes that its slot still has from before must not be fed.
   if (source?.state === 'creating')
-    await remakeFeed(options, { synced, reason: 'the node has a new number' }, signal);
+    await recreateFeed(options, { synced, reason: 'the node has a new number' }, signal);
   try {
     await runFeed(options, signal);
   } catch (cause) {
     if (!signal.aborted && isPgquorumError(cause) && cause.code === 'position_lost')
-      await remakeFeed(options, { synced, reason: cause.detail }, signal);
+      await recreateFeed(options, { synced, reason: cause.detail }, signal);
     throw cause;
   }
 }
@@ -38,7 +38,7 @@ const sourceOf = ({ origin }: FeedOptions): Promise<SourceState | null> =>
     readSourceState(client, { origin: origin.number, log: 'capture' }),
   );
 
-async function remakeFeed(
+async function recreateFeed(
   { origin, cluster }: FeedOptions & { readonly cluster: string },
   lost: { readonly synced: string | null; readonly reason: string },
   signal: AbortSignal,
@@ -53,7 +53,7 @@ async function remakeFeed(
       withConnection(origin.address, { application, answerWithinMs: 30_000 }, (other) =>
         setProblem(other, { ...id, problem }),
       ).catch(() => undefined); // keep waiting for the slot in any case
-    const made = await remakeSlot(client, slot, { node: origin.address, signal, onWaiting });
+    const made = await recreateSlot(client, slot, { node: origin.address, signal, onWaiting });
     await lock.check();
     await transaction(client, async () => {
       await client.query('update pgquorum.progress set position = $3 where origin = $1 and log = $2', [
@@ -67,7 +67,7 @@ async function remakeFeed(
         problem = null, problem_since = null where origin = $1 and log = $2`,
         [id.origin, id.log, made.publication, made.lsn],
       );
-      await tellResync(client, { origin: id.origin, happened: 'slot remade', reason: lost.reason });
+      await emitResyncEvent(client, { origin: id.origin, happened: 'slot remade', reason: lost.reason });
     });
   });
 }

@@ -9,19 +9,19 @@ import { isPgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import type { NoteWait } from './note.pg.ts';
+import type { MarkOptions } from './note.pg.ts';
 import {
   beginResync,
-  keepNoted,
+  saveMarkedPosition,
   readSourceState,
-  type NotedPosition,
+  type MarkedPosition,
   type SourceId,
   type SourceState,
 } from '../../changelog/resync-state.pg.ts';
 
 export interface ResyncedEdgeOptions extends EdgeOptions {
   /** Finds a position to continue from. Everything that the origin commits later arrives by the log. */
-  readonly note: (source: SourceState, wait: NoteWait) => Promise<NotedPosition>;
+  readonly markPosition: (source: SourceState, wait: MarkOptions) => Promise<MarkedPosition>;
   /** Called at every check. Says whether the target still misses changes. */
   readonly onResync?: (resyncing: boolean) => void;
 }
@@ -29,7 +29,7 @@ export interface ResyncedEdgeOptions extends EdgeOptions {
 /** Runs the edge like runEdge, and begins a resync if its position is lost. */
 export async function runResyncedEdge(options: ResyncedEdgeOptions, signal: AbortSignal): Promise<void> {
   const id = { origin: options.origin.number, log: options.log };
-  const synced = await noteIfLost(options, id, signal);
+  const synced = await markIfLost(options, id, signal);
   if (signal.aborted) return;
   try {
     await runEdge(options, signal);
@@ -60,14 +60,14 @@ async function begin(
  * Returns `synced`, which identifies the position that the edge continues from. Null if the origin is not registered as
  * a source yet.
  */
-async function noteIfLost(
+async function markIfLost(
   options: ResyncedEdgeOptions,
   id: SourceId,
   signal: AbortSignal,
 ): Promise<string | null> {
   return withConnection(options.target.address, connection(options), async (control) => {
     const found = await readSourceState(control, id);
-    if (found?.resync?.phase === 'noting') await noteAlone(options, id, control, signal);
+    if (found?.resync?.phase === 'noting') await markUnderLock(options, id, control, signal);
     const now = await readSourceState(control, id);
     options.onResync?.(now?.state === 'resync');
     return now?.synced ?? null;
@@ -75,7 +75,7 @@ async function noteIfLost(
 }
 
 /** Only one process notes a position: a slot that another process has just created must not be created again. */
-async function noteAlone(
+async function markUnderLock(
   options: ResyncedEdgeOptions,
   id: SourceId,
   control: pg.Client,
@@ -90,10 +90,10 @@ async function noteAlone(
       options.logger.warn(problem);
       await setProblem(control, { ...id, problem }).catch(() => undefined); // at least it was logged
     };
-    const noted = await options.note(source, { signal, onWaiting });
+    const noted = await options.markPosition(source, { signal, onWaiting });
     failpoint('resync-slot-noted');
     await lock.check();
-    await keepNoted(control, id, noted);
+    await saveMarkedPosition(control, id, noted);
     failpoint('resync-position-kept');
     options.logger.info(
       { generation: noted.generation },

@@ -24,7 +24,7 @@ interface Checkpoint {
   readonly origins: readonly number[];
 }
 
-const lookEveryMs = 500;
+const pollEveryMs = 500;
 /** How often to check whether the origins are reachable. */
 const askEveryMs = 5000;
 const connection = { application: 'pgquorum sync', answerWithinMs: 30_000 };
@@ -86,10 +86,10 @@ async function finished(
     most.total = Math.max(most.total, total, most.done);
     await job.report({ ...most, unit: 'keys' });
     if (performance.now() >= askAtMs) {
-      await refuseAway(origins.filter(({ number }) => left.includes(number)));
+      await refuseUnreachable(origins.filter(({ number }) => left.includes(number)));
       askAtMs = performance.now() + askEveryMs;
     }
-    await sleep(lookEveryMs, undefined, { signal: job.signal });
+    await sleep(pollEveryMs, undefined, { signal: job.signal });
   }
 }
 
@@ -97,7 +97,7 @@ async function finished(
  * If none of the origins is reachable, ends this run of the job. Otherwise it would block other jobs, perhaps the one
  * that it waits for.
  */
-async function refuseAway(origins: readonly JobNode[]): Promise<void> {
+async function refuseUnreachable(origins: readonly JobNode[]): Promise<void> {
   const asked = await Promise.allSettled(
     origins.map(({ name, address }) =>
       withConnection({ ...address, name }, connection, () => Promise.resolve()),

@@ -28,7 +28,7 @@ const compareEveryMs = 2000;
  * take long, and other collections wait meanwhile.
  */
 const laterMs = 10_000;
-const passing: readonly string[] = ['not_ready', 'schema_drift', 'timeout'];
+const transientCodes: readonly string[] = ['not_ready', 'schema_drift', 'timeout'];
 const answerWithinMs = 5000;
 
 const shapeSql = `select coalesce(jsonb_object_agg(a.attname, ${baseTypeNameSql('t')} || a.attgenerated::text),
@@ -67,7 +67,7 @@ export class DriftRecovery {
     } catch (cause) {
       signal.throwIfAborted();
       // After any error, continue with the changes of other collections.
-      if (!isUnreachable(cause) && !(isPgquorumError(cause) && passing.includes(cause.code)))
+      if (!isUnreachable(cause) && !(isPgquorumError(cause) && transientCodes.includes(cause.code)))
         this.#options.logger.error(
           { err: cause, collection: flow.collection },
           'the rows of parked changes cannot be copied',

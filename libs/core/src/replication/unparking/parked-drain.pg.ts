@@ -13,21 +13,21 @@ import { applyTogether, type Obstacle } from '../apply/parking/apply-in-parts.pg
 import { DriftRecovery, type ParkedDrainOptions } from './drift-recovery.pg.ts';
 import { classifyFailure } from '../apply/parking/failure.ts';
 import {
-  deadLetter,
+  storeDeadLetter,
   parkedLimit,
   pauseCollection,
   readFlows,
   readParked,
   removeParked,
-  togetherLimit,
+  oneTransactionLimit,
   type Flow,
   type ParkedChange,
 } from '../apply/parking/parking.pg.ts';
-import { removalsLast } from '../apply/parking/parts.ts';
+import { deletesLast } from '../apply/parking/parts.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { reachedSql } from '../apply/reached.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';
-import { namingBoth } from '../apply/transaction/standing-row.pg.ts';
+import { describeUniqueViolation } from '../apply/transaction/standing-row.pg.ts';
 import { applyTransaction, type ApplyRequest } from '../apply/transaction/transaction.pg.ts';
 
 const roundMsDefault = 500;
@@ -35,7 +35,7 @@ const roundMsDefault = 500;
  * The longest pause for a flow in which all remaining changes wait for missing rows. Each attempt writes these changes
  * and rolls them back.
  */
-const patienceMaxMs = 60_000;
+const backoffMaxMs = 60_000;
 const otherWithinMsDefault = 60_000;
 /**
  * After this part of `otherWithinMs`, the actions of foreign keys run here. This must happen before other nodes give up
@@ -47,16 +47,16 @@ const lockTimeoutMs = 1000;
  * After this part of `otherWithinMs`, the actions of foreign keys run here. It must be less than 1: other nodes may
  * have changes that wait for the deletes made here, and must not give them up first.
  */
-const lateMs = 120_000;
+const laggingMs = 120_000;
 /**
  * Whether changes may still be missing here: a collection is paused, or a log is not read up to the present. A commit
  * time in the future proves nothing, because a clock was set back.
  */
-const lateSql = `select exists (select from pgquorum.pause)
+const laggingSql = `select exists (select from pgquorum.pause)
   or exists (select from pgquorum.source s where s.log = $1 and (s.state <> 'ready' or not exists (
     select from pgquorum.progress p where p.origin = s.origin and p.log = s.log
-    having min(coalesce(p.commit_time, '-infinity')) > clock_timestamp() - interval '${lateMs} milliseconds'
-      and max(p.commit_time) < clock_timestamp() + interval '${lateMs} milliseconds'))) as late`;
+    having min(coalesce(p.commit_time, '-infinity')) > clock_timestamp() - interval '${laggingMs} milliseconds'
+      and max(p.commit_time) < clock_timestamp() + interval '${laggingMs} milliseconds'))) as late`;
 const anyParkedSql = '(exists (select from pgquorum.parked) or exists (select from pgquorum.pause))';
 /** Finds a lane that has not reached this commit. */
 const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log = $2
@@ -88,7 +88,7 @@ class ParkedDrain {
   private triesEach = true;
   private stirs = 0;
   /** Flow -> the time of its next attempt, and the pause before that. */
-  private readonly patience = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
+  private readonly backoffs = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
   /** For the flow being tried: whether a change was applied, and whether one waits for another row. */
   private moved = false;
   private waits = false;
@@ -124,7 +124,7 @@ class ParkedDrain {
         join: this.join,
       });
       const flows = await readFlows(this.session);
-      if (flows.length > 0) await this.lookForLate(this.session);
+      if (flows.length > 0) await this.checkLag(this.session);
       await this.tryFlows(flows, signal);
     } catch (error) {
       if (classifyFailure(error).kind === 'fatal') throw error;
@@ -134,8 +134,8 @@ class ParkedDrain {
     }
   }
 
-  private async lookForLate(session: ApplySession): Promise<void> {
-    const { rows } = await session.run<{ late: boolean }>('late', lateSql, [this.options.log]);
+  private async checkLag(session: ApplySession): Promise<void> {
+    const { rows } = await session.run<{ late: boolean }>('late', laggingSql, [this.options.log]);
     if (rows[0]!.late) this.quietSinceMs = Infinity;
     else if (this.quietSinceMs === Infinity) this.quietSinceMs = performance.now();
   }
@@ -144,7 +144,7 @@ class ParkedDrain {
    * Restarts the waiting time: a change that was applied, or that waits for a lock, may be the row that others wait
    * for, or may make room for it.
    */
-  private stir(): void {
+  private restartQuietTime(): void {
     this.stirs += 1;
     this.triedAll = false;
     if (this.quietSinceMs !== Infinity) this.quietSinceMs = performance.now();
@@ -177,11 +177,11 @@ class ParkedDrain {
   private async tryFlows(flows: readonly Flow[], signal: AbortSignal): Promise<void> {
     // Before any change is given up, also try the flows that are paused for long: they may hold the missing rows.
     if (this.isQuietFor(actingPart) && !this.triedAll)
-      for (const [name, { pauseMs }] of this.patience) this.patience.set(name, { untilMs: 0, pauseMs });
+      for (const [name, { pauseMs }] of this.backoffs) this.backoffs.set(name, { untilMs: 0, pauseMs });
     const before = this.stirs;
     this.triesEach = true;
     const tried = flows.filter(
-      (flow) => performance.now() >= (this.patience.get(nameOf(flow))?.untilMs ?? 0),
+      (flow) => performance.now() >= (this.backoffs.get(nameOf(flow))?.untilMs ?? 0),
     );
     let open = tried.map((flow) => ({ flow, after: '0' }));
     while (open.length > 0 && !signal.aborted) {
@@ -191,7 +191,7 @@ class ParkedDrain {
         [this.moved, this.waits] = [false, false];
         if (parked.length === 0) await this.endPause(flow);
         else if (await this.tryAll(flow, parked, signal)) further.push({ flow, after: parked.at(-1)!.id });
-        this.bePatient(flow);
+        this.backOff(flow);
       }
       open = further;
     }
@@ -200,12 +200,12 @@ class ParkedDrain {
   }
 
   /** Doubles the pause each time that all changes of the flow only waited. */
-  private bePatient(flow: Flow): void {
+  private backOff(flow: Flow): void {
     const name = nameOf(flow);
-    if (this.moved) this.patience.delete(name);
+    if (this.moved) this.backoffs.delete(name);
     else if (this.waits) {
-      const pauseMs = Math.min(patienceMaxMs, 2 * (this.patience.get(name)?.pauseMs ?? this.roundMs / 2));
-      this.patience.set(name, { untilMs: performance.now() + pauseMs, pauseMs });
+      const pauseMs = Math.min(backoffMaxMs, 2 * (this.backoffs.get(name)?.pauseMs ?? this.roundMs / 2));
+      this.backoffs.set(name, { untilMs: performance.now() + pauseMs, pauseMs });
     }
   }
 
@@ -242,10 +242,10 @@ class ParkedDrain {
    */
   private async tryParts(flow: Flow, parked: readonly ParkedChange[]): Promise<boolean> {
     if (await this.tryTogether(flow, parked)) return true;
-    const parts = removalsLast(parked);
+    const parts = deletesLast(parked);
     for (const part of parts) {
       if (parts.length > 1 && (await this.apply(part)) === null) continue;
-      if (this.patience.has(nameOf(flow))) {
+      if (this.backoffs.has(nameOf(flow))) {
         if (!(await this.tryEach(flow, part))) return false;
       } else {
         this.waits = true;
@@ -257,7 +257,7 @@ class ParkedDrain {
 
   /** A page may contain only some of the changes that must be applied together. */
   private async tryTogether(flow: Flow, page: readonly ParkedChange[]): Promise<boolean> {
-    const all = await readParked(this.session!, flow, '0', togetherLimit);
+    const all = await readParked(this.session!, flow, '0', oneTransactionLimit);
     return all.length > page.length && (await this.apply(all)) === null;
   }
 
@@ -267,7 +267,7 @@ class ParkedDrain {
     const obstacle = await applyTogether(parked, {
       node: target.address,
       logger,
-      redos: 0,
+      retries: 0,
       session: () => this.session,
       apply: () =>
         applyTransaction(this.session!, {
@@ -283,7 +283,7 @@ class ParkedDrain {
         }),
     });
     this.moved ||= obstacle === null;
-    if (obstacle === null) this.stir();
+    if (obstacle === null) this.restartQuietTime();
     return obstacle;
   }
 
@@ -297,33 +297,33 @@ class ParkedDrain {
     if (obstacle === null) return true;
     switch (obstacle.kind) {
       case 'retry':
-        this.stir();
+        this.restartQuietTime();
         return true;
       case 'operator':
         // Other changes wait until everything from a removed node is dealt with. The dead letter can be replayed once
         // the cause is repaired.
-        if (flow.ended) return this.bury(one, obstacle);
+        if (flow.ended) return this.deadLetter(one, obstacle);
         await pauseCollection(this.session!, flow.collection, flow.origin, obstacle);
         return false;
       case 'wait-for-other':
         if (actions === 'wait' && obstacle.acts && (await this.isOverdue(flow, one, actingPart)))
           return this.tryOne(flow, one, 'version');
-        if (await this.isOverdue(flow, one)) return this.bury(one, obstacle);
+        if (await this.isOverdue(flow, one)) return this.deadLetter(one, obstacle);
         this.waits = true;
         return true;
       case 'poison':
-        return this.bury(one, obstacle);
+        return this.deadLetter(one, obstacle);
     }
   }
 
-  private async bury(one: ParkedChange, failure: Obstacle): Promise<boolean> {
+  private async deadLetter(one: ParkedChange, failure: Obstacle): Promise<boolean> {
     const session = this.session!;
-    const message = await namingBoth(session, one.change, {
+    const message = await describeUniqueViolation(session, one.change, {
       ...failure,
       constraint: failure.constraint ?? null,
     });
     await transaction(session.client, async () => {
-      await deadLetter(session, this.options.log, one, { ...failure, message });
+      await storeDeadLetter(session, this.options.log, one, { ...failure, message });
       await removeParked(session, [one.id]);
     });
     this.options.logger.error(

@@ -70,7 +70,7 @@ async function behind(marks: readonly Mark[], targets: readonly Reached[]): Prom
  * pairs [origin, target] that have not. Parked changes (of a locked row, of a paused collection) are not applied
  * either, so this also waits for those of the given keys.
  */
-export async function caughtUp(
+export async function waitForCatchUp(
   marks: readonly Mark[],
   targets: readonly Reached[],
   options: {

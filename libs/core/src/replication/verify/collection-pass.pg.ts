@@ -13,20 +13,20 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { emptyClock, join, sameClock, type Clock } from '../../model/clocks/clock.ts';
-import { caughtUp, markNow } from './catch-up.pg.ts';
+import { waitForCatchUp, markNow } from './catch-up.pg.ts';
 import {
   differenceOf,
   differingBuckets,
-  isBehindTriggers,
-  isLate,
-  judge,
+  bypassedTriggers,
+  lacksOnlyUnreachable,
+  verdictOf,
   type BucketDigest,
   type KeyViews,
 } from './compare.ts';
-import { lookAt, mergeKeys, repairKeys, type FoundDifference } from './repair.pg.ts';
+import { readViews, mergeKeys, repairKeys, type FoundDifference } from './repair.pg.ts';
 import { addDifference, note, reportedViews, type Report } from './report.ts';
 import type { Repair } from './request.ts';
-import { differingShards, noteDifference } from './verified.pg.ts';
+import { differingShards, recordDifference } from './verified.pg.ts';
 import { VerifyNode, type Horizons } from './verify-node.pg.ts';
 
 export interface PassOptions {
@@ -70,7 +70,7 @@ export class CollectionPass implements AsyncDisposable {
   /** Shard -> the keys that differ and were not repaired. */
   readonly #left = new Map<number, { inVersions: number; inRows: number }>();
   /** Shards with keys that could not be judged, because changes did not arrive or the shard was moved. */
-  readonly #unjudged = new Set<number>();
+  readonly #undecided = new Set<number>();
   /** The shards with differences that earlier verifications have left. */
   #differedBefore: ReadonlySet<number> | undefined;
 
@@ -117,7 +117,7 @@ export class CollectionPass implements AsyncDisposable {
   }
 
   /** Numbers of the nodes that were not reachable. */
-  get #away(): ReadonlySet<number> {
+  get #unreachable(): ReadonlySet<number> {
     const reached = new Set(this.nodes.map((node) => node.name));
     return new Set(this.#options.nodes.filter(({ name }) => !reached.has(name)).map(({ number }) => number));
   }
@@ -199,16 +199,16 @@ export class CollectionPass implements AsyncDisposable {
     const repairs = this.#options.repair.kind !== 'none';
     // Several holders may have such a row for the same key, and they are all checked together. After a repair none of
     // them reports the key again.
-    const looked = new Set<string>();
+    const checked = new Set<string>();
     for (const node of this.nodes) {
       const nameOf = ({ key, shard }: { readonly key: KeyTexts; readonly shard: number }): string =>
         `${node.holds(shard) ? '' : node.name} ${keyText(key)}`;
       for (;;) {
         const page = await node.unversioned(limit);
-        const found = page.filter((one) => shards.has(one.shard) && !looked.has(nameOf(one)));
-        for (const one of found) looked.add(nameOf(one));
+        const found = page.filter((one) => shards.has(one.shard) && !checked.has(nameOf(one)));
+        for (const one of found) checked.add(nameOf(one));
         for (const [shard, keys] of Map.groupBy(found, (one) => one.shard))
-          await this.#settle(
+          await this.#checkKeys(
             shard,
             keys.map((one) => one.key),
             node.holds(shard) ? [] : [node],
@@ -225,7 +225,7 @@ export class CollectionPass implements AsyncDisposable {
     const buckets = this.#differing.get(shard);
     if (buckets !== undefined && holders.length > 1)
       for await (const keys of this.#differingKeys({ shard, buckets }, holders))
-        await this.#settle(shard, keys);
+        await this.#checkKeys(shard, keys);
     const counts = [...this.#digests.values()].map((list) =>
       list.reduce((sum, one) => sum + (one.shard === shard ? one.keys : 0), 0),
     );
@@ -244,13 +244,13 @@ export class CollectionPass implements AsyncDisposable {
     this.#differedBefore ??= new Set(
       (await Promise.all(this.nodes.map(({ client }) => differingShards(client, collection)))).flat(),
     );
-    const mayEnd = this.complete && !this.#unjudged.has(shard) && this.#differedBefore.has(shard);
+    const mayEnd = this.complete && !this.#undecided.has(shard) && this.#differedBefore.has(shard);
     const left = this.#left.get(shard);
     for (const inRows of deep ? [false, true] : [false]) {
       const keys = (inRows ? left?.inRows : left?.inVersions) ?? 0;
       if (keys === 0 && !mayEnd) continue;
       const noted = await Promise.allSettled(
-        this.nodes.map(({ client }) => noteDifference(client, { collection, shard, inRows, keys })),
+        this.nodes.map(({ client }) => recordDifference(client, { collection, shard, inRows, keys })),
       );
       const failed = noted.flatMap((one) => (one.status === 'rejected' ? [one.reason as unknown] : []));
       if (failed.length === noted.length) throw failed[0];
@@ -311,22 +311,26 @@ export class CollectionPass implements AsyncDisposable {
   }
 
   /** Finds out which of these keys really differ, then repairs and reports them. */
-  async #settle(shard: number, keys: readonly KeyTexts[], guests: readonly VerifyNode[] = []): Promise<void> {
+  async #checkKeys(
+    shard: number,
+    keys: readonly KeyTexts[],
+    guests: readonly VerifyNode[] = [],
+  ): Promise<void> {
     const { cluster, collection, repair, joining, paces, logger, signal } = this.#options;
     const holders = this.#holders(shard);
     if (holders.length === 0) return;
     const horizon = this.#horizons.get(shard) ?? emptyClock;
     const { found: all, open } = await this.#confirm([...holders, ...guests], keys, horizon);
-    const found = all.filter(({ views }) => !isLate(views, this.#away));
+    const found = all.filter(({ views }) => !lacksOnlyUnreachable(views, this.#unreachable));
     const late = all.filter((one) => !found.includes(one));
     // The shard was moved meanwhile. A node that no longer holds it may lack keys, or have new ones, without any error.
     // The next pass compares the new holders.
     if (found.length > 0 && joining === undefined && (await this.#hasMoved(shard))) {
       this.#report.inFlight += found.length + open.length;
-      this.#unjudged.add(shard);
+      this.#undecided.add(shard);
       return;
     }
-    if (open.length > 0 && this.#lagging) this.#unjudged.add(shard);
+    if (open.length > 0 && this.#lagging) this.#undecided.add(shard);
     const even = !this.#uneven.has(shard);
     const options = { cluster, collection, repair, holders, guests, horizon, even, paces, logger, signal };
     const repaired = await repairKeys(options, found);
@@ -334,7 +338,7 @@ export class CollectionPass implements AsyncDisposable {
     this.#left.set(shard, left);
     for (const [at, { key, kind, views }] of found.entries()) {
       if (repaired[at]!.outcome !== 'repaired')
-        left[isBehindTriggers(kind) || kind === 'unversioned-row' ? 'inRows' : 'inVersions'] += 1;
+        left[bypassedTriggers(kind) || kind === 'unversioned-row' ? 'inRows' : 'inVersions'] += 1;
       addDifference(this.#report, {
         collection,
         key: keyText(key),
@@ -362,20 +366,20 @@ export class CollectionPass implements AsyncDisposable {
     horizon: Clock,
   ): Promise<{ found: FoundDifference[]; open: FoundDifference[] }> {
     const found: FoundDifference[] = [];
-    let then = differingOf(keys, await lookAt(holders, keys));
-    let settled = true;
-    for (let round = 0; round < roundsMax && then.length > 0 && settled; round += 1) {
-      settled = await this.#caughtUp(then.map(({ key }) => keyText(key)));
-      const now = await lookAt(
+    let then = differingOf(keys, await readViews(holders, keys));
+    let isCaughtUp = true;
+    for (let round = 0; round < roundsMax && then.length > 0 && isCaughtUp; round += 1) {
+      isCaughtUp = await this.#caughtUp(then.map(({ key }) => keyText(key)));
+      const now = await readViews(
         holders,
         then.map((one) => one.key),
       );
       const moving: FoundDifference[] = [];
       for (const one of then) {
         const views = now.get(keyText(one.key))!;
-        const verdict = judge(one.views, views, horizon);
+        const verdict = verdictOf(one.views, views, horizon);
         if (verdict.kind === 'equal') continue;
-        if (verdict.kind === 'differs' && settled)
+        if (verdict.kind === 'differs' && isCaughtUp)
           found.push({ key: one.key, kind: verdict.difference, views });
         else moving.push({ key: one.key, kind: differenceOf(views)!, views });
       }
@@ -389,8 +393,8 @@ export class CollectionPass implements AsyncDisposable {
     const { collection, signal, catchUpMs = catchUpMsDefault } = this.#options;
     const marks = await markNow(this.nodes);
     const withinMs = this.#lagging ? Math.min(laggingMs, catchUpMs) : catchUpMs;
-    const away = [...this.#away];
-    const missing = await caughtUp(marks, this.nodes, { collection, keys, away, withinMs, signal });
+    const away = [...this.#unreachable];
+    const missing = await waitForCatchUp(marks, this.nodes, { collection, keys, away, withinMs, signal });
     for (const [origin, target] of missing) note(this.#report.behind, `${origin} -> ${target}`);
     this.#lagging = missing.length > 0;
     return missing.length === 0;
@@ -421,9 +425,9 @@ function differing(
     .map((one) => one.key);
 }
 
-const differingOf = (keys: readonly KeyTexts[], looked: ReadonlyMap<string, KeyViews>): FoundDifference[] =>
+const differingOf = (keys: readonly KeyTexts[], checked: ReadonlyMap<string, KeyViews>): FoundDifference[] =>
   keys.flatMap((key) => {
-    const views = looked.get(keyText(key))!;
+    const views = checked.get(keyText(key))!;
     const kind = differenceOf(views);
     return kind === null ? [] : [{ key, kind, views }];
   });

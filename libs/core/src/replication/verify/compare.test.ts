@@ -4,8 +4,8 @@ import {
   differenceOf,
   differingBuckets,
   hasAll,
-  isLate,
-  judge,
+  lacksOnlyUnreachable,
+  verdictOf,
   type BucketDigest,
   type KeyView,
   type KeyViews,
@@ -49,19 +49,19 @@ test('what somebody lacked then and lacks now is a difference', () => {
     view({ seen: { 1: 6, 2: 3 }, versionHash: 'x' }),
     view({ seen: { 1: 6 }, versionHash: 'y' }),
   );
-  expect(judge(then, now, {})).toEqual({ kind: 'differs', difference: 'version' });
+  expect(verdictOf(then, now, {})).toEqual({ kind: 'differs', difference: 'version' });
 });
 
 test('what has arrived while newer writes are on their way is none yet', () => {
   const then = views(view({ seen: { 1: 6 }, versionHash: 'x' }), view());
   const now = views(view({ seen: { 1: 7 }, versionHash: 'y' }), view({ seen: { 1: 6 }, versionHash: 'x' }));
-  expect(judge(then, now, {})).toEqual({ kind: 'moving' });
-  expect(judge(then, views(view(), view()), {})).toEqual({ kind: 'equal' });
+  expect(verdictOf(then, now, {})).toEqual({ kind: 'moving' });
+  expect(verdictOf(then, views(view(), view()), {})).toEqual({ kind: 'equal' });
 });
 
 test('what has not moved and differs is a difference, though all have seen the same', () => {
   const list = views(view(), view({ rowHash: 's' }));
-  expect(judge(list, list, {})).toEqual({ kind: 'differs', difference: 'row' });
+  expect(verdictOf(list, list, {})).toEqual({ kind: 'differs', difference: 'row' });
 });
 
 test('what was seen under the purge horizon is not asked of those that have purged it', () => {
@@ -94,8 +94,10 @@ test('buckets are compared among those that hold the shard, and a node without a
 test('what only a node that is away has written is late, and anything else is lost', () => {
   const away = new Set([3]);
   const late = views(view({ seen: { 1: 5, 3: 2 } }), view({ seen: { 1: 5 } }));
-  expect(isLate(late, away)).toBe(true);
-  expect(isLate(late, new Set())).toBe(false);
-  expect(isLate(views(view({ seen: { 1: 5, 3: 2 } }), view({ seen: { 1: 4 } })), away)).toBe(false);
-  expect(isLate(views(view(), view({ rowHash: 's' })), away)).toBe(false);
+  expect(lacksOnlyUnreachable(late, away)).toBe(true);
+  expect(lacksOnlyUnreachable(late, new Set())).toBe(false);
+  expect(lacksOnlyUnreachable(views(view({ seen: { 1: 5, 3: 2 } }), view({ seen: { 1: 4 } })), away)).toBe(
+    false,
+  );
+  expect(lacksOnlyUnreachable(views(view(), view({ rowHash: 's' })), away)).toBe(false);
 });

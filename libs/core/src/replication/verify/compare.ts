@@ -78,7 +78,7 @@ export function differenceOf(views: KeyViews): DifferenceKind | null {
  * These differences arise only if rows are written without firing the triggers. Merging cannot decide which row is
  * right.
  */
-export const isBehindTriggers = (kind: DifferenceKind): boolean =>
+export const bypassedTriggers = (kind: DifferenceKind): boolean =>
   kind === 'missing-row' || kind === 'unexpected-row' || kind === 'row';
 
 const sameView = (a: KeyView, b: KeyView): boolean =>
@@ -108,7 +108,7 @@ function beyond(clock: Clock, horizon: Clock): Clock {
  * Whether nodes lack only writes of these unreachable origins. Their logs deliver nothing meanwhile, so nothing is
  * lost.
  */
-export function isLate(views: KeyViews, away: ReadonlySet<number>): boolean {
+export function lacksOnlyUnreachable(views: KeyViews, away: ReadonlySet<number>): boolean {
   const seen = [...views.values()].map((view) => view.seen);
   const all = seen.reduce(join, emptyClock);
   const lacking = Object.keys(all).filter((origin) =>
@@ -123,7 +123,7 @@ export type Verdict =
   | { readonly kind: 'differs'; readonly difference: DifferenceKind };
 
 /** Everything committed before `then` was read must be applied before `now` is read. */
-export function judge(then: KeyViews, now: KeyViews, horizon: Clock): Verdict {
+export function verdictOf(then: KeyViews, now: KeyViews, horizon: Clock): Verdict {
   const difference = differenceOf(now);
   if (difference === null) return { kind: 'equal' };
   const unmoved = [...then].every(([node, view]) => sameView(view, now.get(node) ?? absentView));

@@ -13,9 +13,9 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { CollectionPass } from './collection-pass.pg.ts';
-import { Purger, type PurgingWaits, type PurgerOptions } from './purge.pg.ts';
+import { Purger, type PurgeBlocker, type PurgerOptions } from './purge.pg.ts';
 import { emptyReport, kindsText, type Report } from './report.ts';
-import { dueShards, noteVerified, verifiedSince } from './verified.pg.ts';
+import { dueShards, recordVerified, verifiedSince } from './verified.pg.ts';
 
 export interface ContinuousOptions {
   readonly cluster: string;
@@ -41,7 +41,7 @@ export interface ContinuousOptions {
   readonly onRaised?: PurgerOptions['onRaised'];
   readonly onPurged?: (collection: string, tombstones: number) => void;
   /** Called with every pass. Says why tombstones cannot be purged, or null if they can. */
-  readonly onPurging?: (collection: string, waits: PurgingWaits | null) => void;
+  readonly onPurging?: (collection: string, waits: PurgeBlocker | null) => void;
 }
 
 export interface ShardFound {
@@ -50,7 +50,7 @@ export interface ShardFound {
   readonly repaired: number;
 }
 
-const unreachable: PurgingWaits = { waits: 'membership', detail: 'a node cannot be reached' };
+const unreachable: PurgeBlocker = { waits: 'membership', detail: 'a node cannot be reached' };
 /** The number of shards that are compared with the same connections. */
 const shardsPerPass = 16;
 /** How often a node checks whether it must take over shards of others while its own are not due. */
@@ -105,8 +105,9 @@ async function verifySome(
   const asked = { collection, intervalMs };
   // Do not open connections to all nodes while nothing is due. Only these connections show whether this node must take
   // over shards of others.
-  const looksAtAll = goesOn || performance.now() - (openedMs?.get(collection) ?? -Infinity) >= othersEveryMs;
-  const possible = looksAtAll ? all : shareOf(all, options.nodes, me.name);
+  const checksAllNodes =
+    goesOn || performance.now() - (openedMs?.get(collection) ?? -Infinity) >= othersEveryMs;
+  const possible = checksAllNodes ? all : shareOf(all, options.nodes, me.name);
   if ((await dueShards(client, { ...asked, shards: possible, limit: 1 })).length === 0) return 0;
   openedMs?.set(collection, performance.now());
   const report = emptyReport();
@@ -149,7 +150,7 @@ async function compareShard(
   const differences = report.differences - before.differences;
   const repaired = report.byOutcome.repaired - before.byOutcome.repaired;
   const complete = pass.isWhole(shard) && differences === repaired && report.inFlight === before.inFlight;
-  await noteVerified(client, { collection, shard, complete, differences });
+  await recordVerified(client, { collection, shard, complete, differences });
   options.onShard?.(collection, { shard, differences, repaired });
   if (differences > 0) {
     await emitEvent(client, 'difference', { collection, shard, differences, repaired });

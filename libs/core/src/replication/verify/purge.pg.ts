@@ -12,13 +12,13 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { askCounter, deleteTombstones, raiseHorizon, readHorizon } from '../purging/horizon.pg.ts';
+import { readCommittedCounter, deleteTombstones, raiseHorizon, readHorizon } from '../purging/horizon.pg.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
 import { nextRound, type HolderReport, type PurgeRounds } from '../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import { caughtUp, markNow, parkedPair } from './catch-up.pg.ts';
-import { keepRounds, readRounds } from './verified.pg.ts';
+import { waitForCatchUp, markNow, parkedPair } from './catch-up.pg.ts';
+import { saveRounds, readRounds } from './verified.pg.ts';
 import type { VerifyNode } from './verify-node.pg.ts';
 
 export interface PurgerOptions {
@@ -48,7 +48,7 @@ const openWithinMs = 5000;
 const rowsPerStep = 1000;
 
 /** Why nothing can be purged now. `waits` is a label for metrics; `detail` tells people which node is the cause. */
-export interface PurgingWaits {
+export interface PurgeBlocker {
   readonly waits: 'membership' | 'open-transaction' | 'resync' | 'behind' | 'parked' | 'dead-letters';
   readonly detail: string;
 }
@@ -72,16 +72,20 @@ export class Purger {
   }
 
   /** Call this before the shards are compared. */
-  static async begin(options: PurgerOptions): Promise<Purger | PurgingWaits> {
+  static async begin(options: PurgerOptions): Promise<Purger | PurgeBlocker> {
     const { nodes, collection, signal, catchUpMs = catchUpMsDefault } = options;
     if (!(await areAllMembers(options)))
       return {
         waits: 'membership',
         detail: 'a member of the cluster is missing or has a new number',
       };
-    const merged = await askCounters(nodes, signal);
+    const merged = await readCounters(nodes, signal);
     if ('waits' in merged) return merged;
-    const behind = await caughtUp(await markNow(nodes), nodes, { collection, withinMs: catchUpMs, signal });
+    const behind = await waitForCatchUp(await markNow(nodes), nodes, {
+      collection,
+      withinMs: catchUpMs,
+      signal,
+    });
     if (behind.length > 0) return reasonOf(nodes, behind);
     for (const { client, node } of nodes) {
       const put = await client.query('select from pgquorum.dead_letter where collection = $1 limit 1', [
@@ -96,10 +100,10 @@ export class Purger {
    * `shards` must have been found equal on all nodes since `begin`. Returns the number of purged tombstones (on the
    * node that deleted most), or why nothing can be purged.
    */
-  async finish(shards: readonly number[]): Promise<number | PurgingWaits> {
+  async finish(shards: readonly number[]): Promise<number | PurgeBlocker> {
     const { nodes, signal } = this.#options;
     if (shards.length === 0) return 0;
-    const asked = await askCounters(nodes, signal);
+    const asked = await readCounters(nodes, signal);
     if ('waits' in asked) return asked;
     const { counters } = asked;
     const reports = new Map(
@@ -116,7 +120,7 @@ export class Purger {
     if (raised.length === 0) return 0;
     await this.#announce(raised);
     // Wait for transactions that may have read the old horizon.
-    const ended = await askCounters(nodes, signal);
+    const ended = await readCounters(nodes, signal);
     if ('waits' in ended) return ended;
     let purged = 0;
     for (const one of raised) purged += await this.#delete(one);
@@ -130,7 +134,7 @@ export class Purger {
     const before = await readRounds(home.client, place);
     const { rounds, raiseTo } = nextRound(before, reports, { nowMs: Date.now(), graceMs });
     if (raiseTo !== null) return { shard, rounds, clock: await this.#raise(shard, raiseTo) };
-    if (rounds !== before) await keepRounds(home.client, place, rounds);
+    if (rounds !== before) await saveRounds(home.client, place, rounds);
     return null;
   }
 
@@ -177,7 +181,7 @@ export class Purger {
       if (gone > 0) failpoint('purge-tombstones-deleted');
     }
     // Save this last: after a crash the purge is repeated, with this clock or a greater one.
-    await keepRounds(home.client, { collection, shard: shard as number }, rounds);
+    await saveRounds(home.client, { collection, shard: shard as number }, rounds);
     const purged = Math.max(0, ...deleted);
     if (purged > 0)
       logger.info(
@@ -206,7 +210,7 @@ async function areAllMembers({ home, nodes }: PurgerOptions): Promise<boolean> {
 async function reasonOf(
   nodes: readonly VerifyNode[],
   behind: readonly (readonly [string, string])[],
-): Promise<PurgingWaits> {
+): Promise<PurgeBlocker> {
   const parked = behind.filter(([origin]) => origin === parkedPair).map(([, target]) => target);
   if (parked.length > 0)
     return { waits: 'parked', detail: `changes are parked on ${parked.toSorted().join(', ')}` };
@@ -222,17 +226,19 @@ async function reasonOf(
 }
 
 /** Returns the counter of each node, by node number. */
-async function askCounters(
+async function readCounters(
   nodes: readonly VerifyNode[],
   signal: AbortSignal,
-): Promise<{ readonly counters: Clock } | PurgingWaits> {
-  const patience = AbortSignal.timeout(openWithinMs);
+): Promise<{ readonly counters: Clock } | PurgeBlocker> {
+  const timeout = AbortSignal.timeout(openWithinMs);
   const asked = await Promise.allSettled(
-    nodes.map(({ client }) => askCounter(client as pg.ClientBase, AbortSignal.any([signal, patience]))),
+    nodes.map(({ client }) =>
+      readCommittedCounter(client as pg.ClientBase, AbortSignal.any([signal, timeout])),
+    ),
   );
   signal.throwIfAborted();
   const failed = asked.find((one) => one.status === 'rejected');
-  if (failed !== undefined && !patience.aborted) throw failed.reason;
+  if (failed !== undefined && !timeout.aborted) throw failed.reason;
   if (failed !== undefined) {
     const open = nodes.filter((_, at) => asked[at]!.status === 'rejected').map(({ name }) => name);
     return { waits: 'open-transaction', detail: `a writing transaction is still open on ${open.join(', ')}` };

@@ -15,7 +15,7 @@ import {
   absentView,
   differenceOf,
   hasAll,
-  isBehindTriggers,
+  bypassedTriggers,
   type DifferenceKind,
   type KeyView,
   type KeyViews,
@@ -59,7 +59,7 @@ export interface RepairOptions {
   readonly signal: AbortSignal;
 }
 
-export async function lookAt(
+export async function readViews(
   holders: readonly VerifyNode[],
   keys: readonly KeyTexts[],
 ): Promise<Map<string, KeyViews>> {
@@ -83,11 +83,11 @@ export async function repairKeys(
     return differences.map(() => ({ outcome: 'found' }));
   const refused = new Map<string, Repaired>();
   await stamp(options, differences);
-  const mergeable = differences.filter((one) => !isBehindTriggers(one.kind));
+  const mergeable = differences.filter((one) => !bypassedTriggers(one.kind));
   await mergeAll(options, mergeable, refused);
   const keys = differences.map((one) => one.key);
-  let views = await lookAt(options.holders, keys);
-  if (await prefer(options, keys, views, refused)) views = await lookAt(options.holders, keys);
+  let views = await readViews(options.holders, keys);
+  if (await prefer(options, keys, views, refused)) views = await readViews(options.holders, keys);
   return differences.map((one) => outcomeOf(one, views.get(keyText(one.key))!, refused, options));
 }
 
@@ -201,7 +201,7 @@ async function prefer(
     const found = views.get(keyText(key))!;
     const kind = differenceOf(found);
     const version = found.get(preferred.name)!.version;
-    return kind !== null && isBehindTriggers(kind) && version !== null ? [{ key, dot: version.dot }] : [];
+    return kind !== null && bypassedTriggers(kind) && version !== null ? [{ key, dot: version.dot }] : [];
   });
   if (wanted.length === 0) return false;
   const written = new Set(await preferRows(preferred.client, preferred.table, wanted));
@@ -222,7 +222,7 @@ function outcomeOf(
   if (kind === null) return { outcome: 'repaired' };
   const left = refused.get(keyText(found.key));
   if (left !== undefined) return left;
-  if (isBehindTriggers(kind)) {
+  if (bypassedTriggers(kind)) {
     if (repair.kind === 'merge')
       return { outcome: 'left', reason: 'no version shows which row is correct: repair with prefer:<node>' };
     return {

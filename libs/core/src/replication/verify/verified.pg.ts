@@ -33,7 +33,7 @@ export const anyDueSql = (intervalMs: number): string =>
     left join pgquorum.verified v on v.collection = c.name and v.shard = s.shard
     where v.at is null or v.at <= clock_timestamp() - ${intervalMs} * interval '1 millisecond')`;
 
-export async function noteVerified(
+export async function recordVerified(
   client: Client,
   one: {
     readonly collection: string;
@@ -74,7 +74,7 @@ export async function differingShards(client: Client, collection: string): Promi
 }
 
 /** With 0 keys, the difference has ended. */
-export async function noteDifference(
+export async function recordDifference(
   client: Client,
   one: {
     readonly collection: string;
@@ -105,7 +105,7 @@ export async function readRounds(
   return rows[0]?.rounds ?? null;
 }
 
-export async function keepRounds(
+export async function saveRounds(
   client: Client,
   place: { readonly collection: string; readonly shard: number },
   rounds: PurgeRounds | null,

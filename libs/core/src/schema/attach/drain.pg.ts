@@ -12,7 +12,7 @@ import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { settled } from '../../postgres/settled.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { caughtUp, markNow, parkedPair, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import { waitForCatchUp, markNow, parkedPair, type Reached } from '../../replication/verify/catch-up.pg.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
 import { emptyReport, kindsText } from '../../replication/verify/report.ts';
 
@@ -62,7 +62,7 @@ export class Drain {
 
   /**
    * Waits until the other nodes have received what `origin`, or every node, has committed until now. Returns the pairs
-   * of `caughtUp` that are still behind. With `parked`, changes that a node could not apply yet count too.
+   * of `waitForCatchUp` that are still behind. With `parked`, changes that a node could not apply yet count too.
    *
    * Throws if a statement hangs, because the table may be closed meanwhile. The sessions cannot be used after that.
    */
@@ -86,7 +86,12 @@ export class Drain {
       this.#nodes.filter(({ node }) => origin === undefined || node.name === origin),
     );
     const ignored = parked ? {} : { keys: [], away: this.#nodes.map(({ node }) => node.number) };
-    return caughtUp(marks, this.#nodes, { collection: this.#table.collection, withinMs, signal, ...ignored });
+    return waitForCatchUp(marks, this.#nodes, {
+      collection: this.#table.collection,
+      withinMs,
+      signal,
+      ...ignored,
+    });
   }
 
   /** Everything that is committed now must be applied on all nodes within this time. */

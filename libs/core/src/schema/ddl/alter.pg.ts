@@ -16,7 +16,7 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { JobHandle, JobNode } from '../../jobs/job.ts';
 import type { DdlJob } from './ddl-job.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
-import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
+import { waitForCatchUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { inLockOrder } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
@@ -58,7 +58,7 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
   if (!additive) {
     const patience = { withinMs: catchUpWithinMs, signal: job.signal };
     // Do not wait for parked keys. They may be parked until the statement has run.
-    await caughtUp(await markNow(open), open, { collection: name, keys: [], ...patience });
+    await waitForCatchUp(await markNow(open), open, { collection: name, keys: [], ...patience });
   }
   {
     await using store = new TopologyStore(options.nodes);

@@ -23,7 +23,7 @@ import { until } from '../../platform/turns.ts';
 import { locks } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { caughtUp, markNow } from '../../replication/verify/catch-up.pg.ts';
+import { waitForCatchUp, markNow } from '../../replication/verify/catch-up.pg.ts';
 import { countVectors, reconcileIndexes } from '../indexes/reconcile.pg.ts';
 import { wantedIndexes } from '../indexes/wanted.ts';
 import { changeIndexes, tryLockIndexes } from './index-job.pg.ts';
@@ -173,7 +173,7 @@ class ImportIndex {
     if (nodes.length === 0 || this.#waits >= waitsMax || this.#job.isRollback) return;
     const { signal } = this.#job;
     const patience = { collection: this.#collection, keys: [], withinMs: arriveWithinMs, signal };
-    const behind = await caughtUp(await markNow(this.#place.open), nodes, patience);
+    const behind = await waitForCatchUp(await markNow(this.#place.open), nodes, patience);
     if (behind.length === 0) return;
     this.#waits += 1;
     await this.#report(0, true);

@@ -21,11 +21,11 @@ import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { keepMissed } from '../../replication/apply/parking/parking.pg.ts';
+import { recordMissed } from '../../replication/apply/parking/parking.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { downNodes } from '../../cluster/topology/topology.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { caughtUp, markNow, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import { waitForCatchUp, markNow, type Reached } from '../../replication/verify/catch-up.pg.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
 import { NodeCopy } from '../../replication/copy/copy.pg.ts';
 import { emptyReport } from '../../replication/verify/report.ts';
@@ -143,7 +143,7 @@ async function usableSource(options: ShardCopyOptions, begun: CopyPlace | null):
   for (const source of preferred) {
     const reached = opened.find(({ node }) => node.number === source.number);
     if (reached === undefined) continue;
-    behind = await caughtUp(marks, [reached], {
+    behind = await waitForCatchUp(marks, [reached], {
       collection: place.collection,
       away,
       withinMs: catchUpMs / preferred.length,
@@ -178,7 +178,7 @@ async function reachOrigins(
     );
   for (const { name, number } of away) {
     const reason = `a shard was copied to this node while ${name} was down`;
-    await keepMissed(client, { collection: place.collection, origin: number, reason });
+    await recordMissed(client, { collection: place.collection, origin: number, reason });
   }
   return { opened, away: away.map(({ number }) => number) };
 }

@@ -46,7 +46,10 @@ async function cleanOnce(client: pg.Client, sessions: Sessions<ClusterNode>): Pr
     for (const shard of await shardsToClean(client, table)) {
       const entry = map.find((one) => one.shard === shard);
       const holder = (holding: string) => sessions.onIfUp(holding);
-      if (entry === undefined || !(await cleanShard({ client, table, entry, holder, forGood: true })).empty)
+      if (
+        entry === undefined ||
+        !(await cleanShard({ client, table, entry, holder, isPermanent: true })).empty
+      )
         left.push(name);
     }
   }

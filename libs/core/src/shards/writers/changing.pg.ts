@@ -18,8 +18,8 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { hurryProgress } from '../../replication/apply/lanes/edge.pg.ts';
-import { caughtUp, markNow, type Reached } from '../../replication/verify/catch-up.pg.ts';
+import { expediteProgress } from '../../replication/apply/lanes/edge.pg.ts';
+import { waitForCatchUp, markNow, type Reached } from '../../replication/verify/catch-up.pg.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
 import { emptyReport } from '../../replication/verify/report.ts';
 import type { Topology } from '../../cluster/topology/topology.ts';
@@ -159,8 +159,8 @@ async function catchUp(
   withinMs: number,
 ): Promise<void> {
   const away = nodes.flatMap(({ number }) => (number === from.node.number ? [] : number));
-  const [marks] = await settled([markNow([from]), hurryProgress(to.client, from.node)]);
-  const behind = await caughtUp(marks, [to], {
+  const [marks] = await settled([markNow([from]), expediteProgress(to.client, from.node)]);
+  const behind = await waitForCatchUp(marks, [to], {
     collection: collection.name,
     away,
     withinMs,

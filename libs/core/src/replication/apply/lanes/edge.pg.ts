@@ -17,7 +17,7 @@ import type { ClusterNode } from '../../../postgres/cluster-node.ts';
 import { problemText } from '../../../postgres/sqlstate.ts';
 import { FlushedPositions } from './flushed.pg.ts';
 import { Lane } from './lane.pg.ts';
-import { keepMissed } from '../parking/parking.pg.ts';
+import { recordMissed } from '../parking/parking.pg.ts';
 import { LanePositions } from './positions.ts';
 import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
@@ -42,20 +42,20 @@ export interface EdgeOptions {
 }
 
 /** Reading pauses while a lane has more than this queued. */
-const laneRoom = { bytes: 4 * 1024 * 1024 };
+const laneQueueMax = { bytes: 4 * 1024 * 1024 };
 /** The changes are spread over all lanes when this many wait for the first one. */
 const spreadFrom = 64;
 /** How long the lanes may take to empty their queues when the edge ends. */
 const drainMs = 10_000;
 
-const hurryChannel = 'pgquorum_progress';
+const expediteChannel = 'pgquorum_progress';
 
 /** Asks the edge from this origin into the node of the client to write its progress without the usual pause. */
-export async function hurryProgress(
+export async function expediteProgress(
   target: Pick<pg.ClientBase, 'query'>,
   origin: ClusterNode,
 ): Promise<void> {
-  await target.query('select pg_notify($1, $2)', [hurryChannel, origin.name]);
+  await target.query('select pg_notify($1, $2)', [expediteChannel, origin.name]);
 }
 
 /** Runs the edge once: until the signal aborts or something breaks. The caller starts it again. */
@@ -69,13 +69,13 @@ export async function runEdge(options: EdgeOptions, signal: AbortSignal): Promis
   });
   if (lock === null) return;
   try {
-    await runAlone(options, lock, signal);
+    await runUnderLock(options, lock, signal);
   } finally {
     await lock.release();
   }
 }
 
-async function runAlone(options: EdgeOptions, lock: NodeLock, signal: AbortSignal): Promise<void> {
+async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortSignal): Promise<void> {
   const { origin, target, log } = options;
   const join = (client: pg.Client) => lock.join(client);
   const control = await connect(target.address, {
@@ -86,7 +86,7 @@ async function runAlone(options: EdgeOptions, lock: NodeLock, signal: AbortSigna
   let reader: ChangeLogReader | null = null;
   try {
     await join(control);
-    await control.query(`listen ${hurryChannel}`);
+    await control.query(`listen ${expediteChannel}`);
 
     const start = await readStart(control, { origin: origin.number, log, lanes: options.lanes });
     reader = await options.openReader(start, control);
@@ -156,7 +156,7 @@ class RunningEdge {
         if (held !== null) this.options.flushed.note(stream, held);
       },
       onApplied: (counts, durationMs) => {
-        this.tellQueued();
+        this.reportQueued();
         this.options.onApplied?.(counts, durationMs);
       },
       onProblem: (problem) => {
@@ -167,10 +167,10 @@ class RunningEdge {
 
   async run(signal: AbortSignal, control: pg.Client): Promise<void> {
     const lanes = this.lanes.map((lane) => lane.run(this.hard));
-    const release = () => this.lanes.forEach((lane) => lane.release());
+    const release = () => this.lanes.forEach((lane) => lane.wakeCapacityWaiters());
     signal.addEventListener('abort', release, { once: true });
     control.on('notification', ({ payload }) => {
-      if (payload === this.options.origin.name) for (const lane of this.lanes) lane.hurry();
+      if (payload === this.options.origin.name) for (const lane of this.lanes) lane.expedite();
     });
     try {
       // Before `drain` is called, a lane ends only if it fails.
@@ -205,16 +205,16 @@ class RunningEdge {
     const { origin, log } = this.options;
     let healthy = false;
     for await (const batch of this.reader.read({ from: this.start.from, signal })) {
-      await this.keepGaps(batch, control);
+      await this.recordGaps(batch, control);
       if (!healthy) {
         await setProblem(control, { origin: origin.number, log, problem: null });
         healthy = true;
         this.options.onHealthy?.();
       }
       this.dispatch(batch);
-      this.tellQueued();
+      this.reportQueued();
       for (const lane of this.lanes)
-        await lane.room({ items: this.options.batchSize * 2, bytes: laneRoom.bytes }, signal);
+        await lane.waitForCapacity({ items: this.options.batchSize * 2, bytes: laneQueueMax.bytes }, signal);
     }
   }
 
@@ -222,11 +222,11 @@ class RunningEdge {
    * Call this before any lane can pass the position of the batch. The gap reaches the disk before the lanes' progress
    * does, because progress is written later to the same WAL.
    */
-  private async keepGaps({ changes }: LogBatch, control: pg.Client): Promise<void> {
+  private async recordGaps({ changes }: LogBatch, control: pg.Client): Promise<void> {
     for (const change of changes) {
       if (change.kind !== 'gap') continue;
       const { collection, reason } = change;
-      if (await keepMissed(control, { collection, origin: this.options.origin.number, reason }))
+      if (await recordMissed(control, { collection, origin: this.options.origin.number, reason }))
         this.options.logger.warn(
           { collection, reason },
           'changes of a collection were missed: its rows will be copied',
@@ -234,7 +234,7 @@ class RunningEdge {
     }
   }
 
-  private tellQueued(): void {
+  private reportQueued(): void {
     this.options.onQueued?.(this.lanes.reduce((sum, lane) => sum + lane.queued, 0));
   }
 

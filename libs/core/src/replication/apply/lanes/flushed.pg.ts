@@ -7,10 +7,10 @@ import type pg from 'pg';
 import { flushSql, waitFlushed } from '../../../postgres/flush.pg.ts';
 
 /** Usually other commits, or the server's WAL writer, flush the WAL within this time. */
-const patienceMs = 1000;
+const forceFlushAfterMs = 1000;
 const everyMs = 100;
 /** On an idle node the WAL writer has flushed everything after this time, so one check is enough. */
-const firstLookMs = 500;
+const firstPollMs = 500;
 
 export class FlushedPositions {
   readonly #client: pg.Client;
@@ -38,8 +38,8 @@ export class FlushedPositions {
         if (this.#held.size === 0) await new Promise<void>((resolve) => (this.#wake = resolve));
         this.#wake = null;
         if (signal.aborted) return;
-        await pauseTogether(firstLookMs, signal);
-        if (!signal.aborted) await this.#round(patienceMs);
+        await pauseTogether(firstPollMs, signal);
+        if (!signal.aborted) await this.#round(forceFlushAfterMs);
       }
     } finally {
       signal.removeEventListener('abort', woken);

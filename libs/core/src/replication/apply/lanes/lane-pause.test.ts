@@ -1,9 +1,9 @@
 import { expect, test } from '@jest/globals';
-import { Rest } from './lane-pause.ts';
+import { LanePause } from './lane-pause.ts';
 
 const restsOf = (...tookMs: number[]): number[] => {
-  const rest = new Rest();
-  return tookMs.map((one) => Math.round(rest.restMs(one)));
+  const rest = new LanePause();
+  return tookMs.map((one) => Math.round(rest.pauseMs(one)));
 };
 
 test('nothing waits after short work, nor after work that always takes long', () => {
@@ -20,9 +20,9 @@ test('one that had to wait for something is no reason to wait', () => {
 });
 
 test('what was quick once is forgotten', () => {
-  const rest = new Rest();
-  rest.restMs(2);
-  const rests = Array.from({ length: 3000 }, () => rest.restMs(20));
+  const rest = new LanePause();
+  rest.pauseMs(2);
+  const rests = Array.from({ length: 3000 }, () => rest.pauseMs(20));
   expect(Math.max(...rests)).toBe(50);
   expect(rests.at(-1)).toBe(0);
 });

@@ -4,39 +4,41 @@
  * no pause if all work is slow (a slow machine, a distant target) or if the machine has time to spare: it would only
  * delay changes.
  */
-const restMsMax = 50;
+const pauseMsMax = 50;
 /** Work that is shorter than this leaves enough processor time to others. */
 const longMs = 4;
-const pauses = 4;
+const pauseFactor = 4;
 /** Work is slow if it took more than this many times the minimum. */
-const usual = 2;
+const slowFactor = 2;
 /**
  * All of the last few must be slow: a single one may have waited for a disk or a lock, which says nothing about the
  * processor.
  */
-const looksAt = 3;
+const samples = 3;
 /** The minimum grows slowly, because it may stem from a time when the machine was faster. */
 const growth = 1.001;
 
-export class Rest {
+export class LanePause {
   private untilMs = 0;
   private leastMs = Infinity;
-  private readonly lastMs: number[] = Array.from({ length: looksAt }, () => 0);
+  private readonly lastMs: number[] = Array.from({ length: samples }, () => 0);
 
   async after(work: () => Promise<void>): Promise<void> {
     const began = performance.now();
     await work();
     const ended = performance.now();
-    this.untilMs = ended + this.restMs(ended - began);
+    this.untilMs = ended + this.pauseMs(ended - began);
   }
 
   /** The pause after work that took `tookMs`. */
-  restMs(tookMs: number): number {
+  pauseMs(tookMs: number): number {
     this.leastMs = Math.min(tookMs, this.leastMs * growth);
     this.lastMs.shift();
     this.lastMs.push(tookMs);
     const busyMs = Math.min(...this.lastMs);
-    return busyMs < longMs ? 0 : Math.min(pauses * Math.max(0, busyMs - usual * this.leastMs), restMsMax);
+    return busyMs < longMs
+      ? 0
+      : Math.min(pauseFactor * Math.max(0, busyMs - slowFactor * this.leastMs), pauseMsMax);
   }
 
   /** May be negative. */

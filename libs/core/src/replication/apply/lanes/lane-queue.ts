@@ -17,7 +17,7 @@ interface Mark extends Reached {
  * Keeps the time of the last commit, not the latest time, because clocks may be set back. Changes that are delivered
  * again have a lower LSN and do not change it.
  */
-function onward(before: Reached, { position, commitLsn, commitTimeMs }: Reached): Reached {
+function advanced(before: Reached, { position, commitLsn, commitTimeMs }: Reached): Reached {
   return commitLsn >= before.commitLsn && commitTimeMs > 0
     ? { position, commitLsn, commitTimeMs }
     : { ...before, position };
@@ -57,7 +57,7 @@ export class LaneQueue<T extends Item> {
   mark(stream: number, reached: Reached): void {
     const last = this.isEmpty ? undefined : this.#entries.at(-1);
     if (last?.kind === 'mark' && last.stream === stream)
-      this.#entries[this.#entries.length - 1] = { kind: 'mark', stream, ...onward(last, reached) };
+      this.#entries[this.#entries.length - 1] = { kind: 'mark', stream, ...advanced(last, reached) };
     else this.#entries.push({ kind: 'mark', stream, ...reached });
   }
 
@@ -94,7 +94,7 @@ export class LaneQueue<T extends Item> {
     const reached = { position, commitLsn, commitTimeMs };
     const before = this.passed.get(stream);
     this.passed.set(stream, {
-      ...(before === undefined ? reached : onward(before, reached)),
+      ...(before === undefined ? reached : advanced(before, reached)),
       stream,
       changes: before?.changes ?? 0,
     });

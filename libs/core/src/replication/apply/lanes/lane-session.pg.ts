@@ -7,7 +7,7 @@ import { failpoint } from '../../../platform/faults/failpoint.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { transaction } from '../../../postgres/transaction.pg.ts';
 import { classifyFailure } from '../parking/failure.ts';
-import { keepMissed, pausedCollections } from '../parking/parking.pg.ts';
+import { recordMissed, pausedCollections } from '../parking/parking.pg.ts';
 import { ApplySession, type SessionOptions } from '../target/session.pg.ts';
 
 export interface LaneSessionOptions {
@@ -67,7 +67,7 @@ export class LaneSession {
    * node refuses to store them, the changes count as missed: their collections are copied from the origin, and the lane
    * continues.
    */
-  async keep(
+  async store(
     collections: ReadonlySet<string>,
     work: (session: ApplySession) => Promise<unknown>,
     signal: AbortSignal,
@@ -83,12 +83,12 @@ export class LaneSession {
         if (failure.kind !== 'connection') refusals += 1;
         await this.reconnectLater(signal);
         if (failure.kind === 'poison' || refusals > refusalsMax)
-          return this.#miss(collections, error, signal);
+          return this.#recordMissed(collections, error, signal);
       }
     }
   }
 
-  async #miss(collections: ReadonlySet<string>, cause: unknown, signal: AbortSignal): Promise<void> {
+  async #recordMissed(collections: ReadonlySet<string>, cause: unknown, signal: AbortSignal): Promise<void> {
     if (signal.aborted) return;
     const { origin, logger } = this.#options;
     const reason = `a change could be neither applied nor parked: ${(cause as Error).message}`;
@@ -97,7 +97,7 @@ export class LaneSession {
       'changes could be neither applied nor parked: their rows will be copied',
     );
     await this.#commit(async ({ client }) => {
-      for (const collection of collections) await keepMissed(client, { collection, origin, reason });
+      for (const collection of collections) await recordMissed(client, { collection, origin, reason });
     });
   }
 

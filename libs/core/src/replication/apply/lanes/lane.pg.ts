@@ -10,17 +10,17 @@ import type { Logger } from '../../../platform/observability/logger.ts';
 import { isStalePlan, hasCondition } from '../../../postgres/sqlstate.ts';
 import { applyInParts, type Obstacle } from '../parking/apply-in-parts.pg.ts';
 import { failureOf } from '../parking/failure-of.pg.ts';
-import { deadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
+import { storeDeadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
 import { LaneSession } from './lane-session.pg.ts';
 import type { ApplySession, SessionOptions } from '../target/session.pg.ts';
 import { nothingWritten, type ApplyCounts } from '../target/outcomes.ts';
 import { LockedTables } from './locked-tables.pg.ts';
 import { LaneQueue } from './lane-queue.ts';
 import type { ProgressMark, Reached } from '../reached.ts';
-import { Pace } from './pace.ts';
-import { kindsOf, partsOf } from '../parking/parts.ts';
-import { Rest } from './lane-pause.ts';
-import { StandingWrites } from './standing-writes.pg.ts';
+import { BatchSizer } from './pace.ts';
+import { splitByCollection, splitBatch } from '../parking/parts.ts';
+import { LanePause } from './lane-pause.ts';
+import { KnownWrites } from './standing-writes.pg.ts';
 import { mayBeFlushedLater } from './early-commits.ts';
 import { applyTransaction, writeProgressAlone } from '../transaction/transaction.pg.ts';
 
@@ -43,12 +43,12 @@ export interface LaneOptions {
 
 const lockTimeoutMs = 300;
 /** With this many changes the fixed cost of a transaction no longer matters: waiting for more gains little. */
-const worthOne = 64;
-const redos = 4;
+const fullBatchChanges = 64;
+const retries = 4;
 /** How often a lane that applies changes writes its progress. */
 const busyProgressMsMax = 100;
-/** After `hurry`: how often a lane writes its progress, and for how long. */
-const hurried = { progressMs: 25, forMs: 1000 };
+/** After `expedite`: how often a lane writes its progress, and for how long. */
+const expedited = { progressMs: 25, forMs: 1000 };
 /** The most bytes of rows in one apply transaction. */
 const transactionBytesMax = 8 * 1024 * 1024;
 
@@ -58,15 +58,15 @@ export class Lane {
   private oldestMs = 0;
   private readonly connection: LaneSession;
   private wake: (() => void) | null = null;
-  private roomWaiters: (() => void)[] = [];
+  private capacityWaiters: (() => void)[] = [];
   private marksWrittenMs = -Infinity;
-  private hurriedUntilMs = 0;
+  private expeditedUntilMs = 0;
   private working = false;
   private draining = false;
   private ended = false;
-  private readonly standing = new StandingWrites();
-  private readonly rest = new Rest();
-  private readonly pace = new Pace();
+  private readonly knownWrites = new KnownWrites();
+  private readonly lanePause = new LanePause();
+  private readonly pace = new BatchSizer();
   private readonly lockedTables = new LockedTables();
   /** Changes applied since progress was last written. */
   private uncounted = 0;
@@ -98,24 +98,27 @@ export class Lane {
   }
 
   /** Resolves when the queue is within the limit. */
-  async room(limit: { readonly items: number; readonly bytes: number }, signal: AbortSignal): Promise<void> {
+  async waitForCapacity(
+    limit: { readonly items: number; readonly bytes: number },
+    signal: AbortSignal,
+  ): Promise<void> {
     while (
       !signal.aborted &&
       !this.ended &&
       (this.queue.items > limit.items || this.queue.bytes > limit.bytes)
     ) {
-      await new Promise<void>((resolve) => this.roomWaiters.push(resolve));
+      await new Promise<void>((resolve) => this.capacityWaiters.push(resolve));
     }
   }
 
-  /** Wakes all callers of `room`, so that they check the queue again. */
-  release(): void {
-    for (const waiter of this.roomWaiters.splice(0)) waiter();
+  /** Wakes all callers of `waitForCapacity`, so that they check the queue again. */
+  wakeCapacityWaiters(): void {
+    for (const waiter of this.capacityWaiters.splice(0)) waiter();
   }
 
   /** Somebody waits for the progress of this lane, so it is written sooner for a moment. */
-  hurry(): void {
-    this.hurriedUntilMs = performance.now() + hurried.forMs;
+  expedite(): void {
+    this.expeditedUntilMs = performance.now() + expedited.forMs;
     this.wake?.();
   }
 
@@ -135,7 +138,7 @@ export class Lane {
         if (signal.aborted) return;
         const batch = this.takeBatch();
         this.working = batch.length > 0;
-        if (this.working) await this.rest.after(() => this.settle(batch, signal));
+        if (this.working) await this.lanePause.after(() => this.applyBatch(batch, signal));
         else await this.writeIdleProgress(signal);
         this.working = false;
         if (this.draining && this.queue.isEmpty && !this.marksPending()) return;
@@ -143,7 +146,7 @@ export class Lane {
     } finally {
       signal.removeEventListener('abort', woken);
       this.ended = true;
-      this.release();
+      this.wakeCapacityWaiters();
       await this.connection.close();
     }
   }
@@ -173,7 +176,7 @@ export class Lane {
     const { items } = this.queue;
     if (items > 0) {
       if (items >= this.batchMax) return 0;
-      const restMs = items < worthOne ? this.rest.leftMs : 0;
+      const restMs = items < fullBatchChanges ? this.lanePause.leftMs : 0;
       return Math.max(0, this.oldestMs + this.options.syncIntervalMs - performance.now(), restMs);
     }
     this.queue.takeMarks();
@@ -188,38 +191,38 @@ export class Lane {
   private takeBatch(): ApplyItem[] {
     const batch = this.queue.take({ items: this.batchMax, bytes: transactionBytesMax });
     this.oldestMs = performance.now();
-    this.release();
+    this.wakeCapacityWaiters();
     return batch;
   }
 
   private async writeIdleProgress(signal: AbortSignal): Promise<void> {
     this.queue.takeMarks();
-    if (this.marksPending()) await this.settle([], signal);
+    if (this.marksPending()) await this.applyBatch([], signal);
   }
 
   /** Applies or stores all `items`, then writes the lane's progress. */
-  private async settle(items: readonly ApplyItem[], signal: AbortSignal): Promise<void> {
+  private async applyBatch(items: readonly ApplyItem[], signal: AbortSignal): Promise<void> {
     const { session, logger } = this.options;
     const noted = await applyInParts(items, {
       node: session.node,
       logger,
       signal,
-      redos,
+      retries,
       session: () => this.connection.current,
-      choose: (some) => this.withoutWaiting(some, signal),
+      choose: (some) => this.parkBlocked(some, signal),
       apply: (some, whole) => this.apply(some, whole),
       reconnect: (cause) => this.reconnect(cause, signal),
       // Rows that wait for one another must be applied together. Searching for the ones that belong together would hold
       // up the lane, so such a batch is not divided further.
       partsOf: (some, { kind }) =>
-        kind === 'wait-for-other' && kindsOf(some).length === 1 ? [some] : partsOf(some),
-      left: (some, obstacle) => this.setAside(some, obstacle, signal),
+        kind === 'wait-for-other' && splitByCollection(some).length === 1 ? [some] : splitBatch(some),
+      left: (some, obstacle) => this.parkOrDeadLetter(some, obstacle, signal),
     });
-    if (!noted) await this.connected((open) => this.writeMarks(open), signal);
+    if (!noted) await this.whenConnected((open) => this.writeMarks(open), signal);
   }
 
   /** Runs `work` as soon as the node is reachable and accepts it. */
-  private async connected(
+  private async whenConnected(
     work: (session: ApplySession) => Promise<unknown>,
     signal: AbortSignal,
   ): Promise<void> {
@@ -228,12 +231,12 @@ export class Lane {
         await work(await this.connection.open());
         return;
       } catch (cause) {
-        await this.waitOut(cause, signal);
+        await this.waitIfTransient(cause, signal);
       }
   }
 
   /** Waits if the error is temporary, otherwise throws it. */
-  private async waitOut(cause: unknown, signal: AbortSignal): Promise<void> {
+  private async waitIfTransient(cause: unknown, signal: AbortSignal): Promise<void> {
     const { kind } = await failureOf(this.connection.current, cause);
     if (kind === 'connection') await this.reconnect(cause, signal);
     else if (kind === 'retry') await sleep(100);
@@ -252,11 +255,8 @@ export class Lane {
   }
 
   /** Parks the changes of paused collections and of locked tables. Returns the others. */
-  private async withoutWaiting(
-    items: readonly ApplyItem[],
-    signal: AbortSignal,
-  ): Promise<readonly ApplyItem[]> {
-    await this.connected(() => Promise.resolve(), signal);
+  private async parkBlocked(items: readonly ApplyItem[], signal: AbortSignal): Promise<readonly ApplyItem[]> {
+    await this.whenConnected(() => Promise.resolve(), signal);
     const waits = ({ change: { collection } }: ApplyItem): boolean =>
       this.connection.paused.has(collection) || this.lockedTables.has(collection);
     let parked = new Set(items.filter(waits));
@@ -267,7 +267,7 @@ export class Lane {
       parked = new Set(items.filter(waits));
       if (parked.size > 0) await park(session, this.options.origin, [...parked]);
     };
-    await this.connection.keep(collectionsOf([...parked]), keeping, signal);
+    await this.connection.store(collectionsOf([...parked]), keeping, signal);
     for (const _ of parked) this.options.onSetAside?.('parked');
     return items.filter((item) => !parked.has(item));
   }
@@ -277,7 +277,7 @@ export class Lane {
     const session = this.connection.current!;
     const { origin, log, lane } = this.options;
     const marks = whole && !this.marksMayWait(this.busyProgressMs) ? this.marks(items.length) : [];
-    const left = await this.standing.without(session, items);
+    const left = await this.knownWrites.without(session, items);
     if (left.length === 0 && this.marksMayWait(this.idleProgressMs)) {
       this.uncounted += items.length;
       this.options.onApplied({ ...nothingWritten, skipped: items.length }, performance.now() - started);
@@ -292,7 +292,7 @@ export class Lane {
     }).catch(async (cause: unknown) => {
       // If the connection is lost, the next attempt reports it.
       if (hasCondition(cause, 'lock_not_available'))
-        await this.lockedTables.look(session, collectionsOf(items)).catch(() => undefined);
+        await this.lockedTables.refresh(session, collectionsOf(items)).catch(() => undefined);
       throw cause;
     });
     this.pace.note({ changes: items.length, ms: performance.now() - started });
@@ -335,8 +335,8 @@ export class Lane {
 
   private get idleProgressMs(): number {
     const { idleProgressMs } = this.options;
-    return performance.now() < this.hurriedUntilMs
-      ? Math.min(hurried.progressMs, idleProgressMs)
+    return performance.now() < this.expeditedUntilMs
+      ? Math.min(expedited.progressMs, idleProgressMs)
       : idleProgressMs;
   }
 
@@ -358,7 +358,11 @@ export class Lane {
   }
 
   /** Called with several items only if they wait for one another. */
-  private async setAside(items: readonly ApplyItem[], failure: Obstacle, signal: AbortSignal): Promise<void> {
+  private async parkOrDeadLetter(
+    items: readonly ApplyItem[],
+    failure: Obstacle,
+    signal: AbortSignal,
+  ): Promise<void> {
     const { origin, log, logger } = this.options;
     const item = items[0]!;
     const about = { collection: item.change.collection, sqlstate: failure.sqlstate, reason: failure.message };
@@ -371,10 +375,10 @@ export class Lane {
           { ...about, changes: items.length },
           'parked a change: its row is locked or needs another row',
         );
-        return this.connection.keep(collections, (session) => park(session, origin, items), signal);
+        return this.connection.store(collections, (session) => park(session, origin, items), signal);
       case 'operator':
         logger.error(about, 'collection paused: its changes are parked until the cause is removed');
-        await this.connection.keep(
+        await this.connection.store(
           collections,
           async (session) => {
             await pauseCollection(session, item.change.collection, origin, failure);
@@ -386,9 +390,9 @@ export class Lane {
         return;
       case 'poison':
         logger.error(about, 'a change cannot be applied here and was stored as a dead letter');
-        return this.connection.keep(
+        return this.connection.store(
           collections,
-          (session) => deadLetter(session, log, item, failure),
+          (session) => storeDeadLetter(session, log, item, failure),
           signal,
         );
     }

@@ -26,7 +26,7 @@ export class LockedTables {
   }
 
   /** Checks which of these tables are locked now. */
-  async look(session: ApplySession | null, collections: ReadonlySet<string>): Promise<void> {
+  async refresh(session: ApplySession | null, collections: ReadonlySet<string>): Promise<void> {
     if (session === null) return;
     const { rows } = await session.client.query<{ name: string }>(lockedSql, [[...collections]]);
     for (const { name } of rows) this.#until.set(name, performance.now() + validMs);

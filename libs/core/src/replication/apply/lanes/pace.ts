@@ -14,7 +14,7 @@ const decay = 0.85;
 const largerEvery = 8;
 const first = 128;
 
-export class Pace {
+export class BatchSizer {
   // Weighted sums over all transactions, later ones counting more: of 1, changes, ms, changes * changes, changes * ms.
   #n = 0;
   #x = 0;

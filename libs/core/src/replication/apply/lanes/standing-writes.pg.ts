@@ -13,24 +13,24 @@ import { int2Array, int8Array } from '../../../postgres/binary-array.ts';
 import type { DataChange, WriteChange } from '../../../model/changes/change.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { CollectionStatements } from '../target/collection-statements.pg.ts';
-import { standingSql } from '../transaction/statements.ts';
+import { knownWritesSql } from '../transaction/statements.ts';
 
 interface Item {
   readonly change: DataChange;
 }
 
 /** After a check that found few such writes, only one in this many batches is checked. */
-const lookEvery = 32;
+const checkEvery = 32;
 
-export class StandingWrites {
-  private unlooked = lookEvery;
+export class KnownWrites {
+  private unlooked = checkEvery;
 
   /** Returns the items that must still be applied. */
   async without<T extends Item>(session: ApplySession, items: readonly T[]): Promise<readonly T[]> {
-    const asked = items.filter(({ change }) => mayStand(change));
+    const asked = items.filter(({ change }) => mayBeKnown(change));
     if (asked.length * 2 < items.length || asked.length === 0) return items;
     this.unlooked += 1;
-    if (this.unlooked < lookEvery) return items;
+    if (this.unlooked < checkEvery) return items;
     const found = new Set<T>();
     for (const [collection, ofOne] of Map.groupBy(asked, ({ change }) => change.collection)) {
       const table = session.catalog.known(collection);
@@ -39,7 +39,7 @@ export class StandingWrites {
       const writes = ofOne.map(({ change }) => change as WriteChange);
       const { rows } = await session.run<{ place: number }>(
         statements.named('standing'),
-        standingSql(table),
+        knownWritesSql(table),
         [
           ...statements.keyArrays(writes.map(({ key }) => key)),
           int2Array(writes.map(({ version }) => version.dot.origin)),
@@ -49,12 +49,12 @@ export class StandingWrites {
       for (const { place } of rows) found.add(ofOne[place - 1]!);
     }
     if (found.size * 2 < asked.length) this.unlooked = 0;
-    else this.unlooked = lookEvery;
+    else this.unlooked = checkEvery;
     return found.size === 0 ? items : items.filter((item) => !found.has(item));
   }
 }
 
-const mayStand = (change: DataChange): boolean =>
+const mayBeKnown = (change: DataChange): boolean =>
   change.kind === 'write' &&
   change.version.request !== null &&
   change.version.crdt === null &&

@@ -18,7 +18,7 @@ import { stampRows } from '../target/stamp.pg.ts';
 /** The reason why a change could not be applied. */
 export type Obstacle = Extract<Failure, { code: string }>;
 
-export interface Applying<T> {
+export interface ApplyInPartsOptions<T> {
   readonly node: NodeAddress;
   readonly logger: Logger;
   /** When it aborts, changes that are not applied yet are dropped. */
@@ -32,7 +32,7 @@ export interface Applying<T> {
   /** Called when the connection is lost, before the next attempt. If omitted, the call rejects. */
   readonly reconnect?: (cause: unknown) => Promise<void>;
   /** How often the whole batch is retried after a temporary error, such as a lock of another session. */
-  readonly redos: number;
+  readonly retries: number;
   /** How to divide a batch. Default: into halves. If it returns a single part, the items are not divided further. */
   readonly partsOf?: (items: readonly T[], obstacle: Obstacle) => readonly (readonly T[])[];
   /** Called for items that cannot be applied, before anything else is tried. */
@@ -42,18 +42,27 @@ export interface Applying<T> {
 /**
  * Parts of a batch get fewer retries: each one may wait for a lock, and a key that is locked for long is found quickly.
  */
-const redosOfPart = 1;
+const retriesOfPart = 1;
 /** Retries if a referenced row is missing: another session may be writing it right now. */
-const redosForOther = 2;
-const redoBackoff = { firstMs: 5, maxMs: 1000 };
+const retriesForMissingRow = 2;
+const retryBackoff = { firstMs: 5, maxMs: 1000 };
 
 /** Returns true if everything was applied in one transaction. */
-export async function applyInParts<T>(items: readonly T[], how: Applying<T>, whole = true): Promise<boolean> {
-  const redos = whole ? how.redos : Math.min(how.redos, redosOfPart);
-  const redosOf = { retry: redos, 'wait-for-other': Math.min(redos, redosForOther), operator: 0, poison: 0 };
+export async function applyInParts<T>(
+  items: readonly T[],
+  how: ApplyInPartsOptions<T>,
+  whole = true,
+): Promise<boolean> {
+  const retries = whole ? how.retries : Math.min(how.retries, retriesOfPart);
+  const retriesOf = {
+    retry: retries,
+    'wait-for-other': Math.min(retries, retriesForMissingRow),
+    operator: 0,
+    poison: 0,
+  };
   let unversioned: UnversionedRows | null = null;
-  let looked = false;
-  for (let redo = 0; ; redo += 1) {
+  let catalogReloaded = false;
+  for (let attempt = 0; ; attempt += 1) {
     items = (await how.choose?.(items)) ?? items;
     if (items.length === 0 || how.signal?.aborted === true) return false;
     try {
@@ -65,14 +74,14 @@ export async function applyInParts<T>(items: readonly T[], how: Applying<T>, who
       const failure = await failureOf(how.session(), cause);
       if (failure.kind === 'connection' && how.reconnect !== undefined) {
         await how.reconnect(cause);
-        redo = -1;
+        attempt = -1;
       } else if (failure.kind === 'connection' || failure.kind === 'fatal') throw cause;
       else if (failure.kind === 'unversioned') unversioned = failure.rows;
-      else if (failure.kind === 'operator' && !looked) {
+      else if (failure.kind === 'operator' && !catalogReloaded) {
         // The table may have been altered since this session read its definition.
         how.session()?.catalog.forgetAll();
-        looked = true;
-      } else if (redo < redosOf[failure.kind]) await sleep(jittered(backoffMs(redoBackoff, redo)));
+        catalogReloaded = true;
+      } else if (attempt < retriesOf[failure.kind]) await sleep(jittered(backoffMs(retryBackoff, attempt)));
       else {
         const parts = (how.partsOf ?? halves)(items, failure);
         if (parts.length < 2) await how.left(items, failure, cause);
@@ -86,7 +95,7 @@ export async function applyInParts<T>(items: readonly T[], how: Applying<T>, who
 /** Applies all items in one transaction. Returns null on success, otherwise the reason why it failed. */
 export async function applyTogether<T>(
   items: readonly T[],
-  how: Omit<Applying<T>, 'partsOf' | 'left'>,
+  how: Omit<ApplyInPartsOptions<T>, 'partsOf' | 'left'>,
 ): Promise<Obstacle | null> {
   const found: Obstacle[] = [];
   const left = (_: readonly T[], obstacle: Obstacle): void => void found.push(obstacle);

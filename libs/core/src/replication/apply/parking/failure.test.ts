@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { classifyFailure } from './failure.ts';
-import { LocalWriteSlippedIn, UnversionedRows } from '../target/outcomes.ts';
+import { ConcurrentLocalWrite, UnversionedRows } from '../target/outcomes.ts';
 
 const database = (code: string) => Object.assign(new Error('from the database'), { code });
 
@@ -27,7 +27,7 @@ test('a lost connection is never blamed on what was being applied', () => {
 });
 
 test('our own findings are told apart', () => {
-  expect(classifyFailure(new LocalWriteSlippedIn('a count was off'))).toMatchObject({
+  expect(classifyFailure(new ConcurrentLocalWrite('a count was off'))).toMatchObject({
     kind: 'retry',
     code: 'local_write',
   });

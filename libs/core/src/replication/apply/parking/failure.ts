@@ -8,8 +8,8 @@ import {
   isCondition,
 } from '../../../postgres/sqlstate.ts';
 import {
-  LocalWriteSlippedIn,
-  RowsStillRefer,
+  ConcurrentLocalWrite,
+  RowsStillReferenced,
   ShardRolesChanged,
   UnversionedRows,
 } from '../target/outcomes.ts';
@@ -63,9 +63,9 @@ const codeOf = (kind: ErrorClass, sqlstate: string): string => {
 };
 
 export function classifyFailure(error: unknown): Failure {
-  if (error instanceof LocalWriteSlippedIn || error instanceof ShardRolesChanged)
+  if (error instanceof ConcurrentLocalWrite || error instanceof ShardRolesChanged)
     return { kind: 'retry', code: 'local_write', sqlstate: null, message: error.message };
-  if (error instanceof RowsStillRefer)
+  if (error instanceof RowsStillReferenced)
     return {
       kind: 'wait-for-other',
       code: 'constraint_violated',

@@ -8,7 +8,7 @@ import { keyText, type DataChange, type GapChange, type KeyTexts } from '../../.
 import { eventId } from '../../../changelog/encoding/codec.ts';
 import type { Commit } from '../../../changelog/encoding/message.ts';
 import { changeCodec } from '../../../changelog/encoding/schema.ts';
-import { burySql } from '../../dead-letters/events.ts';
+import { insertDeadLetterSql } from '../../dead-letters/events.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { arrayOf, int2Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 
@@ -28,7 +28,7 @@ export interface ParkedChange {
 const byteaOid = 17;
 
 /** The payload is protobuf, the same bytes that a Kafka consumer receives. */
-const encode = (item: ApplyItem | Unsent): Buffer =>
+const encode = (item: ApplyItem | UnsentKey): Buffer =>
   changeCodec().encode(item.change, item.commit, String(item.commit.origin)).value;
 
 /**
@@ -75,7 +75,7 @@ export async function pauseCollection(
 }
 
 /** Notes that the origin's change log lacks changes of a collection. Returns true if this was not known yet. */
-export async function keepMissed(
+export async function recordMissed(
   client: Pick<pg.ClientBase, 'query'>,
   missed: { readonly collection: string; readonly origin: number; readonly reason: string },
 ): Promise<boolean> {
@@ -89,22 +89,22 @@ export async function keepMissed(
 }
 
 /** A key whose row could not be sent. */
-export interface Unsent {
+export interface UnsentKey {
   readonly key: KeyTexts;
   readonly change: GapChange;
   readonly commit: Commit;
 }
 
 /** The stored position is null if the change did not come from a log. */
-export async function deadLetter(
+export async function storeDeadLetter(
   session: ApplySession,
   log: string,
-  item: ApplyItem | Unsent,
+  item: ApplyItem | UnsentKey,
   reason: PauseReason,
 ): Promise<void> {
   const { change, commit } = item;
   const key = keyText('key' in item ? item.key : item.change.key);
-  await session.run('dead', burySql, [
+  await session.run('dead', insertDeadLetterSql, [
     commit.origin,
     log,
     commit.commitLsn === 0n ? null : String(commit.commitLsn),
@@ -165,7 +165,7 @@ export const parkedLimit = { changes: 200, bytes: 64 * 1024 * 1024 };
  * How many changes are tried at once if they wait for one another, for example rows that exchange unique values: these
  * can only be applied together.
  */
-export const togetherLimit = { changes: 5000, bytes: 64 * 1024 * 1024 };
+export const oneTransactionLimit = { changes: 5000, bytes: 64 * 1024 * 1024 };
 
 /** The oldest parked changes of a flow. `after` skips those that were tried in this round. */
 export async function readParked(

@@ -6,7 +6,7 @@ interface Item {
 }
 
 /** Returns the changes that write rows, then those that delete rows. Empty parts are left out. */
-export function removalsLast<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
+export function deletesLast<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
   const removes = ({ change }: T): boolean => change.kind === 'write' && change.version.deleted;
   const parts = [items.filter((item) => !removes(item)), items.filter(removes)];
   return parts.filter((part) => part.length > 0);
@@ -16,13 +16,13 @@ export function removalsLast<T extends Item>(items: readonly T[]): readonly (rea
  * Divides by collection, so that one collection does not block another. Within one collection deletes come last,
  * because the other changes may include those of rows that refer to the deleted ones.
  */
-export function kindsOf<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
+export function splitByCollection<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
   const collections = [...Map.groupBy(items, ({ change }) => change.collection).values()];
-  return collections.length > 1 ? collections : removalsLast(items);
+  return collections.length > 1 ? collections : deletesLast(items);
 }
 
-export function partsOf<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
-  const kinds = kindsOf(items);
+export function splitBatch<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
+  const kinds = splitByCollection(items);
   return kinds.length > 1 ? kinds : halves(items);
 }
 

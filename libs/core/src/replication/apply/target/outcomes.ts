@@ -12,7 +12,7 @@ export interface ApplyCounts {
 export const nothingWritten: ApplyCounts = { written: 0, skipped: 0, conflicts: 0, found: [], vanished: 0 };
 
 /** A local write was committed between reading and writing. The transaction was rolled back. */
-export class LocalWriteSlippedIn extends Error {
+export class ConcurrentLocalWrite extends Error {
   override readonly name = 'LocalWriteSlippedIn';
 }
 
@@ -36,7 +36,7 @@ export class ShardRolesChanged extends Error {
  * A foreign key would change rows that refer to the written rows. The transaction was rolled back, because the changes
  * of those rows may still be on their way and must be applied first.
  */
-export class RowsStillRefer extends Error {
+export class RowsStillReferenced extends Error {
   override readonly name = 'RowsStillRefer';
 }
 

@@ -27,24 +27,24 @@ export class KnownRoles {
   split(
     collection: string,
     changes: readonly DataChange[],
-  ): { readonly applied: readonly DataChange[]; readonly passed: ReadonlySet<number> } {
+  ): { readonly applied: readonly DataChange[]; readonly skipped: ReadonlySet<number> } {
     const known = this.#roles.get(collection);
-    const passed = new Set<number>();
-    if (known === undefined) return { applied: changes, passed };
-    for (const { shard } of changes) if (known.get(shard) === 'none') passed.add(shard);
-    return passed.size === 0
-      ? { applied: changes, passed }
-      : { applied: changes.filter(({ shard }) => !passed.has(shard)), passed };
+    const skipped = new Set<number>();
+    if (known === undefined) return { applied: changes, skipped };
+    for (const { shard } of changes) if (known.get(shard) === 'none') skipped.add(shard);
+    return skipped.size === 0
+      ? { applied: changes, skipped }
+      : { applied: changes.filter(({ shard }) => !skipped.has(shard)), skipped };
   }
 }
 
 /** Verifies that this node does not hold the shards of skipped changes. */
-export function checkPassed(
+export function checkSkipped(
   collection: string,
   roles: ReadonlyMap<number, ShardRole>,
-  passed: Iterable<number>,
+  skipped: Iterable<number>,
 ): void {
-  for (const shard of passed)
+  for (const shard of skipped)
     if (roles.get(shard) !== 'none') throw new ShardRolesChanged(`shard ${shard} of ${collection}`);
 }
 

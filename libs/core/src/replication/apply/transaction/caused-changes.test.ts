@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import { causedRows, type Watched, type Written } from './caused-changes.ts';
 
-const told = (...lines: readonly (readonly [string, number, ...string[]])[]): string =>
+const reportOf = (...lines: readonly (readonly [string, number, ...string[]])[]): string =>
   ['on', ...lines.map(([name, depth, ...ids]) => JSON.stringify([name, depth, ids.map((id) => [id])]))].join(
     '\n',
   );
@@ -9,7 +9,7 @@ const watched = (one: Partial<Watched>): Watched => ({
   collection: 'folders',
   removing: true,
   acting: true,
-  told: told(),
+  report: reportOf(),
   ...one,
 });
 const written = new Map<string, Written>([
@@ -18,8 +18,8 @@ const written = new Map<string, Written>([
 ]);
 
 test('a removal causes what its foreign keys do to rows that the transaction does not write', () => {
-  const acts = told(['folders', 1, 'f1', 'f2', 'f9'], ['files', 1, 'd1', 'd2', 'd3'], ['notes', 1, 'n1']);
-  expect(causedRows([watched({ told: acts })], written)).toEqual(
+  const acts = reportOf(['folders', 1, 'f1', 'f2', 'f9'], ['files', 1, 'd1', 'd2', 'd3'], ['notes', 1, 'n1']);
+  expect(causedRows([watched({ report: acts })], written)).toEqual(
     new Map([
       ['folders', [['f9']]],
       ['files', [['d3']]],
@@ -29,16 +29,16 @@ test('a removal causes what its foreign keys do to rows that the transaction doe
 });
 
 test('a row that is written and then changed once more is not what was written', () => {
-  const one = { removing: false, told: told(['folders', 1, 'f3']) };
+  const one = { removing: false, reportOf: reportOf(['folders', 1, 'f3']) };
   expect(causedRows([watched(one)], written).size).toBe(0);
-  const twice = { removing: false, told: told(['folders', 1, 'f3'], ['folders', 1, 'f3']) };
+  const twice = { removing: false, reportOf: reportOf(['folders', 1, 'f3'], ['folders', 1, 'f3']) };
   expect(causedRows([watched(twice)], written)).toEqual(new Map([['folders', [['f3']]]]));
-  const other = { removing: false, told: told(['folders', 1, 'f3'], ['files', 1, 'd2']) };
+  const other = { removing: false, reportOf: reportOf(['folders', 1, 'f3'], ['files', 1, 'd2']) };
   expect(causedRows([watched(other)], written)).toEqual(new Map([['files', [['d2']]]]));
 });
 
 test('a trigger that writes a collection is drift; one that finds nothing to write is none', () => {
-  const inner = (...ids: string[]) => watched({ acting: false, told: told(['audit', 2, ...ids]) });
+  const inner = (...ids: string[]) => watched({ acting: false, report: reportOf(['audit', 2, ...ids]) });
   expect(causedRows([inner()], written).size).toBe(0);
   expect(() => causedRows([inner('a')], written)).toThrow(/folders writes rows of collection audit/);
 });

@@ -23,7 +23,7 @@ export interface Watched {
   /** Whether foreign keys act on rows that refer to those of the collection. */
   readonly acting: boolean;
   /** The report of the triggers, as text. */
-  readonly told: string;
+  readonly report: string;
 }
 
 /** The keys that the transaction writes itself, as texts. */
@@ -32,7 +32,7 @@ export interface Written {
   readonly upserted: ReadonlySet<string>;
 }
 
-type Told = readonly [collection: string, depth: number, keys: readonly KeyTexts[]];
+type ReportLine = readonly [collection: string, depth: number, keys: readonly KeyTexts[]];
 
 /**
  * Returns the rows that foreign keys changed, by collection. Throws `schema_drift` if a trigger changed rows. `watched`
@@ -43,10 +43,10 @@ export function causedRows(
   written: ReadonlyMap<string, Written>,
 ): ReadonlyMap<string, readonly KeyTexts[]> {
   const caused = new Map<string, Map<string, KeyTexts>>();
-  for (const { collection: writing, removing, acting, told } of watched) {
+  for (const { collection: writing, removing, acting, report } of watched) {
     const own = new Set<string>();
-    for (const line of told.split('\n').slice(1)) {
-      const [collection, depth, keys] = JSON.parse(line) as Told;
+    for (const line of report.split('\n').slice(1)) {
+      const [collection, depth, keys] = JSON.parse(line) as ReportLine;
       // The action of a foreign key runs at the level of the statement, a trigger's own statement one level deeper.
       if (depth > 1 && keys.length > 0)
         throw new PgquorumError(

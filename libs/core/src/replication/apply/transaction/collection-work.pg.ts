@@ -27,8 +27,8 @@ import { isOfDropped } from '../../../collections/epoch.ts';
 import type { Watched, Written } from './caused-changes.ts';
 import { CollectionStatements } from '../target/collection-statements.pg.ts';
 import { freeAssignments } from './free-values.pg.ts';
-import { furthest, isKeptApart, requestsOf, type KeyWork, type Planned } from './key-work.ts';
-import { LackingImages } from './lacking-images.pg.ts';
+import { mostAdvanced, isKeptApart, requestsOf, type KeyWork, type Planned } from './key-work.ts';
+import { IncompleteRows } from './lacking-images.pg.ts';
 import { inOrder, readKeyOrder, type KeyOrder } from './key-order.pg.ts';
 import { LocalStates } from './local-states.pg.ts';
 import { LoserRows } from './loser-rows.pg.ts';
@@ -36,14 +36,14 @@ import { ValuesNotFreed, type ApplyCounts } from '../target/outcomes.ts';
 import { isNothing, planKey, type ReceivedState, type RowSource } from './plan.ts';
 import { returningRow } from './returning-rows.pg.ts';
 import { RowWrites, type RowWriting } from './row-writes.pg.ts';
-import { checkHeld, checkPassed } from '../target/shard-roles.ts';
+import { checkHeld, checkSkipped } from '../target/shard-roles.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import * as sql from './statements.ts';
 import type { TargetTable } from '../target/target-table.ts';
 import { writeVersions } from './version-writes.pg.ts';
 
 /** From this many keys on, `copy` costs less than a prepared statement. */
-const copiedMin = 16;
+const copyKeysMin = 16;
 
 export class CollectionWork {
   private readonly statements: CollectionStatements;
@@ -51,13 +51,13 @@ export class CollectionWork {
   private readonly keys = new Map<string, KeyWork>();
   private readonly conflictChanges: ConflictChange[] = [];
   /** Shards of skipped changes: this node does not hold them. */
-  private readonly passed: ReadonlySet<number>;
+  private readonly skippedShards: ReadonlySet<number>;
   private readonly passedCount: number;
   private readonly copying: boolean;
   private readonly writes: RowWriting;
   private readonly copied: boolean;
   private readonly whole: boolean;
-  private readonly lacking: LackingImages;
+  private readonly lacking: IncompleteRows;
   /** The key order of the batch. Null if rows must not be written with `copy`. */
   private order: KeyOrder | null = null;
   /**
@@ -93,9 +93,9 @@ export class CollectionWork {
     this.writes = writing;
     this.copied = copied;
     this.whole = whole;
-    this.lacking = new LackingImages(this.statements);
-    const { applied, passed } = session.roles.split(table.collection, changes);
-    this.passed = passed;
+    this.lacking = new IncompleteRows(this.statements);
+    const { applied, skipped } = session.roles.split(table.collection, changes);
+    this.skippedShards = skipped;
     this.passedCount = changes.length - applied.length;
     for (const change of applied) {
       if (change.kind === 'conflict') {
@@ -113,17 +113,17 @@ export class CollectionWork {
 
   /** Locks and reads the local states. */
   async read(): Promise<void> {
-    const ordered = this.copying && this.keys.size >= copiedMin;
+    const ordered = this.copying && this.keys.size >= copyKeysMin;
     const [epoch, order] = await settled([
       this.local.read(
         this.keys,
-        new Set([...this.passed, ...this.conflictChanges.map(({ shard }) => shard)]),
+        new Set([...this.skippedShards, ...this.conflictChanges.map(({ shard }) => shard)]),
       ),
       ordered ? readKeyOrder(this.statements, [...this.keys.values()]) : Promise.resolve(null),
     ]);
     const { collection } = this.statements.table;
-    checkPassed(collection, this.local.roles, this.passed);
-    this.leaveEarlier(epoch);
+    checkSkipped(collection, this.local.roles, this.skippedShards);
+    this.skipDropped(epoch);
     checkHeld(collection, this.local.roles, [...this.keys.values(), ...this.conflictChanges]);
     await this.local.check(this.keys);
     // Users' triggers may change what is written. Only the statements other than `copy` check for that.
@@ -131,7 +131,7 @@ export class CollectionWork {
   }
 
   /** Drops changes that were written to an earlier collection of this name. */
-  private leaveEarlier(epoch: bigint): void {
+  private skipDropped(epoch: bigint): void {
     const { collection } = this;
     for (const [text, work] of this.keys) {
       const writes = work.writes.filter((write) => !isOfDropped(write.version, collection, epoch));
@@ -254,10 +254,10 @@ export class CollectionWork {
     if (userTriggers) sent.push(session.run('immediate', 'set constraints all immediate', []));
     sent.push(session.run('watch', sql.watchSql, []));
     write();
-    const told = session.run<{ touched: string }>('touched', sql.touchedSql, []);
+    const report = session.run<{ touched: string }>('touched', sql.touchedSql, []);
     sent.push(
-      told.then(({ rows }) =>
-        this.watched.push({ collection: table.collection, removing, acting, told: rows[0]!.touched }),
+      report.then(({ rows }) =>
+        this.watched.push({ collection: table.collection, removing, acting, report: rows[0]!.touched }),
       ),
     );
   }
@@ -277,7 +277,7 @@ export class CollectionWork {
     // Some records are published: see upsertConflictsSql.
     if (records.some(({ kind }) => kind === 'returned' || this.statements.table.keepsSiblings))
       sent.push(this.statements.session.publish());
-    const merged = furthest([...records, ...this.conflictChanges.map((change) => change.record)]);
+    const merged = mostAdvanced([...records, ...this.conflictChanges.map((change) => change.record)]);
     if (merged.length > 0)
       sent.push(
         this.statements.session.run('conflicts', sql.upsertConflictsSql, [
@@ -367,21 +367,21 @@ export class CollectionWork {
 
   private rememberRequests(planned: readonly Planned[], sent: Promise<unknown>[]): void {
     const written = new Map(planned.map(({ work, plan }) => [work, plan.winner?.version.dot]));
-    const heard = [...this.keys].flatMap(([text, work]) => {
+    const requests = [...this.keys].flatMap(([text, work]) => {
       const current = written.get(work) ?? this.local.versions.get(text)?.version.dot;
       return requestsOf(work.writes).filter(({ write }) => isKeptApart(write, current));
     });
-    if (heard.length === 0) return;
+    if (requests.length === 0) return;
     sent.push(
       this.statements.session.run('remember', sql.rememberRequestsSql, [
         this.statements.table.collection,
-        textArray(heard.map((one) => one.key)),
-        uuidArray(heard.map(({ write }) => write.request)),
-        int2Array(heard.map(({ write }) => write.dot.origin)),
-        int8Array(heard.map(({ write }) => write.dot.counter)),
-        int8Array(heard.map(({ write }) => write.hlc)),
+        textArray(requests.map((one) => one.key)),
+        uuidArray(requests.map(({ write }) => write.request)),
+        int2Array(requests.map(({ write }) => write.dot.origin)),
+        int8Array(requests.map(({ write }) => write.dot.counter)),
+        int8Array(requests.map(({ write }) => write.hlc)),
         jsonbArray(
-          heard.map(({ write }) => (write.clock === undefined ? null : JSON.stringify(write.clock))),
+          requests.map(({ write }) => (write.clock === undefined ? null : JSON.stringify(write.clock))),
         ),
       ]),
     );

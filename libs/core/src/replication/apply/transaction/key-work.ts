@@ -59,7 +59,7 @@ const rememberedOf = ({ request, dot, hlc, clock, crdt }: Version): RememberedRe
 });
 
 /** Keeps one record per id, the one with the most advanced state: one SQL statement cannot affect a row twice. */
-export function furthest(records: readonly ConflictRecord[]): ConflictRecord[] {
+export function mostAdvanced(records: readonly ConflictRecord[]): ConflictRecord[] {
   const byId = new Map<string, ConflictRecord>();
   for (const record of records) {
     const known = byId.get(record.id);

@@ -13,7 +13,7 @@ import { holdingSql } from './statements.ts';
 import { matchColumns } from '../target/target.pg.ts';
 import type { TargetColumn } from '../target/target-table.ts';
 
-export class LackingImages {
+export class IncompleteRows {
   readonly #statements: CollectionStatements;
   readonly #known = new Map<TableImage, readonly TargetColumn[]>();
 

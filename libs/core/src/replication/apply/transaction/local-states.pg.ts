@@ -19,7 +19,7 @@ import type { CollectionStatements } from '../target/collection-statements.pg.ts
 import { horizonsOf, type HorizonRow, readEpoch } from './forgotten-data.pg.ts';
 import { requestsOf, type KeyWork, type LocalVersion } from './key-work.ts';
 import type { ShardRole } from '../../../model/shards/entry.ts';
-import { LocalWriteSlippedIn, UnversionedRows } from '../target/outcomes.ts';
+import { ConcurrentLocalWrite, UnversionedRows } from '../target/outcomes.ts';
 import * as sql from './statements.ts';
 
 interface RequestRow {
@@ -31,8 +31,8 @@ interface RequestRow {
   clock?: Clock;
 }
 
-/** The columns of besidesSql. */
-type Besides = [
+/** The columns of tableStateSql. */
+type TableState = [
   columnsMark: string,
   userTriggers: boolean,
   acting: boolean,
@@ -47,7 +47,7 @@ export class LocalStates {
   readonly openLosers = new Map<string, ConflictRecord[]>();
   readonly requests = new Map<string, Map<string, RequestWrite[]>>();
   horizons: ReadonlyMap<number, PurgeHorizon> = new Map();
-  /** Rows that were deleted without firing the triggers. No data was lost: see behindTriggers. */
+  /** Rows that were deleted without firing the triggers. No data was lost: see bypassedTriggers. */
   vanished = 0;
   userTriggers = false;
   /** Whether foreign keys would act on rows that refer to these. */
@@ -69,18 +69,18 @@ export class LocalStates {
     if (keys.size === 0) return this.readNoKeys(others);
     const works = [...keys.values()];
     const places = [...new Set([...works.map((work) => work.shard), ...others])].sort((a, b) => a - b);
-    const [shards, rows, , versions, besides] = await settled([
+    const [shards, rows, , versions, readTableState] = await settled([
       this.shards(places),
       ...this.lockedReads(works),
       // This must be the last statement. After the locks are taken the table cannot be dropped and created again, and
       // the horizons include every version that was purged before the read above.
-      this.besides([...keys.keys()], places),
+      this.readTableState([...keys.keys()], places),
     ]);
     this.noteRoles(places, shards.rows);
-    const [columnsMark, userTriggers, acting, losers, horizonRows, epoch] = besides;
+    const [columnsMark, userTriggers, acting, losers, horizonRows, epoch] = readTableState;
     if (columnsMark !== table.columnsMark) {
       session.catalog.forget(table.collection);
-      throw new LocalWriteSlippedIn(`the columns of table ${table.schema}.${table.table} have changed`);
+      throw new ConcurrentLocalWrite(`the columns of table ${table.schema}.${table.table} have changed`);
     }
     this.userTriggers = userTriggers;
     this.acting = acting;
@@ -133,11 +133,11 @@ export class LocalStates {
     ] as const;
   }
 
-  private async besides(keys: readonly string[], shards: readonly number[]): Promise<Besides> {
+  private async readTableState(keys: readonly string[], shards: readonly number[]): Promise<TableState> {
     const { session, table } = this.statements;
-    const text = session.replicaRole ? sql.besidesAsReplicaSql(table) : sql.besidesAsOriginSql(table);
+    const text = session.replicaRole ? sql.tableStateAsReplicaSql(table) : sql.tableStateAsOriginSql(table);
     const { rows } = await this.query('besides', text, [table.collection, textArray(keys), shards]);
-    return rows[0] as unknown as Besides; // always one row: the locks keep the table from being dropped
+    return rows[0] as unknown as TableState; // always one row: the locks keep the table from being dropped
   }
 
   private query(name: string, text: string, values: unknown[]) {
@@ -199,7 +199,7 @@ export class LocalStates {
       if (present && version === undefined) unversioned.push(work.key);
       else if (present !== (version !== undefined && !version.version.deleted)) disagreeing.push(work);
     }
-    if (disagreeing.length > 0) unversioned.push(...(await this.behindTriggers(disagreeing)));
+    if (disagreeing.length > 0) unversioned.push(...(await this.bypassedTriggers(disagreeing)));
     if (unversioned.length > 0) throw new UnversionedRows(this.statements.table.collection, unversioned);
   }
 
@@ -209,7 +209,7 @@ export class LocalStates {
    * the triggers. A deleted row loses nothing if an incoming write has seen its version. All other rows must be stamped
    * first; otherwise they would be overwritten without a record.
    */
-  private async behindTriggers(works: readonly KeyWork[]): Promise<(readonly string[])[]> {
+  private async bypassedTriggers(works: readonly KeyWork[]): Promise<(readonly string[])[]> {
     const { session, table } = this.statements;
     const found = await session.client.query<string[]>({
       text: sql.disagreeingSql(table),
@@ -218,7 +218,7 @@ export class LocalStates {
     });
     const real = new Set(found.rows.map((row) => keyText(row)));
     if (works.some((work) => !real.has(keyText(work.key))))
-      throw new LocalWriteSlippedIn(`presence of a row of ${table.collection} changed`);
+      throw new ConcurrentLocalWrite(`presence of a row of ${table.collection} changed`);
     const hidden = await session.client.query<{ hidden: boolean }>(
       'select row_security_active($1::regclass) as hidden',
       [quoteTable({ schema: table.schema, name: table.table })],

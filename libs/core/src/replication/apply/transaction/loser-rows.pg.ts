@@ -61,13 +61,14 @@ export class LoserRows {
         // record would be closed at once and would hold nothing to restore, so none is created.
         if (one.loser.row.kind === 'local' && !version.deleted && !local.has(keyText(work.key)))
           if (plan.superseded.some((dot) => sameDot(dot, version.dot))) continue;
-        const carried = this.carried(work.writes, version.dot);
-        const row = carried !== null ? carried.row : version.deleted ? null : this.row(work, one.loser, rows);
+        const received = this.received(work.writes, version.dot);
+        const row =
+          received !== null ? received.row : version.deleted ? null : this.row(work, one.loser, rows);
         records.push(this.record(work, plan, one, row));
       }
       for (const one of plan.returned) {
-        const carried = this.carried(work.writes, one.version.dot);
-        const row = carried !== null ? carried.row : this.row(work, one, rows);
+        const received = this.received(work.writes, one.version.dot);
+        const row = received !== null ? received.row : this.row(work, one, rows);
         records.push(this.returned(losing, one, row));
       }
     }
@@ -75,7 +76,7 @@ export class LoserRows {
   }
 
   /** The record of this version, if it came with a whole state. */
-  private carried(writes: readonly WriteChange[], dot: Dot): ConflictRecord | null {
+  private received(writes: readonly WriteChange[], dot: Dot): ConflictRecord | null {
     for (const write of writes)
       for (const record of write.losers) if (sameDot(record.loser.dot, dot)) return record;
     return null;

@@ -11,7 +11,7 @@ import { findNamed, matchColumns, valuesFor } from '../target/target.pg.ts';
  * Returns the error message with the keys of both rows. Returns it unchanged if the other row cannot be found (it is
  * gone, or the constraint is an exclusion constraint).
  */
-export async function namingBoth(
+export async function describeUniqueViolation(
   session: ApplySession,
   change: DataChange,
   failure: { readonly message: string; readonly constraint: string | null },
@@ -38,9 +38,9 @@ export async function namingBoth(
      where ${[...same, ...(predicate === null ? [] : [predicate])].join(' and ')} limit 1`,
     valuesFor(columns, change.row),
   );
-  const standing = found.rows[0]?.key;
-  return standing === undefined
+  const blocking = found.rows[0]?.key;
+  return blocking === undefined
     ? failure.message
-    : `${failure.message}: the row with key ${JSON.stringify(standing)} exists here, and conflicts with the ` +
+    : `${failure.message}: the row with key ${JSON.stringify(blocking)} exists here, and conflicts with the ` +
         `replicated row with key ${JSON.stringify(keyText(change.key))}`;
 }

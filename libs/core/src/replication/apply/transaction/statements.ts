@@ -90,7 +90,7 @@ const acting = `g.tgisinternal and g.tgfoid in (${actingFunctions.join(', ')})`;
  * losers, the purge horizons of shards $3, and the epoch. This is read every time, under the locks: a cached definition
  * could miss a new trigger.
  */
-const besidesSql = (replicaRole: boolean) =>
+const tableStateSql = (replicaRole: boolean) =>
   perTable(
     (
       table,
@@ -103,8 +103,8 @@ const besidesSql = (replicaRole: boolean) =>
       ${epochSql('$1')}::text from pg_class r
         where r.oid = ${quoteText(quoteTable({ schema: table.schema, name: table.table }))}::regclass`,
   );
-export const besidesAsReplicaSql = besidesSql(true);
-export const besidesAsOriginSql = besidesSql(false);
+export const tableStateAsReplicaSql = tableStateSql(true);
+export const tableStateAsOriginSql = tableStateSql(false);
 
 export const checkShardsSql = `select shard, role from pgquorum.hold_shards($1, $2::int[])`;
 
@@ -177,7 +177,7 @@ function eachWrite(table: TargetTable, where: string): string {
 }
 
 /** Returns the positions of keys whose version is still the given write. */
-export const standingSql = perTable(
+export const knownWritesSql = perTable(
   (table) => `select u.place::int as place
     from ${eachWrite(table, 'v.origin = u.origin and v.counter = u.counter')}`,
 );

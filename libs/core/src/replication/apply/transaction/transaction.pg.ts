@@ -20,7 +20,7 @@ import { versionRows } from './prefer-row.pg.ts';
 import { causedRows } from './caused-changes.ts';
 import {
   CopyRefused,
-  RowsStillRefer,
+  RowsStillReferenced,
   ShardRolesChanged,
   ValuesNotFreed,
   type ApplyCounts,
@@ -77,19 +77,19 @@ export interface ApplyRequest {
 }
 
 /** Each attempt starts with the roles that the previous one read. */
-const roleRedosMax = 3;
+const roleRetriesMax = 3;
 
 export async function applyTransaction(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
   let taken: unknown;
-  for (let redos = 0, writing: RowWriting = 'copy'; ;) {
+  for (let retries = 0, writing: RowWriting = 'copy'; ;) {
     try {
       return await applyOnce(session, request, writing);
     } catch (cause) {
       if (cause instanceof CopyRefused && writing === 'copy') writing = 'upsert';
-      else if (isTaken(cause) && writing !== 'replace' && request.changes.length > 1)
+      else if (isUniqueValueTaken(cause) && writing !== 'replace' && request.changes.length > 1)
         [writing, taken] = ['replace', cause];
       else if (cause instanceof ValuesNotFreed) throw taken;
-      else if (cause instanceof ShardRolesChanged && redos < roleRedosMax) redos += 1;
+      else if (cause instanceof ShardRolesChanged && retries < roleRetriesMax) retries += 1;
       else throw cause;
     } finally {
       await session.markAgain();
@@ -103,7 +103,8 @@ export async function writeProgressAlone(session: ApplySession, progress: Progre
 }
 
 /** Another row has the unique value that this one needs. A later write of the batch may change that row. */
-const isTaken = (cause: unknown): boolean => hasCondition(cause, 'unique_violation', 'exclusion_violation');
+const isUniqueValueTaken = (cause: unknown): boolean =>
+  hasCondition(cause, 'unique_violation', 'exclusion_violation');
 
 async function applyOnce(
   session: ApplySession,
@@ -173,7 +174,7 @@ async function versionCaused(
   const caused = causedRows(watched, new Map(works.map((work) => [work.collection, work.written()])));
   for (const [collection, keys] of caused) {
     if (actions === 'wait' || (await anyParked(session, collection, keys)))
-      throw new RowsStillRefer(
+      throw new RowsStillReferenced(
         `${keys.length} rows of ${collection} refer to the rows of the change, and a foreign key would change them`,
       );
   }
@@ -269,8 +270,8 @@ async function all(work: readonly Promise<unknown>[]): Promise<void> {
     .filter((result) => result.status === 'rejected')
     .map((result) => result.reason as unknown);
   // After the first error all further statements fail with 25P02. Prefer an error that names the cause.
-  const telling = failed.find((reason) => !hasCondition(reason, 'in_failed_sql_transaction')) ?? failed[0];
-  if (telling !== undefined) throw telling;
+  const cause = failed.find((reason) => !hasCondition(reason, 'in_failed_sql_transaction')) ?? failed[0];
+  if (cause !== undefined) throw cause;
 }
 
 const writeProgress = (session: ApplySession, progress: ProgressWrite): Promise<void> =>

@@ -12,10 +12,10 @@ import { hasCondition } from '../../../postgres/sqlstate.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import type { Planned } from './key-work.ts';
 import { textRows } from '../target/copy-format.ts';
-import { LocalWriteSlippedIn } from '../target/outcomes.ts';
+import { ConcurrentLocalWrite } from '../target/outcomes.ts';
 import * as sql from './statements.ts';
 
-/** Sends the statements. One of them rejects with LocalWriteSlippedIn if a version has changed since it was read. */
+/** Sends the statements. One of them rejects with ConcurrentLocalWrite if a version has changed since it was read. */
 export function writeVersions(
   statements: CollectionStatements,
   planned: readonly Planned[],
@@ -56,7 +56,7 @@ const slipped =
   ({ table }: CollectionStatements) =>
   (cause: unknown): never => {
     if (hasCondition(cause, 'division_by_zero'))
-      throw new LocalWriteSlippedIn(`versions of ${table.collection} changed while planning`);
+      throw new ConcurrentLocalWrite(`versions of ${table.collection} changed while planning`);
     throw cause;
   };
 
