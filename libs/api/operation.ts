@@ -48,7 +48,9 @@ export interface Declaration {
   readonly topology?: true;
   /** This is an administrative call. The audit log shows it under this action, with these fields of the request. */
   readonly audit?: { readonly action: string; readonly fields: readonly string[] };
-  /** Lasts as long as the caller wants. It takes no place among the running requests, so its method must limit it. */
+  /**
+   * The call lasts as long as the caller wants. It takes no slot of the running requests, so its method must limit it.
+   */
   readonly stream?: true;
   /** This administrative call checks the lease that the request names, as writes of vectors do. */
   readonly fenced?: true;
@@ -92,7 +94,7 @@ export function operations<const T extends Record<string, Declaration>>(
   return Object.fromEntries(entries);
 }
 
-/** A call that changes something and cannot check a lease must not seem to have checked it. */
+/** A write that cannot check a lease refuses one, so that the caller does not think it was checked. */
 export const refusesLease = ({ audit, fenced }: Operation): boolean => audit !== undefined && fenced !== true;
 
 /** The name of a header in the input of a method, and in messages: `If-Match` becomes `ifMatch`. */

@@ -205,7 +205,7 @@ export const job = shows<JobView>()(
     .meta({ id: 'Job' }),
 );
 
-/** HTTP shows the beginning of a job that a request has started. gRPC shows all of it. */
+/** For a job that a request has started, HTTP returns only these fields. gRPC returns the whole job. */
 export const briefJob = wire(z.object({ id: z.string(), state: jobState, progress }), { as: job });
 
 export const startedJob = wire(z.object({ job: briefJob }).meta({ id: 'StartedJob' }), {

@@ -20,13 +20,13 @@ export interface Wire<Value = never> {
   readonly httpOnly?: true;
   /** The name of the field in messages. */
   readonly field?: string;
-  /** The value travels in this form. */
+  /** The form of the value in messages. */
   readonly as?: z.ZodType;
-  /** The value travels as this message, which is written by hand. */
+  /** The hand-written message that holds the value. */
   readonly own?: string;
-  /** Makes the value from what has arrived. Undefined leaves the field out. */
+  /** Converts the received field to the value. If it returns undefined, the field is left out. */
   readonly read?: (sent: never) => unknown;
-  /** Makes what is sent from the value. */
+  /** Converts the value to the field that is sent. */
   readonly write?: (value: Value) => unknown;
 }
 
@@ -164,7 +164,7 @@ export function readJson(field: string, text: string | undefined): unknown {
   }
 }
 
-/** Converts a value in the form of JSON to what a message has for it. */
+/** Converts a value from its JSON form to its form in a message. */
 export function writeValue(value: unknown, schema: z.ZodType): unknown {
   const form = formOf(schema);
   const { core, as, own, write = (same) => same } = form;

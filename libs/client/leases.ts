@@ -13,7 +13,7 @@ export interface AcquireOptions extends Omit<CallOptions, 'deadlineMs'> {
 }
 
 export type Held = { readonly kind: 'held'; readonly by: LeaseInfo };
-/** Somebody else holds the lease. Disposing does nothing, so that `await using` takes every outcome of acquiring. */
+/** Another holder has the lease. Disposing does nothing, so that `await using` accepts every outcome. */
 export type NotGranted = Held & AsyncDisposable;
 /** `by` is null if the resource is free. */
 export type Lost = { readonly kind: 'lost'; readonly by: LeaseInfo | null };
@@ -42,7 +42,7 @@ function holderAfter(cause: unknown, code: 'lease_held' | 'lease_lost'): LeaseIn
 export class Leases extends LeasesCalls {
   #holder: string | undefined;
 
-  /** Waits in line until the lease is granted, or `waitMs` is over. The `signal` only ends the waiting. */
+  /** Waits in the queue until the lease is granted or `waitMs` has passed. The `signal` only ends the wait. */
   acquire(resource: string, options?: AcquireOptions & { readonly waitMs?: undefined }): Promise<Lease>;
   acquire(
     resource: string,
@@ -113,16 +113,16 @@ export class Leases extends LeasesCalls {
     return outcome.kind === 'lost' ? outcome : { kind: 'released' };
   }
 
-  /** Hands a lease to a holder that waits for it. Throws `lease_holder_unknown` if it does not. */
+  /** Transfers a lease to a holder that is waiting for it. Throws `lease_holder_unknown` if it is not waiting. */
   transfer(resource: string, epoch: string, to: string, options?: CallOptions): Promise<Held | Lost> {
     return this.#change(requestTo(routes.transferLease, { resource }, { body: { epoch, to } }), options);
   }
 
-  /** Returns null if the lease was granted, but was over before the caller could have it. */
+  /** Returns null if the lease was granted but expired before the answer arrived. */
   async #ask(request: Request, options: CallOptions): Promise<Lease | null> {
     let sentMs = performance.now();
     const info = await this.transport.json<LeaseInfo>(request, options);
-    // The TTL counts from the sending of a request. After a long wait, only a renewal tells how much of it is left.
+    // The TTL counts from when a request was sent. After a long wait, only a renewal shows how much of it is left.
     if (performance.now() - sentMs > info.ttlMs / renewalsPerTtl) {
       sentMs = performance.now();
       if ((await this.renew(info.resource, info.epoch, options)).kind === 'lost') return null;
@@ -172,7 +172,7 @@ export class Lease implements AsyncDisposable {
     return this.#over.signal;
   }
 
-  /** This process answers it without asking the cluster. Only the option `lease` makes a write safe. */
+  /** A local check that does not ask the cluster. Only the option `lease` makes a write safe. */
   get isHeld(): boolean {
     if (this.#leftMs <= 0) this.#end(`no renewal has succeeded for ${this.ttlMs} ms`, this.#lastFailure);
     return !this.signal.aborted;

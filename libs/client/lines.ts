@@ -140,7 +140,7 @@ function failureOf(text: string): PgquorumError | null {
     : answeredError(error.status, JSON.stringify(error), null);
 }
 
-/** Most failures in a row, without a row between them. */
+/** The maximum number of consecutive failures without progress. */
 const failuresMax = 6;
 
 export interface ExportRequest {

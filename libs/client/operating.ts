@@ -121,7 +121,7 @@ export class Replication extends ReplicationCalls {
   }
 }
 
-/** For a call during which the gateway waits. Without a deadline of its own, it may last longer than that. */
+/** Options for a call during which the gateway waits. Its default deadline is longer than the wait. */
 export const waiting = (timeoutMs = 25_000, options: CallOptions = {}): CallOptions => ({
   deadlineMs: timeoutMs + 10_000,
   ...options,
@@ -159,7 +159,7 @@ export class Cluster extends ClusterCalls {
     return this.transport.json(requestTo(routes.addLearner, {}, { body, repeatable }), options);
   }
 
-  /** Resolves when the node writes the shards. After the error `timeout`, the wish stays. */
+  /** Resolves when the node is the writer of the shards. After the error `timeout`, the transfer continues. */
   async transferWriters(
     collection: string,
     body: WriterTransfer,

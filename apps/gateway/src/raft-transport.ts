@@ -71,7 +71,7 @@ export class GrpcRaftTransport implements RaftTransport {
     this.#server = server;
   }
 
-  /** Messages are dropped while a node does not read. The core sends again what matters. */
+  /** Messages are dropped while a node does not read. Raft resends those that matter. */
   send(letters: readonly Letter[]): void {
     for (const letter of letters) {
       const stream = this.#streams.get(letter.to) ?? this.#open(letter.to);

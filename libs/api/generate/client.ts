@@ -21,7 +21,7 @@ interface Schema {
   readonly additionalProperties?: Schema | false;
 }
 
-/** By the name in the document: types that the client defines itself, since it takes and gives more than JSON. */
+/** Types that the client defines by hand because they are more than JSON, by their name in the document. */
 const ownTypes: Readonly<Record<string, string>> = {
   Embedding: 'Embedding',
   EmbeddingInput: 'EmbeddingInput',
@@ -30,7 +30,7 @@ const ownTypes: Readonly<Record<string, string>> = {
   Problem: 'Problem',
 };
 
-/** Requests need exactly one of these fields. The OpenAPI document says so in words only, which all generators take. */
+/** Requests need exactly one of these fields. OpenAPI says so only in prose, because not all generators accept more. */
 const alternatives: Readonly<Record<string, readonly string[]>> = {
   SearchRequest: ['embedding', 'id'],
   TextSearchRequest: ['field', 'column'],

@@ -33,7 +33,7 @@ const serviceComments: Readonly<Record<string, string>> = {
     'lease_lost has the present holder and its epoch in the metadata, if there is one.',
 };
 
-/** The types that can carry each kind of value. New fields get the first. */
+/** The protobuf types that can hold each kind of value. New fields get the first. */
 const carriers = {
   text: ['string', 'uint64', 'int64', 'uint32'],
   boolean: ['bool'],
@@ -62,7 +62,7 @@ export function protoFiles(
 ): Map<string, string> {
   const schema = new Schema(before);
   const served = operations.filter(({ rpc }) => rpc !== undefined);
-  // Known methods come first, so that new ones find the names under which schemas already travel.
+  // Existing methods come first, so that new ones reuse the message names of their schemas.
   const isNew = (operation: Operation): number => Number(schema.methodBefore(operation) === undefined);
   const lines = new Map(
     served.toSorted((a, b) => isNew(a) - isNew(b)).map((one) => [one, schema.method(one)]),
@@ -132,7 +132,7 @@ class Schema {
     return [...(this.#imports.get(file) ?? [])].toSorted();
   }
 
-  /** In the order of their names, so that the order of declarations does not show. */
+  /** Sorted by name, so that the order of the declarations does not affect the file. */
   messagesOf(file: string): string[] {
     return [...this.#messages.keys()]
       .toSorted()
@@ -173,7 +173,7 @@ class Schema {
     return name;
   }
 
-  /** Several schemas may travel as one message, which then has the fields of all. */
+  /** Several schemas may share one message, which then has the fields of all. */
   #addFields(name: string, core: z.ZodType, usedIn: string): void {
     const before =
       (this.#before.lookup(`${protoPackage}.${name}`, protobuf.Type) as Type | null) ?? undefined;
@@ -211,7 +211,7 @@ function kindOf(core: z.ZodType, place: string): keyof typeof carriers {
   throw new Error(`${place}: a message cannot carry ${type}; say with wire() how it travels`);
 }
 
-/** If a value may be missing, zero must be told from nothing. */
+/** An optional value needs explicit presence, so that zero differs from unset. */
 const needsPresence = ({ isOptional, isNullable }: Form, type: string): boolean =>
   (isOptional || isNullable) && /^[a-z]/.test(type);
 

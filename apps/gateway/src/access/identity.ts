@@ -2,14 +2,14 @@
 import { anonymous, type Rights } from '#core/platform/access/rights.ts';
 
 export interface Identity {
-  /** `key:…`, `jwt:<subject>` or `anonymous`. Shown in logs. Idempotency keys belong to it. */
+  /** `key:…`, `jwt:<subject>` or `anonymous`. It is shown in logs, and is the scope of idempotency keys. */
   readonly principal: string;
   readonly rights: Rights;
   /** When the caller's token expires. Undefined for an API key. */
   readonly expiresAtMs?: number;
 }
 
-/** The name under which limits per caller count. Null if no keys are configured: then callers cannot be told apart. */
+/** The name under which per-caller limits are counted. Null without keys, because all callers are anonymous then. */
 export const callerOf = (identity: Identity | undefined): string | null =>
   identity === undefined || identity.principal === anonymous ? null : identity.principal;
 

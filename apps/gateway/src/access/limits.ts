@@ -37,7 +37,7 @@ export class Limits {
   }
 }
 
-/** When the caller should try again, for the answer. Null: the answer does not say. */
+/** The value of Retry-After in milliseconds. Null if the answer has none. */
 export function retryAfterMsOf({ entry, extra }: PgquorumError): number | null {
   const { retryAfterMs } = extra;
   if (typeof retryAfterMs === 'number') return retryAfterMs;

@@ -8,7 +8,7 @@ import type { Identity } from './identity.ts';
 
 const mayOf = ({ rights }: Identity): boolean => rights.has('topology:read');
 
-/** Objects and lists that pgquorum makes. Data that callers have stored is never searched. */
+/** Fields with objects and lists that pgquorum creates. Data that callers have stored is never searched. */
 const containers: ReadonlySet<string> = new Set([
   'results',
   'items',

@@ -83,7 +83,7 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
     return { index: reading.topology.index, ...leaderView(reading) };
   }
 
-  /** The next request of the caller must find that this gateway uses the same nodes as the topology. */
+  /** Wait until this gateway uses the nodes of the topology, so that the caller's next request sees them. */
   #reasons(reading: ControlReading): string[] {
     const reasons = unstableReasons(reading);
     if (reasons.length > 0) return reasons;
@@ -193,7 +193,7 @@ export class ControlController implements OnModuleDestroy, OnApplicationShutdown
   }
 }
 
-/** Returns who shall lead. Without `to`, this is another voter that runs, and a witness only if there is no node. */
+/** Returns the next leader. Without `to`, it is another running voter, and a witness only if no node qualifies. */
 function successor(reading: ControlReading, to: string | undefined): string {
   const { topology } = reading;
   const { leader } = leaderView(reading);

@@ -30,7 +30,7 @@ const pollEveryMs = 200;
 @Controller()
 export class LeasesController implements OnModuleDestroy {
   readonly #waiting = new OpenStreams({ of: 'leases', max: 2000 });
-  /** They have their own limit, so that waiting callers cannot keep a holder from renewing. */
+  /** Renewals have their own limit, so that waiting callers cannot keep a holder from renewing. */
   readonly #renewals = new OpenStreams({ of: 'renewals', max: 10_000 });
 
   constructor(
@@ -51,7 +51,7 @@ export class LeasesController implements OnModuleDestroy {
     return found.length > limit ? { items, nextCursor: items.at(-1)!.resource } : { items };
   }
 
-  /** With `wait`, waits until that epoch is over. If the time is over first, the answer still has this epoch. */
+  /** With `wait`, waits until that epoch has ended. After a timeout, the answer still has this epoch. */
   @Serves(api.getLease)
   async get(
     { resource, wait: epoch, timeoutMs }: Input<'getLease'>,
@@ -71,7 +71,7 @@ export class LeasesController implements OnModuleDestroy {
     return view;
   }
 
-  /** Throws `lease_held`. A caller that disconnects leaves the line. */
+  /** Throws `lease_held`. A caller that disconnects leaves the queue. */
   @Serves(api.acquireLease)
   acquire(input: Input<'acquireLease'>, caller: Call): Promise<Result<'acquireLease'>> {
     return this.#counted('acquire', async () => {

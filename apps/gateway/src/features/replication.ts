@@ -61,7 +61,7 @@ export class Replicas {
     return this.jobs.start(addReplicaJob.request({ name, zone, weight, allow, ...added }, secret));
   }
 
-  /** Removes a node from the cluster. The node first hands over what it has, unless it is lost for good. */
+  /** Removes a node from the cluster. The node first hands over its data, unless it is permanently lost. */
   async remove(node: string, options: RemoveOptions): Promise<JobView> {
     this.#check(node);
     if (this.nodes.all.length === 1) throw new PgquorumError('last_node', `node ${node}`);

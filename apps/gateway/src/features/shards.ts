@@ -128,7 +128,7 @@ export class ShardsController {
     return { job };
   }
 
-  /** Returns the plan for a dry run, and otherwise the job that carries it out. */
+  /** Returns the plan for a dry run, and otherwise the job that executes it. */
   @Serves(api.rebalance)
   async rebalance({ dryRun = false, by = 'count' }: Input<'rebalance'>): Promise<Result<'rebalance'>> {
     const { nodes, jobs, reads, settings } = this;

@@ -12,7 +12,7 @@ import { OpenStreams } from '../serving/open-streams.ts';
 
 @Controller()
 export class WritersController implements OnModuleDestroy {
-  /** Each of them has connections of its own. */
+  /** Each transfer opens its own connections. */
   readonly #transfers = new OpenStreams({ of: 'transfers of writers', max: 8 });
 
   constructor(

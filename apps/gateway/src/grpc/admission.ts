@@ -30,7 +30,7 @@ const messageWithinMs = 120_000;
 
 export interface Admitted {
   readonly identity: Identity;
-  /** Gives the place back. Does nothing for streams, which have a limit of their own. */
+  /** Releases the call's slot. Does nothing for streams, which have a limit of their own. */
   readonly release: Leave;
 }
 
@@ -86,7 +86,7 @@ export class Admission {
     const [apiKey] = metadata.get('x-api-key');
     const identity = await guard.identify({ authorization, apiKey });
     limits.count(identity);
-    // Reflection is a service of the library. It has no handler of ours that would give the place back.
+    // The library serves reflection, so no handler of ours would release the slot.
     if (path.startsWith('grpc.reflection.')) return;
     const isStream = operationOfMethod(path)?.stream === true;
     const release = isStream ? () => undefined : await limits.room.enter(gone, callerOf(identity));
@@ -102,7 +102,7 @@ export class Admission {
     if (gone.aborted) onGone();
   }
 
-  /** Called once by the handler of the call. From then on, the handler must give the place back. */
+  /** Called once by the handler of the call. From then on, the handler must release the slot. */
   take(metadata: Metadata): Admitted {
     const admitted = this.#waiting.get(metadata);
     if (admitted === undefined) throw new PgquorumError('unauthenticated', 'the call was refused');

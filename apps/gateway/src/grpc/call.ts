@@ -93,7 +93,7 @@ export class RpcCall {
     return calls.get(args[2] ?? args[0]!)!;
   }
 
-  /** Takes the place of the call over from its admission, and waits for the request. */
+  /** Takes over the call's slot from the admission, and waits for the request. */
   async admitted(): Promise<Identity> {
     this.#admitted = this.#parts.admission.take(this.metadata);
     const { identity } = this.#admitted;
@@ -123,7 +123,7 @@ export class RpcCall {
     return shown;
   }
 
-  /** Sends messages only as fast as the caller reads them. Nest would take all from an observable and keep them. */
+  /** Sends messages only as fast as the caller reads them. Nest would buffer all values of an observable. */
   async stream(messages: AsyncIterable<object>): Promise<Observable<null>> {
     const call = this.#call as OpenStream;
     const { identity } = this.#admitted!;

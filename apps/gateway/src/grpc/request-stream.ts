@@ -55,7 +55,7 @@ export class RequestStream<T extends object = object> {
     for (const event of ['readable', 'end', 'close']) call.on(event, () => this.#wake());
   }
 
-  /** Returns null after the last message. Must not be called again before it has settled. */
+  /** Returns null after the last message. Do not call it again before its promise has resolved. */
   async next(): Promise<T | null> {
     this.#want();
     for (;;) {

@@ -46,7 +46,7 @@ function sparedFromTimeouts({ server }: FastifyInstance): void {
 export interface LineBody {
   /** Uncompressed. */
   readonly parts: AsyncIterable<Buffer>;
-  /** Returns which share of the body was read. Undefined if the client did not tell its length. */
+  /** Returns the fraction of the body that was read. Undefined if the client sent no length. */
   readonly share: (() => number) | undefined;
   /** Called when the answer has ended. Discards the rest of the body. */
   end(): void;

@@ -96,7 +96,7 @@ const CheckedInput = createParamDecorator((operation: Operation, context: Execut
   return parseInput(operation, readRequest(operation, request, requestType(...namesOf(operation))));
 });
 
-/** Waiting ends when the caller disconnects or its token expires. A write ends as the writes of vectors do. */
+/** A wait ends when the caller disconnects or its token expires. A write is cancelled like a write of vectors. */
 const CallOf = createParamDecorator((operation: Operation, context: ExecutionContext): Call => {
   const isWrite = operation.fenced === true;
   if (context.getType() === 'rpc') {

@@ -8,7 +8,7 @@ import type { Caller } from './caller.ts';
 
 const streamsMax = 100;
 
-/** The caller that opens a stream. Its signal must abort at some time, to free the place of the stream. */
+/** The caller that opens a stream. Its signal must abort eventually, to release the stream's slot. */
 export type StreamCaller = Required<Caller>;
 
 export interface StreamKind {
@@ -53,7 +53,7 @@ export class OpenStreams {
     }
   }
 
-  /** Counts a call that waits as a stream, until its work has ended. Throws why the signal aborted, if it did. */
+  /** Counts a waiting call as a stream until its work ends. If the signal aborts, throws its reason. */
   async during<T>(
     { principal, signal: gone }: Caller,
     work: (signal: AbortSignal) => Promise<T>,
@@ -72,8 +72,8 @@ export class OpenStreams {
   }
 
   /**
-   * One caller may use half of the places, so that others find room. Without keys callers cannot be told apart, so
-   * there is only the total limit.
+   * One caller may use half of the slots, so that some are left for others. Without keys callers cannot be told apart,
+   * so there is only the total limit.
    */
   #checkLimit(principal: string): void {
     const { of, max } = this.#kind;

@@ -46,7 +46,7 @@ export interface ChangeLogWriter {
    * before earlier ones. Append the batches again with a new writer.
    */
   append(batches: readonly LogBatch[]): Promise<void>;
-  /** Describes everything that the log has acknowledged so far, for `lacks` of a later writer. */
+  /** Describes everything that the log has acknowledged so far. A later writer passes it to `lacks`. */
   readonly end: string;
   /**
    * Whether the log, when this writer was opened, had lost messages from before the given end. Then everything after

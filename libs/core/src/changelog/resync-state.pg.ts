@@ -108,7 +108,7 @@ export interface BeginOptions extends SourceId {
   readonly phase: Resync['phase'];
   /** The position that was found lost. Null means any. */
   readonly synced: string | null;
-  /** If true, restarts a copy that is running, because the part that it has already copied may lack something. */
+  /** If true, restarts a running copy, because the part that is already copied may be incomplete. */
   readonly again?: boolean;
   /** Whether this node may have lost data that it had received from the origin. */
   readonly wentBack?: boolean;
@@ -165,7 +165,7 @@ export interface MarkedPosition {
 }
 
 /**
- * Stores the noted position, from which the log is read from now on, and starts copying. Everything that the origin
+ * Stores the marked position, from which the log is read from now on, and starts copying. Everything that the origin
  * commits after this position arrives through the log.
  */
 export async function saveMarkedPosition(
@@ -242,7 +242,7 @@ export async function saveTotal(client: Client, { origin, log }: SourceId, total
   ]);
 }
 
-/** Ends the resync. From now on the edge is as complete as one that never missed a change. */
+/** Ends the resync. The edge is then complete, as if it had never missed a change. */
 export async function finishResync(
   client: Client,
   { origin, log }: SourceId,
@@ -283,5 +283,5 @@ export async function emitResyncEvent(
   await emitEvent(client, 'resync', { from: origin, to: rows[0]!.number, ...body });
 }
 
-/** The reason of the pause while a node copies a collection that it has created late. */
+/** The reason of the pause while a node copies a collection that was created in its absence. */
 export const createdLate = 'the collection was created while this node could not take part';

@@ -46,7 +46,7 @@ export interface NamedProgress extends Omit<ImportProgress, 'names'>, LoadView {
   readonly secondsLeft?: number;
   /**
    * A read with this token sees the whole body, including what an earlier try wrote. Only set in the report with
-   * `done`. Null if a node does not tell its position.
+   * `done`. Null if a node does not report its position.
    */
   readonly token?: string | null;
 }

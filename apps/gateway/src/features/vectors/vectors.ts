@@ -34,7 +34,7 @@ export interface WriteAnswer {
   readonly consistency: Consistency;
   /**
    * A read with this token sees the whole write. Null if nothing was written, or if a node that wrote a part of a large
-   * batch does not tell its position.
+   * batch does not report its position.
    */
   readonly token: string | null;
 }
@@ -151,7 +151,7 @@ export class VectorOperations {
     };
   }
 
-  /** The same for one vector, with a call that rejects if the node lacks it. */
+  /** Runs `work` for one vector. If it is not found, runs `work` again on a node that has it. */
   async #onNodeWithKey<T>(
     context: WriteContext,
     item: KeyItem,

@@ -71,7 +71,7 @@ export class ChangeReader {
     this.#delete = messages.operation('delete');
   }
 
-  /** Sets the table object that the rows of this table share from now on. */
+  /** Registers a table, so that all its decoded rows share one table object. */
   learn(table: TableImage): void {
     if (this.#tables.get(table.collection)?.table === table) return;
     const heads = table.columns.map(({ name, type, isKey }) => {
@@ -131,7 +131,7 @@ export class ChangeReader {
     return from.leave() ? { table, values } : null;
   }
 
-  /** Returns undefined if the reader of the schema has to read the value. Otherwise it reads the whole value. */
+  /** Reads a whole value. Returns undefined if the generic reader must decode it. */
   #value(from: ProtoCursor, type: string): Buffer | null | undefined {
     if (type === 'vector') return readVector(from);
     const isJsonb = type === 'jsonb';

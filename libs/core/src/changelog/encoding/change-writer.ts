@@ -22,7 +22,7 @@ type WriteForm = (value: Buffer, into: BackwardBytes) => boolean;
 interface ColumnWriter {
   /** The encoded name, type and key flag. */
   readonly head: Buffer;
-  /** Null if the writer of the schema has to write the value. */
+  /** Null if the generic writer must encode the value. */
   readonly form: WriteForm | null;
   readonly type: string;
 }
@@ -56,7 +56,7 @@ export class ChangeWriter {
     this.#forms = formsOf(schema);
   }
 
-  /** False for whole states, which the writer of the schema writes. */
+  /** False for whole states, which the generic writer encodes. */
   static canWrite(change: WriteChange): boolean {
     return change.seen === null && change.losers.length === 0 && change.requests.length === 0;
   }

@@ -177,8 +177,7 @@ export function eventId(change: Change, commit: Commit): string {
         .toString(16)
         .padStart(8, '0');
       const id = `${dotText(change.version.dot)}.${hash}`;
-      // An operation on CRDT fields does not change the version of the row. What the key has seen distinguishes one
-      // state of the fields from the next.
+      // An operation on CRDT fields keeps the version of the row, so the id also needs a hash of `seen`.
       return change.version.crdt === null || change.seen === null ? id : `${id}.${clockHash(change.seen)}`;
     }
     case 'conflict': {

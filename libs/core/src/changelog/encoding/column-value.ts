@@ -22,7 +22,7 @@ export interface Int64 {
  */
 type Elements = Uint8Array | SwappedElements;
 
-/** Text stays in UTF-8 bytes if nobody reads it, so it is decoded neither before sending nor after receiving. */
+/** Text may stay in UTF-8 bytes, so that it is not decoded unless somebody reads it. */
 type Text = string | Uint8Array;
 
 /** The message `ColumnValue`. Exactly one of these fields is present. */

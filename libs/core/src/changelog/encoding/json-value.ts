@@ -58,7 +58,7 @@ function numericJson(value: Buffer, style: JsonStyle): string {
   return style === 'plain' && /^-?\d/.test(text) ? text : JSON.stringify(text);
 }
 
-/** Decimal places to try: the first suit numbers that people write, the last suit the output of models. */
+/** Numbers of decimal places to try. Numbers that people write need few, and the output of models needs many. */
 const scales = [1e3, 1e6, 1e8, 1e10];
 /** Above this, a double cannot hold all digits. */
 const scaledMax = 1e15;

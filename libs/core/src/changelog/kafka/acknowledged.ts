@@ -55,7 +55,7 @@ export class Acknowledged {
    * behind the gap before the gap is known.
    */
   async check(asked: () => Promise<TopicExtent>): Promise<void> {
-    // Other callers continue to send to their partitions during this request.
+    // Copy the offsets, because other callers keep sending during this request.
     const before = [...this.#next];
     const { generation, partitions } = await asked();
     if ((generation ?? '') !== this.#generation)

@@ -35,7 +35,7 @@ export interface RepublishOptions {
 
 const catalogEveryMs = 5000;
 const saveEveryMs = 500;
-/** Time between two kept positions. With two of them, the older one is old enough for its messages to be on disk. */
+/** The interval between two saved positions. It is long enough for the older one's messages to reach the disk. */
 const keepEveryMs = 60_000;
 const appendsAhead = 4;
 

@@ -16,7 +16,7 @@ import type { ChangeLogWriter } from '../port.ts';
 
 export interface SentOptions {
   readonly origin: number;
-  /** How long a log may take to write acknowledged messages to disk. */
+  /** How long the log may take to flush acknowledged messages to disk. */
   readonly keepMs?: number | undefined;
   /**
    * Called if the log had lost messages at its end. `lacksMore` says whether it also lost messages that the slot no

@@ -48,7 +48,7 @@ export interface FoundSetting {
 
 export interface SettingsReview {
   readonly toSet: TopicConfig;
-  /** Options that somebody chose and with which changes can be lost. */
+  /** Explicitly set options with which changes can be lost. */
   readonly unsafe: TopicConfig;
 }
 

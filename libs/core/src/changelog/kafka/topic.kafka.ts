@@ -81,7 +81,7 @@ async function createTopic(connection: TopicConnection, settings: TopicSettings)
   }
 }
 
-/** Sets the options that nobody chose for the topic, and reports chosen options with which changes can be lost. */
+/** Sets the options that the topic lacks, and reports explicitly set options with which changes can be lost. */
 async function reconcileConfig(
   connection: TopicConnection,
   settings: TopicSettings,

@@ -61,7 +61,7 @@ export class WalSource implements ChangeSource {
     return { generation, first: new Map([[0, first]]), end: new Map([[0, end]]) };
   }
 
-  /** Creating a slot takes until all transactions that are running now have ended. */
+  /** Creating a slot waits for all running transactions to end. */
   #anchor(): Promise<Anchor> {
     const { node, cluster } = this.#options;
     return node.run(deadlineIn(answerWithinMs), (client) =>
@@ -132,7 +132,7 @@ export class WalSource implements ChangeSource {
             ),
           );
     } catch {
-      // The node cannot be reached now. The readers notice themselves if it is gone, and the next check comes soon.
+      // The node is unreachable. The readers detect that themselves, and the next check follows soon.
     }
   }
 

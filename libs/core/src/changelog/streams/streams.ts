@@ -67,14 +67,14 @@ export class ChangeStreams {
     const place =
       from === 'now' || from === 'earliest'
         ? await this.#positionNow(from)
-        : await this.#placeAgain(parsePosition(from));
+        : await this.#positionAgain(parsePosition(from));
     return { place, steps: this.#steps(place, signal) };
   }
 
   /**
    * Needs an answer from every origin. If the position of one were missing, a client could not continue from the place.
    */
-  async #positionNow(from: (typeof fromWords)[number]): Promise<Place> {
+  async #positionNow(from: (typeof fromWords)[number]): Promise<StreamPosition> {
     const places = await Promise.all(
       this.#channels.map(async (channel): Promise<[string, OriginPosition]> => {
         const { generation, first, end } = await channel.source.held().catch((cause: unknown) => {
@@ -89,7 +89,7 @@ export class ChangeStreams {
     return new Map(places);
   }
 
-  async #placeAgain(place: StreamPosition): Promise<StreamPosition> {
+  async #positionAgain(place: StreamPosition): Promise<StreamPosition> {
     const origins = this.#channels.map(({ origin }) => origin);
     const gone = [...place.keys()].filter((origin) => !origins.includes(origin));
     const fresh = origins.filter((origin) => !place.has(origin));
@@ -169,7 +169,7 @@ interface Pump {
   readonly signal: AbortSignal;
 }
 
-/** Never rejects. Errors that do not pass by waiting end the stream. */
+/** Never rejects. A permanent error ends the stream. */
 async function pump({ channel, place, queue, waiting, signal }: Pump): Promise<void> {
   const { origin } = channel;
   const held = new Map(place.positions);

@@ -74,7 +74,7 @@ export class TailBuffer {
   #startOf(stream: number): Position | null {
     const start = this.#start.get(stream) ?? (this.#start.has(stream) ? null : beforeAll);
     if (start !== null) return start;
-    // Complete only from the end of the transaction whose first part was evicted.
+    // If the first part of a transaction was evicted, the buffer is complete only after that transaction.
     return (
       this.#entries.find((batch) => batch.stream === stream && batch.position !== null)?.position ?? null
     );
@@ -85,7 +85,7 @@ export class TailBuffer {
     return this.#bytes > this.#bytesMax;
   }
 
-  /** Gives up the cursors that have not taken the oldest entry. */
+  /** Disconnects the cursors that have not taken the oldest entry. */
   drop(error: Error): void {
     for (const cursor of this.#cursors) if (cursor.at === this.#first) cursor.fail(error);
     this.#evict();

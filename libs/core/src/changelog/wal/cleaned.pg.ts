@@ -29,7 +29,7 @@ export interface ReplicaFallbackOptions {
 
 const everyMs = 200;
 const missedAfterMs = 5000;
-/** How long a node is not asked again after it failed to answer. */
+/** How long to skip a node after it failed to answer. */
 const retryAfterMs = 1000;
 
 export class ReplicaFallback {

@@ -68,7 +68,7 @@ class HeartbeatWriter {
     const tested = await this.#write(this.#isDiskFull ? testPages.afterFull : testPages.usual);
     if ((tested === null) !== this.#isDiskFull) {
       this.#isDiskFull = tested === null;
-      // This needs no space, and every process can read it.
+      // Changing `application_name` needs no disk space, and every process can read it.
       const name = this.#isDiskFull ? `${application}, disk full` : application;
       await this.#client.query(`select set_config('application_name', $1, false)`, [name]);
     }

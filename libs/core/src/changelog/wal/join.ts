@@ -45,7 +45,7 @@ export interface Reread {
   readonly collection: string;
   readonly key: KeyTexts;
   readonly version: Version;
-  /** The least that the key must have seen. Null means the clock of its version. */
+  /** The key's `seen` must cover this clock. Null means the clock of its version. */
   readonly seen: Clock | null;
 }
 

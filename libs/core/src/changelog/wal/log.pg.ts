@@ -173,7 +173,7 @@ class Reading {
   private readonly types = new Map<number, string>();
   private readonly sent = new SentStates();
   private transaction: OpenTransaction | null = null;
-  /** The newest position up to which everything was returned, if the position itself was not returned yet. */
+  /** The newest position that the stream has passed but not yet reported to the consumer. */
   private passed: Position | null = null;
   /** The newest position that was returned. While the origin is idle, keepalives repeat it or may be behind it. */
   private reached: Position;
@@ -403,7 +403,7 @@ function addRow(join: TransactionJoin, role: RelationRole, tuple: Tuple): void {
   }
 }
 
-/** The message without details in which the database quotes row data. */
+/** Returns the error message without its details, which may quote row data. */
 const reasonOf = (cause: unknown): string =>
   (isPgquorumError(cause) ? cause.detail : String((cause as Error).message)).slice(0, 500);
 

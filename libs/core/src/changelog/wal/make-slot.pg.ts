@@ -2,7 +2,7 @@
  * Creates a slot when a cluster is created or when a slot was lost.
  *
  * The server finishes a slot only after all transactions that were running have ended. This includes prepared
- * transactions, which may have been forgotten. So the caller is told what the server waits for, and can cancel.
+ * transactions, which may have been forgotten. So this reports what the server waits for, and the caller can cancel.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -12,7 +12,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 export interface SlotWait {
   readonly node: NodeAddress;
   readonly signal?: AbortSignal | undefined;
-  /** Called with what the server waits for, if that takes longer than usual. */
+  /** If creating takes longer than usual, this is called with a description of the blocking transaction. */
   readonly onWaiting?: ((what: string) => void | Promise<void>) | undefined;
 }
 
@@ -66,7 +66,7 @@ async function watch(pid: number, { node, signal, onWaiting }: SlotWait, done: A
   if (!done.aborted) await ask('select pg_cancel_backend($1)::text as what');
 }
 
-/** Says who runs a transaction. Health takes its advice from these texts (health/problems/causes.ts). */
+/** Describes the session of a transaction. Health derives its advice from this text (health/problems/causes.ts). */
 export const transactionTextSql = (xid: string): string => `coalesce(
   (select format('the prepared transaction %L in database %I is neither committed nor rolled back', p.gid, p.database)
   from pg_prepared_xacts p where p.transaction = ${xid}),

@@ -32,8 +32,8 @@ export async function reconcilePublication(client: pg.Client): Promise<readonly 
 }
 
 /**
- * Call this in a transaction that holds the lock of the collections. Set `emitsEvent` to false if the readers copy everything
- * anyway; then no gap is written.
+ * Call this in a transaction that holds the lock of the collections. Set `emitsEvent` to false if the readers copy
+ * everything anyway; then no gap is written.
  */
 export async function publishMissing(
   client: pg.Client,

@@ -54,7 +54,7 @@ export interface RereadResult {
    * There is nothing to publish.
    */
   readonly rowless: KeyTexts[];
-  /** Changes that are gone with a shard that the node has given up. See cleaned.pg.ts. */
+  /** Changes whose rows were deleted because the node gave up their shard. See cleaned.pg.ts. */
   readonly cleaned: readonly Reread[];
 }
 
@@ -339,7 +339,7 @@ class Base64Blocks {
   }
 }
 
-/** Whether the commit of the change is visible. What a key has seen only grows, and includes every dot. */
+/** Whether the commit of the change is visible. The key's `seen` only grows, and covers every committed dot. */
 export function isVisible(state: WriteChange, { version, seen }: Reread): boolean {
   const now = state.seen ?? state.version.clock;
   return covers(now, version.dot) && (seen === null || includes(now, seen));

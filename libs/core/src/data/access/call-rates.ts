@@ -13,7 +13,7 @@ interface Bucket {
  * again with a full bucket.
  */
 const callersMax = 10_000;
-/** Allowed rounding error when a token was filled in many small steps. */
+/** Allows for rounding errors when a bucket is refilled in many small steps. */
 const tolerance = 1e-9;
 
 export class CallRates {

@@ -60,7 +60,7 @@ export class CollectionDirectory {
   readonly #nodes: Nodes;
   readonly #check: DefinitionCheck | undefined;
   readonly #entries = new Map<string, { readonly row: CollectionRow; readonly untilMs: number }>();
-  /** A row that a node refused -> the row that replaced it. */
+  /** Maps a catalog row that a node refused as stale to the row that replaced it. */
   readonly #newer = new WeakMap<CollectionRow, Promise<CollectionRow>>();
 
   /** `check` rejects definitions that the nodes do not support. */
@@ -83,7 +83,7 @@ export class CollectionDirectory {
     return found;
   }
 
-  /** Every request needs this read now and then. So if a node does not answer soon, another one is asked too. */
+  /** All requests depend on this read. If a node does not answer soon, a second node is asked too. */
   async #readInTime(name: string, deadline: Deadline): Promise<CollectionRow | null> {
     const nodes = this.#nodes.anyOrder(name);
     const readFrom = (order: readonly Node[]) => (until: Deadline) =>

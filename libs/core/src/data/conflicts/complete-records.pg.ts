@@ -23,7 +23,7 @@ const tableOidSql = `(select r.oid from pg_class r join pg_namespace s on s.oid 
   where s.nspname = c.table_schema and r.relname = c.table_name)`;
 
 const rowsPerStep = 500;
-/** Shorter than Postgres's deadlock_timeout, so that this job gives way to writes and to `alter table`. */
+/** Shorter than Postgres's deadlock_timeout, so that a deadlock aborts this job and not a write or `alter table`. */
 const lockTimeoutMs = 400;
 const firstId = '00000000-0000-0000-0000-000000000000';
 

@@ -6,7 +6,7 @@
 import type pg from 'pg';
 
 const rowsPerStep = 1000;
-/** The least size of a record. If the table is smaller than the limit times this, its records need not be counted. */
+/** The minimum size of a record. If the table is smaller than the limit times this size, counting is skipped. */
 const recordBytesMin = 100;
 
 export interface ConflictRetention {

@@ -4,9 +4,9 @@
  *
  * Locks are taken in the same order as by users' writes: row, then version. A row that does not exist cannot be locked.
  * So an insert here may wait for a user's insert, while that user waits for the version which is locked here. Therefore
- * the transaction must set a `lock_timeout` shorter than `deadlock_timeout`: it gives way, never the user. For the same
- * reason the row may exist by the time it is inserted here. Then it is not overwritten, and the transaction starts
- * again.
+ * the transaction must set a `lock_timeout` shorter than `deadlock_timeout`, so that a deadlock aborts it and not the
+ * user's transaction. For the same reason the row may exist by the time it is inserted here. Then it is not
+ * overwritten, and the transaction starts again.
  */
 import type pg from 'pg';
 import { sqlState } from '../../postgres/sqlstate.ts';
@@ -82,7 +82,7 @@ export class LockedKey {
       (await client.query<{ row: RowTexts }>(lockRowSql(table, columns), [texts])).rows[0]?.row ?? null;
     let row = await lockRow();
     const version = (await client.query<LockedVersion>(lockVersionSql(table), [texts])).rows[0] ?? null;
-    // The transaction that held the version has inserted the row. The first statement could not see it.
+    // The transaction that held the version's lock inserted the row after the first statement's snapshot.
     if (row === null && version?.deleted === false) row = await lockRow();
     return new LockedKey({ client, table, columns, texts, row, version });
   }

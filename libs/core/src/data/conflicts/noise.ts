@@ -34,7 +34,7 @@ export function noiseSql({ table, columns, cosineTolerance }: NoiseOptions): str
       ? []
       : [vectorsSql({ name, type }, cosineTolerance)];
   });
-  // If neither row has a vector, every comparison is null. That does not make the rows near to each other.
+  // If neither row has a vector, every comparison is null. Such rows do not count as near.
   const near = close.length === 0 ? 'false' : `coalesce(least(${close.join(', ')}), false)`;
   return `case when c.loser_deleted or ${absent} then c.loser_deleted
     and ${absent} else c.loser_row = ${rowTextsSql(columns, 't')} or ${near} end`;

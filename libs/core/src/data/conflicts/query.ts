@@ -53,7 +53,7 @@ export function conflictFilter(given: Partial<ConflictFilter>): ConflictFilter {
   return { collection, key, state, kind, origin, since, until, noise };
 }
 
-/** Restores or resolves many conflicts at once. */
+/** A request to restore or resolve many conflicts. */
 export interface BulkDecision {
   readonly action: 'restore' | 'resolve';
   readonly filter: ConflictFilter;

@@ -1,6 +1,6 @@
 /**
  * Runs a transaction about one conflict record on the primary of its shard, or on the next replica that can. Its writes
- * are local writes with a consistency level, like all others. It gives way to users' writes: if it waits too long for a
+ * are local writes with a consistency level, like all others. It yields to users' writes: if it waits too long for a
  * lock, it is rolled back and repeated.
  */
 import { randomUUID } from 'node:crypto';
@@ -38,7 +38,7 @@ import { completedRecordSql, type ConflictJson } from '../../model/changes/confl
 const lockTimeoutMs = 400;
 const pauseMs = 30;
 
-/** The result of the work: the version that the key has now. */
+/** The result of restoring or resolving: the version that the key has now. */
 export interface Decided {
   readonly version: VersionColumns;
   /** False if the key had this version before. */
@@ -232,7 +232,7 @@ interface Attempt {
   readonly deadline: Deadline;
   readonly progress: CommitProgress;
   readonly expected: readonly ExpectedTopology[];
-  /** Called after a try has waited in vain for a lock. Rejects if there should be no further try. */
+  /** Called after a lock timeout. Rejects if there should be no further attempt. */
   readonly onLock?: () => Promise<void>;
 }
 

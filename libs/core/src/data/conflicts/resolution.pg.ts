@@ -12,7 +12,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
 import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 
-/** What the key shall be. */
+/** The wanted state of the key. */
 export type ResolvedRow =
   /** The current row or tombstone stays. */
   | { readonly kind: 'keep' }

@@ -42,7 +42,8 @@ export async function readFunction(
         `${shown} belongs to role ${found.owner}, which may not act as pgquorum's role: alter function ` +
         `${shown} owner to that role`,
     };
-  // The server checks the privilege, but calls the function for no row. It would call it at once for constants.
+  // This makes the server check the privilege without calling the function. With constant arguments it would call the
+  // function while planning.
   const trial = `select ${quoteName(schema)}.${quoteName(name)}(a, a, a)
     from (select null::jsonb offset 0) s(a) limit 0`;
   if (!(await mayRun(client, trial))) return { missing: `pgquorum's role may not execute ${shown}` };

@@ -79,7 +79,7 @@ export class ResolverModules implements AsyncDisposable {
   async #thread(file: string, version: string, path: string): Promise<Thread> {
     const known = this.#threads.get(file);
     if (known?.isUsable === true && known.version === version) return known;
-    // There is no `await` between looking for a thread and storing a new one. So calls at the same time start only one.
+    // There is no `await` between the lookup and storing a new thread, so concurrent calls start only one.
     const thread = new Thread(path, version, this.#limits);
     this.#threads.set(file, thread);
     await known?.end();
@@ -127,7 +127,7 @@ class Thread {
     );
     this.#worker.on('exit', () => this.#stop('stopped its own thread'));
     this.#loaded = this.#answer(loadTimeoutMs);
-    // Questions wait until the module is loaded. If loading fails, each of them gets the reason.
+    // Calls wait until the module is loaded. If loading fails, each of them gets the reason.
     this.#queue = this.#loaded.catch((cause: Error) => this.#stop(cause.message));
   }
 
@@ -139,7 +139,7 @@ class Thread {
     await this.#loaded;
   }
 
-  /** Answers one question at a time. */
+  /** Runs one call at a time. */
   ask(ours: ResolverSide, theirs: ResolverSide, context: ResolverContext): Promise<unknown> {
     const asked = this.#queue.then(() => {
       if (this.#ended !== null) throw new ResolverFailure(this.#ended);

@@ -22,7 +22,7 @@ import { rowValues, verdictOf, type Exactness } from './resolver-values.ts';
 import { decidedByResolver, ResolverFailure, sideVersion, type Resolver } from './resolver.ts';
 import type { TableColumn } from '../../collections/row-statements.ts';
 
-/** Shorter than deadlock_timeout, so that this transaction gives way, never a user's. */
+/** Shorter than deadlock_timeout, so that a deadlock aborts this transaction and not a user's. */
 const lockTimeoutMs = 300;
 const statementTimeoutMs = 10_000;
 

@@ -18,9 +18,9 @@ import type { ResolverModules } from './resolver-modules.ts';
 import { runResolver } from './resolver-run.pg.ts';
 import { parseResolverName, ResolverFailure, type Resolver } from './resolver.ts';
 
-/** Between two looks for conflicts while there are collections with resolvers. */
+/** The interval of polling for conflicts while there are collections with resolvers. */
 const pollMs = 250;
-/** At most this many keys of a collection are resolved before the next collection has its turn. */
+/** At most this many keys of a collection are resolved before moving on to the next collection. */
 const keysMax = 100;
 
 export interface ResolversOptions {

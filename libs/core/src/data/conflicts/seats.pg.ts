@@ -17,7 +17,7 @@ export interface ListScope {
   readonly first: boolean;
 }
 
-/** A condition on pgquorum.conflict c. A seat of null lists all records. */
+/** A condition on pgquorum.conflict c. If the scope is null, all records pass. */
 export function scopeCondition(scope: ListScope | null, bind: (value: unknown) => string): string {
   if (scope === null) return 'true';
   return `coalesce((select (select r.name from unnest(m.replicas) with ordinality r(name, place)

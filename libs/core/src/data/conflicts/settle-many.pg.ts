@@ -23,11 +23,11 @@ import { resolveKey } from './resolution.pg.ts';
 import { restoreOn } from './restorer.pg.ts';
 
 export interface BulkDecisionJob {
-  readonly arguments: SettleArguments;
+  readonly arguments: BulkDecisionArguments;
   readonly unit: 'conflicts';
   readonly checkpoint: Checkpoint;
   readonly result: Pick<Checkpoint, 'settled' | 'refused' | 'listed'> & {
-    readonly action: SettleMany['action'];
+    readonly action: BulkDecision['action'];
     readonly collection: string | null;
   };
 }
@@ -80,7 +80,7 @@ export const bulkDecisionWork =
     }
   };
 
-/** Connects to all nodes that can be reached. If the primary of a shard is down, its next replica takes its place. */
+/** Connects to all reachable nodes. If the primary of a shard is down, the next replica is used. */
 async function openNodes(nodes: readonly JobNode[]): Promise<OpenNode[]> {
   const open: OpenNode[] = [];
   for (const { name, address } of nodes) {

@@ -29,7 +29,7 @@ const cursorOf = ({ at, node, number }: DeadLetterPosition): string => makeCurso
 export interface DeadLetterPage {
   readonly items: DeadLetterView[];
   readonly nextCursor?: string;
-  /** Nodes that could not be asked. Their letters are missing in the page. */
+  /** Nodes that could not be asked. The page lacks their dead letters. */
   readonly unreachable?: string[];
 }
 
@@ -92,7 +92,7 @@ export class DeadLetterStore {
     };
   }
 
-  /** Gives up the change. The node differs from the others in this key until the key is written again. */
+  /** Discards the change. This key then differs from that on other nodes until it is written again. */
   async discard(id: string, by: string, deadline: Deadline): Promise<void> {
     const { node, number } = this.place(id);
     const gone = await onRequiredNode(node, () =>
@@ -101,7 +101,7 @@ export class DeadLetterStore {
     if (gone.rowCount === 0) throw new PgquorumError('dead_letter_not_found', `dead letter ${id}`);
   }
 
-  /** Returns the node that keeps the letter with this id. The letter itself may no longer exist. */
+  /** Returns the node that stores the dead letter with this id. The dead letter itself may no longer exist. */
   place(id: string): { readonly node: Node; readonly number: string } {
     const { node: name, number } = parseDeadLetterId(id);
     const node = this.#nodes.byName(name);
@@ -138,7 +138,7 @@ const placeOf = ({ at, number }: StoredDeadLetter, node: Node): DeadLetterPositi
   number,
 });
 
-/** Reads one letter more than the limit, which shows whether there is a next page. */
+/** Reads one row more than the limit, which shows whether there is a next page. */
 async function readPage(
   client: pg.ClientBase,
   query: DeadLetterQuery,
@@ -147,7 +147,8 @@ async function readPage(
   const values: unknown[] = [];
   const conditions = deadLetterConditions(query, node, (value) => `$${values.push(value)}`);
   const { rows } = await client.query<StoredDeadLetter>(
-    `select ${deadLetterColumns} from pgquorum.dead_letter d where ${conditions.join(' and ')} order by d.at desc, d.id desc
+    `select ${deadLetterColumns} from pgquorum.dead_letter d where ${conditions.join(' and ')}
+     order by d.at desc, d.id desc
       limit ${query.limit + 1}`,
     values,
   );

@@ -79,7 +79,7 @@ export class DeadLetterReplay {
     return 'kind' in together ? this.#refuse(session, letter, alone) : together;
   }
 
-  /** Returns the reason if the letters cannot be applied. */
+  /** Returns the reason if the dead letters cannot be applied. */
   async #attempt(
     session: ApplySession,
     { by, node }: DeadLetter,
@@ -96,7 +96,9 @@ export class DeadLetterReplay {
     return obstacle ?? counts;
   }
 
-  /** Stores the reason in the letter. The error has no details, since its reader may not be allowed to see rows. */
+  /**
+   * Stores the reason in the dead letter. The error has no details, since the caller may not be allowed to see rows.
+   */
   async #refuse(session: ApplySession, { id, number }: DeadLetter, failure: Obstacle): Promise<never> {
     await session.client.query(triedSql, [number, failure.code, failure.sqlstate, failure.message]);
     const why =
@@ -159,7 +161,7 @@ async function readChange({ client }: ApplySession, number: string): Promise<Dat
   return rows.length === 0 ? null : changeOf(rows[0]!);
 }
 
-/** The letters of a collection, oldest first, up to `oneTransactionLimit`. */
+/** The dead letters of a collection, oldest first, up to `oneTransactionLimit`. */
 async function readDeadLetters(
   { client }: ApplySession,
   collection: string,

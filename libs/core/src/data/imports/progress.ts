@@ -26,7 +26,7 @@ export interface ImportProgress {
    * counted.
    */
   readonly errors?: readonly FailedLine[];
-  /** Names all writes of this import. Null if that is not possible. Only set in the report with `done`. */
+  /** The token for all writes of this import, or null if there is none. Only set in the report with `done`. */
   readonly names?: Token | null;
   /** Why the import ended before the end of the body. */
   readonly error?: unknown;
@@ -39,13 +39,13 @@ export interface BlockOutcome {
   readonly lines: number;
   readonly written: number;
   readonly failures: readonly FailedLine[];
-  /** Names the writes of the block. Null if some of them could not be named. */
+  /** The token for the writes of the block. Null if it could not cover all of them. */
   readonly names: Token | null;
 }
 
 const errorsMax = 100;
 
-/** Drops a token with too many names. It could not be sent, and would only use memory. */
+/** Drops a token with too many entries. It could not be sent, and would only use memory. */
 const short = (names: Token | null): Token | null =>
   names !== null && isNameable(names.writes.map(({ id }) => id)) ? names : null;
 

@@ -110,7 +110,7 @@ async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Pr
     const [first] = failed.filter(({ error }) => isForAll(error));
     if (first !== undefined) throw first.error;
   });
-  // Finds the lines at fault: writes each half separately, again and again, until they are alone.
+  // Finds the lines at fault by bisection: writes each half separately until single lines remain.
   for (const group of together) {
     const middle = Math.ceil(group.length / 2);
     for (const half of [group.slice(0, middle), group.slice(middle)])
@@ -119,7 +119,7 @@ async function writeItems(options: ItemsOptions, items: readonly Numbered[]): Pr
   return refused;
 }
 
-/** Whether the error is not the fault of a single line. */
+/** Whether the error concerns the whole block and not a single line. */
 const isForAll = ({ code, entry }: PgquorumError): boolean =>
   entry.retry ||
   entry.http >= 500 ||

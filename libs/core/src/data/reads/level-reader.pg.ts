@@ -135,7 +135,7 @@ export class LevelReader {
     return [...groups.values()].map((group) => ({ collection, ...group }));
   }
 
-  /** Returns true if a node knows a newer set of replicas. `lock` has ended the try before this one. */
+  /** Returns true if a node knows a newer set of replicas. `lock` is the error of the previous attempt. */
   async #readGroup(
     group: Group,
     options: LevelReadOptions,
@@ -153,7 +153,7 @@ export class LevelReader {
         if (differing.length === 0) return false;
         const lost = await this.#repair({ ...group, items: differing }, answers, options, found);
         if (lost === null) return false;
-        // The other nodes may be enough without it.
+        // The other nodes may satisfy the level without it.
         failed.set(lost, lost.locks.errorFor({ collection: collection.name, access: 'write' }));
         items = differing;
       }
@@ -234,8 +234,8 @@ export class LevelReader {
   ): Promise<Answers | null> {
     const ids = items.map(({ id }) => id);
     const { home, failed, level, siblings, deadline, token } = ask;
-    // `others` has the versions of a node as soon as they are read, because any difference matters at once. `held` has
-    // the node only when its versions are on disk, because only then it counts for the level.
+    // `others` gets a node's versions as soon as they are read, because any difference matters at once. `held` gets the
+    // node only after its versions are on disk, because only then does it count for the level.
     const others = new Map<Node, ReadonlyMap<string, Digest>>();
     const held = new Set([home.name]);
     const enough = (): boolean => isMet(level, group.sets, held);

@@ -30,7 +30,7 @@ const tokenPollMs = 20;
  * the latest writes yet.
  */
 const stalledMs = 250;
-/** The same for a node that is known to hang. */
+/** The same limit for a node that is known to be stalled. */
 const knownStalledMs = 25;
 
 export interface ReadCallOptions {
@@ -72,7 +72,7 @@ export class Reader {
     return parsed.map((one) => (one.ok ? found.get(one.item.id)! : { id: one.id, error: one.error }));
   }
 
-  /** With a token, waits for writes that have not arrived yet. */
+  /** Reads the keys. With a token, waits until its writes have arrived. */
   async #untilSeen(
     collection: CollectionRow,
     items: readonly KeyItem[],
@@ -182,7 +182,7 @@ export class Reader {
         const other = this.#otherThan(node, collection, items);
         if (other === null) return null;
         return async (deadline) => {
-          // The node answers, so it is only slow. The error ends only this second try; the first one is awaited.
+          // The node answers, so it is only slow. This error ends the second attempt, and the first one continues.
           if (await node.isProbed(Math.max(0, stalledMs - node.silentMs))) throw notYetVisible();
           askedTwice = true;
           const read = await readOn(other, deadline);

@@ -45,11 +45,11 @@ export function replicaSets({ map }: CollectionRow, shard: ShardNumber, nodes: N
   return entry.next === null ? [entry.replicas] : [entry.replicas, entry.next];
 }
 
-/** For a node that receives states of these shards from other nodes, or is asked for its own. */
+/** The expectation for a node that sends or receives states of these shards. */
 export const expectHolders = (collection: CollectionRow, items: Sharded, nodes: Nodes): ExpectedTopology =>
   collection.map === undefined ? allNodes(nodes) : shardsOf(collection, items, 'holders');
 
-/** For the node that commits a write first. At ONE, the nodes are not checked for a collection without a map. */
+/** The expectation for the coordinator of a write. At ONE, a collection without a map needs no check of nodes. */
 export function expectWriting(
   collection: CollectionRow,
   items: readonly { readonly shard: ShardNumber }[],
@@ -87,7 +87,7 @@ function shardsOf(
   return { kind, collection: name, shards, epochs };
 }
 
-/** What several requests expect of one node, in as few checks as possible. */
+/** Combines the expectations of several requests into as few checks as possible. */
 export function expectAll(all: readonly ExpectedTopology[]): ExpectedTopology[] {
   const joined = new Map<string, ExpectedTopology>();
   for (const one of all) {

@@ -32,9 +32,9 @@ export interface Routed {
   readonly shard: ShardNumber;
 }
 
-/** What was learned so far about a group of items that were sent to the same nodes. */
+/** The routing state of a group of items that were sent to the same nodes. */
 export interface RouteState {
-  /** With the newest shard map that was read for them. */
+  /** The collection, with the newest shard map that was read for these items. */
   readonly collection: CollectionRow;
   /** Nodes that failed, or that had none of the items. */
   readonly tried: ReadonlySet<Node>;
@@ -45,7 +45,7 @@ export interface RouteState {
   readonly cause: unknown;
   /** Names the lock of the first node whose table was locked. */
   readonly lock?: PgquorumError | undefined;
-  /** A node has answered that it does not have the items. That counts, even if another node is locked. */
+  /** A node has answered that it lacks the items. That answer is valid even if another node is locked. */
   readonly isAnswered?: true;
 }
 
@@ -213,7 +213,7 @@ function noneLeft(cause: unknown): PgquorumError | null {
 
 function noWriter({ collection: { name, writers }, cause }: RouteState, { shard }: Routed): PgquorumError {
   if (isUnknownEpoch(cause)) return noneLeft(cause)!;
-  // The node had confirmed that it writes the shards of the request. So the trigger has refused another shard.
+  // The node had confirmed that it is the writer of the request's shards, so the trigger refused a different shard.
   const other = otherWriterIn(cause);
   if (other !== null)
     return new PgquorumError(

@@ -13,7 +13,7 @@ import type { SearchRequest } from './request.ts';
 import { sampleStatement, tableStatement, type Wanted } from './statement.ts';
 import type { Sample } from './way.ts';
 
-/** Searches must soon avoid an index that misses rows. How many rows pass a filter changes slowly. */
+/** This is short, so that searches soon avoid an index that misses rows. The selectivity itself changes slowly. */
 const keptMs = { table: 1000, sample: 10_000 };
 const keptMax = 1000;
 /** In characters. Longer filters are not remembered, because they are hardly ever repeated. */
@@ -60,7 +60,7 @@ export class FilterSamples {
   readonly #tables = new Remembered<Table>(keptMs.table);
   readonly #samples = new Remembered<Counts>(keptMs.sample);
 
-  /** What is known of the table without a sample. */
+  /** Returns the facts about the table that need no sample. */
   async tableOf(
     client: pg.ClientBase,
     { node, collection }: Pick<Sampled, 'node' | 'collection'>,
@@ -80,7 +80,7 @@ export class FilterSamples {
   ): Promise<TimedSample> {
     const place = placeOf(node, collection);
     const table = await this.tableOf(client, { node, collection }, timeoutMs);
-    // A sample counts until the table has about twice or half the size.
+    // A sample is valid until the table has grown to about twice its size, or shrunk to half.
     const key = JSON.stringify([place, request.filter, shards, Math.round(Math.log2(table.share))]);
     const known = this.#samples.get(key);
     if (known !== undefined) return { ...table, ...known, ms: 0 };

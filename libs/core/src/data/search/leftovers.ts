@@ -24,7 +24,7 @@ interface Asked {
 }
 
 export class Leftovers {
-  /** Node and collection -> the time until which more such rows are expected. */
+  /** Node and collection -> the time until which rows of other shards are expected there. */
   readonly #met = new Map<string, number>();
 
   /**

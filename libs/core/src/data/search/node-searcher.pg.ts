@@ -80,8 +80,8 @@ export class NodeSearcher {
       first: (until) => this.#askOne(node, collection, part, { shards, deadline: until }),
       second: () => this.#askOthers(node, collection, part, shards),
     });
-    // If another node answered first, this node would have taken at least as long. So if all nodes become slow, that
-    // soon counts as usual.
+    // If another node answered first, count that time for this node. If all nodes become slow, the threshold then
+    // rises.
     this.#hedging.answered(kind, (performance.now() - startedAt) / part.length);
     if (from === 'second') node.noticeLate();
     if (askedTwice) this.#onSecondRead?.({ late: node.name, outcome: from === 'second' ? 'won' : 'lost' });

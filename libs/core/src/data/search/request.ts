@@ -42,7 +42,7 @@ export interface SearchRequest {
   readonly maxDistance: number | null;
   /** Words to look for in the text of the collection. */
   readonly text: string | null;
-  /** What the order of the rows depends on: the distance, how well they match the text, or the ranks of both. */
+  /** The sort key of the rows: the distance, the relevance of the text, or the ranks of both. */
   readonly by: 'distance' | 'text' | 'both';
   /** Include in the answer how the rows were found. */
   readonly explain: boolean;

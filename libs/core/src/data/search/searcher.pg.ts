@@ -165,8 +165,8 @@ export class Searcher {
     try {
       return await this.#untilSeen(collection, part, deadline);
     } catch (cause) {
-      // Mistakes in a single search were found earlier. This error is about the nodes or the time, so it is the outcome
-      // of all.
+      // Errors of single searches were found earlier. This one concerns the nodes or the deadline, so it applies to
+      // all.
       if (!isPgquorumError(cause)) throw cause;
       return part.map(() => cause);
     }

@@ -235,7 +235,7 @@ function searchSql(
   };
 }
 
-/** What the answer shows of each row: `n` is the nearest rows, `v` their versions. */
+/** The columns of the answer. `n` is the alias of the nearest rows, `v` that of their versions. */
 function shownColumns(
   { table, definition }: Collection,
   { include }: SearchRequest,
@@ -255,7 +255,7 @@ function shownColumns(
   return columns;
 }
 
-/** The words of a row, and the words to look for in the syntax of `websearch_to_tsquery`. */
+/** Returns the tsvector of a row, and the query in the syntax of `websearch_to_tsquery`. */
 function textSql(
   { table, definition }: Collection,
   { text }: SearchRequest,

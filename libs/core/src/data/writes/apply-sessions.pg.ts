@@ -1,5 +1,5 @@
 /**
- * The sessions of a gateway that apply changes to one node, or look there for changes. They are opened on demand, and
+ * The sessions of a gateway that apply changes to one node, or poll it for changes. They are opened on demand, and
  * closed after an idle time.
  */
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
@@ -66,7 +66,7 @@ export class ApplySessions {
     try {
       session ??= await this.#open();
       const { client } = session;
-      // Otherwise the session would wait for a node that has fallen silent.
+      // Otherwise the session would wait for a node that no longer answers.
       unregister = this.#options.whenLost(() => destroySocket(client));
       const result = await work(session);
       this.#release(session);

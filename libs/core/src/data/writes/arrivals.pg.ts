@@ -1,7 +1,7 @@
 /**
  * Waits until the change log has brought writes to one node, for requests that need the node's acknowledgement.
  *
- * All requests that wait for the node share one look at its version tables, and one wait for its disk. A write has
+ * All requests that wait for the node share one poll of its version tables, and one wait for its disk. A write has
  * arrived when one transaction finds that the node has seen it and expects the same replicas as the gateway, and that
  * transaction is on disk: replication commits without waiting for the disk.
  */
@@ -32,13 +32,13 @@ export interface AwaitedWrite {
 interface Waiting extends AwaitedWrite {
   readonly pace: LogPace;
   readonly beganMs: number;
-  /** The nodes of which the caller needs enough. If there are others by now, the answer of this one says nothing. */
+  /** The nodes from which the caller needs acknowledgements. If this set has changed, the result is invalid. */
   readonly among: readonly Node[];
   /** `unknown`: the node could not be asked, which says nothing about the log. */
   readonly end: (outcome: 'arrived' | 'timedOut' | 'unknown') => void;
 }
 
-/** The most writes that one look asks for. */
+/** The maximum number of writes in one poll. */
 const pollWritesMax = 1000;
 const pauseMsMin = 1;
 
@@ -48,7 +48,7 @@ export class Arrivals {
   readonly #logger: Logger;
   readonly #waiting = new Set<Waiting>();
   #isPolling = false;
-  /** When the next look is planned, and until when there is none. */
+  /** The time of the next poll, and the end of the pause between polls. */
   #nextMs = Infinity;
   #pausedUntilMs = -Infinity;
   #timer: NodeJS.Timeout | undefined;
@@ -82,7 +82,7 @@ export class Arrivals {
     });
   }
 
-  /** Plans the next look, unless an earlier one is planned. */
+  /** Schedules the next poll, unless an earlier one is scheduled. */
   #pollAt(dueMs: number): void {
     const atMs = Math.max(dueMs, this.#pausedUntilMs);
     if (this.#isPolling || atMs >= this.#nextMs) return;
@@ -94,12 +94,12 @@ export class Arrivals {
   async #poll(): Promise<void> {
     this.#isPolling = true;
     const beganMs = performance.now();
-    // By now, nobody may be waiting any more.
+    // All callers may have stopped waiting meanwhile.
     if (this.#waiting.size > 0) await this.#find([...this.#waiting].slice(0, pollWritesMax));
     const endedMs = performance.now();
     this.#isPolling = false;
     this.#nextMs = Infinity;
-    // Looking must not cost more than what is waited for.
+    // Polling must not cost more than the writes that it waits for.
     const [first] = this.#waiting;
     this.#pausedUntilMs = endedMs + Math.max(pauseMsMin, endedMs - beganMs, (first?.pace.usualMs ?? 0) / 4);
     for (const { beganMs: sinceMs, pace } of this.#waiting) this.#pollAt(sinceMs + pace.firstPollMs);
@@ -111,7 +111,7 @@ export class Arrivals {
       const found = await this.#sessions.use((session) => this.#findOn(session, groups));
       for (const write of found) write.end(write.among === this.#nodes.all ? 'arrived' : 'unknown');
     } catch (cause) {
-      // One of the collections may be in trouble.
+      // The error may concern only one of the collections, so try each separately.
       if (groups.size > 1) for (const some of groups.values()) await this.#find(some);
       else {
         this.#logger.debug({ err: cause }, 'a node does not say which writes it has');

@@ -44,7 +44,7 @@ export async function confirmLeases(
   return acknowledged;
 }
 
-/** A repeated write counts only if the writer has it. But other replicas may have made the quorum first. */
+/** A repeated write counts only if the writer has it, but the quorum may have been reached without the writer. */
 async function askWriter(
   { collection, isOn }: Confirming,
   write: CommittedWrite,

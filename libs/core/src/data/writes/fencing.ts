@@ -21,7 +21,7 @@ export interface FencedWrite {
   readonly acks: readonly string[];
 }
 
-/** A lease that was confirmed this recently is not asked for before a write. */
+/** If a lease was confirmed within this time, it is not checked before a write. */
 const trustedMs = 500;
 const rememberedMax = 10_000;
 
@@ -36,7 +36,10 @@ export class Fencing {
     this.#timers = timers;
   }
 
-  /** Throws `fenced` before anything is written. G6 does not rest on this: it only avoids writes that would stand. */
+  /**
+   * Throws `fenced` before anything is written. G6 does not depend on this check, which only avoids committing writes
+   * that will be refused.
+   */
   async before(fence: Fence): Promise<void> {
     const known = this.#confirmed.get(fence.resource);
     if (known?.epoch === fence.epoch && this.#timers.now() < known.atMs + trustedMs) return;

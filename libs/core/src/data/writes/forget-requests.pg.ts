@@ -14,8 +14,8 @@ const rowsPerStep = 5000;
 const repeatedWithin = '10 minutes';
 
 /**
- * Raises pgquorum.request_horizon to what this node has applied of every log. Changes that wait in pgquorum.parked may be such
- * repeats.
+ * Raises pgquorum.request_horizon to what this node has applied of every log. Changes that wait in pgquorum.parked may
+ * be such repeats.
  */
 const raiseHorizonSql = `with reached as (
     select least(clock_timestamp(), min(case when s.state = 'ready' then coalesce((

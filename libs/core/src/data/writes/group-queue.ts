@@ -16,7 +16,7 @@ import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver, remainingMs } from '../../postgres/session.pg.ts';
 
 export interface Grouped {
-  /** All different. */
+  /** The keys of the request, without duplicates. */
   readonly keys: readonly string[];
   readonly bytes: number;
   readonly deadline: Deadline;
@@ -36,12 +36,12 @@ export type Failure = 'all' | 'own' | 'locked' | 'again';
 export interface GroupQueueOptions<W extends Grouped, R> {
   /** How many groups may run at once. */
   readonly groupsMax: number;
-  /** A group begins beside others only when all of them have been running for so long. */
+  /** Another group starts only after all running groups have run for this long. */
   readonly apartMs: number;
-  /** How many requests may run at once that are too large for a group, or whose group has given up. */
+  /** The limit for requests that run alone, because they are too large for a group or their group has failed. */
   readonly aloneMax: number;
   readonly mayShare: (one: W, other: W) => boolean;
-  /** Runs them in one transaction. All of them get its result. If it rejects, nothing was committed, or all of it. */
+  /** Runs the requests in one transaction, whose result they all get. If it rejects, all or none were committed. */
   readonly runGroup: (group: readonly W[], lockTimeoutMs: number) => Promise<R>;
   readonly runAlone: (one: W, lockTimeoutMs: number) => Promise<R>;
   readonly classify: (cause: unknown) => Failure;
@@ -63,7 +63,7 @@ interface Entry<W, R> {
   readonly work: W;
   readonly done: (result: R) => void;
   readonly failed: (cause: unknown) => void;
-  /** For how many of its keys earlier requests are not done yet. */
+  /** The number of its keys for which an earlier request is still unfinished. */
   blockedBy: number;
   /** `shared`: in a group with others, whose transaction does not end with this request's deadline. */
   state: 'waiting' | 'shared' | 'single' | 'left';
@@ -81,24 +81,24 @@ const lockTimeoutMs = { short: 100, long: 500 };
 const isLarge = ({ keys, bytes }: Grouped): boolean =>
   keys.length > sharedMax.keys || bytes > sharedMax.bytes;
 
-/** Requests that run alone, in the order of their turns. */
+/** A queue of requests that run alone. */
 interface Line<W, R> {
   readonly waiting: Entry<W, R>[];
   readonly runningMax: number;
   running: number;
 }
 
-/** As long as a request without this queue would wait for a connection. */
+/** The time that a request would wait for a connection without this queue. */
 const sessionWaitMs = 2000;
 
 export class GroupQueue<W extends Grouped, R> {
   readonly #options: GroupQueueOptions<W, R>;
   /** For each key, its requests in order. The first one may run. */
   readonly #chains = new Map<string, Entry<W, R>[]>();
-  /** Requests that may run, in the order in which they became so. */
+  /** Requests that may run, in the order in which they became ready. */
   #ready: Entry<W, R>[] = [];
   readonly #alone: Line<W, R>;
-  /** Requests that have waited in vain for a lock. */
+  /** Requests that have run into a lock timeout. */
   readonly #locked: Line<W, R>;
   /** Halves of groups that failed. */
   readonly #halves: Entry<W, R>[][] = [];
@@ -171,7 +171,7 @@ export class GroupQueue<W extends Grouped, R> {
     entry.failed(reason);
   }
 
-  /** Leaves outside of the loops over the lists. What waits is forgotten at once, because it may be large. */
+  /** Removes a request while no loop runs over the lists. Its data is released at once, because it may be large. */
   #leaveNow(entry: Entry<W, R>, reason: PgquorumError): void {
     this.#leave(entry, reason);
     for (const list of [this.#ready, this.#alone.waiting, this.#locked.waiting]) {
@@ -183,7 +183,7 @@ export class GroupQueue<W extends Grouped, R> {
     }
   }
 
-  /** Starts what may run, after the process has read all requests that have arrived. */
+  /** Starts the ready requests, after the process has read all requests that have arrived. */
   #start(): void {
     if (this.#isStarting) return;
     this.#isStarting = true;
@@ -217,7 +217,7 @@ export class GroupQueue<W extends Grouped, R> {
     }
   }
 
-  /** Whether nobody waits for the request any more. Then it is over, and the next ones with its keys may run. */
+  /** Whether the caller has stopped waiting. If so, the request ends, and the next ones with its keys may run. */
   #isLeft(entry: Entry<W, R>): boolean {
     if (entry.state !== 'left' && !isOver(entry.work.deadline)) return false;
     if (entry.state !== 'left') this.#leave(entry, timeOver(entry.work.deadline));
@@ -226,7 +226,7 @@ export class GroupQueue<W extends Grouped, R> {
     return true;
   }
 
-  /** Returns the first request that is ready, and those that can go with it. */
+  /** Returns the first ready request, and those that can share its transaction. */
   #nextGroup(): Entry<W, R>[] {
     const group: Entry<W, R>[] = [];
     const rest: Entry<W, R>[] = [];

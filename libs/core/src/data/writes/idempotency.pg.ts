@@ -136,7 +136,7 @@ async function ask<R>(
   }
 }
 
-/** What a request wants to know of a node. Questions that wait at the same time go together. */
+/** One request's lookup on a node. Lookups that wait at the same time share a transaction. */
 interface Question extends Grouped, Pick<AskOptions<unknown>, 'request' | 'read'> {
   readonly note: boolean;
 }

@@ -142,7 +142,7 @@ function repeatedIds(ids: readonly unknown[]): ReadonlySet<unknown> {
   return twice;
 }
 
-/** If an id is in the batch twice, all items with it fail: nobody can know which one was meant. */
+/** If an id occurs twice in the batch, all items with this id fail, because their order is undefined. */
 function checkNew(id: unknown, repeated: ReadonlySet<unknown>, check?: CheckId): string {
   const key = checkKey(id);
   check?.(key);

@@ -7,16 +7,16 @@
 
 /** The weight of the last write in the smoothed times. */
 const weight = 1 / 8;
-/** When to look first, as a part of the usual time. */
+/** The delay before the first poll, as a fraction of the usual time. */
 const firstPoll = 0.6;
 const timeout = { times: 3, minMs: 20, maxMs: 1000 };
 /** The log is too slow if it takes this many times as long as sending, and a little more. */
 const slow = { times: 2, moreMs: 20 };
-/** How long writes are sent directly before one of them waits for the log again. Doubled each time. */
+/** How long writes bypass the log before one of them tries it again. The time doubles after each failure. */
 const bypassMs = { first: 1000, max: 16_000 };
 
 export class LogPace {
-  /** How long the log takes, and how long sending takes. */
+  /** The smoothed times for a write to arrive by the log, and to be sent directly. */
   #logMs = 5;
   #sendMs = 10;
   #arrivedAtMs = -Infinity;
@@ -34,7 +34,7 @@ export class LogPace {
   }
 
   /**
-   * When to look for a write after its commit. A write is found by a look, so this must be less than the usual time:
+   * The delay between a commit and the first poll. Only a poll finds a write, so this must be less than the usual time:
    * otherwise that time could only grow.
    */
   get firstPollMs(): number {
@@ -47,16 +47,16 @@ export class LogPace {
     return Math.min(Math.max(timeout.times * longerMs, timeout.minMs), timeout.maxMs);
   }
 
-  /** The log has brought a write. */
+  /** Records that a write has arrived by the log. */
   arrived({ atMs, tookMs }: { readonly atMs: number; readonly tookMs: number }): void {
     this.#arrivedAtMs = atMs;
-    // After a rest, the earlier times say nothing any more.
+    // After a bypass, the earlier times are out of date.
     this.#logMs += (tookMs - this.#logMs) * (this.#bypassMs > bypassMs.first ? 1 : weight);
     if (this.#logMs > slow.times * this.#sendMs + slow.moreMs) this.#bypass(atMs);
     else this.#bypassMs = bypassMs.first;
   }
 
-  /** The log has not brought a write in time. If it has brought others meanwhile, only this one is held up. */
+  /** Records that a write did not arrive in time. If others have arrived meanwhile, the log itself is not slow. */
   timedOut({ atMs, tookMs }: { readonly atMs: number; readonly tookMs: number }): void {
     if (this.#arrivedAtMs < atMs - tookMs) this.#bypass(atMs);
   }

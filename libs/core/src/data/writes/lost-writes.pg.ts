@@ -4,8 +4,9 @@
  * That the replicas have seen a write does not mean that it was ever in the row. An old writer of a leased collection
  * may have committed it while the new writer changed the same row. Such a write must not be acknowledged when its
  * request is repeated. A write has lost if the newest version of its key has not seen it. But the next version sees
- * winner and loser alike. Then the conflict record tells, or the note that the writer made in pgquorum.lost_write. The
- * note also covers writes that have no record, because the old writer had overwritten them.
+ * winner and loser alike. Then the conflict record shows the loss, or the note that the writer made in
+ * pgquorum.lost_write does. The note also covers writes that have no record, because the old writer had overwritten
+ * them.
  */
 import { isNodeFailure, isOverloaded, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
@@ -40,11 +41,12 @@ export interface EarlierWrite {
 }
 
 /**
- * `stood`: the write is in the row, or was there until a later write replaced it. An error says why nobody can tell.
+ * `stood`: the write is in the row, or was there until a later write replaced it. An error says why the outcome is
+ * unknown.
  */
 export type EarlierOutcome = 'stood' | 'lost' | PgquorumError;
 
-/** What one node knows of one write. */
+/** The facts that one node has about one write. */
 interface Evidence {
   /** The current version of the key. */
   readonly fields: VersionFields | null;
@@ -149,7 +151,7 @@ function outcomeOf(
   if (isBeaten || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
   if (collection.writers === undefined || level === 'one') return 'stood';
   const line = Math.max(0, ...evidence.map((one) => one.line ?? 0));
-  // A node that was the writer in between may have a write of the row that wins when it arrives.
+  // A node that was the writer in between may have a write of the row that will win when it arrives.
   const mayBeBeatenOn = (name: string): boolean =>
     newest !== undefined &&
     newest.epoch < versionEpoch(collection.epoch, line) &&

@@ -45,7 +45,7 @@ export interface DotColumns {
   readonly counter: string;
 }
 
-/** What an earlier patch of this request did to the row or to its CRDT fields, and the version that the row has now. */
+/** The effect of an earlier patch of this request on the row or its CRDT fields, and the row's current version. */
 export interface PatchRecord extends DotColumns {
   readonly operation: boolean;
   readonly now: VersionColumns | null;
@@ -131,7 +131,7 @@ export function patchOn(options: PatchOptions): Promise<ReadonlyMap<string, Patc
   });
 }
 
-/** What earlier tries of these requests did. */
+/** Reads what earlier attempts of these requests wrote. */
 async function recall({ client, table }: PatchOptions, repeated: readonly Patch[]): Promise<PatchRecord[][]> {
   const keyed = repeated.flatMap(({ request }) => (request.bodyHash === null ? [] : [request]));
   const [, ...records] = await settled([

@@ -112,7 +112,7 @@ export class Patcher {
     });
   }
 
-  /** Answers with what earlier tries wrote. Returns null if they have lost, and the patch has to be done again. */
+  /** Returns the result of earlier attempts. Returns null if their writes have lost, so the patch must run again. */
   async #repeat(
     context: WriteContext,
     item: PatchItem,
@@ -125,7 +125,7 @@ export class Patcher {
     const results = await earlierOutcomes(this.#router.nodes, context, earlier);
     if (results.length > 0 && results.every((outcome) => outcome === 'lost')) {
       if (item.ifMatch === null) return null;
-      // In a leased collection the writer compares again. It may know a further try.
+      // In a leased collection the writer checks again, because it may know of another attempt.
       if (context.collection.writers !== undefined && item.operations === null) return null;
       throw new PgquorumError(
         'version_mismatch',
@@ -218,7 +218,7 @@ export class Patcher {
       collection,
       deadline,
       writes: true,
-      // Another gateway may not have met the lock yet. Two nodes would then accept the same version.
+      // Another gateway may not have seen the lock yet. Without waiting, two nodes could accept the same version.
       waitsForLock: item.ifMatch !== null,
       order: (_, routing) => writeOrder(this.#router, routing.collection, item, context),
       work: async (node, _, routing) => {

@@ -46,9 +46,9 @@ export interface PendingKey {
   /** Names of the nodes that have them. */
   readonly holders: Set<string>;
   sets: ReplicaSets;
-  /** A node that has it, or should get it, could not be reached. */
+  /** A node that has the state, or should get it, was unreachable. */
   isLost?: boolean;
-  /** By the name of a node: the lock that has kept it from giving or taking the state. */
+  /** Node name -> the lock that kept the node from sending or receiving the state. */
   locks?: Map<string, PgquorumError>;
 }
 
@@ -58,7 +58,7 @@ export interface PendingKey {
  */
 export type ReadBack = Map<string, ReadonlyMap<string, WriteChange>>;
 
-/** Notes a failure after which it is worth trying again. */
+/** Records a failure that is worth a retry. */
 function noteFailure(key: PendingKey, node: Node, cause: unknown): void {
   key.isLost ||= isNodeFailure(cause) || isTableBusy(cause);
   if (isTableBusy(cause)) (key.locks ??= new Map()).set(node.name, cause);
@@ -247,7 +247,7 @@ export class QuorumReplicator {
     return isMet(level, sets, had) ? chosen : [];
   }
 
-  /** Waits while the change log brings writes to other replicas, and adds these to the holders. */
+  /** Waits for the change log to deliver writes to other replicas, and adds those replicas to the holders. */
   async #waitForLog(source: Node, keys: readonly PendingKey[], context: LevelContext): Promise<void> {
     const { collection, deadline } = context;
     const waits = keys.flatMap((key) =>
@@ -264,7 +264,7 @@ export class QuorumReplicator {
     await within(deadline, Promise.all(arriving)).catch(() => undefined); // the holders show what was reached
   }
 
-  /** Brings writes from their coordinators to the other replicas. Resolves with the nodes that have each write. */
+  /** Replicates writes from their coordinators to the other replicas. Returns the nodes that have each write. */
   async replicate(
     context: LevelContext,
     writes: readonly CommittedWrite[],
@@ -274,7 +274,7 @@ export class QuorumReplicator {
     const spreading = new Map(
       writes.map((write): [string, PendingKey] => {
         const { id, shard, dots, coordinator, fresh } = write;
-        // A repeated write: beyond ONE the nodes are asked who has it. At ONE it is enough that one node remembers it.
+        // For a repeated write beyond ONE, ask the nodes which of them have it. At ONE, one node's record is enough.
         const holders = new Set(fresh || level === 'one' ? [coordinator] : []);
         return [id, { id, shard, dots, holders, sets: replicaSets(collection, shard, this.#router.nodes) }];
       }),
@@ -310,7 +310,7 @@ export class QuorumReplicator {
     return confirmLeases({ ...context, fencing: this.#fencing, newer, isOn }, writes, acknowledged);
   }
 
-  /** Brings writes of one coordinator to the other replicas. If one cannot be reached, tries until the deadline. */
+  /** Replicates the writes of one coordinator. If a replica is unreachable, retries until the deadline. */
   async #replicateAll(
     context: LevelContext,
     writes: readonly CommittedWrite[],

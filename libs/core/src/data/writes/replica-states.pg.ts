@@ -58,7 +58,7 @@ export interface ReplicaStatesOptions {
   readonly logger: Logger;
 }
 
-/** The ways to bring one node something. */
+/** The sessions and queues that deliver states to one node. */
 interface Link {
   readonly sessions: ApplySessions;
   readonly delivery: StateDelivery;
@@ -78,7 +78,7 @@ async function closeLink({ sessions, delivery, arrivals }: Link): Promise<void> 
 export class ReplicaStates {
   readonly #options: ReplicaStatesOptions;
   readonly #links = new Map<Node, Link>();
-  /** Questions that were not sent yet. */
+  /** Checks of the node's identity that were not sent yet. */
   readonly #confirming = new WeakMap<Node, Promise<NodeNumber | null>>();
   readonly #known = new WeakMap<Node, Map<string, PublishedCollection>>();
 
@@ -87,12 +87,12 @@ export class ReplicaStates {
     options.nodes.onChange(() => this.#forgetRemoved());
   }
 
-  /** Whether a write that `source` commits now should wait until the change log has brought it to `node`. */
+  /** Whether a write that `source` commits now should wait for the change log to deliver it to `node`. */
   comesByLog(source: Node, node: Node): boolean {
     return this.#paceOf(source, node).isFast(performance.now());
   }
 
-  /** Sorts nodes by how soon the change log brings them what `source` writes. */
+  /** Sorts nodes by how fast the change log delivers the writes of `source` to them. */
   bySpeed(source: Node, nodes: readonly Node[]): Node[] {
     return nodes.toSorted((a, b) => this.#paceOf(source, a).usualMs - this.#paceOf(source, b).usualMs);
   }

@@ -28,7 +28,7 @@ import {
   type WritePart,
 } from './transaction.pg.ts';
 
-/** What a request does. Only requests with the same object share a transaction. */
+/** The kind of a write. Only requests with the same object share a transaction. */
 export interface WriteKind<T extends KeyItem, R = NodeOutcome> {
   readonly writeOn: (
     node: Node,
@@ -63,9 +63,9 @@ export interface NodeWrite<T extends KeyItem, R = NodeOutcome> {
 type Queued = NodeWrite<KeyItem, unknown> & Grouped;
 type Queue = GroupQueue<Queued, unknown>;
 
-/** A limit for groups, so that nobody waits long for the slow triggers of others. */
+/** The statement timeout of groups, so that one request's slow triggers do not delay the others for long. */
 const groupStatementMs = 1000;
-/** A node that begins a group later than this was frozen, or its clock was set. */
+/** If a group begins later than this by the node's clock, the node was frozen or its clock was set. */
 const groupBeginsWithinMs = 1000;
 /**
  * Without a vector index, a transaction costs more than its rows, and more sessions would only mean smaller groups. A
@@ -123,7 +123,7 @@ const outOfResources = ['disk_full', 'out_of_memory', 'configuration_limit_excee
 
 /** For a GroupQueue whose groups run on a node. */
 export function classifyGroupFailure(cause: unknown): Failure {
-  // Thrown before the commit, for what one request would have written.
+  // This was thrown before the commit, and concerns the write of a single request.
   if (isPgquorumError(cause) && !sessionCodes.includes(cause.code)) return 'own';
   const sqlstate = sqlStateOf(cause);
   if (sqlstate === null || (isNodeFailure(cause) && !isCondition(sqlstate, ...outOfResources))) return 'all';
@@ -152,7 +152,7 @@ async function runGroup(node: Node, group: readonly Queued[], lockTimeoutMs: num
 
 interface RunOptions extends Pick<Queued, 'deadline' | 'progress'> {
   readonly lockTimeoutMs: number;
-  /** It must be short, also if it has only one request. Only then may its commit leave with the writes. */
+  /** A group's transaction must be short, even with one request. Only then may its commit be sent with the writes. */
   readonly isGroup: boolean;
 }
 

@@ -26,7 +26,7 @@ export interface Delivery {
   readonly changes: readonly DataChange[];
   readonly expected: ExpectedTopology;
   readonly deadline: Deadline;
-  /** Called after it has waited in vain for a lock. Rejects if it should not wait any longer. */
+  /** Called after a lock timeout. Rejects if there should be no further attempt. */
   readonly onLock: () => Promise<void>;
 }
 
@@ -43,14 +43,14 @@ interface Waiting extends Delivery {
   readonly done: () => void;
   readonly failed: (cause: unknown) => void;
   readonly bytes: number;
-  /** After the first failure the parcel has a transaction of its own, since it may block others. */
+  /** After its first failure a delivery gets its own transaction, since it may block others. */
   failures: number;
 }
 
 const lockTimeoutMs = 200;
 /** Limits of one transaction. */
 const together = { changes: 1000, bytes: 8 * 1024 * 1024 };
-/** Limit for what waits for the node. Beyond it the node is too slow, and new parcels are refused. */
+/** The limit of the queue. Beyond it the node is too slow, and new deliveries are refused. */
 const queuedBytesMax = 128 * 1024 * 1024;
 
 export class StateDelivery {
@@ -98,7 +98,7 @@ export class StateDelivery {
     for (let batch = this.#take(); batch.length > 0; batch = this.#take()) await this.#deliver(batch);
   }
 
-  /** Takes the next parcels that fit into one transaction. */
+  /** Takes the next deliveries that fit into one transaction. */
   #take(): Waiting[] {
     const batch: Waiting[] = [];
     let changes = 0;
@@ -146,16 +146,16 @@ export class StateDelivery {
     }
   }
 
-  /** Tries again if the obstacle may pass before the deadline. */
+  /** Retries if the obstacle may go away before the deadline. */
   async #left(batch: readonly Waiting[], obstacle: Failure, cause: unknown): Promise<void> {
-    // A row is to be deleted, and others still refer to it. The change log is bringing the changes of those rows.
+    // Other rows still reference a row that must be deleted. Their changes will arrive by the change log.
     const waits = obstacle.kind === 'wait-for-other' && obstacle.acts === true;
     const passes = (obstacle.kind === 'retry' || waits) && !this.#options.sessions.closed;
     if (passes) await sleep(jittered(backoffMs({ firstMs: 4, maxMs: 128 }, batch[0]!.failures)));
     for (const one of batch) {
       if (passes && isCondition(obstacle.sqlstate, 'lock_not_available') && (await givesUp(one))) continue;
       one.failures += 1;
-      // At the end of the queue, so that a blocked parcel delays only itself.
+      // Append it to the queue, so that a blocked delivery delays only itself.
       if (passes) this.#enqueue(one);
       else one.failed(cause);
     }
@@ -189,7 +189,7 @@ const givesUp = ({ onLock, failed }: Waiting): Promise<boolean> =>
     },
   );
 
-/** Fails a parcel whose deadline is over. */
+/** Returns false, and fails the delivery, if its deadline has passed. */
 function isStillWaiting({ deadline, failed }: Waiting): boolean {
   if (!isOver(deadline)) return true;
   failed(timeOver(deadline));

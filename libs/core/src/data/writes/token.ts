@@ -16,7 +16,7 @@ export interface TokenWrite {
   readonly dot: Dot;
 }
 
-/** Covers all that an origin had committed by some moment after the write. */
+/** A position that covers everything that an origin had committed at some time after the write. */
 export interface TokenPosition {
   readonly origin: NodeNumber;
   /** End of its WAL, a number as text. */

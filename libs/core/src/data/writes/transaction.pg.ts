@@ -93,7 +93,7 @@ export interface TransactionOptions {
    */
   readonly beginsBeforeMs?: number;
   readonly progress: CommitProgress;
-  /** What the node must agree with. */
+  /** The topology that the node must agree with. */
   readonly expected: readonly ExpectedTopology[];
 }
 
@@ -102,7 +102,7 @@ export interface TransactionOptions {
  */
 export type ReadWritten = (client: pg.PoolClient, written: readonly WrittenKey[]) => Promise<void>;
 
-/** What the transaction must do for a request beside the write. */
+/** The checks that the transaction makes for a request, in addition to the write. */
 export interface CommitChecks {
   /** The topology that the node must agree with. */
   readonly expected: readonly ExpectedTopology[];
@@ -173,7 +173,7 @@ export async function checkVersioned(
   if (changed !== null) throw changed;
 }
 
-/** Sends the statements that write the items, and that prove it. Resolves with the versions. */
+/** Sends the statements that write the items and those that verify the result. Returns the versions. */
 type SendWrite<T> = (items: readonly T[]) => Promise<readonly WrittenKey[]>;
 
 const inKeyOrder = <T extends KeyItem>(parts: readonly WritePart<T>[]): T[] =>
@@ -184,7 +184,7 @@ const outcomeOf = (
   recorded: NodeOutcome['recorded'] = new Map(),
 ): NodeOutcome => ({ written: new Map(written.map((row) => [row.id, row])), recorded });
 
-/** Returns null if a statement failed that has to prove something. Then nothing was written. */
+/** Returns null if a verifying statement failed. In that case nothing was written. */
 async function writeAtOnce<T extends KeyItem>(
   options: WriteOptions<T>,
   send: SendWrite<T>,
@@ -226,7 +226,7 @@ function proveNew<T extends KeyItem>({
   ]);
 }
 
-/** `write` may send further statements, and decide. */
+/** Writes in several round trips, so that `write` can send statements that depend on earlier results. */
 function writeInSteps<T extends KeyItem>(
   options: WriteOptions<T>,
   write: (items: readonly T[]) => Promise<readonly WrittenKey[]>,
@@ -259,7 +259,7 @@ async function readBack<T extends KeyItem>(
   );
 }
 
-/** What earlier tries of these requests wrote on this node. */
+/** Reads what earlier attempts of these requests wrote on this node. */
 async function recall<T extends KeyItem>({
   client,
   table,
@@ -288,11 +288,11 @@ async function recall<T extends KeyItem>({
   return new Map(counting.map((row) => [row.id, row]));
 }
 
-/** The number by which a request is locked. */
+/** The key of a request's advisory lock. */
 const lockOf = ({ id }: RequestIdentity): bigint =>
   BigInt.asIntN(64, BigInt(`0x${id.replaceAll('-', '').slice(0, 16)}`));
 
-/** Takes locks, so that a repeat which runs at the same time waits for the first request to end. */
+/** Takes advisory locks, so that a concurrent repeat waits for the first request to end. */
 export async function lockRequests(
   client: pg.PoolClient,
   requests: readonly RequestIdentity[],

@@ -89,7 +89,7 @@ export interface WriterParts {
   readonly shared: SharedWrites;
 }
 
-/** What has happened to the items of a request so far. */
+/** The outcomes of a request's items so far. */
 interface Outcomes {
   readonly results: Map<string, ItemResult>;
   readonly committed: Map<string, CommittedWrite>;

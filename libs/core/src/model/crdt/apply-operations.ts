@@ -31,7 +31,7 @@ export interface ApplyOperations {
 }
 
 export type AppliedOperations =
-  /** `changed` is false if the request was already executed. Then the state is unchanged. */
+  /** `changed` is false if the request was already executed. */
   | { readonly ok: true; readonly state: CrdtState; readonly changed: boolean }
   | { readonly ok: false; readonly problem: CrdtProblem };
 
@@ -131,7 +131,7 @@ function add(lives: Lives, field: string, value: Element, dot: Dot): Changed {
   return { ok: true, lives: withField(lives, life, field, { s: addElement(elements, element, dot) }) };
 }
 
-/** Removes the element from all lives, so that it is really gone. */
+/** Removes the element from all lives, so that it cannot reappear. */
 function remove(lives: Lives, field: string, value: Element): Lives {
   const element = elementText(value)!;
   let next = lives;

@@ -16,7 +16,7 @@ export interface Incarnation {
   readonly k?: KeyedRequests;
 }
 
-/** Increments of requests that have an id, stored by that id. So a request that two nodes executed counts once. */
+/** Increments of requests that have an id, by that id. A request that two nodes executed therefore counts once. */
 export type KeyedRequests = { readonly [request: string]: Keyed };
 
 export interface Keyed {

@@ -19,7 +19,7 @@
  * What could break these rules, and how it is handled:
  * - A node that was away writes under an old map. This is a write like any other, and it is in the node's log. If the
  * node has a newer entry than the gateway, it refuses the gateway's write because of the epoch. The roles of other
- * nodes do not matter for this. When the node is back, it carries out the newer entries.
+ * nodes do not matter for this. When the node is back, it reconciles its shards with the newer entries.
  * - The map names a node as a replica that never copied the shard, because it was restored from a backup. It becomes
  * `joining`, copies the shard, and only then becomes `replica`.
  */

@@ -27,7 +27,7 @@ export interface LocalWrite<R> {
   readonly deleted: boolean;
   readonly row: R;
   readonly request: string | null;
-  /** The place of the embedding model that the write names. Null if it names none; then the key keeps its rank. */
+  /** The rank of the embedding model that the write names. If null, the key keeps its rank. */
   readonly rank?: number | null;
   /**
    * Set if the collection has CRDT fields. `new`: an insert over a tombstone begins a new life. `kept`: it restores the

@@ -231,7 +231,7 @@ function compareWrites(a: RequestWrite, b: RequestWrite): number {
   return a.dot.counter - b.dot.counter;
 }
 
-/** What happened, for the conflict record. The first word is about the winner, the second about the loser. */
+/** The kind of a conflict record. The first word describes the winner, the second the loser. */
 export type ConflictKind =
   'update-update' | 'update-delete' | 'delete-update' | 'delete-delete' | 'insert-insert' | 'model-guard';
 

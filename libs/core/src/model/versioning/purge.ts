@@ -149,8 +149,8 @@ export function admit<R>(
       states.push(state);
       seen = join(seen, state.seen);
     } else if (covers(seen, dot)) {
-      // The key has seen this version. If the key is purged, or if the state contains only old dots, ignore it.
-      // Otherwise the state contains a new operation.
+      // The key has seen this version. Ignore it if the key is purged or the state has only old dots. Otherwise the
+      // state contains a new operation.
       if (purged || includes(join(horizon.clock, seen), state.seen)) continue;
       states.push(state);
       seen = join(seen, state.seen);

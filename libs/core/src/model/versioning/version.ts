@@ -23,7 +23,7 @@ export interface Version {
   readonly crdt: CrdtState;
 }
 
-/** The first fields of a version as Postgres gives them: what does not fit a number is text. */
+/** The leading fields of a version as Postgres returns them. 64-bit numbers are texts. */
 export type VersionFields = readonly [
   rank: number,
   epoch: string,

@@ -1,5 +1,5 @@
 /**
- * How far the commits of an origin are applied, as a position in the origin's WAL. Commit times cannot tell this:
+ * How far the commits of an origin are applied, as a position in the origin's WAL. Commit times cannot show this:
  * after a fast clock is corrected, new commits have earlier times than old ones. With the WAL log, positions are LSNs
  * already. Kafka offsets are not, so the commit LSN of the last applied change is stored beside them. Pure.
  */
@@ -24,7 +24,7 @@ export interface Reached {
   readonly commitTimeMs: number;
 }
 
-/** The position of a stream that the lane holds once its batch is committed. */
+/** The position that the lane reaches in a stream when its batch is committed. */
 export interface ProgressMark extends Reached {
   readonly stream: number;
   readonly changes: number;

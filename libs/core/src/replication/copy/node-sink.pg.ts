@@ -1,6 +1,6 @@
 /**
  * A node as the sink of a copy. It merges states with the same apply transaction as the change log, and so with the
- * same locks, compare-and-set and conflict records. It gives way to users and lanes, and retries.
+ * same locks, compare-and-set and conflict records. It yields to users and lanes, and retries.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { jittered } from '../../platform/turns.ts';
@@ -84,8 +84,7 @@ export class NodeSink implements StateSink {
         () => (left = []),
         () => undefined,
       );
-    // Retries all of them once: another row may have given up the unique value by now. After that it retries only while
-    // keys are locked.
+    // Retry every row once, because another row may have freed its unique value. Then retry only rows that are locked.
     for (let again = left.length > 0; again; again = left.some(isTransient)) {
       if (left.some(isTransient)) await sleep(jittered(pauseMs), undefined, { signal });
       const changesLeft = changesOf(left);

@@ -50,7 +50,7 @@ export interface SinkResult {
   readonly written: number;
   readonly conflicts: number;
   readonly refused: readonly RefusedState[];
-  /** States that the sink has stored aside, and writes once another row makes room for them. */
+  /** States that the sink has parked. It writes them when the row that blocks them has changed. */
   readonly waiting: readonly RefusedState[];
 }
 

@@ -10,7 +10,7 @@ const body = (happened: string, further = ''): string =>
 const emitSql = (happened: string, from: string, further = ''): string =>
   `insert into pgquorum.event (type, body) select 'dead-letter', ${body(happened, further)} from ${from} d`;
 
-/** A change that is delivered again does not create a second letter. */
+/** A change that is delivered again does not create a second dead letter. */
 export const insertDeadLetterSql = `with d as (
     insert into pgquorum.dead_letter
     (origin, log, stream, position, collection, key, sqlstate, message, payload, change, code, commit_time)
@@ -21,13 +21,13 @@ export const insertDeadLetterSql = `with d as (
 const deleteSql = `delete from pgquorum.dead_letter where id = $1::bigint
   returning id, origin, collection, key, sqlstate`;
 
-/** Divides by zero, and so fails, if the letter is gone: somebody else has replayed or discarded it. */
+/** Fails with a division by zero if another session has already replayed or discarded the dead letter. */
 export const replayedSql = `with d as (${deleteSql}), emitted as (${emitSql('replayed', 'd', `, 'by', $2::text`)})
   select 1 / count(*) from d`;
 
 export const discardedSql = `with d as (${deleteSql}), emitted as (${emitSql('discarded', 'd', `, 'by', $2::text`)})
   select * from d`;
 
-/** Run after a failed replay. Writes no event. */
+/** Records a failed replay. Emits no event. */
 export const triedSql = `update pgquorum.dead_letter set tries = tries + 1, tried_at = clock_timestamp(), code = $2,
   sqlstate = $3, message = $4 where id = $1::bigint`;

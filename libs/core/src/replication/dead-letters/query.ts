@@ -1,5 +1,5 @@
 /**
- * The filters for a list of dead letters, and the ids of letters. A letter belongs to the node that cannot apply the
+ * The filters for a list of dead letters, and their ids. A letter belongs to the node that cannot apply the
  * change; its id is `<node>.<number>`. Pure.
  */
 import { nodeNamePattern } from '../../platform/config/settings.ts';
@@ -12,19 +12,19 @@ export interface DeadLetterId {
 }
 
 export interface DeadLetterFilter {
-  /** Name of the node that stores the letter. */
+  /** Name of the node that stores the dead letter. */
   readonly node: string | null;
   /** Name of the node where the change was written. */
   readonly origin: string | null;
   readonly collection: string | null;
   readonly key: string | null;
   readonly sqlstate: string | null;
-  /** When the letter was stored: at or after `since`, before `until`. */
+  /** When the dead letter was stored: at or after `since`, before `until`. */
   readonly since: string | null;
   readonly until: string | null;
 }
 
-/** The last letter of a page. */
+/** The last dead letter of a page. */
 export interface DeadLetterPosition extends DeadLetterId {
   readonly at: string;
 }
@@ -53,7 +53,7 @@ export function parseDeadLetterId(id: string): DeadLetterId {
 
 export const deadLetterIdText = ({ node, number }: DeadLetterId): string => `${node}.${number}`;
 
-/** Sorts newest first. Letters with the same time are sorted by node name, then by number, highest first. */
+/** Sorts newest first, then by node name, then by number in descending order. */
 export function compareDeadLetters(a: DeadLetterPosition, b: DeadLetterPosition): number {
   if (a.at !== b.at) return a.at < b.at ? 1 : -1;
   if (a.node !== b.node) return a.node < b.node ? -1 : 1;
@@ -61,7 +61,7 @@ export function compareDeadLetters(a: DeadLetterPosition, b: DeadLetterPosition)
   return difference > 0n ? 1 : difference < 0n ? -1 : 0;
 }
 
-/** Returns SQL conditions on pgquorum.dead_letter d for the letters of `node`. */
+/** Returns SQL conditions on pgquorum.dead_letter d for the dead letters of `node`. */
 export function deadLetterConditions(
   query: DeadLetterQuery,
   node: string,

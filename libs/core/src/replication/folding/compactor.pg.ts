@@ -1,7 +1,7 @@
 /**
  * Folds increments that came with a request id into the counters of one node, one page of listed keys per pass. The
- * rule is in stability.ts. The compactor takes the snapshots, keeps them until they are heard, and makes all members
- * remember a request before it is folded.
+ * rule is in stability.ts. The compactor takes the snapshots, keeps them until this node has caught up with them, and
+ * makes all members remember a request before it is folded.
  *
  * Until the fold an increment is stored under its request's id, after it in the node's cell. From then on only
  * pgquorum.request knows the id, on every member, for as long as requests are remembered. Two compactors of one node do
@@ -50,7 +50,7 @@ interface TakenSnapshots {
 const busyMs = 20;
 /** The number of keys per transaction. Their rows are locked meanwhile. */
 const transactionKeys = 100;
-/** The maximum number of snapshots that wait to be heard. More keys must wait for their first snapshot. */
+/** The maximum number of pending snapshots. Further keys wait until there are fewer. */
 const snapshotsMax = 20_000;
 /** How many locked keys a pass waits for. A counter that is written all the time would rarely be found unlocked. */
 const lockWaitsMax = 20;
@@ -75,7 +75,7 @@ export class CounterCompactor {
   #client: pg.Client | null = null;
   #members: FoldPeers | null = null;
   #after: readonly [collection: string, key: string] = ['', ''];
-  /** Collection -> key -> a snapshot that is not heard yet. */
+  /** Collection -> key -> a snapshot that this node has not caught up with yet. */
   readonly #snapshots = new Map<string, Map<string, TakenSnapshots>>();
   /** How often the whole list was processed. */
   #round = 0;
@@ -85,8 +85,8 @@ export class CounterCompactor {
   }
 
   /**
-   * Rejects if a member cannot be asked. Then close this compactor and create a new one: snapshots are valid only as long
-   * as the connections that they were taken on.
+   * Rejects if a member cannot be asked. Then close this compactor and create a new one: snapshots are valid only as
+   * long as the connections that they were taken on.
    */
   async pass(): Promise<FoldPass> {
     const { node, nodes, pageKeys = 500 } = this.#options;
@@ -132,7 +132,7 @@ export class CounterCompactor {
   async #foldPage(client: pg.Client, keys: readonly string[], options: FoldKeysOptions): Promise<number> {
     const { table } = options;
     const snapshots = await this.#takeSnapshots(table, keys);
-    // Read this after the snapshots, so that snapshots are heard as early as possible.
+    // Read this after the snapshots, so that this node counts as caught up as early as possible.
     const seen = await client.query<SeenRow>(seenSql(table), keyArrays(table, keys));
     const caughtUp = seen.rows.flatMap((row): KeySnapshots[] => {
       const key = keys[row.place - 1]!;
@@ -147,8 +147,8 @@ export class CounterCompactor {
       const ready = await readReady(client, caughtUp.slice(at, at + transactionKeys), options);
       if (ready.length === 0) continue;
       const requests = ready.flatMap((one) => one.remembered);
-      // This must be durable on every member before the fold. Once a member has the fold, only the remembered request
-      // keeps it from carrying out a repeat.
+      // This must be durable on every member before the fold. After the fold, only the stored request keeps a member
+      // from executing a repeat.
       if (requests.length > 0)
         await this.#members!.remember({ collection: table.collection, origin: options.me, requests });
       const done = await foldKeys(client, ready, options);
@@ -160,7 +160,7 @@ export class CounterCompactor {
     return folded;
   }
 
-  /** Takes snapshots at those of `keys` that have none. Returns all snapshots of the collection. */
+  /** Takes snapshots of those of `keys` that have none. Returns all snapshots of the collection. */
   async #takeSnapshots(
     table: CollectionTable,
     keys: readonly string[],
@@ -189,7 +189,7 @@ export class CounterCompactor {
     this.#round += 1;
   }
 
-  /** Call this while no key is listed. Snapshots that were taken before mean nothing for keys that are listed later. */
+  /** Call this while no key is listed. Earlier snapshots are not valid for keys that are listed later. */
   async forget(): Promise<void> {
     this.#snapshots.clear();
     await this.#members?.close();

@@ -1,7 +1,7 @@
 /**
- * Folds keys of one collection on their node, in one short transaction that gives way to all others. The decision was
- * made without locks, so it is checked again on the locked states. For example, another node may turn out to have
- * carried out the same request, which then has more dots.
+ * Folds keys of one collection on their node, in one short transaction that yields to all others. The decision was
+ * made without locks, so it is checked again on the locked states. For example, another node may have executed the same
+ * request, which then has more dots.
  *
  * A fold changes the state of a key. It has a dot of its own and is published like an operation. It does not change
  * `ops`, because a delete does not need to know of it.

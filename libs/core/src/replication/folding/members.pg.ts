@@ -1,7 +1,7 @@
 /**
  * The other members, as seen by the node that folds. It asks them what they have seen of keys, and makes them remember
- * requests before these are folded. If one of them fails, nothing is folded: an error ends this object and all snapshots
- * taken through it.
+ * requests before these are folded. If one of them fails, nothing is folded: an error ends this object and all
+ * snapshots taken through it.
  */
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
@@ -18,7 +18,7 @@ import { keyArrays, rememberSql, seenSql } from './statements.ts';
 /** A silent member must not keep old snapshots valid, nor delay the others for long. */
 const answerWithinMs = 10_000;
 
-/** A request that will be folded. A member that remembers it refuses repeats, like a node that carried it out. */
+/** A request that will be folded. A member that stores it refuses repeats, as if it had executed the request. */
 export interface Remembered {
   readonly key: string;
   readonly request: string;
@@ -33,7 +33,7 @@ export interface SeenRow {
 
 export interface RememberOptions {
   readonly collection: string;
-  /** The node that folds. It carried out the requests itself. */
+  /** The node that folds. It executed the requests itself. */
   readonly origin: NodeNumber;
   readonly requests: readonly Remembered[];
 }

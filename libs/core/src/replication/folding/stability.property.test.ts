@@ -226,7 +226,7 @@ describe('snapshots', () => {
     expect(isCaughtUpWith({ 1: 5, 2: 7 }, taken)).toBe(false);
   });
 
-  test('ask of third members nothing that a snapshot at them does not ask, and all of numbers that nobody has', () => {
+  test('ask of third members nothing that a snapshot of them does not ask, and all of numbers that nobody has', () => {
     expect(
       isCaughtUpWith(
         { 2: 7, 3: 9 },

@@ -1,24 +1,25 @@
 /**
- * Decides when an increment that came with a request may be folded into a cell: once no node can carry out the request
+ * Decides when an increment that came with a request may be folded into a cell: once no node can execute the request
  * again without knowing of it. Pure.
  *
- * A snapshot at a node is the clock of everything that the node had seen of a key, committed, at one moment. A request with
- * the dots `at` is stable on node `me` if for every other member p there is a snapshot at p for which both are true:
+ * A snapshot of a node is the clock of everything that the node had seen of a key, committed, at one moment. A request
+ * with the dots `at` is stable on node `me` if for every other member p there is a snapshot of p for which both are
+ * true:
  * 1. p had seen all of `at`. Operations and apply both lock the key's row and version. So whatever p commits to the key
  *    after the snapshot is made with knowledge of the request, and p refuses a repeat.
- * 2. `me` has seen everything that p had seen of p's own dots. So everything that p committed before the snapshot, perhaps
- *    this same request, is in the state that `me` folds, and in `at`. Dots of other members that p had seen need no
- *    check, because those members have snapshots of their own. Dots of all other numbers (of removed nodes, or of nodes
- *    that now use their spare number) must be covered too.
+ * 2. `me` has seen everything that p had seen of p's own dots. So everything that p committed before the snapshot,
+ *    perhaps this same request, is in the state that `me` folds, and in `at`. Dots of other members that p had seen
+ *    need no check, because those members have snapshots of their own. Dots of all other numbers (of removed nodes, or
+ *    of nodes that now use their spare number) must be covered too.
  *
  * Only the clocks of the key are compared, under its lock; never times, positions or progress. The progress of a lane
  * includes changes that it has parked or stored as dead letters, commit times are not in commit order, and wall clocks
  * are set back. None of these proves that a dot was seen.
  *
  * The rule would break if a member forgot what it had seen. After a restore from a backup, or a failover to a standby
- * that lagged, it could accept a request again that others have folded meanwhile. So snapshots end with the connection that
- * they were taken on, and a member that lost a part of its past gets a new number. Until such a node has caught up with
- * its own past, it must not receive repeats of older requests; snapshots cannot prevent that.
+ * that lagged, it could accept a request again that others have folded meanwhile. So snapshots end with the connection
+ * that they were taken on, and a member that lost a part of its past gets a new number. Until such a node has caught up
+ * with its own past, it must not receive repeats of older requests; snapshots cannot prevent that.
  */
 import { covers, type Clock } from '../../model/clocks/clock.ts';
 import type { Dots } from '../../model/crdt/dots.ts';
@@ -30,7 +31,8 @@ import type { NodeNumber } from '../../model/clocks/dot.ts';
 export type Snapshots = ReadonlyMap<NodeNumber, Clock>;
 
 /**
- * Condition 2 above. A snapshot that is heard has served its purpose: requests that it does not cover need a later snapshot.
+ * Condition 2 above. A snapshot is used once, when this node has caught up with it. Requests that it does not cover
+ * need a later snapshot.
  */
 export function isCaughtUpWith(mine: Clock, snapshots: Snapshots): boolean {
   for (const [member, seen] of snapshots) {

@@ -41,14 +41,14 @@ export interface CleanOptions {
   /** Returns a connection to a holder of the shard by its name, or null if the holder is unreachable. */
   readonly holder: (name: string) => Promise<pg.Client | null>;
   readonly limit?: number;
-  /** Nothing will ever be written here again, so states with a time in the future are deleted too. */
+  /** The node will never take writes again, so states with a time in the future are deleted too. */
   readonly isPermanent?: boolean;
   readonly signal?: AbortSignal;
 }
 
 export interface Kept {
   rows: number;
-  /** The reason for the first of them. */
+  /** The reason why the first of them was kept. */
   reason: unknown;
 }
 
@@ -188,7 +188,7 @@ async function holdsNothing(
 
 const asApplier = { settings: { 'pgquorum.apply': 'on', lock_timeout: lockTimeoutMs } };
 
-/** Runs `work` in a transaction that gives way to others. Returns `otherwise` if it meets a lock. */
+/** Runs `work` in a transaction with a short lock timeout. Returns `otherwise` if it meets a lock. */
 async function unlessLocked<T>(client: pg.Client, otherwise: T, work: () => Promise<T>): Promise<T> {
   try {
     return await transactionWith(client, asApplier, work);
@@ -256,7 +256,7 @@ async function remove({ client, table, mayDelete }: Removal, keys: readonly Loca
       values: arrays,
       rowMode: 'array',
     });
-    // Only states that are unchanged now that they are locked. Those written meanwhile are checked again next time.
+    // Delete only states that have not changed since they were read. The next pass checks the others.
     const same = new Set(locked.rows.map((row) => JSON.stringify(row)));
     const still = keys.filter(({ key, origin, counter, seenText }) =>
       same.has(JSON.stringify([...key, origin, counter, seenText])),

@@ -46,7 +46,7 @@ interface HeldShard {
 const limit = 500;
 const againMs = 100;
 
-/** This can be repeated safely. */
+/** Safe to repeat. */
 export async function dropPurged(options: DropPurgedOptions): Promise<void> {
   const { client, peers, logger } = options;
   for (const { table, epoch } of await listCollections(client)) {
@@ -73,7 +73,7 @@ export async function dropPurged(options: DropPurgedOptions): Promise<void> {
   }
 }
 
-/** The purge horizons of the shards that this peer holds. None if it has another collection of this name. */
+/** Returns the purge horizons of the peer's shards. Empty if the peer has a different collection of this name. */
 async function heldShards(peer: pg.Client, collection: string, epoch: number): Promise<HeldShard[]> {
   const { rows } = await peer.query<HeldShard & pg.QueryResultRow>(
     `select h.shard, h.clock from pgquorum.horizon h join pgquorum.shard_role r on r.collection = h.collection

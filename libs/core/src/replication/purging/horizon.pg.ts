@@ -2,14 +2,14 @@
  * The purge horizon of a shard on one node, and the tombstones under it. Whoever purges must keep this order
  * (model/versioning/purge.ts has the rule for what may be purged):
  *
- * 1. Ask every holder what it has merged, then call `readCommittedCounter` on every holder. The results are the reports for
- *    `nextRound`.
+ * 1. Ask every holder what it has merged, then call `readCommittedCounter` on every holder. The results are the reports
+ *    for `nextRound`.
  * 2. If a round yields a clock, call `raiseHorizon` with it on EVERY holder of the shard. Each of these transactions
  *    must commit with `synchronous_commit = on`.
- * 3. After all of them have committed, call `readCommittedCounter` on every holder again. It waits for transactions that may have
- *    read the old horizon in order to insert a key. Such a transaction would find neither the new horizon nor the
- *    deleted tombstone, and would not know what was seen of the key (collections/trigger.ts). This does not cover a
- *    transaction at REPEATABLE READ that read before step 2 and writes only after this step.
+ * 3. After all of them have committed, call `readCommittedCounter` on every holder again. It waits for transactions
+ *    that may have read the old horizon in order to insert a key. Such a transaction would find neither the new horizon
+ *    nor the deleted tombstone, and would not know what was seen of the key (collections/trigger.ts). This does not
+ *    cover a transaction at REPEATABLE READ that read before step 2 and writes only after this step.
  * 4. Only then call `deleteTombstones` on each holder with the same clock, in steps, until it deletes fewer than
  *    `limit`. If the coordinator fails in between, or a holder does not answer, the next coordinator starts at step 2
  *    again, with this clock or a greater one.
@@ -124,7 +124,7 @@ export async function readCommittedCounter(client: pg.ClientBase, signal: AbortS
   const asked = await client.query<{ counter: string }>(
     'select case when d.is_called then d.last_value else d.last_value - 1 end::text as counter from pgquorum.dot d',
   );
-  // A transaction that has drawn from the sequence holds this lock until it ends.
+  // A transaction that has called nextval on the sequence holds this lock until it ends.
   let open: readonly string[] | null = null;
   const areEnded = async (): Promise<boolean> => {
     const drawing = await client.query<{ transaction: string }>(

@@ -39,7 +39,7 @@ export class FeedCheck {
         synced: null,
         again: true,
       });
-      // If a position is being noted right now, that also records which slot feeds the topic.
+      // An edge that is marking a new position also records which slot feeds the topic.
       if (!begun) return;
     }
     await saveFeed(control, this.#id, feed.generation);

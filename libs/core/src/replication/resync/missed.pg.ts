@@ -54,7 +54,7 @@ export class MissedCollections {
   /** The collections that may be tried now. */
   async due(control: pg.Client): Promise<readonly Missed[]> {
     const { rows } = await control.query<Missed>(
-      // A collection that is dropped here has nothing to copy. If it comes again, it is copied anyway.
+      // A collection that was dropped here needs no copy. If it is created again, it is copied in full.
       `with dropped as (
          delete from pgquorum.pause p using pgquorum.carried_out o
          where p.origin = $1 and p.missed and o.collection = p.collection and o.revision > 0

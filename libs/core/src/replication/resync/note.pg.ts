@@ -1,5 +1,5 @@
 /**
- * Notes a position from which an edge can continue. This happens before anything is copied. So each write of the origin
+ * Marks a position from which an edge can continue. This happens before anything is copied. So each write of the origin
  * is visible when its key is copied, or arrives by the log, or both. After a crash this starts again: a slot whose
  * position was not saved is created again.
  */
@@ -66,7 +66,7 @@ async function refuseRemoved(client: pg.Client, target: Place): Promise<void> {
   if (rows.length > 0) throw new PgquorumError('node_removed', `node ${target.name}`);
 }
 
-/** Notes the end of a topic. When this resolves, everything in the topic up to there is visible on the origin. */
+/** Returns the end of a topic, after everything in the topic up to there is visible on the origin. */
 export async function markTopicPosition(
   origin: Place,
   end: () => Promise<{ readonly generation: string; readonly positions: ReadonlyMap<number, bigint> }>,

@@ -99,7 +99,7 @@ async function completePublication(client: pg.Client): Promise<void> {
   });
 }
 
-/** A stored reason with what the work waits for now. If `what` is null, the reason alone. */
+/** Appends the current wait to a stored reason. If `what` is null, only the reason remains. */
 export const withWaitSql = (reason: string, what: string): string =>
   `split_part(${reason}, '; it waits: ', 1) || coalesce('; it waits: ' || ${what}::text, '')`;
 

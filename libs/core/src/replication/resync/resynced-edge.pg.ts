@@ -1,5 +1,5 @@
 /**
- * An edge that resyncs automatically. If its position is lost, it notes a new one and continues from there, while the
+ * An edge that resyncs automatically. If its position is lost, it marks a new one and continues from there, while the
  * copier (copier.pg.ts) copies what was missed. Both merge, so their order does not matter.
  */
 import type pg from 'pg';
@@ -74,7 +74,7 @@ async function markIfLost(
   });
 }
 
-/** Only one process notes a position: a slot that another process has just created must not be created again. */
+/** Only one process marks a position, so that it does not replace a slot that another process has just created. */
 async function markUnderLock(
   options: ResyncedEdgeOptions,
   id: SourceId,

@@ -81,7 +81,7 @@ async function finished(
     );
     const { left, done, total } = rows[0]!;
     if (left.length === 0) return;
-    // The sums no longer include edges that have finished.
+    // The sums shrink when an edge finishes, so report their maximum.
     most.done = Math.max(most.done, done);
     most.total = Math.max(most.total, total, most.done);
     await job.report({ ...most, unit: 'keys' });

@@ -81,7 +81,7 @@ class ParkedDrain {
   private readonly join: (client: pg.Client) => Promise<void>;
   private readonly recovery: DriftRecovery;
   private session: ApplySession | null = null;
-  /** Since when nothing has happened that could bring a row that others wait for. Infinity while something is late. */
+  /** The time of the last event that could have brought a missing row. Infinity while an edge lags. */
   private quietSinceMs = Infinity;
   /** Whether one round since then has tried each waiting change on its own. */
   private triedAll = false;
@@ -89,7 +89,7 @@ class ParkedDrain {
   private stirs = 0;
   /** Flow -> the time of its next attempt, and the pause before that. */
   private readonly backoffs = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>();
-  /** For the flow being tried: whether a change was applied, and whether one waits for another row. */
+  /** For the current flow: whether a change was applied, and whether a change waits for another row. */
   private moved = false;
   private waits = false;
 
@@ -173,9 +173,9 @@ class ParkedDrain {
     return this.options.otherWithinMs ?? otherWithinMsDefault;
   }
 
-  /** Tries one page of each flow in turn, because rows of one collection may wait for rows of another. */
+  /** Tries one page of each flow, round-robin, because rows of one collection may wait for rows of another. */
   private async tryFlows(flows: readonly Flow[], signal: AbortSignal): Promise<void> {
-    // Before any change is given up, also try the flows that are paused for long: they may hold the missing rows.
+    // Before a change becomes a dead letter, also try the flows that are backing off. They may hold the missing rows.
     if (this.isQuietFor(actingPart) && !this.triedAll)
       for (const [name, { pauseMs }] of this.backoffs) this.backoffs.set(name, { untilMs: 0, pauseMs });
     const before = this.stirs;
@@ -199,7 +199,7 @@ class ParkedDrain {
       this.triedAll = true;
   }
 
-  /** Doubles the pause each time that all changes of the flow only waited. */
+  /** Doubles the pause of a flow in which no change could be applied. */
   private backOff(flow: Flow): void {
     const name = nameOf(flow);
     if (this.moved) this.backoffs.delete(name);
@@ -300,8 +300,8 @@ class ParkedDrain {
         this.restartQuietTime();
         return true;
       case 'operator':
-        // Other changes wait until everything from a removed node is dealt with. The dead letter can be replayed once
-        // the cause is repaired.
+        // Other changes wait for those of a removed node, so store a dead letter at once. It can be replayed after the
+        // cause is repaired.
         if (flow.ended) return this.deadLetter(one, obstacle);
         await pauseCollection(this.session!, flow.collection, flow.origin, obstacle);
         return false;

@@ -47,7 +47,7 @@ export async function markNow(nodes: readonly Reached[]): Promise<Mark[]> {
 
 const behindSql = `select where not exists
   (select from pgquorum.source s where s.origin = $1 and ${hasReachedSql('s', '$2::bigint')})`;
-/** Stands in place of an origin if the target has parked changes or has missed some. */
+/** A placeholder for the origin, used if the target has parked or missed changes. */
 export const parkedPair = 'parked';
 const parkedSql = `select where exists (select from pgquorum.parked where collection = $1
   and ($2::text[] is null or key = any($2)))
@@ -77,7 +77,7 @@ export async function waitForCatchUp(
     readonly collection: string;
     /** Texts of keys. If omitted, all keys of the collection count. */
     readonly keys?: readonly string[];
-    /** Numbers of origins that cannot be reached. What a target has missed of them cannot be copied now. */
+    /** Numbers of unreachable origins. Changes that a target has missed from them cannot be copied now. */
     readonly away?: readonly number[];
     readonly withinMs: number;
     readonly signal: AbortSignal;

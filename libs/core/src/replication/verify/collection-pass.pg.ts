@@ -2,7 +2,7 @@
  * Compares one collection on all reachable nodes:
  * 1. Reads digests of all shards in one pass over each version table.
  * 2. Compares the keys of differing buckets, in pages of limited size.
- * 3. Waits until everything committed so far is applied everywhere, and looks at the differing keys again.
+ * 3. Waits until everything committed so far is applied everywhere, and reads the differing keys again.
  * 4. Repairs them, if asked to. Nothing else writes rows.
  */
 import type { Paces } from '../../platform/bandwidth/pace.ts';
@@ -48,7 +48,7 @@ export interface PassOptions {
   readonly mergeOpen?: boolean;
 }
 
-/** How often a key is checked that is written all the time. */
+/** The maximum number of checks for a key that keeps changing. */
 const roundsMax = 4;
 const catchUpMsDefault = 30_000;
 /** The time limit after a node was found to lag in this pass. */
@@ -69,7 +69,7 @@ export class CollectionPass implements AsyncDisposable {
   #lagging = false;
   /** Shard -> the keys that differ and were not repaired. */
   readonly #left = new Map<number, { inVersions: number; inRows: number }>();
-  /** Shards with keys that could not be judged, because changes did not arrive or the shard was moved. */
+  /** Shards with undecided keys: their changes did not arrive, or the shard was moved. */
   readonly #undecided = new Set<number>();
   /** The shards with differences that earlier verifications have left. */
   #differedBefore: ReadonlySet<number> | undefined;
@@ -406,7 +406,7 @@ export class CollectionPass implements AsyncDisposable {
   }
 }
 
-/** The text of a key that has neither a row nor a version that counts. */
+/** The text of a key that has no row, and no version or only a purged one. */
 const nothing = '-|-';
 
 function differing(

@@ -89,7 +89,7 @@ const sameView = (a: KeyView, b: KeyView): boolean =>
   includes(a.seen, b.seen) &&
   includes(b.seen, a.seen);
 
-/** Whether every node now has everything that any of them had seen `then`. Dots under `horizon` do not count. */
+/** Whether every node has `now` all that any node had seen `then`. Dots below `horizon` are ignored. */
 export function hasAll(then: KeyViews, now: KeyViews, horizon: Clock): boolean {
   for (const had of then.values()) {
     if (had.purged) continue;

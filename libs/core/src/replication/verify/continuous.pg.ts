@@ -53,7 +53,7 @@ export interface ShardFound {
 const unreachable: PurgeBlocker = { waits: 'membership', detail: 'a node cannot be reached' };
 /** The number of shards that are compared with the same connections. */
 const shardsPerPass = 16;
-/** How often a node checks whether it must take over shards of others while its own are not due. */
+/** While its own shards are not due, a node checks this often whether it must take over those of other nodes. */
 const othersEveryMs = 60_000;
 const connection = { application: 'pgquorum verify', answerWithinMs: 30_000 };
 
@@ -89,7 +89,7 @@ interface Place {
   readonly collection: string;
 }
 
-/** A node's share of the shards if these nodes divide them. */
+/** Returns the shards that one of these nodes verifies. */
 const shareOf = (shards: readonly number[], nodes: readonly { readonly name: string }[], name: string) => {
   const place = nodes.findIndex((node) => node.name === name);
   return shards.filter((shard) => shard % nodes.length === place);

@@ -31,7 +31,7 @@ export interface PurgerOptions {
   readonly logger: Logger;
   readonly signal: AbortSignal;
   readonly catchUpMs?: number;
-  /** Tells the cluster of horizons that all nodes have. Nothing below them is deleted before it resolves. */
+  /** Publishes the horizons that all nodes have. Nothing below them is deleted before this resolves. */
   readonly onRaised?: ((raised: RaisedHorizons) => Promise<unknown>) | undefined;
 }
 
@@ -47,7 +47,7 @@ const catchUpMsDefault = 30_000;
 const openWithinMs = 5000;
 const rowsPerStep = 1000;
 
-/** Why nothing can be purged now. `waits` is a label for metrics; `detail` tells people which node is the cause. */
+/** The reason why nothing can be purged now. `waits` is a label for metrics, and `detail` names the node. */
 export interface PurgeBlocker {
   readonly waits: 'membership' | 'open-transaction' | 'resync' | 'behind' | 'parked' | 'dead-letters';
   readonly detail: string;
@@ -154,7 +154,7 @@ export class Purger {
     return clock;
   }
 
-  /** Leaves out shards without tombstones to purge: no key is absent because of their horizons. */
+  /** Leaves out shards without tombstones to purge, because their horizons hide no key. */
   async #announce(raised: readonly Raised[]): Promise<void> {
     const { collection, home, nodes, onRaised } = this.#options;
     const horizons: [number, { clock: Clock; hlc: string }][] = [];
@@ -206,7 +206,7 @@ async function areAllMembers({ home, nodes }: PurgerOptions): Promise<boolean> {
   return true;
 }
 
-/** The reason for pairs [origin, target] that have not reached the marks. */
+/** Explains why these pairs [origin, target] have not reached the marks. */
 async function reasonOf(
   nodes: readonly VerifyNode[],
   behind: readonly (readonly [string, string])[],

@@ -230,7 +230,7 @@ function outcomeOf(
       reason: 'the key was written during the repair, or the preferred node does not hold it',
     };
   }
-  // The key was written again meanwhile, and what was missing has arrived.
+  // The key was written again meanwhile, and the missing change has arrived.
   const changed = [...found.views].some(([node, view]) => view.versionHash !== now.get(node)?.versionHash);
   return changed && hasAll(found.views, now, horizon)
     ? { outcome: 'repaired' }

@@ -14,7 +14,7 @@ export interface ReportedView {
   readonly row: boolean;
   /** Dots of open losers. */
   readonly openConflicts: readonly string[];
-  /** A hash of the row, to tell different rows apart. Only in deep verifications. */
+  /** A hash of the row, which shows whether rows differ. Only in deep verifications. */
   readonly rowDigest?: string;
 }
 

@@ -27,7 +27,7 @@ export async function dueShards(
   return rows.map((row) => row.shard);
 }
 
-/** A question for WorkChecks: whether any shard of any collection is due. */
+/** SQL for WorkChecks: whether any shard of any collection is due. */
 export const anyDueSql = (intervalMs: number): string =>
   `exists (select from pgquorum.collection c cross join lateral generate_series(0, c.shards - 1) s(shard)
     left join pgquorum.verified v on v.collection = c.name and v.shard = s.shard
@@ -73,7 +73,7 @@ export async function differingShards(client: Client, collection: string): Promi
   return rows.map(({ shard }) => shard);
 }
 
-/** With 0 keys, the difference has ended. */
+/** Pass 0 keys to record that the shard no longer differs. */
 export async function recordDifference(
   client: Client,
   one: {

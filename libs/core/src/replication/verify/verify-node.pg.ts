@@ -21,7 +21,7 @@ import {
 
 /** A pass over a large table takes long. TCP keepalives detect a dead node. */
 const answerWithinMs = 3_600_000;
-/** If somebody rewrites the table, skip it this time: other collections must be verified too. */
+/** Skip a table that is being rewritten, so that the other collections are still verified. */
 const lockTimeoutMs = 10_000;
 
 /** Shard -> clock of its purge horizon. */

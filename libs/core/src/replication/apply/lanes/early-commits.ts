@@ -24,6 +24,6 @@ const hlcOf = (change: DataChange): HlcValue =>
 export const mayBeFlushedLater = (changes: readonly DataChange[], nowMs: number): boolean =>
   changes.every((change) => hlcMs(hlcOf(change)) > nowMs - writtenWithinMs);
 
-/** Whether a version found on a node may not be on its disk yet. */
+/** Whether a version that a node returns may be committed there but not flushed yet. */
 export const mayBeUnflushed = (hlc: bigint, nowMs: number): boolean =>
   hlcMs(hlc as HlcValue) > nowMs - readWithinMs;

@@ -43,7 +43,7 @@ export interface EdgeOptions {
 
 /** Reading pauses while a lane has more than this queued. */
 const laneQueueMax = { bytes: 4 * 1024 * 1024 };
-/** The changes are spread over all lanes when this many wait for the first one. */
+/** The edge uses only its first lane until this many changes are queued there. */
 const spreadFrom = 64;
 /** How long the lanes may take to empty their queues when the edge ends. */
 const drainMs = 10_000;
@@ -110,7 +110,7 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
 }
 
 type RunningOptions = EdgeOptions & {
-  /** Makes a session a member of the edge's lock. */
+  /** Adds a session to those that share the edge's lock. */
   readonly join: (client: pg.Client) => Promise<void>;
   readonly flushed: FlushedPositions;
 };

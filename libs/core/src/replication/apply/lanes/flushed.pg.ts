@@ -60,7 +60,7 @@ export class FlushedPositions {
         pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn() as flushed`,
     });
     const { followed, flushed } = rows[0]!;
-    // Only a commit of our own waits for a standby.
+    // To wait for the synchronous standby, this session must commit something itself.
     if (followed) await this.#client.query(flushSql);
     else if (!flushed) await waitFlushed(this.#client, { patienceMs: withinMs, everyMs });
     for (const [stream, position] of held) {

@@ -5,7 +5,7 @@
  * delay changes.
  */
 const pauseMsMax = 50;
-/** Work that is shorter than this leaves enough processor time to others. */
+/** No pause follows work that is shorter than this. */
 const longMs = 4;
 const pauseFactor = 4;
 /** Work is slow if it took more than this many times the minimum. */
@@ -41,7 +41,7 @@ export class LanePause {
       : Math.min(pauseFactor * Math.max(0, busyMs - slowFactor * this.leastMs), pauseMsMax);
   }
 
-  /** May be negative. */
+  /** The remaining time of the pause. Negative if it is over. */
   get leftMs(): number {
     return this.untilMs - performance.now();
   }

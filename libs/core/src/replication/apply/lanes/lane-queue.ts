@@ -53,7 +53,7 @@ export class LaneQueue<T extends Item> {
     this.#bytes += bytesOf(item);
   }
 
-  /** Says that everything queued so far belongs to positions up to `position`. */
+  /** Adds a mark: once the changes queued so far are applied, the stream has reached `position`. */
   mark(stream: number, reached: Reached): void {
     const last = this.isEmpty ? undefined : this.#entries.at(-1);
     if (last?.kind === 'mark' && last.stream === stream)

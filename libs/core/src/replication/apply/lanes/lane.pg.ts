@@ -42,7 +42,7 @@ export interface LaneOptions {
 }
 
 const lockTimeoutMs = 300;
-/** With this many changes the fixed cost of a transaction no longer matters: waiting for more gains little. */
+/** A batch of this size starts at once, because a larger one would hardly be cheaper per change. */
 const fullBatchChanges = 64;
 const retries = 4;
 /** How often a lane that applies changes writes its progress. */
@@ -91,7 +91,7 @@ export class Lane {
     this.wake?.();
   }
 
-  /** Says that everything pushed so far belongs to positions up to `position`. */
+  /** Adds a mark: once the changes pushed so far are applied, the stream has reached `position`. */
   mark(stream: number, reached: Reached): void {
     this.queue.mark(stream, reached);
     this.wake?.();
@@ -116,7 +116,7 @@ export class Lane {
     for (const waiter of this.capacityWaiters.splice(0)) waiter();
   }
 
-  /** Somebody waits for the progress of this lane, so it is written sooner for a moment. */
+  /** Makes the lane write its progress more often for a short time, because a caller waits for it. */
   expedite(): void {
     this.expeditedUntilMs = performance.now() + expedited.forMs;
     this.wake?.();
@@ -200,7 +200,7 @@ export class Lane {
     if (this.marksPending()) await this.applyBatch([], signal);
   }
 
-  /** Applies or stores all `items`, then writes the lane's progress. */
+  /** Applies, parks or dead-letters each of `items`, then writes the lane's progress. */
   private async applyBatch(items: readonly ApplyItem[], signal: AbortSignal): Promise<void> {
     const { session, logger } = this.options;
     const noted = await applyInParts(items, {
@@ -235,7 +235,7 @@ export class Lane {
       }
   }
 
-  /** Waits if the error is temporary, otherwise throws it. */
+  /** Waits if the error is transient, otherwise throws it. */
   private async waitIfTransient(cause: unknown, signal: AbortSignal): Promise<void> {
     const { kind } = await failureOf(this.connection.current, cause);
     if (kind === 'connection') await this.reconnect(cause, signal);
@@ -344,7 +344,7 @@ export class Lane {
     return Math.min(busyProgressMsMax, this.idleProgressMs);
   }
 
-  /** How long the next write of progress waits if nothing else has to be written. */
+  /** The delay before progress is written in a transaction of its own. */
   private get progressMs(): number {
     return this.uncounted > 0 ? this.busyProgressMs : this.idleProgressMs;
   }
@@ -357,7 +357,7 @@ export class Lane {
     }
   }
 
-  /** Called with several items only if they wait for one another. */
+  /** Parks the items or stores them as dead letters. There are several only if they depend on one another. */
   private async parkOrDeadLetter(
     items: readonly ApplyItem[],
     failure: Obstacle,

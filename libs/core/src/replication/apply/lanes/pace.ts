@@ -15,7 +15,7 @@ const largerEvery = 8;
 const first = 128;
 
 export class BatchSizer {
-  // Weighted sums over all transactions, later ones counting more: of 1, changes, ms, changes * changes, changes * ms.
+  // Sums for a linear regression of time on changes. Recent transactions have more weight.
   #n = 0;
   #x = 0;
   #y = 0;

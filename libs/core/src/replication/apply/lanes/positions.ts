@@ -12,7 +12,7 @@ export class LanePositions {
       this.streams.set(stream, new Array<bigint | null>(lanes).fill(position));
   }
 
-  /** Notes the position that a lane holds. Returns the position that all lanes hold if it has grown, otherwise null. */
+  /** Records the position of a lane. Returns the minimum over all lanes if it has advanced, otherwise null. */
   note(lane: number, stream: number, position: bigint): bigint | null {
     let held = this.streams.get(stream);
     if (held === undefined)

@@ -19,7 +19,7 @@ interface Item {
   readonly change: DataChange;
 }
 
-/** After a check that found few such writes, only one in this many batches is checked. */
+/** If a check found few known writes, only one in this many batches is checked. */
 const checkEvery = 32;
 
 export class KnownWrites {

@@ -43,7 +43,7 @@ export interface ApplyInPartsOptions<T> {
  * Parts of a batch get fewer retries: each one may wait for a lock, and a key that is locked for long is found quickly.
  */
 const retriesOfPart = 1;
-/** Retries if a referenced row is missing: another session may be writing it right now. */
+/** The number of retries if a referenced row is missing. Another session may be writing it right now. */
 const retriesForMissingRow = 2;
 const retryBackoff = { firstMs: 5, maxMs: 1000 };
 

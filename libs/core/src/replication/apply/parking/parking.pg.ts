@@ -74,7 +74,7 @@ export async function pauseCollection(
   );
 }
 
-/** Notes that the origin's change log lacks changes of a collection. Returns true if this was not known yet. */
+/** Records that the origin's change log lacks changes of a collection. Returns true if this was not known yet. */
 export async function recordMissed(
   client: Pick<pg.ClientBase, 'query'>,
   missed: { readonly collection: string; readonly origin: number; readonly reason: string },
@@ -141,7 +141,7 @@ export interface Flow {
   readonly upTo: string;
 }
 
-/** Steps through the index, because a paused collection may have millions of parked changes. */
+/** Uses a loose index scan, because a paused collection may have millions of parked changes. */
 const flowsSql = `with recursive parked as (
     (select p.collection, p.origin from pgquorum.parked p order by p.collection, p.origin limit 1)
     union all select n.* from parked f cross join lateral (select p.collection, p.origin from pgquorum.parked p

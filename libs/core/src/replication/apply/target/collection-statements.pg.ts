@@ -3,7 +3,7 @@ import type { ApplySession } from './session.pg.ts';
 import { textArray } from '../../../postgres/binary-array.ts';
 import type { TargetTable } from './target-table.ts';
 
-/** The texts of statements contain types, so they change when the table is altered. */
+/** The SQL of statements contains type names, so it changes when the table is altered. */
 const tableHashes = new WeakMap<TargetTable, string>();
 
 function tableHash(table: TargetTable): string {

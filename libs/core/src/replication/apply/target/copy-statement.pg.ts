@@ -32,7 +32,7 @@ class CopyStatement extends pg.Query {
     this.#options = options;
   }
 
-  /** The driver calls this when it is this statement's turn. */
+  /** The driver calls this when the statement reaches the front of its queue. */
   override submit = (connection: unknown): void => {
     const { text, data, buffer } = this.#options;
     const textBytes = Buffer.byteLength(text);

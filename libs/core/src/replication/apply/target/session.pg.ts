@@ -28,7 +28,7 @@ export interface SessionOptions {
    * only costs readers of the WAL some time.
    */
   readonly originName: string | null;
-  /** Makes the session a member of the lock that its work needs. Throws if that lock is lost. */
+  /** Adds the session to those that share the lock of its work. Throws if that lock is lost. */
   readonly join?: ((client: pg.Client) => Promise<void>) | undefined;
   /**
    * The start time of the server for which this session is valid. After a restart it may be another database. Omitted:
@@ -158,7 +158,7 @@ export class ApplySession {
     await this.publishing;
   }
 
-  /** Restores the mark for the next transaction. */
+  /** Sets the replication origin again for the next transaction. */
   async markAgain(): Promise<void> {
     this.publishing = null;
     if (this.isMarked || this.originName === null) return;

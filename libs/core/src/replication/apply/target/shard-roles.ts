@@ -12,7 +12,7 @@ import { ShardRolesChanged } from './outcomes.ts';
 export class KnownRoles {
   readonly #roles = new Map<string, Map<number, ShardRole>>();
 
-  /** A shard in `asked` without a role does not exist in the collection, or no longer. */
+  /** If `asked` has a shard without a role, the collection has no such shard. */
   note(collection: string, asked: readonly number[], roles: ReadonlyMap<number, ShardRole>): void {
     let known = this.#roles.get(collection);
     if (known === undefined) this.#roles.set(collection, (known = new Map()));

@@ -108,8 +108,7 @@ export class TargetCatalog {
     const row = rows.rows[0];
     if (row === undefined)
       throw new PgquorumError('schema_drift', `this node has no collection ${collection}`);
-    // If another table has taken its place, the rows are missing there. Versions that say alive would then look like
-    // deletes.
+    // A replacement table would lack the rows, and their live versions would be mistaken for deletes.
     if (row.columns === null)
       throw new PgquorumError(
         'schema_drift',

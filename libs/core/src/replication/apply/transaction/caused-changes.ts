@@ -20,7 +20,7 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 export interface Watched {
   readonly collection: string;
   readonly removing: boolean;
-  /** Whether foreign keys act on rows that refer to those of the collection. */
+  /** Whether foreign keys that reference the collection have actions, such as `on delete cascade`. */
   readonly acting: boolean;
   /** The report of the triggers, as text. */
   readonly report: string;

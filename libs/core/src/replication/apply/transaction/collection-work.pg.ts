@@ -42,7 +42,7 @@ import * as sql from './statements.ts';
 import type { TargetTable } from '../target/target-table.ts';
 import { writeVersions } from './version-writes.pg.ts';
 
-/** From this many keys on, `copy` costs less than a prepared statement. */
+/** For this many keys or more, `copy` is cheaper than a prepared statement. */
 const copyKeysMin = 16;
 
 export class CollectionWork {
@@ -67,7 +67,7 @@ export class CollectionWork {
   readonly watched: Watched[] = [];
   /** Whether writes were skipped because they belong to a dropped collection. */
   hasDropped = false;
-  /** Rows of versions that had lost before and win now. */
+  /** Rows of versions that had lost earlier and win now. */
   private readonly returning = new Map<KeyWork, RowImage>();
   /** Assignments that give rows temporary unique values before the rows are written. Null if that is not needed. */
   private freeing: string | null = null;
@@ -130,7 +130,7 @@ export class CollectionWork {
     if (!this.local.userTriggers) this.order = order;
   }
 
-  /** Drops changes that were written to an earlier collection of this name. */
+  /** Skips changes that were written to a dropped collection of the same name. */
   private skipDropped(epoch: bigint): void {
     const { collection } = this;
     for (const [text, work] of this.keys) {
@@ -177,7 +177,7 @@ export class CollectionWork {
   /** Decides what to write, and reads the rows of losers. */
   async prepare(counts: ApplyCounts): Promise<void> {
     let planned = this.plan();
-    // Only a new loser may turn out to be a repeat of a request.
+    // Only a new loser can be a repeat of a request.
     const maybeRepeated = planned.some(({ plan }) =>
       plan.newLosers.some(({ loser }) => loser.version.request !== null),
     );
@@ -250,7 +250,7 @@ export class CollectionWork {
     const { userTriggers, acting } = this.local;
     if (!userTriggers && !acting) return write();
     const { session, table } = this.statements;
-    // Run deferred triggers now; at the end of the transaction nobody would notice what they write.
+    // Run deferred triggers now. At commit it would be too late to see which rows they write.
     if (userTriggers) sent.push(session.run('immediate', 'set constraints all immediate', []));
     sent.push(session.run('watch', sql.watchSql, []));
     write();
@@ -303,7 +303,7 @@ export class CollectionWork {
       );
       sent.push(
         freed.catch((cause: unknown) => {
-          // A constraint refuses the temporary values. The rows wait for one another as before.
+          // A constraint refuses the temporary values, so the rows still block one another.
           throw hasCondition(cause, 'any_integrity_constraint_violation')
             ? new ValuesNotFreed('a constraint refuses other values', { cause })
             : cause;

@@ -149,7 +149,7 @@ export class LocalStates {
     });
   }
 
-  /** Reads what is remembered of the incoming requests. Returns false if that is nothing. */
+  /** Reads the stored records of the incoming requests. Returns false if there are none. */
   async readRequests(works: readonly KeyWork[]): Promise<boolean> {
     const { session, table } = this.statements;
     const named = requestsOf(works.flatMap((work) => work.writes));

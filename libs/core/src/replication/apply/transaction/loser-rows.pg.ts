@@ -75,7 +75,7 @@ export class LoserRows {
     return records;
   }
 
-  /** The record of this version, if it came with a whole state. */
+  /** Returns the conflict record of this version, if it arrived with a whole state. */
   private received(writes: readonly WriteChange[], dot: Dot): ConflictRecord | null {
     for (const write of writes)
       for (const record of write.losers) if (sameDot(record.loser.dot, dot)) return record;

@@ -1,6 +1,6 @@
 /**
  * Merges incoming changes into the local state of one key, and plans what to write to the tables. transaction.pg.ts
- * carries out the plan; the simulation tests run the same function. Pure.
+ * executes the plan; the simulation tests run the same function. Pure.
  */
 import { sameCrdt, type CrdtState } from '../../../model/crdt/state.ts';
 import { covers, join, sameClock, type Clock } from '../../../model/clocks/clock.ts';
@@ -151,7 +151,7 @@ function planFast(state: KeyState<RowSource>, next: KeyState<RowSource>): KeySta
   if (state.losers.length > 0 || next.losers.length > 0 || next.winner === null) return null;
   if (state.winner === null) return Object.keys(state.seen).length === 0 ? next : null;
   const theirs = next.winner.version;
-  // The two are equal only if both are null. CRDT fields need a full merge.
+  // The two are identical only if both are null. Otherwise the CRDT fields need a full merge.
   if (state.winner.version.crdt !== theirs.crdt) return null;
   if (covers(state.seen, theirs.dot)) {
     const seen = join(state.seen, next.seen);

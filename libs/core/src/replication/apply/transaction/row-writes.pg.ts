@@ -46,7 +46,7 @@ export class RowWrites {
     const arrays = this.statements.keyArrays(keys);
     const deleted = await this.statements.run(this.named('delr'), sql.deleteRowsSql(table), arrays);
     if (deleted.rowCount === keys.length) return;
-    // Fewer rows are correct if a foreign key's cascade deleted them first, and wrong if a trigger kept them.
+    // A lower count is correct if a cascade deleted the rows first. It is an error if a trigger suppressed the delete.
     const left = await this.statements.run('lockd', sql.lockRowsToDeleteSql(table), arrays);
     if (left.rows.length > 0)
       throw new PgquorumError(

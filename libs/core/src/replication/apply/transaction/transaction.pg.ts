@@ -6,7 +6,7 @@
  * - Rows are locked before versions, and both in key order, as users' statements lock them. The version of a tombstone
  *   is never locked before its row exists: a user's insert would hold the row and wait for our lock, while we wait for
  *   the row.
- * - The applier gives way to users: it has a short lock_timeout, then starts over.
+ * - The applier yields to users: it has a short lock_timeout, then starts over.
  * - The commit is sent together with the writes. So no answer may need a check on this side before the commit:
  *   everything that can go wrong must make a statement fail.
  * - One statement takes the locks and a later one reads. A locking statement may return rows from its older snapshot.
@@ -102,7 +102,7 @@ export async function writeProgressAlone(session: ApplySession, progress: Progre
   await checkWritten(progress, session.run('progress alone', progressAloneSql, valuesOf(progress)));
 }
 
-/** Another row has the unique value that this one needs. A later write of the batch may change that row. */
+/** Whether another row has the unique value that this one needs. A later write of the batch may change that row. */
 const isUniqueValueTaken = (cause: unknown): boolean =>
   hasCondition(cause, 'unique_violation', 'exclusion_violation');
 
@@ -130,7 +130,7 @@ async function applyOnce(
     for (const work of works) await work.prepare(counts);
     const sent: Promise<unknown>[] = [];
     let checked: boolean;
-    // Saves a round trip: the commit is sent with the writes. If one of them fails, the server ignores the commit.
+    // Send the commit with the writes, to save a round trip. If a write fails, the commit becomes a rollback.
     const letGo = hold(session.client);
     try {
       const removes = works.map((work) => work.remove(sent)).some(Boolean);
