@@ -11,7 +11,7 @@
 --   8 replication   how far the changes of other nodes are applied here, and what could not be applied
 --   9 jobs          long work, and the events that people subscribe to
 --   10 consensus    what this node's member of the Raft group must not forget
---   11 topology     what the cluster has decided, and how far this node has carried it out
+--   11 topology     what the cluster has decided, and how far this node is reconciled with it
 --
 -- Each collection also has a table of versions, version_<collection>, and trigger functions of its own. They are made
 -- together with the collection (libs/core/src/collections/install.ts).

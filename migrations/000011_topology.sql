@@ -1,4 +1,4 @@
--- The topology: what the cluster has decided, and how far this node has carried it out.
+-- The topology: what the cluster has decided, and how far this node is reconciled with it.
 --
 -- Every decision is a command in the Raft log. Applying it changes only pgquorum.topology and pgquorum.topology_part.
 -- The views below show them to operators. The tables that writers lock (member, collection, shard_map, shard_role)
@@ -10,7 +10,7 @@ create table pgquorum.topology (
   name text collate "C" not null,
   member integer not null,
   index bigint not null default 0,
-  carried_out bigint not null default 0,
+  reconciled bigint not null default 0,
   lease_index bigint not null default 0,
   lease_lines bigint not null default 0,
   current_since timestamptz,
@@ -26,7 +26,7 @@ create table pgquorum.topology (
 comment on table pgquorum.topology is 'The part of this database in the decisions of the cluster, in one row.';
 comment on column pgquorum.topology.member is 'Its number in the Raft group.';
 comment on column pgquorum.topology.index is 'The place in the log of the last command in pgquorum.topology_part.';
-comment on column pgquorum.topology.carried_out is 'A replicator has found everything up to this index done here.';
+comment on column pgquorum.topology.reconciled is 'A replicator has found everything up to this index done here.';
 comment on column pgquorum.topology.lease_index is 'The place in the log of the last command in pgquorum.lease.';
 comment on column pgquorum.topology.lease_lines is 'Counts the takeovers of shards in leased collections.';
 comment on column pgquorum.topology.current_since is
@@ -113,18 +113,18 @@ comment on table pgquorum.proposal is
   'Commands that processes want decided. The Raft member of this node takes them. They may get lost: the proposer'
   ' asks again.';
 
-create table pgquorum.carried_out (
+create table pgquorum.reconciled (
   collection text collate "C" not null,
   epoch bigint not null default 0,
   revision integer not null default 0,
   statements integer not null default 0,
   problem text collate "C",
   problem_since timestamptz,
-  constraint carried_out_pkey primary key (collection)
+  constraint reconciled_pkey primary key (collection)
 );
-comment on table pgquorum.carried_out is
+comment on table pgquorum.reconciled is
   'How far each collection on this node follows the topology. The row stays after a drop.';
-comment on column pgquorum.carried_out.epoch is
+comment on column pgquorum.reconciled.epoch is
   'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
-comment on column pgquorum.carried_out.statements is 'How many of its "alter table" statements have run here.';
-comment on column pgquorum.carried_out.problem is 'Why the next revision cannot be carried out.';
+comment on column pgquorum.reconciled.statements is 'How many of its "alter table" statements have run here.';
+comment on column pgquorum.reconciled.problem is 'Why the next revision cannot be applied.';

@@ -192,7 +192,7 @@ create function pgquorum.refuse_other_writer(of_collection text, of_shard intege
 declare
   writer text;
 begin
-  select l.holder into writer from pgquorum.lease l, pgquorum.carried_out c, pgquorum.topology t
+  select l.holder into writer from pgquorum.lease l, pgquorum.reconciled c, pgquorum.topology t
     where c.collection = of_collection and l.holder <> t.name
       and l.resource = format('pgquorum:shard:%s:%s:%s', of_collection, c.epoch, of_shard);
   if found then

@@ -1620,7 +1620,7 @@ CREATE TABLE pgquorum.topology (
     name text NOT NULL COLLATE pg_catalog."C",
     member integer NOT NULL,
     index bigint DEFAULT 0 NOT NULL,
-    carried_out bigint DEFAULT 0 NOT NULL,
+    reconciled bigint DEFAULT 0 NOT NULL,
     lease_index bigint DEFAULT 0 NOT NULL,
     lease_lines bigint DEFAULT 0 NOT NULL,
     current_since timestamp with time zone,
@@ -1653,10 +1653,10 @@ COMMENT ON COLUMN pgquorum.topology.member IS 'Its number in the Raft group.';
 COMMENT ON COLUMN pgquorum.topology.index IS 'The place in the log of the last command in pgquorum.topology_part.';
 
 --
--- Name: COLUMN topology.carried_out; Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: COLUMN topology.reconciled; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.topology.carried_out IS 'A replicator has found everything up to this index done here.';
+COMMENT ON COLUMN pgquorum.topology.reconciled IS 'A replicator has found everything up to this index done here.';
 
 --
 -- Name: COLUMN topology.lease_index; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -1910,7 +1910,7 @@ CREATE FUNCTION pgquorum.refuse_other_writer(of_collection text, of_shard intege
 declare
   writer text;
 begin
-  select l.holder into writer from pgquorum.lease l, pgquorum.carried_out c, pgquorum.topology t
+  select l.holder into writer from pgquorum.lease l, pgquorum.reconciled c, pgquorum.topology t
     where c.collection = of_collection and l.holder <> t.name
       and l.resource = format('pgquorum:shard:%s:%s:%s', of_collection, c.epoch, of_shard);
   if found then
@@ -2469,43 +2469,6 @@ CREATE FUNCTION pgquorum.writer_turn_key(of_collection text) RETURNS bigint
 --
 
 COMMENT ON FUNCTION pgquorum.writer_turn_key(of_collection text) IS 'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
-
---
--- Name: carried_out; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.carried_out (
-    collection text NOT NULL COLLATE pg_catalog."C",
-    epoch bigint DEFAULT 0 NOT NULL,
-    revision integer DEFAULT 0 NOT NULL,
-    statements integer DEFAULT 0 NOT NULL,
-    problem text COLLATE pg_catalog."C",
-    problem_since timestamp with time zone
-);
-
---
--- Name: TABLE carried_out; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.carried_out IS 'How far each collection on this node follows the topology. The row stays after a drop.';
-
---
--- Name: COLUMN carried_out.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.carried_out.epoch IS 'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
-
---
--- Name: COLUMN carried_out.statements; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.carried_out.statements IS 'How many of its "alter table" statements have run here.';
-
---
--- Name: COLUMN carried_out.problem; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.carried_out.problem IS 'Why the next revision cannot be carried out.';
 
 --
 -- Name: change_anchor; Type: TABLE; Schema: pgquorum; Owner: -
@@ -3732,6 +3695,43 @@ CREATE UNLOGGED TABLE pgquorum.raft_message (
 COMMENT ON TABLE pgquorum.raft_message IS 'Raft messages to this node. Their senders write them here. They may get lost: Raft sends again what matters.';
 
 --
+-- Name: reconciled; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.reconciled (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    epoch bigint DEFAULT 0 NOT NULL,
+    revision integer DEFAULT 0 NOT NULL,
+    statements integer DEFAULT 0 NOT NULL,
+    problem text COLLATE pg_catalog."C",
+    problem_since timestamp with time zone
+);
+
+--
+-- Name: TABLE reconciled; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.reconciled IS 'How far each collection on this node follows the topology. The row stays after a drop.';
+
+--
+-- Name: COLUMN reconciled.epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.reconciled.epoch IS 'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
+
+--
+-- Name: COLUMN reconciled.statements; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.reconciled.statements IS 'How many of its "alter table" statements have run here.';
+
+--
+-- Name: COLUMN reconciled.problem; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.reconciled.problem IS 'Why the next revision cannot be applied.';
+
+--
 -- Name: record_shape; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -4296,13 +4296,6 @@ CREATE TABLE pgquorum.watched (
 COMMENT ON TABLE pgquorum.watched IS 'The state of each node (origin = target) and edge in the last event about it. So each change of state makes one event, whichever process notices it.';
 
 --
--- Name: carried_out carried_out_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
---
-
-ALTER TABLE ONLY pgquorum.carried_out
-    ADD CONSTRAINT carried_out_pkey PRIMARY KEY (collection);
-
---
 -- Name: change_anchor change_anchor_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -4539,6 +4532,13 @@ ALTER TABLE ONLY pgquorum.raft_message
 
 ALTER TABLE ONLY pgquorum.raft
     ADD CONSTRAINT raft_pkey PRIMARY KEY (only_row);
+
+--
+-- Name: reconciled reconciled_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.reconciled
+    ADD CONSTRAINT reconciled_pkey PRIMARY KEY (collection);
 
 --
 -- Name: record_shape record_shape_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

@@ -123,8 +123,7 @@ test('collections come, change and go while a node is down, and its late changes
   // Each collection catches up by itself, in any order.
   await eventually(
     'n3 has carried out everything',
-    async () =>
-      (await gateway.sql(2, 'select from pgquorum.topology where carried_out = index')).length === 1,
+    async () => (await gateway.sql(2, 'select from pgquorum.topology where reconciled = index')).length === 1,
   );
   await expect(idsOn(2, 'gone')).rejects.toMatchObject({ code: '42P01' });
   expect(
@@ -163,7 +162,7 @@ test('a locked table delays its own drop on its own node, and nothing else', asy
         (
           await gateway.sql(
             1,
-            `select from pgquorum.carried_out where collection = 'held' and problem like '%lock%'`,
+            `select from pgquorum.reconciled where collection = 'held' and problem like '%lock%'`,
           )
         ).length === 1,
     );

@@ -166,7 +166,7 @@ test('a statement waits for one that stands on some nodes only, so both come in 
     (
       await Promise.all(
         fresh.nodes.map((node) =>
-          query(node, `select from pgquorum.carried_out where collection = 'half' and statements = 2`),
+          query(node, `select from pgquorum.reconciled where collection = 'half' and statements = 2`),
         ),
       )
     ).flat().length === fresh.nodes.length;

@@ -134,7 +134,7 @@ test('columns are added, filled, retyped, renamed and dropped while users write,
   for (const row of await settles('busy'))
     expect(Object.keys(row).toSorted()).toEqual(['embedding', 'id', 'metadata']);
   expect(
-    await everywhere("select statements as n from pgquorum.carried_out where collection = 'busy'"),
+    await everywhere("select statements as n from pgquorum.reconciled where collection = 'busy'"),
   ).toEqual([[{ n: 5 }], [{ n: 5 }], [{ n: 5 }]]);
 });
 

@@ -140,7 +140,7 @@ test('statements that break keys, versions or the sameness of nodes are refused 
   });
   expect((await ask('docs', 1)).body).toMatchObject({ code: 'invalid_request' });
   expect(await columns('docs')).toEqual(before);
-  expect(await gateway.sql(0, 'select from pgquorum.carried_out where statements > 0')).toEqual([]);
+  expect(await gateway.sql(0, 'select from pgquorum.reconciled where statements > 0')).toEqual([]);
 });
 
 test('writes at every level continue after column types change, with or without a rewrite of the rows', async () => {

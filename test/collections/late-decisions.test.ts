@@ -131,7 +131,7 @@ test('a write into a dropped collection is not acknowledged by a node that has t
   await cluster.create('reborn');
   await using gateway = await startGateway({ nodes, cluster: cluster.cluster });
   // Only n2 gets to the next collection, and nothing shows that to the gateway.
-  await cluster.query(1, `update pgquorum.carried_out set epoch = 1000 where collection = 'reborn'`);
+  await cluster.query(1, `update pgquorum.reconciled set epoch = 1000 where collection = 'reborn'`);
   const vectors = Array.from({ length: 20 }, (_, at) => ({ id: `k${at}`, embedding: [1, 2, 3] }));
   const answer = await gateway.send('POST', '/v1/collections/reborn/vectors?consistency=all&timeoutMs=2000', {
     body: { vectors },

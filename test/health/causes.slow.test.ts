@@ -161,7 +161,7 @@ test('a collection that cannot be brought up to date names the lock on its table
     why: expect.stringContaining(`${user.named} on table docs`),
   });
   const [noted] = await asSuper<{ since: Date }>(
-    'select problem_since as since from pgquorum.carried_out where problem is not null',
+    'select problem_since as since from pgquorum.reconciled where problem is not null',
   );
   expect(problem.since).toBe(noted!.since.toISOString());
   await followAdvice(gateway, { code: 'collection_behind', cause: 'lock' }, endSession);

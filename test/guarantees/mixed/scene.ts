@@ -144,7 +144,7 @@ export class Scene implements AsyncDisposable {
       `select 'identity: ' || identity_problem as line from pgquorum.node where identity_problem is not null
        union all select format('edge from %s: %s', origin, problem) from pgquorum.source where problem is not null
        union all select format('pause of %s from %s: %s', collection, origin, reason) from pgquorum.pause
-       union all select format('collection %s: %s', collection, problem) from pgquorum.carried_out
+       union all select format('collection %s: %s', collection, problem) from pgquorum.reconciled
          where problem is not null`,
     ).catch((error: unknown) => [{ line: String(error) }]);
     const warnings = lastWarnings(this.#logOf('replicator', fourth.name));

@@ -40,7 +40,7 @@ interface Queryable {
  * queried node.
  */
 const listSql = `select c.name, c.table_schema, c.table_name, c.key_columns, c.definition, c.created_at,
-  (select o.epoch::float8 from pgquorum.carried_out o where o.collection = c.name) as epoch,
+  (select o.epoch::float8 from pgquorum.reconciled o where o.collection = c.name) as epoch,
   (select array_agg(format_type(a.atttypid, a.atttypmod) order by array_position(c.key_columns, a.attname::text))
    from pg_attribute a where a.attrelid = to_regclass(format('pgquorum.%I', 'version_' || c.name))
    and a.attname = any(c.key_columns)) as key_types,

@@ -13,7 +13,7 @@ import { PgquorumError } from '../platform/errors/error.ts';
 
 /** SQL: the epoch of a collection on this node. `name` is an SQL expression. */
 export const epochSql = (name: string): string =>
-  `coalesce((select o.epoch from pgquorum.carried_out o where o.collection = ${name}), 0)`;
+  `coalesce((select o.epoch from pgquorum.reconciled o where o.collection = ${name}), 0)`;
 
 /** Leaves room for 67 million takeovers, and for 137 billion commands in the Raft log. */
 const lineBits = 26n;

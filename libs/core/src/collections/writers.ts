@@ -27,7 +27,7 @@ export interface Writers {
 }
 
 const prefixSql = `'${shardLeasePrefix}' || o.collection || ':' || o.epoch || ':'`;
-/** SQL: whether the row `l` of pgquorum.lease belongs to the collection of the row `o` of pgquorum.carried_out. */
+/** SQL: whether the row `l` of pgquorum.lease belongs to the collection of the row `o` of pgquorum.reconciled. */
 export const isShardLeaseSql = `l.resource > ${prefixSql} and l.resource < ${prefixSql} || '~'`;
 export const shardOfLeaseSql = `split_part(l.resource, ':', -1)`;
 
@@ -36,7 +36,7 @@ export const writersSql = `(select jsonb_build_object('index', t.lease_index, 'b
     select coalesce(jsonb_object_agg(${shardOfLeaseSql},
       jsonb_build_object('node', l.holder, 'line', l.details -> 'line' -> 'epoch')), '{}')
     from pgquorum.lease l where ${isShardLeaseSql}))
-  from pgquorum.topology t, pgquorum.carried_out o
+  from pgquorum.topology t, pgquorum.reconciled o
   where o.collection = c.name and c.definition ->> 'writes' = 'leased')`;
 
 /** Undefined unless the collection is leased. */

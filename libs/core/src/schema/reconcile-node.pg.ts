@@ -39,7 +39,7 @@ const isOwnStateNewSql = `exists (select from pgquorum.node n, pgquorum.topology
   where p.kind = 'nodes' and p.name = t.member::text and not (p.value ->> 'removed')::boolean and n.former is null
   and n.started = pg_postmaster_start_time()
   and ((p.value ->> 'number')::smallint <> n.number or p.value ->> 'joining' = 'copying' and n.joining_since is null))`;
-const hasWorkSql = `(exists (select from pgquorum.topology t where t.carried_out < t.index) or ${isOwnStateNewSql})`;
+const hasWorkSql = `(exists (select from pgquorum.topology t where t.reconciled < t.index) or ${isOwnStateNewSql})`;
 
 /** The pause while a collection cannot be brought up to date. */
 const afterProblemMs = 2000;
@@ -70,7 +70,7 @@ async function reconcileOnce(
   const peers = nodes.filter(({ name }) => name !== node.name).map(({ address }) => address);
   const isDone = await reconcileNode(client, topology, { peers, logger, retryAt });
   if (isDone)
-    await client.query('update pgquorum.topology set carried_out = $1 where carried_out < $1', [
+    await client.query('update pgquorum.topology set reconciled = $1 where reconciled < $1', [
       topology.index,
     ]);
   const { rows } = await client.query<{ isNew: boolean }>(`select ${isOwnStateNewSql} as "isNew"`);
@@ -81,7 +81,7 @@ async function reconcileOnce(
   return isDone;
 }
 
-/** Returns false if something has to wait. For a collection, the reason is in pgquorum.carried_out. */
+/** Returns false if something has to wait. For a collection, the reason is in pgquorum.reconciled. */
 export async function reconcileNode(
   client: pg.Client,
   topology: Topology,
@@ -122,7 +122,7 @@ async function reconcileCollections(
   options: ReconcileNodeOptions,
 ): Promise<boolean> {
   const { rows } = await client.query<{ collection: string; revision: number }>(
-    'select c.collection, c.revision from pgquorum.carried_out c',
+    'select c.collection, c.revision from pgquorum.reconciled c',
   );
   const done = new Map(rows.map(({ collection, revision }) => [collection, revision]));
   const behind = [...topology.collections.values()].filter(
@@ -195,7 +195,7 @@ async function recordProblem(
 ): Promise<void> {
   const problem = isPgquorumError(cause) ? cause.detail : failedOn(node, cause);
   const { rowCount } = await client.query(
-    `insert into pgquorum.carried_out as c (collection, problem, problem_since) values ($1, $2, clock_timestamp())
+    `insert into pgquorum.reconciled as c (collection, problem, problem_since) values ($1, $2, clock_timestamp())
      on conflict (collection) do update set problem = $2, problem_since = coalesce(c.problem_since, clock_timestamp())
      where c.revision < $3 and c.problem is distinct from $2`,
     [collection, problem, revision],

@@ -33,7 +33,7 @@ export async function carryOutPlacement(
   if (self.role === 'witness') return;
   await adoptMembers(client, topology, self);
   const { rows } = await client.query<{ collection: string; epoch: string }>(
-    'select c.collection, c.epoch from pgquorum.carried_out c',
+    'select c.collection, c.epoch from pgquorum.reconciled c',
   );
   // A node that still has an earlier collection of the name must not get the map of the new one.
   const same = rows.filter(

@@ -100,7 +100,7 @@ export async function sendProposal(client: Client, id: string, proposal: object)
 export const memberStatusSql = `(select json_build_object('cluster', t.cluster, 'name', t.name, 'member', t.member,
     'index', t.index, 'term', t.term, 'applied', t.applied, 'leader', t.leader, 'since', t.leader_since,
     'voters', t.voters, 'learners', t.learners, 'unwritable', ${unwritableSql},
-    'carriedOut', t.carried_out, 'nowMs', ${msSql('clock_timestamp()')}, 'waitsFor', r.waits_for,
+    'reconciled', t.reconciled, 'nowMs', ${msSql('clock_timestamp()')}, 'waitsFor', r.waits_for,
     'restartedMs', case when r.server_started <> pg_postmaster_start_time()
       then ${msSql('pg_postmaster_start_time()')} end,
     'generation', (select s.value -> 'value' from pgquorum.topology_part s

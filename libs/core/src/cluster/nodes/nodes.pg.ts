@@ -58,7 +58,7 @@ export class Nodes {
   readonly #catchingUp = new CatchingUp();
   readonly #revisions = new Revisions();
   /** Node -> its last return, and how far the nodes had carried out the topology then. */
-  readonly #returns = new Map<string, { readonly since: string; readonly carriedOut: number }>();
+  readonly #returns = new Map<string, { readonly since: string; readonly reconciled: number }>();
   readonly #listeners = new Set<() => void>();
   readonly #closing = new Set<Promise<void>>();
   /** Listed nodes that could not join yet, and why. They are used as soon as the topology has them. */
@@ -224,13 +224,13 @@ export class Nodes {
    * `since` tells its returns apart.
    */
   hasCaughtUp(name: string, since: string): boolean {
-    const own = this.#answers.get(name)?.carriedOut;
+    const own = this.#answers.get(name)?.reconciled;
     if (own === undefined || !this.#isUp(name)) return false;
     const back = this.#returns.get(name);
-    if (back?.since === since) return own >= back.carriedOut && !this.#catchingUp.isBehind(name, this.#isUp);
+    if (back?.since === since) return own >= back.reconciled && !this.#catchingUp.isBehind(name, this.#isUp);
     this.#returns.set(name, {
       since,
-      carriedOut: Math.max(...[...this.#answers.values()].map(({ carriedOut }) => carriedOut)),
+      reconciled: Math.max(...[...this.#answers.values()].map(({ reconciled }) => reconciled)),
     });
     this.#catchingUp.cameBack(name);
     return false;

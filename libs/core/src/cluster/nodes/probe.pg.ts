@@ -42,7 +42,7 @@ export interface ProbeAnswer extends NodeState, Followed {
   /** The highest node number that its statements accept. It follows the topology after a moment. */
   readonly highestNumber: number;
   /** The index up to which the node is reconciled with the topology. */
-  readonly carriedOut: number;
+  readonly reconciled: number;
   /** Collection -> the revision that the node has. */
   readonly revisions: Readonly<Record<string, number>>;
   /** Collections that have changes which the node could not apply yet. */
@@ -52,8 +52,8 @@ export interface ProbeAnswer extends NodeState, Followed {
 const probeSql = `select json_build_object(${nodeStateSql},
   'isClosed', (select coalesce(bool_and(m.retired), false) from pgquorum.member m where m.name = n.name),
   'highestNumber', (select coalesce(max(m.number), 0) from pgquorum.member m),
-  'carriedOut', (select coalesce(max(t.carried_out), 0) from pgquorum.topology t),
-  'revisions', (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.carried_out o),
+  'reconciled', (select coalesce(max(t.reconciled), 0) from pgquorum.topology t),
+  'revisions', (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.reconciled o),
   'parked', array(select c.name from pgquorum.collection c,
     lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin, p.id limit 1) p),
   'position', (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end

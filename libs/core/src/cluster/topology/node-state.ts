@@ -26,7 +26,7 @@ export interface MemberStatus {
   /** The index of the topology in its tables. */
   readonly index: number;
   /** The index up to which its replicator has reconciled the node with the topology. */
-  readonly carriedOut: number;
+  readonly reconciled: number;
   readonly nowMs: number;
   /** Whether a process runs its Raft member. If not, `leader` is out of date. */
   readonly isRunning: boolean;

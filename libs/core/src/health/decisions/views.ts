@@ -19,7 +19,7 @@ import { latestStatus, type MemberStatus } from '../../cluster/topology/node-sta
 export type MemberReport = Pick<Report, 'jobs'> &
   Pick<
     MemberStatus,
-    'member' | 'index' | 'carriedOut' | 'isRunning' | 'term' | 'applied' | 'leader' | 'since' | 'voters'
+    'member' | 'index' | 'reconciled' | 'isRunning' | 'term' | 'applied' | 'leader' | 'since' | 'voters'
   >;
 
 export interface ControlState {
@@ -170,7 +170,7 @@ function unstableReason(state: ControlState, node: TopologyNode): string | null 
     return shouldVote ? `${who} does not vote yet${why}` : `${who} still votes`;
   if (report === undefined || role === 'witness') return null;
   if (livenessOf(topology, node) === 'returning') return `${who} is catching up`;
-  return report.carriedOut < topology.index
+  return report.reconciled < topology.index
     ? `${who} has not carried out decision ${topology.index} yet${why}`
     : null;
 }

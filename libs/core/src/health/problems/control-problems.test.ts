@@ -31,7 +31,7 @@ const control = (member: number, facts: Partial<MemberStatus> = {}): MemberStatu
   name: `n${member}`,
   member,
   index: 9,
-  carriedOut: 9,
+  reconciled: 9,
   applied: 9,
   isRunning: true,
   leader: 1,

@@ -89,9 +89,9 @@ export class Examiner {
     const dated: ExaminedNode[] = [];
     for (const node of nodes) {
       const own = node.member;
-      const isBehind = pool !== undefined && own?.isRunning === true && own.carriedOut < newest!.index;
+      const isBehind = pool !== undefined && own?.isRunning === true && own.reconciled < newest!.index;
       const sinceMs = isBehind
-        ? await readDecidedAfter(pool, own.carriedOut).catch(unknownIfFailed)
+        ? await readDecidedAfter(pool, own.reconciled).catch(unknownIfFailed)
         : undefined;
       dated.push({ ...node, undoneSinceMs: sinceMs });
     }

@@ -74,14 +74,14 @@ const leasedSql = `select c.name as collection, (c.definition ->> 'shards')::int
     array(select w.shard from pgquorum.shard_writer w
       join pgquorum.lease l on l.resource = w.resource and l.epoch = w.epoch
       where w.collection = c.name and w.started = pg_postmaster_start_time()) as open
-  from pgquorum.collection c join pgquorum.carried_out o on o.collection = c.name, pgquorum.topology t
+  from pgquorum.collection c join pgquorum.reconciled o on o.collection = c.name, pgquorum.topology t
   where c.definition ->> 'writes' = 'leased'`;
 
 const detailsSql = `select pg_is_in_recovery() as "isStandby",
   exists (select from pg_stat_activity a where a.wait_event = 'SyncRep') as "awaitsStandby",
   ${rowsSql(`select origin, target, state, ${sinceSql('since')} from pgquorum.watched
     where kind = 'edge' and state <> 'active'`)} as watched,
-  ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.carried_out
+  ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled
     where problem is not null order by collection`)} as behind,
   ${rowsSql(leasedSql)} as leased,
   (select to_json(d) from (select sqlstate, ${sinceSql('at')} from pgquorum.dead_letter order by at, id limit 1) d)

@@ -56,7 +56,7 @@ export class MissedCollections {
     const { rows } = await control.query<Missed>(
       // A collection that was dropped here needs no copy. If it is created again, it is copied in full.
       `with dropped as (
-         delete from pgquorum.pause p using pgquorum.carried_out o
+         delete from pgquorum.pause p using pgquorum.reconciled o
          where p.origin = $1 and p.missed and o.collection = p.collection and o.revision > 0
            and not exists (select from pgquorum.collection c where c.name = p.collection)
          returning p.collection

@@ -1,7 +1,7 @@
 /**
  * Makes a collection on one node what the cluster has decided: drops an earlier collection of the name, creates the
  * table, changes the definition, and runs the statements that the node has missed. The caller has a transaction open
- * and holds the collections lock. pgquorum.carried_out records in the same transaction how far the node is.
+ * and holds the collections lock. pgquorum.reconciled records in the same transaction how far the node is.
  *
  * Attached tables belong to their owner. They are never created or dropped here.
  */
@@ -61,7 +61,7 @@ export interface ReconcileContext {
 
 export async function readReconciled(client: pg.Client, name: string): Promise<Reconciled> {
   const { rows } = await client.query<Reconciled>(
-    'select c.epoch::float8, c.revision, c.statements from pgquorum.carried_out c where c.collection = $1',
+    'select c.epoch::float8, c.revision, c.statements from pgquorum.reconciled c where c.collection = $1',
     [name],
   );
   return rows[0] ?? { epoch: 0, revision: 0, statements: 0 };
@@ -69,7 +69,7 @@ export async function readReconciled(client: pg.Client, name: string): Promise<R
 
 export async function markReconciled(client: pg.Client, decided: DecidedCollection): Promise<void> {
   await client.query(
-    `insert into pgquorum.carried_out (collection, epoch, revision, statements) values ($1, $2, $3, $4)
+    `insert into pgquorum.reconciled (collection, epoch, revision, statements) values ($1, $2, $3, $4)
      on conflict (collection) do update set epoch = excluded.epoch, revision = excluded.revision,
        statements = excluded.statements, problem = null, problem_since = null`,
     [decided.name, decided.epoch, decided.revision, decided.live?.statements.length ?? 0],

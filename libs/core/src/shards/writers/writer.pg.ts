@@ -82,7 +82,7 @@ const lookSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", 
     (select json_object_agg(c.name || ' ' || o.epoch, array(
         select r.shard from pgquorum.shard_role r where r.collection = c.name and r.role = 'replica'
           and t.current_since = pg_postmaster_start_time()))
-      from pgquorum.collection c join pgquorum.carried_out o on o.collection = c.name
+      from pgquorum.collection c join pgquorum.reconciled o on o.collection = c.name
       where c.definition ->> 'writes' = 'leased') as held
   from pgquorum.topology t`;
 
