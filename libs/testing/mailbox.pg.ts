@@ -1,5 +1,5 @@
 /** The mailbox of a Raft member that runs outside a replicator. It has connections of its own. */
-import type { RaftTransport } from '#core/raft/transport.ts';
+import type { RaftTransport } from '#core/raft/ports.ts';
 import { ControlConnections } from '#core/cluster/control/connections.pg.ts';
 import { PostgresMailbox } from '#core/raft/mailbox.pg.ts';
 
@@ -20,7 +20,7 @@ export function mailboxOn(
   });
   return {
     start: (receive) => mailbox.start(receive),
-    send: (letters) => mailbox.send(letters),
+    send: (envelopes) => mailbox.send(envelopes),
     stop: async () => {
       await mailbox.stop();
       await connections[Symbol.asyncDispose]();

@@ -3,10 +3,9 @@
  * Porcupine, a checker that others wrote, then says whether the answers fit a single register. It needs Go.
  */
 import { expect, test } from '@jest/globals';
-import { MemoryNetwork } from '#core/raft/memory-network.ts';
-import { MemoryRaftDisk } from '#core/raft/memory-storage.ts';
+import { MemoryRaftDisk, MemoryNetwork } from '#core/raft/memory.ts';
 import { RaftNode } from '#core/raft/raft-node.ts';
-import type { StateMachine } from '#core/raft/state-machine.ts';
+import type { StateMachine } from '#core/raft/ports.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { pause } from '#core/platform/turns.ts';
 import { Prng } from '../simulation/prng.ts';

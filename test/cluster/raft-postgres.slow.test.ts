@@ -3,7 +3,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { RaftNode } from '#core/raft/raft-node.ts';
-import type { StateMachine } from '#core/raft/state-machine.ts';
+import type { StateMachine } from '#core/raft/ports.ts';
 import { lineageSql, PostgresRaftStorage } from '#core/raft/storage.pg.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';

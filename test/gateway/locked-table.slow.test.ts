@@ -30,7 +30,7 @@ test('changes of other collections are applied, and those of the locked one when
   // A gateway that has never met the lock must know that the node lacks writes.
   const options = { poolMax: 1, application: 'test', onAnswer: () => undefined };
   const node = new Node({ ...cluster.nodes[1]!, joining: false }, options);
-  await node.lookAgain();
+  await node.probeNow();
   await node.close();
   expect(['docs', 'others'].filter((name) => node.holdsBack(name))).toEqual(['docs']);
   await user.query('commit');

@@ -24,7 +24,7 @@ export async function openNodes(settings: Settings, logger: Logger): Promise<Ope
     logger.warn({ node: name, problem }, `started without node ${name}: ${problem}`);
   const nodes = new Nodes(members, { ...connectionShares(settings), zone: settings.zone, waiting, topology });
   // Before the first request, it must be known which nodes lack a change of a collection.
-  await nodes.lookSoon();
+  await nodes.probeBriefly();
   const end = new AbortController();
   const onWaiting = (now: typeof waiting): void => {
     nodes.waiting = now;

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { MemoryRaftDisk } from '#core/raft/memory-storage.ts';
+import { MemoryRaftDisk } from '#core/raft/memory.ts';
 import { RaftNode } from '#core/raft/raft-node.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { GrpcRaftTransport } from './raft-transport.ts';

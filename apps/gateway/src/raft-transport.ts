@@ -7,8 +7,8 @@
  */
 import type * as Grpc from '@grpc/grpc-js';
 import type { NodeId } from '#core/raft/core/quorum.ts';
-import type { Letter } from '#core/raft/core/recovery.ts';
-import type { RaftTransport } from '#core/raft/transport.ts';
+import type { Envelope } from '#core/raft/core/recovery.ts';
+import type { RaftTransport } from '#core/raft/ports.ts';
 import { decode, encode } from '#core/raft/wire.ts';
 
 export interface GrpcRaftOptions {
@@ -21,7 +21,7 @@ export interface GrpcRaftOptions {
 }
 
 interface Stream {
-  readonly call: Grpc.ClientWritableStream<Letter>;
+  readonly call: Grpc.ClientWritableStream<Envelope>;
   isFull: boolean;
 }
 
@@ -31,8 +31,8 @@ const send = {
   path: '/pgquorum.v1.Raft/Send',
   requestStream: true,
   responseStream: false,
-  requestSerialize: (letter: Letter) => Buffer.from(encode(letter)),
-  requestDeserialize: (bytes: Buffer) => decode(bytes.toString()) as Letter,
+  requestSerialize: (envelope: Envelope) => Buffer.from(encode(envelope)),
+  requestDeserialize: (bytes: Buffer) => decode(bytes.toString()) as Envelope,
   responseSerialize: () => Buffer.alloc(0),
   responseDeserialize: () => null,
 } as const;
@@ -48,13 +48,13 @@ export class GrpcRaftTransport implements RaftTransport {
     this.#options = options;
   }
 
-  async start(receive: (letter: Letter) => void): Promise<void> {
+  async start(receive: (envelope: Envelope) => void): Promise<void> {
     const grpc = await import('@grpc/grpc-js');
     const server = new grpc.Server(sizes);
     server.addService(
       { send },
       {
-        send: (call: Grpc.ServerReadableStream<Letter, null>, done: (error: null) => void) => {
+        send: (call: Grpc.ServerReadableStream<Envelope, null>, done: (error: null) => void) => {
           call.on('data', receive);
           call.on('error', () => undefined); // the sender opens another stream
           call.on('end', () => done(null));
@@ -72,10 +72,10 @@ export class GrpcRaftTransport implements RaftTransport {
   }
 
   /** Messages are dropped while a node does not read. Raft resends those that matter. */
-  send(letters: readonly Letter[]): void {
-    for (const letter of letters) {
-      const stream = this.#streams.get(letter.to) ?? this.#open(letter.to);
-      if (stream !== undefined && !stream.isFull) stream.isFull = !stream.call.write(letter);
+  send(envelopes: readonly Envelope[]): void {
+    for (const envelope of envelopes) {
+      const stream = this.#streams.get(envelope.to) ?? this.#open(envelope.to);
+      if (stream !== undefined && !stream.isFull) stream.isFull = !stream.call.write(envelope);
     }
   }
 

@@ -26,34 +26,34 @@ import { ClusterView } from './cluster-view.ts';
 import { ReplicationMetrics } from './metrics.ts';
 import { StatusServer } from './status.server.ts';
 import { REPLICATION, type Replication } from './tokens.ts';
-import { Following } from './following.ts';
+import { Supervisor } from './supervisor.ts';
 import { servedOf } from './loops.ts';
 
 @Injectable()
 class Loops implements OnApplicationBootstrap, BeforeApplicationShutdown {
-  readonly #following: Following;
+  readonly #supervisor: Supervisor;
 
-  constructor(@Inject(Following) following: Following) {
-    this.#following = following;
+  constructor(@Inject(Supervisor) supervisor: Supervisor) {
+    this.#supervisor = supervisor;
   }
 
   onApplicationBootstrap(): void {
-    this.#following.start();
+    this.#supervisor.start();
   }
 
   beforeApplicationShutdown(): Promise<void> {
-    return this.#following.stop();
+    return this.#supervisor.stop();
   }
 }
 
 @Module({})
 class ReplicatorModule {
-  static with(replication: Replication, following: Following): DynamicModule {
+  static with(replication: Replication, supervisor: Supervisor): DynamicModule {
     return {
       module: ReplicatorModule,
       providers: [
         { provide: REPLICATION, useValue: replication },
-        { provide: Following, useValue: following },
+        { provide: Supervisor, useValue: supervisor },
         Loops,
         StatusServer,
       ],
@@ -76,7 +76,7 @@ function checkServed(names: readonly string[], { topology, nodes, waiting }: Ope
     );
 }
 
-function tellMissing({ unreachable, waiting, removed }: OpenedCluster, logger: Logger): void {
+function logMissing({ unreachable, waiting, removed }: OpenedCluster, logger: Logger): void {
   for (const { name, problem } of [...unreachable, ...waiting])
     logger.warn({ node: name, problem }, `started without node ${name}: ${problem}`);
   if (removed.length > 0)
@@ -104,13 +104,13 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
   const opened = await openCluster(opening);
   const { nodes, waiting, removed, topology } = opened;
   checkServed(settings.replicatorNodes ?? [], opened);
-  tellMissing(opened, logger);
+  logMissing(opened, logger);
   const served = servedOf(nodes, settings);
   const metrics = new ReplicationMetrics(createRegistry({ app: 'replicator', cluster: settings.cluster }));
   const paces = new Paces(limitsOf(settings), () => performance.now());
   logger.info({ log, serves: served.map((node) => node.name) }, 'replicator started');
-  const moved = (): void => following.moved();
-  const view = new ClusterView({ nodes, topology, settings, moved });
+  const nodesChanged = (): void => supervisor.nodesChanged();
+  const view = new ClusterView({ nodes, topology, settings, nodesChanged });
   const replication: Replication = {
     settings,
     log,
@@ -125,11 +125,11 @@ export async function startReplicator(settings: Settings, logger: Logger): Promi
     logger,
     metrics,
     paces,
-    moved,
+    nodesChanged,
     view,
   };
-  const following = new Following(replication);
-  return NestFactory.createApplicationContext(ReplicatorModule.with(replication, following), {
+  const supervisor = new Supervisor(replication);
+  return NestFactory.createApplicationContext(ReplicatorModule.with(replication, supervisor), {
     logger: false,
   });
 }

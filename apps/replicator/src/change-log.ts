@@ -106,13 +106,13 @@ export async function openReader(
     observer: observerOf(replication, 'reading'),
     pace,
   });
-  return keepingGeneration(reader, (generation) =>
+  return savingGeneration(reader, (generation) =>
     setGeneration(control, { origin: origin.number, log: 'kafka', generation }),
   );
 }
 
 /** Saves the topic's identity beside the positions, before the first batch of that topic is applied. */
-function keepingGeneration(
+function savingGeneration(
   reader: KafkaLogReader,
   keep: (generation: string) => Promise<void>,
 ): ChangeLogReader {

@@ -10,16 +10,16 @@ interface ViewOptions {
   readonly topology: NodeTopology;
   readonly settings: Settings;
   /** Called when the nodes of the cluster change. */
-  readonly moved: () => void;
+  readonly nodesChanged: () => void;
 }
 
 export class ClusterView {
   readonly nodes: Nodes;
   readonly board: StatusBoard;
 
-  constructor({ nodes, topology, settings, moved }: ViewOptions) {
+  constructor({ nodes, topology, settings, nodesChanged }: ViewOptions) {
     this.nodes = new Nodes(nodes, { poolMax: 1, application: 'pgquorum watch', topology });
-    this.nodes.onChange(moved);
+    this.nodes.onChange(nodesChanged);
     // Reading the status of all nodes is the most expensive query. Several loops need it, but one result per two
     // heartbeats is enough for them.
     this.board = new StatusBoard(this.nodes, settings, 1.8 * settings.heartbeatIntervalMs);

@@ -22,7 +22,7 @@ const forgetEveryMs = 60_000;
 const connection = { application: 'pgquorum housekeeping', answerWithinMs: 60_000 };
 const jobsKept = { keptMs: 7 * 86_400_000, keptMax: 10_000 };
 
-export const keepHouse =
+export const runHousekeeping =
   (r: Replication) =>
   (turns: Turns, { name, address }: ClusterNode): Promise<void> =>
     withConnection(address, connection, (client) => {

@@ -1,8 +1,7 @@
 /** The loops that work with leases, configured by the settings. */
-import { ownLeases } from '#core/cluster/leases/own.pg.ts';
+import { ownLeases, runLeaseReaper } from '#core/cluster/leases/own.pg.ts';
 import { runSqlHolders } from '#core/cluster/leases/sql-holders.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { runLeaseUpkeep } from '#core/cluster/leases/upkeep.pg.ts';
 import { runWriter } from '#core/shards/writers/writer.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import type { Turns } from '#core/platform/turns.ts';
@@ -13,7 +12,7 @@ export const endGoneLeases =
   ({ nodes, settings: { cluster } }: Replication) =>
   async (turns: Turns, node: ClusterNode): Promise<void> => {
     await using store = ownLeases({ cluster, node, nodes });
-    await runLeaseUpkeep(node, store, turns);
+    await runLeaseReaper(node, store, turns);
   };
 
 /** With less than three seconds, a busy machine would lose its leases again and again. */

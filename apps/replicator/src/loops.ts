@@ -1,6 +1,6 @@
 /**
  * The list of everything that a replicator does continuously. `everyMs` is the pause between two rounds of an idle
- * loop; 0 means that the loop waits for changes instead. After an error a loop is restarted (loop.ts).
+ * loop; 0 means that the loop waits for changes instead. After an error a loop is restarted (supervisor.ts).
  */
 import type { Settings } from '#core/platform/config/settings.ts';
 import { until, type Turns } from '#core/platform/turns.ts';
@@ -12,7 +12,7 @@ import { witnessesOf, type TopologyNode } from '#core/cluster/topology/topology.
 import { runCompactor } from '#core/replication/folding/compactor.pg.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
-import { keepHouse } from './housekeeping.ts';
+import { runHousekeeping } from './housekeeping.ts';
 import { checkIndexes } from './indexes.ts';
 import { endGoneLeases, serveSqlHolders, writeShards } from './leases.ts';
 import {
@@ -20,18 +20,19 @@ import {
   checkIdentity,
   finishJoin,
   runNodeJobs,
-  tellReturned,
+  fenceReturned,
   keepShards,
   rebalanceShards,
-  takePart,
+  runRaftMember,
   serveWitness,
-  followTopology,
+  reconcileTopology,
 } from './membership.ts';
-import { resolveConflicts } from './resolving.ts';
-import { keepThrottle } from './throttle.ts';
+import { applyLimits } from './throttle.ts';
 import type { Replication } from './tokens.ts';
 import { verifyShards } from './verifying.ts';
-import type { LoopOptions } from './loop.ts';
+import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
+import { ResolverModules } from '#core/data/conflicts/resolver-modules.ts';
+import { runResolvers } from '#core/data/conflicts/resolvers.pg.ts';
 
 interface Numbered {
   readonly name: string;
@@ -62,13 +63,13 @@ const ofProcess: readonly Kind<[]>[] = [
     name: 'throttle',
     everyMs: 500,
     does: 'applies the newest bandwidth limits to the edges, and reports which edges they slow down',
-    run: keepThrottle,
+    run: applyLimits,
   },
   {
     name: 'removed nodes',
     everyMs: 5000,
     does: 'tells a returned node that it was declared lost and removed',
-    run: tellReturned,
+    run: fenceReturned,
   },
   {
     name: 'waiting nodes',
@@ -86,13 +87,13 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     alone: true,
     everyMs: 0,
     does: 'takes part in the decisions of the cluster',
-    run: takePart,
+    run: runRaftMember,
   },
   {
     name: 'topology',
     everyMs: 500,
     does: 'carries out what the cluster has decided',
-    run: followTopology,
+    run: reconcileTopology,
   },
   {
     name: 'leases',
@@ -210,7 +211,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     alone: true,
     everyMs: 5000,
     does: 'deletes expired records, and counts those that need attention',
-    run: keepHouse,
+    run: runHousekeeping,
   },
   {
     name: 'verify',
@@ -306,3 +307,43 @@ const loopsOf = <On extends readonly Numbered[]>(
       },
     ]);
   });
+
+/** Runs the custom resolvers of collections for the shards whose primary is the node. */
+function resolveConflicts({ nodes, view, settings, logger, metrics }: Replication) {
+  // Chooses the primary as gateways do: the first live node in the shard's order.
+  const placement = new ShardPlacement(nodes, settings);
+  return async (turns: Turns, node: ClusterNode): Promise<void> => {
+    // Each node has resolver threads of its own. If a resolver hangs, its thread is ended, and this must not affect
+    // other nodes.
+    await using modules = new ResolverModules({
+      folder: settings.resolversDir,
+      timeoutMs: settings.resolverTimeoutMs,
+      memoryBytesMax: settings.resolverMemoryBytesMax,
+    });
+    await runResolvers(
+      {
+        node,
+        isPrimary: (collection, shard) =>
+          (collection.writers === undefined
+            ? view.nodes.firstUp(placement.replicasOf(collection, shard))?.name
+            : collection.writers.byShard[shard]?.node) === node.name,
+        modules,
+        timeoutMs: settings.resolverTimeoutMs,
+        logger: logger.child({ node: node.name }),
+        onResolved: (collection, records) => metrics.resolved.inc({ node: node.name, collection }, records),
+        onFailed: (collection) => metrics.resolverFailures.inc({ node: node.name, collection }),
+      },
+      turns,
+    );
+  };
+}
+
+export interface LoopOptions {
+  /** Contains the kind of the loop and the nodes that it works for. */
+  readonly name: string;
+  readonly everyMs: number;
+  /** The log message about a failure of the loop contains this text. */
+  readonly does: string;
+  /** Runs until the signal aborts or something breaks. */
+  readonly run: (turns: Turns) => Promise<void>;
+}

@@ -19,7 +19,7 @@ import { runNodeReconciler } from '#core/schema/reconcile-node.pg.ts';
 type ProcessLoop = (r: Replication) => (turns: Turns) => Promise<void>;
 type NodeLoop = (r: Replication) => (turns: Turns, node: ClusterNode) => Promise<void>;
 
-export const tellReturned: ProcessLoop =
+export const fenceReturned: ProcessLoop =
   ({ removed, nodes, view, logger, settings }) =>
   (turns) => {
     const members = nodes.map(({ address }) => address);
@@ -28,18 +28,18 @@ export const tellReturned: ProcessLoop =
   };
 
 export const admitNodes: ProcessLoop =
-  ({ waiting, opening, moved }) =>
+  ({ waiting, opening, nodesChanged }) =>
   ({ signal, healthy }) => {
     healthy?.();
     const isIn = (now: typeof waiting): boolean =>
       waiting.some(({ name }) => !now.some((one) => one.name === name));
-    return admitWaiting({ opening, onWaiting: (now) => void (isIn(now) && moved()) }, signal);
+    return admitWaiting({ opening, onWaiting: (now) => void (isIn(now) && nodesChanged()) }, signal);
   };
 
 const othersOf = (nodes: readonly ClusterNode[], { name }: ClusterNode): ClusterNode[] =>
   nodes.filter((other) => other.name !== name);
 
-export const takePart =
+export const runRaftMember =
   (r: Replication) =>
   (turns: Turns, { name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<void> => {
     const memory = r.memories.get(name) ?? { marks: [] };
@@ -67,10 +67,10 @@ export const serveWitness =
   async (turns: Turns, witness: TopologyNode): Promise<void> => {
     const nodes = r.nodes.map(({ address }) => address);
     const address = await openWitness(witness, { cluster: r.settings.cluster, nodes });
-    await takePart(r)(turns, { name: witness.name, address });
+    await runRaftMember(r)(turns, { name: witness.name, address });
   };
 
-export const followTopology: NodeLoop =
+export const reconcileTopology: NodeLoop =
   ({ nodes, view, logger }) =>
   (turns, node) =>
     runNodeReconciler(
@@ -84,7 +84,7 @@ export const followTopology: NodeLoop =
     );
 
 export const checkIdentity: NodeLoop =
-  ({ nodes, settings, logger, moved }) =>
+  ({ nodes, settings, logger, nodesChanged }) =>
   (turns, node) =>
     watchIdentity(
       {
@@ -92,7 +92,7 @@ export const checkIdentity: NodeLoop =
         peers: othersOf(nodes, node),
         aliveMs: settings.failureTimeoutMs,
         logger: logger.child({ node: node.name }),
-        onRenumbered: moved,
+        onRenumbered: nodesChanged,
       },
       turns,
     );

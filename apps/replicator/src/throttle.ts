@@ -8,7 +8,7 @@ import { isNodeFailure, type Node } from '#core/cluster/nodes/node.pg.ts';
 import type { ClusterStatus } from '#core/health/status.pg.ts';
 import type { Replication } from './tokens.ts';
 
-export function keepThrottle(r: Replication): (turns: Turns) => Promise<void> {
+export function applyLimits(r: Replication): (turns: Turns) => Promise<void> {
   const measure = measuring(r);
   return (turns) => {
     const watch = new PaceWatch(r.paces);

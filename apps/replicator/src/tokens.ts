@@ -27,9 +27,9 @@ export interface Replication {
   /** The options with which this process found its cluster. */
   readonly opening: FoundOptions;
   /** Call this if the nodes of the cluster, or their numbers, differ from `nodes`. */
-  readonly moved: () => void;
+  readonly nodesChanged: () => void;
 
-  // These are replaced when the nodes of the cluster change (following.ts).
+  // These are replaced when the nodes of the cluster change (supervisor.ts).
   nodes: readonly ClusterNode[];
   /** The nodes that this process serves. */
   served: readonly ClusterNode[];

@@ -14,7 +14,7 @@ import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 
 export function verifyShards(r: Replication): (turns: Turns, me: ClusterNode) => Promise<void> {
   const { nodes, settings, paces, logger, metrics } = r;
-  const tellPurging = purgingTold(r);
+  const reportPurging = purgingReporter(r);
   return (turns, me) =>
     // Holds a lock, because the first full comparison takes hours.
     NodeLock.hold(me.address, 'verify', turns, async (lock) => {
@@ -40,7 +40,7 @@ export function verifyShards(r: Replication): (turns: Turns, me: ClusterNode) =>
             },
             onVerified: (collection, since) =>
               metrics.verify.verifiedAt.set({ node: me.name, collection }, (since?.getTime() ?? 0) / 1000),
-            onPurging: (collection, waits) => tellPurging(me.name, collection, waits),
+            onPurging: (collection, waits) => reportPurging(me.name, collection, waits),
             onRaised: async (raised) => {
               await using store = new TopologyStore(nodes);
               await store.propose({ kind: 'raise-horizons', ...raised });
@@ -54,7 +54,7 @@ export function verifyShards(r: Replication): (turns: Turns, me: ClusterNode) =>
 }
 
 /** Logs each reason only once, even if it lasts. */
-function purgingTold({ metrics, logger }: Replication) {
+function purgingReporter({ metrics, logger }: Replication) {
   const waiting = new Map<string, PurgeBlocker | null>();
   return (node: string, collection: string, waits: PurgeBlocker | null): void => {
     const place = `${node} ${collection}`;

@@ -1,11 +1,11 @@
 /**
  * The replicator of one node: its Raft member, as control/member.pg.ts and control/machine.pg.ts run it, and the loop
- * of leases/upkeep.pg.ts. The tables may lag further behind the log than they do in Postgres.
+ * of leases/own.pg.ts. The tables may lag further behind the log than they do in Postgres.
  */
 import { membersOf } from '#core/raft/core/membership.ts';
 import { generationOf, placeOf, type Entry, type Snapshot } from '#core/raft/core/message.ts';
 import { Raft } from '#core/raft/core/raft.ts';
-import { Letters, type Letter } from '#core/raft/core/recovery.ts';
+import { Recovery, type Envelope } from '#core/raft/core/recovery.ts';
 import { raftDefaults } from '#core/raft/core/settings.ts';
 import { inNewGeneration, nextMachineState, type Proposal } from '#core/cluster/topology/machine-state.ts';
 import {
@@ -32,7 +32,7 @@ export class Member {
   readonly #database: Database;
   readonly #process: Process;
   #raft!: Raft;
-  #letters!: Letters;
+  #recovery!: Recovery;
   #applied: Omit<Snapshot, 'data'>;
   #state = { topology: noTopology, leases: noLeases };
   /** What is still to be written to the tables, in order. */
@@ -70,14 +70,14 @@ export class Member {
   }
 
   propose(proposal: Proposal): void {
-    if (this.#letters.isWaiting) return;
+    if (this.#recovery.isWaiting) return;
     this.#raft.propose(Buffer.from(JSON.stringify(proposal)));
     this.#settle();
   }
 
-  receive(letter: Letter): void {
-    this.#heardAtMs.set(letter.from, this.#world.time.nowMs);
-    this.#letters.receive(letter, this.#raft);
+  receive(envelope: Envelope): void {
+    this.#heardAtMs.set(envelope.from, this.#world.time.nowMs);
+    this.#recovery.receive(envelope, this.#raft);
     this.#settle();
   }
 
@@ -92,7 +92,7 @@ export class Member {
       chooseElectionTicks: (ticks) => ticks + random.below(ticks),
     });
     const chance = (): number => random.next() / 2 ** 32;
-    this.#letters = new Letters({ id, starts: disk.written.starts, mayHaveLost, chance });
+    this.#recovery = new Recovery({ id, starts: disk.written.starts, mayHaveLost, chance });
   }
 
   #tick(): void {
@@ -100,7 +100,7 @@ export class Member {
     const raft = this.#raft;
     this.#world.time.after(tickMs, () => this.#tick());
     this.#ticks += 1;
-    if (this.#letters.isWaiting) this.#letters.ask(raft);
+    if (this.#recovery.isWaiting) this.#recovery.ask(raft);
     else {
       raft.tick();
       if (!this.#database.isCurrent) raft.readIndex(`${this.#process.name} ${this.#ticks}`);
@@ -148,15 +148,15 @@ export class Member {
   #settle(): void {
     const database = this.#database;
     const { disk } = database;
-    if (this.#letters.isWaiting) {
-      disk.writeStarts(this.#letters.starts);
-      this.#world.post(this.#letters.take([]));
+    if (this.#recovery.isWaiting) {
+      disk.writeStarts(this.#recovery.starts);
+      this.#world.post(this.#recovery.take([]));
       const { nowMs } = this.#world.time;
-      const resumed = this.#letters.resumed(this.#raft);
+      const resumed = this.#recovery.resumed(this.#raft);
       this.#majoritySinceMs = resumed && (this.#majoritySinceMs ?? nowMs);
       const isDue =
-        nowMs >= (this.#majoritySinceMs ?? Infinity) + resumeAfterMs && !this.#letters.isContradicted;
-      const recovered = this.#letters.recovered(this.#raft) ?? (isDue ? resumed : undefined);
+        nowMs >= (this.#majoritySinceMs ?? Infinity) + resumeAfterMs && !this.#recovery.isContradicted;
+      const recovered = this.#recovery.recovered(this.#raft) ?? (isDue ? resumed : undefined);
       if (recovered === undefined) return;
       disk.recover(recovered);
       database.mayHaveLost = false;
@@ -164,11 +164,11 @@ export class Member {
       this.#begin();
     }
     const raft = this.#raft;
-    while (raft.hasReady() || this.#letters.hasOutgoing()) {
+    while (raft.hasReady() || this.#recovery.hasOutgoing()) {
       const ready = raft.ready();
       disk.write(ready);
-      disk.writeStarts(this.#letters.starts);
-      this.#world.post(this.#letters.take(ready.messages));
+      disk.writeStarts(this.#recovery.starts);
+      this.#world.post(this.#recovery.take(ready.messages));
       if (ready.snapshot !== undefined) this.#restore(ready.snapshot);
       for (const entry of ready.committed) this.#apply(entry);
       for (const { request, index } of ready.reads)

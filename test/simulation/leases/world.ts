@@ -6,7 +6,7 @@
  * Each history draws a few kinds of faults and has only those. So it has many of each, and they meet.
  */
 import { noMembers } from '#core/raft/core/membership.ts';
-import type { Letter } from '#core/raft/core/recovery.ts';
+import type { Envelope } from '#core/raft/core/recovery.ts';
 import { blank, Disk } from '#core/raft/core/simulation/disk.testing.ts';
 import { newNode } from '#core/cluster/topology/node-commands.ts';
 import { nextNumber, noTopology, snapshotOf } from '#core/cluster/topology/topology.ts';
@@ -198,13 +198,13 @@ export class World {
     if (database.isUp) database.member ??= new Member(this, database);
   }
 
-  /** Letters of Raft get lost on a route that is cut. */
-  post(letters: readonly Letter[]): void {
+  /** Messages of Raft get lost on a route that is cut. */
+  post(envelopes: readonly Envelope[]): void {
     const all = [...this.#databases.values()];
-    for (const letter of letters) {
-      const [from, to] = [letter.from, letter.to].map((id) => all.find(({ number }) => number === id)!);
+    for (const envelope of envelopes) {
+      const [from, to] = [envelope.from, envelope.to].map((id) => all.find(({ number }) => number === id)!);
       if (this.routes.of(from!.name, to!.name).cutUntilMs <= this.time.nowMs)
-        this.routes.send(from!.name, to!.name, () => to!.member?.receive(letter));
+        this.routes.send(from!.name, to!.name, () => to!.member?.receive(envelope));
     }
   }
 

@@ -82,7 +82,7 @@ export class CollectionsController {
       if (isPgquorumError(cause) && cause.code === 'collection_not_found') return null;
       throw cause;
     });
-    if (there === null) return { shards, strategy, replicationFactor, nodes: this.nodes.settled.length };
+    if (there === null) return { shards, strategy, replicationFactor, nodes: this.nodes.serving.length };
     const { definition } = there;
     return {
       shards: definition.shards,
@@ -96,7 +96,7 @@ export class CollectionsController {
   /** Places the shards on nodes that are not joining. A joining node takes shards when it is active. */
   #replicasFor(name: string, { shards, replicationFactor }: CollectionDefinition): (readonly string[])[] {
     if (replicationFactor === undefined) return [];
-    const placement = new ShardPlacement(this.nodes.settled, this.settings);
+    const placement = new ShardPlacement(this.nodes.serving, this.settings);
     return Array.from({ length: shards }, (_, shard) =>
       placement.nodesOf(name, shard as ShardNumber).slice(0, replicationFactor),
     );

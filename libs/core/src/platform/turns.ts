@@ -26,7 +26,7 @@ export const pauseTogether = (ms: number, signal: AbortSignal | undefined): Prom
 /**
  * Runs rounds until the signal aborts. A round may return the pause before the next one, in ms. If a round fails, the
  * loop rejects, because its connections may have failed. Its caller logs the error, waits, and starts the loop again
- * (apps/replicator/src/loop.ts).
+ * (apps/replicator/src/supervisor.ts).
  */
 export async function every(
   { everyMs, signal, healthy }: Turns,

@@ -15,8 +15,8 @@ import { runPrepared } from '../postgres/prepared.pg.ts';
 import { settled } from '../postgres/settled.ts';
 import { toCommonMoment } from '../platform/common-moment.ts';
 import type { NodeId } from './core/quorum.ts';
-import type { Letter } from './core/recovery.ts';
-import type { RaftTransport } from './transport.ts';
+import type { Envelope } from './core/recovery.ts';
+import type { RaftTransport } from './ports.ts';
 import { decode, encode } from './wire.ts';
 
 /** One pipelined connection to the database of each member. It may be shared with other short statements. */
@@ -57,15 +57,15 @@ const deleteSql = `delete from pgquorum.raft_message m
   using unnest($1::integer[], $2::bigint[], $3::bigint[]) as k (sender, deleted, read)
   where m.sender = k.sender and m.number > k.deleted and m.number < k.read`;
 
-function isUrgent(letter: Letter): boolean {
-  if (letter.kind !== 'message') return true;
-  const { kind } = letter.message;
+function isUrgent(envelope: Envelope): boolean {
+  if (envelope.kind !== 'message') return true;
+  const { kind } = envelope.message;
   return kind !== 'heartbeat' && kind !== 'heartbeat-answer';
 }
 
 /** It only tells how far the log is committed. While proposals come, the next entries follow in a moment. */
-const mayLinger = (letter: Letter): boolean =>
-  letter.kind === 'message' && letter.message.kind === 'append' && letter.message.entries.length === 0;
+const mayLinger = (envelope: Envelope): boolean =>
+  envelope.kind === 'message' && envelope.message.kind === 'append' && envelope.message.entries.length === 0;
 const lingerMs = 5;
 
 /** Sends to one node, one batch after the other. */
@@ -73,7 +73,7 @@ class Outbox {
   readonly #sender: NodeId;
   readonly #receiver: NodeId;
   readonly #connections: MemberConnections;
-  #waiting: Letter[] = [];
+  #waiting: Envelope[] = [];
   #client: pg.Client | undefined;
   #last = 0;
   #restsUntil = 0;
@@ -87,10 +87,10 @@ class Outbox {
     this.#connections = connections;
   }
 
-  send(letter: Letter): void {
+  send(envelope: Envelope): void {
     if (performance.now() < this.#restsUntil || this.#waiting.length >= waitingMax) return;
-    this.#waiting.push(letter);
-    if (mayLinger(letter)) this.#lingering ??= setTimeout(() => this.#flush(), lingerMs);
+    this.#waiting.push(envelope);
+    if (mayLinger(envelope)) this.#lingering ??= setTimeout(() => this.#flush(), lingerMs);
     // What the core has to send at this moment goes together.
     else queueMicrotask(() => this.#flush());
   }
@@ -126,7 +126,7 @@ class Outbox {
     this.#isSending = false;
   }
 
-  async #write(batch: readonly Letter[]): Promise<void> {
+  async #write(batch: readonly Envelope[]): Promise<void> {
     const client = await this.#connections.on(this.#receiver);
     if (client === undefined) return;
     if (client !== this.#client) {
@@ -155,7 +155,7 @@ export class PostgresMailbox implements RaftTransport {
   readonly #outboxes = new Map<NodeId, Outbox>();
   readonly #stopping = new AbortController();
   readonly #started = Promise.withResolvers<void>();
-  /** Resolved when there may be letters. */
+  /** Resolved when there may be envelopes. */
   #hint = Promise.withResolvers<void>();
   #receiving: Promise<void> | undefined;
 
@@ -164,18 +164,18 @@ export class PostgresMailbox implements RaftTransport {
   }
 
   /** Resolves when the mailbox receives, or its first attempt has failed. */
-  start(receive: (letter: Letter) => void): Promise<void> {
+  start(receive: (envelope: Envelope) => void): Promise<void> {
     this.#receiving = this.#receiveAll(receive);
     return this.#started.promise;
   }
 
-  send(letters: readonly Letter[]): void {
+  send(envelopes: readonly Envelope[]): void {
     const { member, connections } = this.#options;
-    for (const letter of letters) {
-      const { to } = letter;
+    for (const envelope of envelopes) {
+      const { to } = envelope;
       const outbox = this.#outboxes.get(to) ?? new Outbox(member, to, connections);
       this.#outboxes.set(to, outbox);
-      outbox.send(letter);
+      outbox.send(envelope);
     }
   }
 
@@ -186,7 +186,7 @@ export class PostgresMailbox implements RaftTransport {
     await Promise.all([...this.#outboxes.values()].map((outbox) => outbox.close()));
   }
 
-  async #receiveAll(receive: (letter: Letter) => void): Promise<void> {
+  async #receiveAll(receive: (envelope: Envelope) => void): Promise<void> {
     const { signal } = this.#stopping;
     while (!signal.aborted) {
       try {
@@ -201,7 +201,7 @@ export class PostgresMailbox implements RaftTransport {
   }
 
   /** Reads until the connection is lost. */
-  async #receiveOnce(receive: (letter: Letter) => void): Promise<void> {
+  async #receiveOnce(receive: (envelope: Envelope) => void): Promise<void> {
     const { member, connections, everyMs } = this.#options;
     const { signal } = this.#stopping;
     const client = (await connections.on(member))!;
@@ -234,7 +234,7 @@ export class PostgresMailbox implements RaftTransport {
   async #read(
     client: pg.Client,
     positions: Map<NodeId, Position>,
-    receive: (letter: Letter) => void,
+    receive: (envelope: Envelope) => void,
   ): Promise<boolean> {
     const { member, members } = this.#options;
     for (const sender of members()) {
@@ -250,7 +250,7 @@ export class PostgresMailbox implements RaftTransport {
     });
     for (const { sender, number, body } of rows) {
       positions.get(sender)!.read = Number(number);
-      receive(decode(body) as Letter);
+      receive(decode(body) as Envelope);
     }
     return rows.length >= readMax;
   }

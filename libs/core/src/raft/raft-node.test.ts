@@ -1,9 +1,8 @@
 import { afterEach, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
-import { MemoryNetwork } from './memory-network.ts';
-import { MemoryRaftDisk } from './memory-storage.ts';
+import { MemoryRaftDisk, MemoryNetwork } from './memory.ts';
 import { RaftNode, type RaftNodeOptions } from './raft-node.ts';
-import type { StateMachine } from './state-machine.ts';
+import type { StateMachine } from './ports.ts';
 
 /** Appends words to a list, and says how many there are. */
 class Words implements StateMachine {

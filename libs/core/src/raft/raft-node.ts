@@ -10,9 +10,8 @@ import { pause } from '../platform/turns.ts';
 import { membersOf, noMembers, type Membership, type MembershipStep } from './core/membership.ts';
 import { generationOf, placeOf, type Entry, type LogPosition, type Snapshot } from './core/message.ts';
 import type { NodeId } from './core/quorum.ts';
-import type { Outcome, Ready } from './core/program.ts';
-import { Raft } from './core/raft.ts';
-import { Letters, type Starts } from './core/recovery.ts';
+import { Raft, type Outcome, type Ready } from './core/raft.ts';
+import { Recovery, type Starts } from './core/recovery.ts';
 import {
   coreSettings,
   electionTicks,
@@ -20,10 +19,13 @@ import {
   type RaftNodeSettings,
   tickMs,
 } from './raft-node-settings.ts';
-import type { StateMachine } from './state-machine.ts';
-import { nothingStored, type RaftStorage, type StoredRaft } from './storage.ts';
-import type { RaftTransport } from './transport.ts';
-import { Waiters } from './waiters.ts';
+import {
+  nothingStored,
+  type RaftStorage,
+  type StoredRaft,
+  type RaftTransport,
+  type StateMachine,
+} from './ports.ts';
 import { Ticker } from './ticker.ts';
 
 export interface RaftNodeOptions<S extends StateMachine> {
@@ -97,7 +99,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   #inputs: ((raft: Raft) => void)[] = [];
   #wake: () => void = () => undefined;
   #raft: Raft | undefined;
-  #letters: Letters;
+  #recovery: Recovery;
   #writtenStarts: Starts = {};
   #running: Promise<void> | undefined;
   readonly #ticker: Ticker;
@@ -110,7 +112,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   /** How many ticks each follower has been waiting for a snapshot. */
   readonly #snapshotTicks = new Map<NodeId, number>();
   readonly #heardAt = new Map<NodeId, number>();
-  #toldLeader: NodeId | undefined;
+  #lastLeader: NodeId | undefined;
   #majority: Waiting['majority'] = null;
   #resumes = false;
 
@@ -123,7 +125,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
       (raft) => this.#tick(raft),
     );
     this.id = options.id;
-    this.#letters = this.#lettersOf(nothingStored);
+    this.#recovery = this.#recoveryOf(nothingStored);
     this.stateMachine = options.stateMachine;
   }
 
@@ -146,7 +148,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
 
   /** Null while the node takes part. */
   get waiting(): Waiting | null {
-    const { isWaiting, isContradicted } = this.#letters;
+    const { isWaiting, isContradicted } = this.#recovery;
     return isWaiting ? { isContradicted, majority: this.#majority } : null;
   }
 
@@ -170,7 +172,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   /** Asks for votes now instead of after the election timeout, unless this node knows a leader. */
   campaign(): void {
     this.#do((raft) => {
-      if (this.#letters.isWaiting) this.#letters.ask(raft);
+      if (this.#recovery.isWaiting) this.#recovery.ask(raft);
       else if (raft.standing.leader === undefined) raft.campaign();
     });
   }
@@ -182,7 +184,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
 
   /**
    * Resolves when the state machine has the last snapshot. It may lack later entries until there is a leader. If the
-   * storage may have lost something, the node takes no part before the others have told what (core/recovery.ts).
+   * storage may have lost something, the node takes no part until the others have answered it (core/recovery.ts).
    */
   async start(): Promise<void> {
     const { storage, transport, stateMachine } = this.#options;
@@ -190,15 +192,15 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     if (stored.snapshot.index > 0) await stateMachine.restore(stored.snapshot.data);
     this.#snapshot = stored.snapshot;
     this.#applied = stored.snapshot;
-    this.#letters = this.#lettersOf(stored);
+    this.#recovery = this.#recoveryOf(stored);
     this.#writtenStarts = stored.starts;
-    await transport.start((letter) => {
-      this.#heardAt.set(letter.from, performance.now());
-      if (letter.kind === 'message' && letter.message.kind === 'heartbeat-answer')
-        this.#options.onAnswer?.(letter.from);
+    await transport.start((envelope) => {
+      this.#heardAt.set(envelope.from, performance.now());
+      if (envelope.kind === 'message' && envelope.message.kind === 'heartbeat-answer')
+        this.#options.onAnswer?.(envelope.from);
       this.#do((raft) => {
-        this.#ticker.beforeLetter(raft, letter.from);
-        this.#letters.receive(letter, raft);
+        this.#ticker.beforeReceive(raft, envelope.from);
+        this.#recovery.receive(envelope, raft);
       });
     });
     this.#ticker.start();
@@ -347,8 +349,8 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     return { ...stored, hardState, snapshot, base: position };
   }
 
-  #lettersOf({ starts, mayHaveLost }: StoredRaft): Letters {
-    return new Letters({ id: this.id, starts, mayHaveLost, chance });
+  #recoveryOf({ starts, mayHaveLost }: StoredRaft): Recovery {
+    return new Recovery({ id: this.id, starts, mayHaveLost, chance });
   }
 
   #core(stored: StoredRaft): Raft {
@@ -376,7 +378,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   }
 
   #tick(raft: Raft): void {
-    if (this.#letters.isWaiting) return this.#letters.ask(raft);
+    if (this.#recovery.isWaiting) return this.#recovery.ask(raft);
     raft.tick();
     for (const [node, { mode }] of raft.followers) {
       const ticks = mode === 'snapshot' ? (this.#snapshotTicks.get(node) ?? 0) + 1 : 0;
@@ -393,7 +395,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
       this.#raft = raft;
       while (!this.#stopping.signal.aborted) {
         const next = this.#takeInputs(raft);
-        if (raft.hasReady() || this.#letters.hasOutgoing()) await this.#carryOut(raft);
+        if (raft.hasReady() || this.#recovery.hasOutgoing()) await this.#handleReady(raft);
         else await next;
       }
     } catch (cause) {
@@ -418,17 +420,17 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     const raft = this.#core(stored);
     while (!this.#stopping.signal.aborted) {
       const next = this.#takeInputs(raft);
-      const letters = this.#letters;
-      const resumed = letters.resumed(raft);
+      const recovery = this.#recovery;
+      const resumed = recovery.resumed(raft);
       const { sinceMs = performance.now() } = this.#majority ?? {};
       this.#majority = resumed === undefined ? null : { sinceMs, index: placeOf(resumed.floor) };
-      const recovered = letters.recovered(raft) ?? (this.#resumes ? resumed : undefined);
-      if (recovered !== undefined || letters.hasOutgoing())
-        await storage.write({ starts: letters.starts, ...recovered });
-      transport.send(letters.take([]));
+      const recovered = recovery.recovered(raft) ?? (this.#resumes ? resumed : undefined);
+      if (recovered !== undefined || recovery.hasOutgoing())
+        await storage.write({ starts: recovery.starts, ...recovered });
+      transport.send(recovery.take([]));
       if (recovered !== undefined) {
-        const complete = { ...stored, ...recovered, starts: letters.starts, mayHaveLost: false };
-        this.#letters = this.#lettersOf(complete);
+        const complete = { ...stored, ...recovered, starts: recovery.starts, mayHaveLost: false };
+        this.#recovery = this.#recoveryOf(complete);
         return complete;
       }
       await next;
@@ -436,17 +438,18 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     return stored;
   }
 
-  async #carryOut(raft: Raft): Promise<void> {
+  async #handleReady(raft: Raft): Promise<void> {
     const ready = raft.ready();
     const { membership } = this;
     await this.#write(raft, ready);
-    this.#options.transport.send(this.#letters.take(ready.messages));
+    this.#options.transport.send(this.#recovery.take(ready.messages));
     if (ready.snapshot !== undefined) {
       await this.stateMachine.restore(ready.snapshot.data);
       this.#snapshot = ready.snapshot;
       this.#applied = ready.snapshot;
       // Nobody can see in a snapshot which commands are in it.
-      for (const [name, { term }] of this.#pending) if (term !== undefined) this.#waiters.tell(name, unknown);
+      for (const [name, { term }] of this.#pending)
+        if (term !== undefined) this.#waiters.resolve(name, unknown);
     }
     for (const entry of ready.committed) await this.#apply(raft, entry);
     this.#reads.push(...ready.reads);
@@ -454,11 +457,11 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     raft.advance();
     const { leader } = raft.standing;
     if (leader !== undefined) {
-      this.#waiters.tell('leader', leader);
-      this.#waiters.tell(`leader ${leader}`, leader);
+      this.#waiters.resolve('leader', leader);
+      this.#waiters.resolve(`leader ${leader}`, leader);
     }
-    if (leader !== this.#toldLeader || membership !== this.membership) this.#options.onChange?.();
-    this.#toldLeader = leader;
+    if (leader !== this.#lastLeader || membership !== this.membership) this.#options.onChange?.();
+    this.#lastLeader = leader;
     await this.#compactIfDue(raft);
   }
 
@@ -468,9 +471,9 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
    * node, the write fails, and the read with it.
    */
   async #write(raft: Raft, { mustSync, entries, snapshot, reads, messages }: Ready): Promise<void> {
-    const { starts } = this.#letters;
+    const { starts } = this.#recovery;
     const confirms =
-      reads.length > 0 || this.#letters.hasOutgoing() || messages.some(({ kind }) => kind === 'read-answer');
+      reads.length > 0 || this.#recovery.hasOutgoing() || messages.some(({ kind }) => kind === 'read-answer');
     if (!mustSync && snapshot === undefined && !confirms) return;
     const [first] = entries;
     await this.#options.storage.write({
@@ -502,13 +505,13 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
 
   /** The proposal begins with its key. Only the node that has proposed it waits for the answer. */
   #answer(proposal: Uint8Array, result: unknown): void {
-    this.#waiters.tell(Buffer.from(proposal.subarray(0, keyBytes)).toString('hex'), result);
+    this.#waiters.resolve(Buffer.from(proposal.subarray(0, keyBytes)).toString('hex'), result);
   }
 
   #answerReads(): void {
     const { index: applied, term } = this.#applied;
     for (const { request, index } of this.#reads)
-      if (index <= applied) this.#waiters.tell(request, placeOf({ index, term }));
+      if (index <= applied) this.#waiters.resolve(request, placeOf({ index, term }));
     this.#reads = this.#reads.filter(({ index }) => index > applied);
   }
 
@@ -525,5 +528,52 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     await this.#options.storage.write({ snapshot, base: raft.compact(index - snapshotThreshold) });
     this.#snapshot = snapshot;
     this.#needsSnapshot = false;
+  }
+}
+
+interface Waiter {
+  readonly resolve: (value: unknown) => void;
+  readonly reject: (cause: Error) => void;
+}
+
+/** Callers that wait for something with a name, each for a limited time. */
+class Waiters {
+  readonly #waiting = new Map<string, Set<Waiter>>();
+  #failure: Error | undefined;
+
+  /** Rejects with `late()` after `withinMs`, and with the cause of `fail`. */
+  wait<T>(name: string, withinMs: number, late: () => Error): Promise<T> {
+    return new Promise<T>((resolve, reject) => {
+      if (this.#failure !== undefined) return reject(this.#failure);
+      const leave = (): void => {
+        clearTimeout(timer);
+        const waiting = this.#waiting.get(name);
+        waiting?.delete(waiter);
+        if (waiting?.size === 0) this.#waiting.delete(name);
+      };
+      const waiter: Waiter = {
+        resolve: (value) => {
+          leave();
+          resolve(value as T);
+        },
+        reject: (cause) => {
+          leave();
+          reject(cause);
+        },
+      };
+      const timer = setTimeout(() => waiter.reject(late()), withinMs);
+      const waiting = this.#waiting.get(name) ?? new Set();
+      this.#waiting.set(name, waiting.add(waiter));
+    });
+  }
+
+  resolve(name: string, value: unknown): void {
+    for (const { resolve } of this.#waiting.get(name) ?? []) resolve(value);
+  }
+
+  /** Everybody gets this error, now and later. */
+  fail(cause: Error): void {
+    this.#failure ??= cause;
+    for (const waiting of this.#waiting.values()) for (const { reject } of waiting) reject(this.#failure);
   }
 }

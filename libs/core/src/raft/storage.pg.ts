@@ -16,7 +16,7 @@ import { noMembers, type Membership, type MembershipChange } from './core/member
 import type { Entry, Proposal } from './core/message.ts';
 import type { NodeId } from './core/quorum.ts';
 import type { Starts } from './core/recovery.ts';
-import type { RaftStorage, RaftWrite, StoredRaft } from './storage.ts';
+import type { RaftStorage, RaftWrite, StoredRaft } from './ports.ts';
 import { decode, encode } from './wire.ts';
 
 /** Numbers come as text, because they are bigint. */

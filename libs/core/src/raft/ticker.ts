@@ -40,8 +40,8 @@ export class Ticker {
     clearTimeout(this.#timer);
   }
 
-  /** Call this before a letter is received, so that the time before it does not count as silence after it. */
-  beforeLetter(raft: Raft, from: NodeId): void {
+  /** Call this before a message is received, so that the time before it does not count as silence after it. */
+  beforeReceive(raft: Raft, from: NodeId): void {
     if (raft.standing.role === 'leader') return;
     this.#giveDue(raft);
     if (from === raft.standing.leader) this.#leaderHeardMs = performance.now();

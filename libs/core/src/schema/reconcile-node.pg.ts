@@ -13,7 +13,7 @@ import { withConnection } from '../postgres/connect.pg.ts';
 import { answered } from '../postgres/answered.pg.ts';
 import type { Logger } from '../platform/observability/logger.ts';
 import { hasCondition, isUnreachable } from '../postgres/sqlstate.ts';
-import { carryingOut, carryOutPlacement } from '../cluster/control/carry-out.pg.ts';
+import { reconcileConnection, reconcilePlacement } from '../cluster/control/reconcile.pg.ts';
 import { newestTopology, TopologyStore } from '../cluster/control/store.pg.ts';
 import { readTopology, readMemberStatus } from '../cluster/control/tables.pg.ts';
 import { type Topology, nodeNamed, type DecidedCollection } from '../cluster/topology/topology.ts';
@@ -52,7 +52,7 @@ export async function runNodeReconciler(options: NodeReconcilerOptions, turns: T
   await every(turns, async () => {
     if (!isBehind() && !(await checks.isAny(hasWorkSql))) return;
     // A statement may have to rewrite a large table.
-    const connection = { application: carryingOut.application, signal: turns.signal };
+    const connection = { application: reconcileConnection.application, signal: turns.signal };
     const isDone = await withConnection(node.address, connection, (client) =>
       answered([{ node: node.address, client }], () => reconcileOnce(client, options, retryAt)),
     );
@@ -90,7 +90,7 @@ export async function reconcileNode(
   const status = await readMemberStatus(client);
   const self = topology.nodes.get(String(status?.member));
   if (self === undefined || self.removed) return true;
-  const isPlaced = await carryOutPlacement(client, topology, self.member).then(
+  const isPlaced = await reconcilePlacement(client, topology, self.member).then(
     () => true,
     (cause: unknown) => {
       if (!hasCondition(cause, 'lock_not_available')) throw cause;

@@ -31,7 +31,7 @@ export async function adoptNumber(client: pg.Client, peer: PeerIdentity): Promis
   if (olds.rows.length === 0) return false;
   const old = olds.rows.map((row) => row.number);
   await transaction(client, async () => {
-    await keepMember(client, peer);
+    await recordNumbers(client, peer);
     for (const table of ['source', 'progress', 'resync', 'pause', 'parked'])
       await client.query(`update pgquorum.${table} set origin = $1 where origin = any($2::smallint[])`, [
         peer.number,
@@ -54,7 +54,7 @@ export async function adoptNumber(client: pg.Client, peer: PeerIdentity): Promis
  * Records the number of a node, and its spare number if there is one. All other numbers that the node has used are
  * marked as retired.
  */
-export async function keepMember(
+export async function recordNumbers(
   client: pg.Client,
   { name, number, spare, zone }: PeerIdentity,
 ): Promise<void> {

@@ -15,7 +15,7 @@ export const sessionJsonSql = `jsonb_build_object('id', s.id::text, 'opened', s.
 
 /**
  * $1 the new index, $2 the index that the node must have, $3 the leases to write, $4 the sessions to write, $7 the
- * number of lines. The turn is taken before anything is changed. Nobody reads or deletes the events of a witness, so it
+ * number of lines. The lock is taken before anything is changed. Nobody reads or deletes the events of a witness, so it
  * has none.
  */
 const storeSql = (gone: { readonly leases: string; readonly sessions: string }): string => `with given as (
@@ -47,7 +47,7 @@ const storeSql = (gone: { readonly leases: string; readonly sessions: string }):
     from jsonb_to_recordset($4) g(id bigint, opened bigint, last bigint, touched bigint)
     where exists (select from moved)
     on conflict (id) do update set opened = excluded.opened, last = excluded.last, touched = excluded.touched
-  ), told as (
+  ), emitted as (
     insert into pgquorum.event (type, body)
     select 'lease', jsonb_build_object('happened', e.happened, 'resource', e.resource, 'holder', e.holder,
       'epoch', e.epoch::text)

@@ -4,7 +4,7 @@
  * not wake for them, and they do not push decisions out of the history.
  */
 import type pg from 'pg';
-import type { StateMachine } from '../../raft/state-machine.ts';
+import type { StateMachine } from '../../raft/ports.ts';
 import { noLeases } from '../topology/lease-state.ts';
 import { storeLeases } from './lease-tables.pg.ts';
 import { inNewGeneration, nextMachineState, type Proposal } from '../topology/machine-state.ts';

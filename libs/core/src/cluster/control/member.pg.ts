@@ -48,7 +48,7 @@ import {
 import { withConnection } from '../../postgres/connect.pg.ts';
 
 /** A proposal also comes with a hint. So this only bounds how late a silent database is noticed. */
-const lookEveryMs = 2000;
+const pollEveryMs = 2000;
 
 /** A member that an operator lets resume still gives the other voters this long to answer. */
 const askedResumeAfterMs = 1000;
@@ -221,10 +221,10 @@ export class ControlMember {
     try {
       while (!this.#stopping.signal.aborted) {
         this.#hint = new AbortController();
-        await this.#look();
+        await this.#poll();
         // A leader also waits for learners to catch up.
         const isBusy = this.raft.isLeader || this.raft.waiting !== null;
-        await pauseTogether(isBusy ? lookEveryMs / 2 : lookEveryMs, this.#hint.signal);
+        await pauseTogether(isBusy ? pollEveryMs / 2 : pollEveryMs, this.#hint.signal);
       }
     } finally {
       this.#end();
@@ -249,7 +249,7 @@ export class ControlMember {
     }
   }
 
-  async #look(): Promise<void> {
+  async #poll(): Promise<void> {
     const { rows } = await this.#client.query<{
       unwritable: Unwritable | null;
       index: string;

@@ -7,7 +7,7 @@
  *   name what they are based on, so an old topology leads to a refusal and never to a wrong decision.
  * - `propose` resolves when the command is decided, and throws its refusal if it is not allowed. It needs a majority of
  *   the voters. After `replicas_unavailable` the command may still be decided, so it must be safe to repeat.
- * - `decide` also carries out the new topology on the nodes that can be reached (carry-out.pg.ts). The other nodes do
+ * - `decide` also reconciles the nodes that can be reached with the new topology (reconcile.pg.ts). The other nodes do
  *   that themselves when they are back.
  *
  * A proposal is a row in the database of a node. The Raft member of that node takes it from there (member.pg.ts).
@@ -30,7 +30,7 @@ import { StandIns } from './stand-ins.pg.ts';
 import { noTopology, type Topology, presentNodes, nodeNamed } from '../topology/topology.ts';
 import { type Command, type TopologyProposal, decide } from '../topology/decide.ts';
 import { leaseCounts } from './lease-tables.pg.ts';
-import { carryingOut, carryOutPlacement } from './carry-out.pg.ts';
+import { reconcileConnection, reconcilePlacement } from './reconcile.pg.ts';
 import { cancelledJoinId } from '../topology/node-commands.ts';
 import { wantedVoters, withVoters } from '../topology/voters.ts';
 import { latestStatus, type MemberStatus } from '../topology/node-state.ts';
@@ -112,7 +112,7 @@ export class TopologyStore implements AsyncDisposable {
   /** Like `propose`. Afterwards the nodes that can be reached have the new members and shard maps. */
   async decide(command: Command, by = itself): Promise<Topology> {
     const topology = await this.propose(command, by);
-    await this.spread();
+    await this.reconcileNodes();
     return topology;
   }
 
@@ -135,14 +135,16 @@ export class TopologyStore implements AsyncDisposable {
     }
   }
 
-  /** Brings the newest topology to all reachable nodes. A node that is busy or lost carries it out later. */
-  async spread(): Promise<void> {
+  /** Brings the newest topology to all reachable nodes. A node that is busy or down reconciles itself later. */
+  async reconcileNodes(): Promise<void> {
     const reached = await this.#reachWritable();
     const topology = this.#known;
     await settled(
       reached.map(async ({ address, member }) => {
         try {
-          await withConnection(address, carryingOut, (client) => carryOutPlacement(client, topology, member));
+          await withConnection(address, reconcileConnection, (client) =>
+            reconcilePlacement(client, topology, member),
+          );
         } catch (cause) {
           if (!isUnreachable(cause) && !isWriteRefused(cause) && !hasCondition(cause, 'lock_not_available'))
             throw cause;
@@ -226,7 +228,7 @@ export class TopologyStore implements AsyncDisposable {
     const first = withVoters(topology, group.voters);
     for (const { client, member } of reached) await beginLog(client, first, { ...group, member });
     this.#known = first;
-    await this.spread();
+    await this.reconcileNodes();
   }
 
   /** Throws `replicas_unavailable` if too few voters can be reached. For callers that have much to do first. */

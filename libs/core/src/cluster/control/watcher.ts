@@ -6,7 +6,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { pauseTogether } from '../../platform/turns.ts';
 import { membersOf } from '../../raft/core/membership.ts';
 import type { RaftNode } from '../../raft/raft-node.ts';
-import type { StateMachine } from '../../raft/state-machine.ts';
+import type { StateMachine } from '../../raft/ports.ts';
 import type { Command } from '../topology/decide.ts';
 import { type LivenessSettings, LivenessWatch, type Verdict } from '../topology/liveness.ts';
 import { type Liveness, presentNodes, type Topology } from '../topology/topology.ts';
@@ -42,7 +42,7 @@ export class Watcher {
   /** Runs until the signal aborts. */
   async run(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
-      this.#look();
+      this.#check();
       await pauseTogether(this.#options.heartbeatIntervalMs, signal);
     }
   }
@@ -56,7 +56,7 @@ export class Watcher {
     return this.#leading.watch;
   }
 
-  #look(): void {
+  #check(): void {
     const watch = this.#watch();
     if (watch === undefined) return;
     const { raft } = this.#options;
@@ -68,7 +68,7 @@ export class Watcher {
     };
     const members = membersOf(raft.membership).filter((member) => nodes.has(member));
     const group = { members, voters: raft.membership.voters, liveness: topology.liveness, hasCaughtUp };
-    for (const verdict of watch.look(group, performance.now()))
+    for (const verdict of watch.check(group, performance.now()))
       if (!this.#deciding.has(verdict.member)) void this.#decide(nodes.get(verdict.member)!.name, verdict);
   }
 

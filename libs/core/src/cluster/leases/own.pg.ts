@@ -1,7 +1,9 @@
-/** Leases for pgquorum's own work that must run once in the cluster. */
+/** How a replicator uses leases: it takes them for work that must run once in the cluster, and ends orphaned ones. */
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { PostgresLeaseNetwork } from './network.pg.ts';
 import { LeaseStore } from './store.ts';
+import { every, type Turns } from '../../platform/turns.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 
 export interface OwnLeaseOptions {
   readonly cluster: string;
@@ -16,4 +18,18 @@ export function ownLeases(options: OwnLeaseOptions): LeaseStore {
   const { cluster, node, ttlMs } = options;
   const network = new PostgresLeaseNetwork(cluster, () => options.nodes.map(({ address }) => address));
   return new LeaseStore(network, { holder: node.name, ttlMs, isOwn: true });
+}
+
+const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.member)
+  and exists (select from pgquorum.lease_session))`;
+
+/**
+ * The loop `leases` of a replicator. While its node leads, it ends the leases of processes that are gone. A process
+ * that waits for a lease does that too, and sooner. This loop is for the leases that nobody waits for.
+ */
+export async function runLeaseReaper(node: ClusterNode, store: LeaseStore, turns: Turns): Promise<void> {
+  await using checks = WorkChecks.on(node.address);
+  await every(turns, async () => {
+    if (await checks.isAny(hasWorkSql)) await store.endGone();
+  });
 }

@@ -57,7 +57,7 @@ const claimsMax = 20_000;
 /** If a command is not decided in this time, the next node is asked. */
 const askNextMs = 400;
 const pollBackoff = { firstMs: 3, maxMs: 100, growth: 1.3 };
-/** How often a session that waits for a lease looks whether its holder is gone. */
+/** How often a session that waits for a lease checks whether its holder is gone. */
 const judgeEveryMs = 200;
 /** A node fences with what it has itself. So a new holder waits this long for the nodes that usually keep up. */
 const allWithinMs = 300;
@@ -132,7 +132,7 @@ export class LeaseSession {
     await orAfter(this.#timers, Infinity, stored, this.presence.over);
   }
 
-  /** Proposes the end of all sessions that are gone, and returns their ids. Callers share one look. */
+  /** Proposes the end of all sessions that are gone, and returns their ids. Callers share one check. */
   endGone(): Promise<readonly string[]> {
     this.#judging ??= this.#judge().finally(() => (this.#judging = null));
     return this.#judging;
@@ -180,8 +180,8 @@ export class LeaseSession {
         const beganMs = this.#timers.now();
         this.#sendNext();
         if (this.#waiting.size > 0 && beganMs >= this.#judgedAtMs + judgeEveryMs) void this.endGone();
-        await this.#look();
-        this.#tellStored();
+        await this.#poll();
+        this.#resolveStored();
         if (this.#sent === null && this.#queue.length > 0) continue;
         const isBusy =
           this.#sent !== null || this.#isTouched || this.#storing.length + this.#waiting.size > 0;
@@ -229,7 +229,7 @@ export class LeaseSession {
       await links.on(order[attempt % order.length]!.name, (link) => link.propose(command));
   }
 
-  async #look(): Promise<void> {
+  async #poll(): Promise<void> {
     const readsAll = this.#isTouched;
     const claims = readsAll ? [...this.#claims.values()] : [];
     const steps = this.#sent?.isRead === true ? this.#sent.batch.map(({ step }) => step) : [];
@@ -289,7 +289,7 @@ export class LeaseSession {
     }
   }
 
-  #tellStored(): void {
+  #resolveStored(): void {
     if (!this.presence.isAlive()) return;
     const { links, heard } = this.presence;
     this.#storing = this.#storing.filter(({ index, done, allUntilMs }) => {

@@ -21,7 +21,7 @@ export interface SqlHoldersOptions {
   readonly ttlMs: number;
 }
 
-const lookEveryMs = 100;
+const pollEveryMs = 100;
 
 interface Request {
   readonly id: string;
@@ -50,9 +50,9 @@ export async function runSqlHolders(options: SqlHoldersOptions, turns: Turns): P
       withConnection(node.address, connection, async (client) => {
         await using store = new LeaseStore(network, { holder: node.name, ttlMs });
         const holders = new SqlHolders(client, store);
-        while (!turns.signal.aborted && (await holders.look())) {
+        while (!turns.signal.aborted && (await holders.poll())) {
           await lock.check();
-          await pause(lookEveryMs, turns.signal);
+          await pause(pollEveryMs, turns.signal);
         }
       }),
     );
@@ -78,7 +78,7 @@ class SqlHolders {
   }
 
   /** Returns false if there are no requests. */
-  async look(): Promise<boolean> {
+  async poll(): Promise<boolean> {
     if (this.#failure !== undefined) throw this.#failure;
     const { rows } = await this.#client.query<Request>({ name: 'lease requests', text: requestsSql });
     for (const request of rows) {
@@ -93,7 +93,7 @@ class SqlHolders {
     return rows.length > 0;
   }
 
-  /** The next look throws the error. */
+  /** The next poll throws the error. */
   #watched<T>(work: Promise<T>): Promise<T | null> {
     return work.catch((cause: unknown) => {
       this.#failure ??= cause;

@@ -54,7 +54,7 @@ const held = (lease: Lease): Held => ({ kind: 'held', by: leaseInfo(lease) });
 const decidedWithinMs = 10_000;
 /** Enough for a cluster that starts at the same time as its workers. */
 const firstAnswerWithinMs = 30_000;
-const lookEveryMs = 100;
+const pollEveryMs = 100;
 const idleMs = 10_000;
 
 const undecided = (): PgquorumError =>
@@ -112,7 +112,7 @@ export class LeaseStore implements AsyncDisposable {
         // wrong.
         const patientUntilMs = wish.wasInLine ? untilMs : Math.min(untilMs, beganMs + firstAnswerWithinMs);
         if (this.#isClosed || timers.now() > patientUntilMs || !isPassing(cause)) throw cause;
-        await pauseOn(timers, lookEveryMs, signal);
+        await pauseOn(timers, pollEveryMs, signal);
       }
     }
   }
@@ -127,7 +127,7 @@ export class LeaseStore implements AsyncDisposable {
     const first = await this.get(resource);
     let now = first;
     while (now !== null && now.epoch === first?.epoch && timers.now() < untilMs) {
-      await pauseOn(timers, Math.min(2 * lookEveryMs, untilMs - timers.now()), signal);
+      await pauseOn(timers, Math.min(2 * pollEveryMs, untilMs - timers.now()), signal);
       signal?.throwIfAborted();
       now = await this.get(resource);
     }
@@ -219,7 +219,7 @@ export class LeaseStore implements AsyncDisposable {
     const before = waits ? null : await open.reader.get(resource);
     if (before !== null) {
       if (!(await session.endGone()).includes(before.session)) return held(before);
-      await pauseOn(timers, lookEveryMs / 2, signal);
+      await pauseOn(timers, pollEveryMs / 2, signal);
       return null;
     }
     if (!session.presence.isAlive()) return null;

@@ -6,7 +6,7 @@ const soon = 5;
 test('a lost connection alone keeps nobody out, and is forgotten with the next answer', () => {
   const breaker = new Breaker();
   breaker.lost();
-  expect([breaker.state, breaker.keepsOut]).toEqual(['suspect', false]);
+  expect([breaker.state, breaker.rejectsRequests]).toEqual(['suspect', false]);
   breaker.answered({ atMs: 1, tookMs: soon });
   expect(breaker.state).toBe('closed');
 });
@@ -15,7 +15,7 @@ test('a node that does not answer is kept out until it does', () => {
   const breaker = new Breaker();
   breaker.failed(0);
   breaker.lost();
-  expect([breaker.state, breaker.keepsOut]).toEqual(['open', true]);
+  expect([breaker.state, breaker.rejectsRequests]).toEqual(['open', true]);
   breaker.failed(1);
   breaker.answered({ atMs: 2, tookMs: soon });
   expect(breaker.state).toBe('closed');
@@ -28,7 +28,7 @@ test('a node that comes and goes has to answer more often each time, and once ag
     breaker.failed(atMs);
     for (let answers = 1; ; answers += 1) {
       breaker.answered({ atMs, tookMs: soon });
-      if (!breaker.keepsOut) return answers;
+      if (!breaker.rejectsRequests) return answers;
       expect(breaker.state).toBe('half-open');
     }
   };

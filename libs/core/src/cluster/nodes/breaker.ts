@@ -33,7 +33,7 @@ export class Breaker {
   }
 
   /** True if only probes may ask the node. */
-  get keepsOut(): boolean {
+  get rejectsRequests(): boolean {
     return this.#state === 'open' || this.#state === 'half-open';
   }
 
@@ -46,7 +46,7 @@ export class Breaker {
   answered({ atMs, tookMs }: { readonly atMs: number; readonly tookMs: number }): void {
     this.#slow = tookMs > slowAnswerMs ? this.#slow + 1 : 0;
     if (this.#slow >= slowMax) return this.failed(atMs);
-    if (!this.keepsOut) {
+    if (!this.rejectsRequests) {
       this.#state = 'closed';
       return;
     }
@@ -61,7 +61,7 @@ export class Breaker {
 
   /** A probe failed. */
   failed(atMs: number): void {
-    if (!this.keepsOut)
+    if (!this.rejectsRequests)
       this.#answersNeeded =
         atMs - this.#closedAtMs < steadyMs ? Math.min(answersMax, 2 * this.#answersNeeded) : 1;
     this.#answers = 0;

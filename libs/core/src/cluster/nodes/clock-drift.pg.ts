@@ -14,7 +14,7 @@ import type { Nodes } from './nodes.pg.ts';
 /** Short, because a node that does not answer must not delay the others for long. */
 const answerWithinMs = 2000;
 /** Findings that differ by less from those written before are written only every `rewriteMs`. */
-const newsMs = 20;
+const changeMinMs = 20;
 const rewriteMs = 4000;
 /** How long the last sample of a node counts after the node stopped answering. */
 const keptMs = 30_000;
@@ -37,7 +37,7 @@ export async function watchClocks(options: ClockWatchOptions, turns: Turns): Pro
         clocks.get(number)!.note(clock);
       }
       const found = new Map([...clocks].flatMap(([number, clock]) => clock.finding(number)));
-      await Promise.all(served.map((node) => node.tell(found)));
+      await Promise.all(served.map((node) => node.write(found)));
     });
   } finally {
     await Promise.all(served.map((node) => node.close()));
@@ -47,9 +47,11 @@ export async function watchClocks(options: ClockWatchOptions, turns: Turns): Pro
 /** Number of a node -> [offset, round trip]. */
 type Findings = ReadonlyMap<string, readonly [number, number]>;
 
-const isNews = (found: Findings, before: Findings): boolean =>
+const hasChanged = (found: Findings, before: Findings): boolean =>
   found.size !== before.size ||
-  [...found].some(([node, [offsetMs]]) => !(Math.abs(offsetMs - (before.get(node)?.[0] ?? NaN)) < newsMs));
+  [...found].some(
+    ([node, [offsetMs]]) => !(Math.abs(offsetMs - (before.get(node)?.[0] ?? NaN)) < changeMinMs),
+  );
 
 class WatchedClock {
   #samples: readonly ClockSample[] = [];
@@ -71,17 +73,17 @@ class WatchedClock {
 class ServedNode {
   readonly #node: ClusterNode;
   #client: pg.Client | null = null;
-  #told: { readonly found: Findings; readonly atMs: number } | null = null;
+  #written: { readonly found: Findings; readonly atMs: number } | null = null;
 
   constructor(node: ClusterNode) {
     this.#node = node;
   }
 
   /** Ignores errors, because the state of the nodes is reported elsewhere. The next round connects again. */
-  async tell(found: Findings): Promise<void> {
-    const told = this.#told;
+  async write(found: Findings): Promise<void> {
+    const written = this.#written;
     const atMs = performance.now();
-    if (told !== null && atMs - told.atMs < rewriteMs && !isNews(found, told.found)) return;
+    if (written !== null && atMs - written.atMs < rewriteMs && !hasChanged(found, written.found)) return;
     try {
       this.#client ??= await connect(this.#node.address, {
         application: 'pgquorum clocks',
@@ -95,7 +97,7 @@ class ServedNode {
           'do update set found = excluded.found, at = excluded.at',
         values: [JSON.stringify(Object.fromEntries(found))],
       });
-      this.#told = { found, atMs };
+      this.#written = { found, atMs };
     } catch {
       await this.close();
     }
@@ -104,7 +106,7 @@ class ServedNode {
   async close(): Promise<void> {
     const client = this.#client;
     this.#client = null;
-    this.#told = null;
+    this.#written = null;
     if (client !== null) await closeClient(client);
   }
 }

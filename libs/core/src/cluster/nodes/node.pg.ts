@@ -266,7 +266,7 @@ export class Node {
     { bytesMax, onStart }: RunOptions = {},
   ): Promise<T> {
     if (this.#closed) throw new PgquorumError('node_unreachable', `node ${this.name} was removed`);
-    if (this.#breaker.keepsOut) await this.#tryOut();
+    if (this.#breaker.rejectsRequests) await this.#requireUp();
     const options = {
       pool: this.pool,
       deadline,
@@ -359,7 +359,7 @@ export class Node {
   }
 
   /** Sends a new probe, even if an earlier one is still running. */
-  async lookAgain(): Promise<void> {
+  async probeNow(): Promise<void> {
     if (!this.#closed) await this.#probe();
   }
 
@@ -367,9 +367,9 @@ export class Node {
    * The known state may be out of date, so this waits briefly for a probe. The first request after a restart finds the
    * node at once. Throws if the node is still down.
    */
-  async #tryOut(): Promise<void> {
+  async #requireUp(): Promise<void> {
     if (this.#breaker.state === 'open') await this.isProbed(trialMs);
-    if (this.#breaker.keepsOut)
+    if (this.#breaker.rejectsRequests)
       throw new PgquorumError('node_unreachable', `node ${this.name} does not answer`);
   }
 
@@ -417,19 +417,22 @@ export class Node {
       if (was === 'disk_full' && answer.unwritable === null) this.#diskFull.untilMs = 0;
       // Report the answer before the node counts as up. By then it must be known what the node has missed.
       if (!this.#closed)
-        this.#onAnswer(this, answer, { wasAway: this.#breaker.keepsOut || was !== null, askedAtMs: beganMs });
+        this.#onAnswer(this, answer, {
+          wasAway: this.#breaker.rejectsRequests || was !== null,
+          askedAtMs: beganMs,
+        });
       const atMs = performance.now();
       this.#clock = { ...takeSample(answer.nowMs, beganMs, atMs), atMs };
       this.#problem = null;
       this.#breaker.answered({ atMs, tookMs: atMs - beganMs });
-      if (this.#breaker.keepsOut) this.#letGo();
+      if (this.#breaker.rejectsRequests) this.#cutInflight();
     } catch (cause) {
       this.#problem = connectionProblem(cause);
       // The error "too many connections" shows that the server is running.
       if (!hasCondition(cause, 'too_many_connections')) {
         if (this.isUp) this.#lostAtMs = performance.now();
         this.#breaker.failed(performance.now());
-        this.#letGo();
+        this.#cutInflight();
       }
     }
     this.#schedule();
@@ -438,7 +441,7 @@ export class Node {
   /**
    * Cuts off everything that still waits for this node, because no answer will come. The work continues on other nodes.
    */
-  #letGo(): void {
+  #cutInflight(): void {
     for (const cut of this.#inflight) cut();
   }
 

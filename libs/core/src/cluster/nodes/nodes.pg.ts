@@ -44,7 +44,7 @@ export interface NodesOptions {
   readonly topology?: NodeTopology;
 }
 
-const firstLookMs = 500;
+const firstProbeMs = 500;
 
 export class Nodes {
   #all: readonly Node[];
@@ -57,13 +57,13 @@ export class Nodes {
   #topology: NodeTopology;
   readonly #catchingUp = new CatchingUp();
   readonly #revisions = new Revisions();
-  /** Node -> its last return, and how far the nodes had carried out the topology then. */
+  /** Node -> its last return, and the highest reconciled index of any node at that time. */
   readonly #returns = new Map<string, { readonly since: string; readonly reconciled: number }>();
   readonly #listeners = new Set<() => void>();
   readonly #closing = new Set<Promise<void>>();
   /** Listed nodes that could not join yet, and why. They are used as soon as the topology has them. */
   waiting: readonly WaitingNode[];
-  #turn = 0;
+  #rotation = 0;
 
   constructor(nodes: readonly ClusterNode[], options: NodesOptions) {
     this.#options = options;
@@ -109,7 +109,7 @@ export class Nodes {
   }
 
   /** The nodes that are neither joining nor leaving. */
-  get settled(): readonly Node[] {
+  get serving(): readonly Node[] {
     return this.all.filter((node) => !node.isAside);
   }
 
@@ -182,20 +182,20 @@ export class Nodes {
    * Probes all nodes now. Used if another process has learned of a change earlier than this one. Does
    * not wait for nodes that count as down.
    */
-  async lookAgain(deadline: Deadline): Promise<void> {
-    const asked = this.#all.map((node) => ({ waited: node.isUp, answer: node.lookAgain() }));
+  async probeNow(deadline: Deadline): Promise<void> {
+    const asked = this.#all.map((node) => ({ waited: node.isUp, answer: node.probeNow() }));
     await within(deadline, Promise.all(asked.flatMap(({ waited, answer }) => (waited ? [answer] : []))));
   }
 
   /** Probes all nodes, and waits briefly for those that answer. */
-  async lookSoon(): Promise<void> {
-    await Promise.all(this.#all.map((node) => node.isProbed(firstLookMs)));
+  async probeBriefly(): Promise<void> {
+    await Promise.all(this.#all.map((node) => node.isProbed(firstProbeMs)));
   }
 
   /** For a caller that has just changed a collection. A node that lacks the change now was left out of it. */
   async learnChange(collection: string, deadline: Deadline): Promise<void> {
-    await this.lookAgain(deadline);
-    this.#revisions.settle(collection);
+    await this.probeNow(deadline);
+    this.#revisions.changeEnded(collection);
   }
 
   /** Returns the name for a number. A node keeps its name when it changes its number. */
@@ -204,7 +204,7 @@ export class Nodes {
     return (node ?? nodeNumbered(this.#topology, number))?.name ?? String(number);
   }
 
-  /** The node has not carried out the last change of the collection, so it must get no requests for it. */
+  /** The node lacks the last change of the collection, so it must get no requests for it. */
   lacks(node: Node, collection: string): boolean {
     return this.#revisions.lacks(node.name, collection);
   }
@@ -272,10 +272,10 @@ export class Nodes {
    * With a collection, nodes that lack its last change are left out, and one whose table is locked counts as late.
    */
   anyOrder(collection?: string): Node[] {
-    this.#turn = (this.#turn + 1) % Math.max(1, this.all.length);
-    const turned = [...this.all.slice(this.#turn), ...this.all.slice(0, this.#turn)];
+    this.#rotation = (this.#rotation + 1) % Math.max(1, this.all.length);
+    const rotated = [...this.all.slice(this.#rotation), ...this.all.slice(0, this.#rotation)];
     const ordered = this.inOrder(
-      turned.flatMap((node) => (collection !== undefined && this.lacks(node, collection) ? [] : node.name)),
+      rotated.flatMap((node) => (collection !== undefined && this.lacks(node, collection) ? [] : node.name)),
       'nearest',
     );
     const isLate = (node: Node) =>

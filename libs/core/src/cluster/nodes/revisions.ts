@@ -1,5 +1,5 @@
 /**
- * Finds the nodes that have not carried out the last change of a collection, because they were down or the table was
+ * Finds the nodes that lack the last change of a collection, because they were down or the table was
  * locked. Such a node may lack the table, or still have a dropped one of the name, so it gets no requests for that
  * collection. Pure: the caller reports what its probes found, and when.
  */
@@ -48,7 +48,7 @@ export class Revisions {
   }
 
   /** The last change of the collection is over, and all nodes were asked since. */
-  settle(collection: string): void {
+  changeEnded(collection: string): void {
     const newest = this.#newest.get(collection);
     if (newest !== undefined) this.#newest.set(collection, { ...newest, dueMs: -Infinity });
   }

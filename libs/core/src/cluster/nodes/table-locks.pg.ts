@@ -2,8 +2,8 @@
  * The locks on one node that keep requests out of a whole collection, such as those of `create index` and `alter
  * table`. A request that meets one gets `table_busy` from this node, and its caller asks another replica or waits.
  *
- * Reading pg_locks briefly stops the lock manager of the whole server. So this looks only after a request has waited,
- * or while a lock is known, and all requests share each look.
+ * Reading pg_locks briefly stops the lock manager of the whole server. So this polls only after a request has waited,
+ * or while a lock is known, and all requests share each poll.
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -53,8 +53,8 @@ const locksSql = `select c.name as collection, l.relation::regclass::text as rel
     and l.database = (select d.oid from pg_database d where d.datname = current_database())
   order by l.granted desc, "isOnVersions", "isIndex", a.xact_start`;
 
-/** A request that takes this long may be waiting for a lock. Looks are at least half as far apart. */
-const lookMs = 200;
+/** A request that takes this long may be waiting for a lock. Polls are at least half as far apart. */
+const pollMs = 200;
 /** For so long after a lock, the node may lack writes that other nodes took in its place. */
 const behindMs = 30_000;
 
@@ -63,16 +63,16 @@ export const isTableBusy = (cause: unknown): cause is PgquorumError =>
 
 /** Pauses before a request tries a locked table again. Returns false if it has no time for another try. */
 export async function pauseForLock(deadline: Deadline): Promise<boolean> {
-  await pause(Math.min(lookMs / 2, remainingMs(deadline)), deadline.signal);
-  return !isOver(deadline) && remainingMs(deadline) > lookMs / 2;
+  await pause(Math.min(pollMs / 2, remainingMs(deadline)), deadline.signal);
+  return !isOver(deadline) && remainingMs(deadline) > pollMs / 2;
 }
 
 export class TableLocks {
   readonly #node: NodeAddress;
   readonly #pool: pg.Pool;
   #locks: readonly TableLock[] = [];
-  #lookedAtMs = -Infinity;
-  #looking: Promise<void> | null = null;
+  #polledAtMs = -Infinity;
+  #polling: Promise<void> | null = null;
   /** By collection: when a lock was last seen. */
   readonly #seenAtMs = new Map<string, number>();
 
@@ -81,10 +81,10 @@ export class TableLocks {
     this.#pool = pool;
   }
 
-  /** Whether the last look found a lock that keeps writes out, including those of replication. */
+  /** Whether the last poll found a lock that keeps writes out, including those of replication. */
   stopsWrites(collection: string): boolean {
     if (this.#inTheWay({ collection, access: 'write' }) === undefined) return false;
-    void this.#look();
+    void this.#poll();
     return true;
   }
 
@@ -100,27 +100,27 @@ export class TableLocks {
 
   /** For a request that has waited: throws `table_busy` if a lock on the table is the reason. */
   async check(use: TableUse, deadline: Deadline): Promise<void> {
-    await within(deadline, this.#look()).catch(() => undefined); // then the last look counts
+    await within(deadline, this.#poll()).catch(() => undefined); // then the last poll counts
     const error = this.errorFor(use);
     if (error !== undefined) throw error;
   }
 
-  /** Looks while a request runs, and calls `onLock` if a lock is in its way. Returns the function that ends this. */
+  /** Polls while a request runs, and calls `onLock` if a lock is in its way. Returns the function that ends this. */
   watch(use: TableUse, onLock: (error: PgquorumError) => void): () => void {
     let isWatching = true;
-    const look = async (): Promise<void> => {
-      await this.#look();
+    const poll = async (): Promise<void> => {
+      await this.#poll();
       const error = this.errorFor(use);
       if (isWatching && error !== undefined) onLock(error);
     };
-    const timer = setInterval(() => void look(), answerTimeoutMs(this.#node, lookMs));
+    const timer = setInterval(() => void poll(), answerTimeoutMs(this.#node, pollMs));
     return () => {
       isWatching = false;
       clearInterval(timer);
     };
   }
 
-  /** Names the lock that was in the way at the last look. */
+  /** Names the lock that was in the way at the last poll. */
   errorFor(use: TableUse): PgquorumError | undefined {
     const lock = this.#inTheWay(use);
     if (lock === undefined) return undefined;
@@ -147,17 +147,17 @@ export class TableLocks {
   }
 
   /** Never rejects. */
-  #look(): Promise<void> {
-    if (performance.now() - this.#lookedAtMs < lookMs / 2) return Promise.resolve();
-    this.#looking ??= this.#read().then((locks) => {
+  #poll(): Promise<void> {
+    if (performance.now() - this.#polledAtMs < pollMs / 2) return Promise.resolve();
+    this.#polling ??= this.#read().then((locks) => {
       const nowMs = performance.now();
       this.#locks = locks;
-      this.#lookedAtMs = nowMs;
-      this.#looking = null;
+      this.#polledAtMs = nowMs;
+      this.#polling = null;
       for (const name of this.#seenAtMs.keys()) if (!this.stoppedWrites(name)) this.#seenAtMs.delete(name);
       for (const { collection } of locks) this.#seenAtMs.set(collection, nowMs);
     });
-    return this.#looking;
+    return this.#polling;
   }
 
   async #read(): Promise<readonly TableLock[]> {

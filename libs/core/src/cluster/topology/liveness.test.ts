@@ -27,7 +27,7 @@ class Scene {
   readonly decided: { readonly what: string; readonly atMs: number }[] = [];
   #watch = new LivenessWatch(1, settings, 0);
 
-  get told(): string[] {
+  get verdicts(): string[] {
     return this.decided.map(({ what }) => what);
   }
 
@@ -41,7 +41,8 @@ class Scene {
       for (const member of answering) this.#watch.answered(member, this.nowMs);
       const { liveness } = this.topology;
       const group = { members, voters: members, liveness, hasCaughtUp: () => this.isCaughtUp };
-      for (const { member, state, was } of this.#watch.look(group, this.nowMs)) this.note(member, state, was);
+      for (const { member, state, was } of this.#watch.check(group, this.nowMs))
+        this.note(member, state, was);
     }
   }
 
@@ -69,11 +70,11 @@ test('a node that comes back is returning until it has caught up, and down again
   scene.run(20_000, [2]);
   scene.isCaughtUp = false;
   scene.run(60_000);
-  expect(scene.told).toEqual(['3 suspect', '3 down', '3 returning']);
+  expect(scene.verdicts).toEqual(['3 suspect', '3 down', '3 returning']);
   scene.isCaughtUp = true;
   scene.run(6000, [2]);
   scene.run(7000);
-  expect(scene.told.slice(3)).toEqual(['3 down', '3 returning', '3 up']);
+  expect(scene.verdicts.slice(3)).toEqual(['3 down', '3 returning', '3 up']);
 });
 
 test('a node that is often late gets more time, and loses it again when it is punctual', () => {
@@ -84,9 +85,9 @@ test('a node that is often late gets more time, and loses it again when it is pu
   }
   scene.run(8000, [2]);
   scene.run(60_000);
-  expect(scene.told).toEqual([]);
+  expect(scene.verdicts).toEqual([]);
   scene.run(6000, [2]);
-  expect(scene.told).toEqual(['3 suspect']);
+  expect(scene.verdicts).toEqual(['3 suspect']);
 });
 
 test('an outage does not make the leader more patient', () => {
@@ -95,7 +96,7 @@ test('an outage does not make the leader more patient', () => {
   scene.run(600_000, [2]);
   scene.run(5000);
   scene.run(6000, [2]);
-  expect(scene.told).toEqual(['3 suspect', '3 down', '3 returning', '3 up', '3 suspect']);
+  expect(scene.verdicts).toEqual(['3 suspect', '3 down', '3 returning', '3 up', '3 suspect']);
 });
 
 test('a node that keeps failing stays down, also under new leaders, until it has been steady for long', () => {
@@ -105,10 +106,10 @@ test('a node that keeps failing stays down, also under new leaders, until it has
     scene.run(15_000, [2]);
     scene.run(15_000);
   }
-  expect(scene.told).toHaveLength(14);
+  expect(scene.verdicts).toHaveLength(14);
   expect(scene.topology.liveness.get('3')).toMatchObject({ state: 'down', failures: 4 });
   scene.run(7000);
-  expect(scene.told.slice(14)).toEqual(['3 returning', '3 up']);
+  expect(scene.verdicts.slice(14)).toEqual(['3 returning', '3 up']);
   scene.run(600_000);
   scene.run(15_000, [2]);
   expect(scene.topology.liveness.get('3')).toMatchObject({ state: 'down', failures: 1 });
@@ -123,9 +124,9 @@ test.each([
   scene.run(10_000);
   trouble(scene);
   scene.run(4000, [2]);
-  expect(scene.told).toEqual([]);
+  expect(scene.verdicts).toEqual([]);
   scene.run(2000, [2]);
-  expect(scene.told).toEqual(['3 suspect']);
+  expect(scene.verdicts).toEqual(['3 suspect']);
 });
 
 test('a new leader lets no node return that it has not heard, and lets itself return', () => {
@@ -134,7 +135,7 @@ test('a new leader lets no node return that it has not heard, and lets itself re
   scene.note(3, 'down', 'up');
   scene.elect();
   scene.run(60_000, [2]);
-  expect(scene.told.slice(2)).toEqual(['1 returning', '1 up']);
+  expect(scene.verdicts.slice(2)).toEqual(['1 returning', '1 up']);
 });
 
 test('a verdict that was overtaken by another one changes nothing', () => {
@@ -172,12 +173,12 @@ test('whatever happens: no node is blamed early, states come in order, and in th
       for (const { before, ms, answering } of phases) {
         if (before === 'freeze') scene.nowMs += 60_000;
         if (before === 'election') scene.elect();
-        const known = scene.told.length;
+        const known = scene.verdicts.length;
         scene.run(ms, answering);
-        // The first look after a pause of the leader may count as two.
+        // The first check after a pause of the leader may count as two.
         silentMs = answering.includes(3) ? 0 : silentMs + answering.length * (ms + 500);
         if (silentMs <= settings.failureTimeoutMs)
-          expect(scene.told.slice(known).filter((what) => /3 (suspect|down)/.test(what))).toEqual([]);
+          expect(scene.verdicts.slice(known).filter((what) => /3 (suspect|down)/.test(what))).toEqual([]);
       }
       scene.run(90_000, [2]);
       expect(members.map((member) => scene.topology.liveness.get(String(member))?.state ?? 'up')).toEqual([
@@ -185,7 +186,7 @@ test('whatever happens: no node is blamed early, states come in order, and in th
         'up',
         'down',
       ]);
-      const states = scene.told.flatMap((what) => (what.startsWith('3') ? [`${what.slice(2)} `] : []));
+      const states = scene.verdicts.flatMap((what) => (what.startsWith('3') ? [`${what.slice(2)} `] : []));
       expect(states.join('')).toMatch(order);
     }),
     { numRuns: 100 },

@@ -12,7 +12,7 @@ import type { Liveness } from './topology.ts';
 
 export interface LivenessSettings {
   readonly failureTimeoutMs: number;
-  /** Of the Raft group. The caller looks about as often. */
+  /** Of the Raft group. The caller checks about as often. */
   readonly heartbeatIntervalMs: number;
 }
 
@@ -65,7 +65,7 @@ interface Heard {
   readonly gaps: number[];
   /** Null if this leader has had no answer yet. */
   atMs: number | null;
-  /** Since the last look. */
+  /** Since the last check. */
   hasAnswered: boolean;
   silentMs: number;
   /** For how long it has answered without exceeding its limit. Null if it does not answer. */
@@ -114,7 +114,7 @@ export class LivenessWatch {
   }
 
   /** Returns what should be decided now. A verdict comes again until `liveness` has it. */
-  look({ members, voters, liveness, hasCaughtUp }: Group, nowMs: number): Verdict[] {
+  check({ members, voters, liveness, hasCaughtUp }: Group, nowMs: number): Verdict[] {
     this.answered(this.#leader, nowMs);
     const stepMs = this.#step(voters);
     if (stepMs === 0) return [];
@@ -139,7 +139,7 @@ export class LivenessWatch {
     });
   }
 
-  /** The time that counts since the last look. */
+  /** The time that counts since the last check. */
   #step(voters: readonly number[]): number {
     const latest = voters.map((voter) => this.#of(voter).atMs ?? 0).toSorted((a, b) => b - a);
     const before = this.#majorityAtMs;

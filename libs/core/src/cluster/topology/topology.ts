@@ -1,6 +1,6 @@
 /**
  * The topology: everything that the cluster has decided. It is the state machine of the Raft log, and only commands
- * change it (decide.ts). It says what should be. Each node then carries it out at its own pace (carry-out.pg.ts). Pure.
+ * change it (decide.ts). It says what should be. Each node is then reconciled at its own pace (reconcile.pg.ts). Pure.
  */
 import type { CollectionTable, CollectionDefinition } from '../../collections/definition.ts';
 import type { ShardMap } from '../../model/shards/entry.ts';

@@ -116,12 +116,11 @@ export class CollectionDirectory {
     const deadline = deadlineIn(rereadWithinMs);
     // The change spreads from node to node. After a short pause more of them know it.
     await sleep(jittered(staleMapPauseMs));
-    if (map === undefined) await this.#nodes.lookAgain(deadline);
+    if (map === undefined) await this.#nodes.probeNow(deadline);
     const found = await this.refresh(name, deadline);
     const names = new Set(found.map?.flatMap(({ replicas, next }) => [...replicas, ...(next ?? [])]));
     // The map names a node that this process does not know yet: it has just joined.
-    if ([...names].some((one) => this.#nodes.byName(one) === undefined))
-      await this.#nodes.lookAgain(deadline);
+    if ([...names].some((one) => this.#nodes.byName(one) === undefined)) await this.#nodes.probeNow(deadline);
     return found;
   }
 

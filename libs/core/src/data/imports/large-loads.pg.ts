@@ -138,7 +138,7 @@ export class LargeLoads {
     const { definition, name } = collection;
     if (load.held !== null || (definition.attached === undefined && definition.index.type === 'none')) return;
     // Gateways should choose the same node, so that one job serves all.
-    const [node] = this.#nodes.settled
+    const [node] = this.#nodes.serving
       .filter(({ isUp }) => isUp)
       .toSorted((a, b) => (a.name < b.name ? -1 : 1));
     if (node === undefined || !(await isMostlyNew(node, collection, load.rows))) return;

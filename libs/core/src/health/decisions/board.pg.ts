@@ -28,7 +28,7 @@ export class ControlBoard {
   /** For witnesses only. Nodes are asked on their connections for status. */
   readonly #connections: ControlConnections;
   #witnesses: readonly TopologyNode[] = [];
-  /** Witnesses whose last look has failed, and whether another one is under way. Nobody waits for them. */
+  /** Witnesses whose last query has failed, and whether another one is under way. Nobody waits for them. */
   readonly #silent = new Map<string, boolean>();
   #topology = noTopology;
   #kept: { readonly reading: ControlReading; readonly untilMs: number } | null = null;
@@ -88,7 +88,7 @@ export class ControlBoard {
 
   async #askWitness(witness: TopologyNode): Promise<Answer | null> {
     const { name } = witness;
-    const look = async (): Promise<Answer | null> => {
+    const query = async (): Promise<Answer | null> => {
       const answer = await this.#connections.on(this.#connections.addressOf(witness)).then(
         (client) => ask(name, client),
         () => null,
@@ -98,10 +98,10 @@ export class ControlBoard {
       else this.#silent.delete(name);
       return answer;
     };
-    if (!this.#silent.has(name)) return look();
+    if (!this.#silent.has(name)) return query();
     if (this.#silent.get(name) === false) {
       this.#silent.set(name, true);
-      void look();
+      void query();
     }
     return null;
   }

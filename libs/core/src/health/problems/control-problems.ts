@@ -76,7 +76,7 @@ const graceMs = ({ failureTimeoutMs, electionTimeoutMaxMs }: HealthLimits): numb
 
 /** When the member has started, or has last found or lost a leader. */
 const changedMs = ({ since, nowMs }: MemberStatus): number => (since === null ? nowMs : Date.parse(since));
-const isSettled = (member: MemberStatus, limits: HealthLimits): boolean =>
+const isPastGrace = (member: MemberStatus, limits: HealthLimits): boolean =>
   member.nowMs - changedMs(member) > graceMs(limits);
 
 /** `ofNodes`: the findings about single nodes, which explain why voters are missing. */
@@ -181,7 +181,7 @@ const resume = 'POST /v1/cluster/resume';
 function waitingMembers({ limits }: Pick<Evidence, 'limits'>, group: Group): Finding[] {
   const stops = hasLeader(group) ? '' : ': until it does, the cluster decides nothing, and has no leases';
   return group.running
-    .filter((member) => member.restartedMs !== null && isSettled(member, limits))
+    .filter((member) => member.restartedMs !== null && isPastGrace(member, limits))
     .map((member) => ({
       code: 'member_waiting',
       node: member.name,
@@ -258,7 +258,7 @@ function behind({ nodes, limits }: Evidence, { running }: Group): Finding[] {
     const { name, facts, details, undoneSinceMs: sinceMs } = node;
     const member = running.find((one) => one.name === name);
     if (member === undefined || sinceMs === undefined || facts?.joining !== false || facts.leaving) return [];
-    if (!isSettled(member, limits) || member.nowMs - sinceMs <= graceMs(limits)) return [];
+    if (!isPastGrace(member, limits) || member.nowMs - sinceMs <= graceMs(limits)) return [];
     if (details!.behind.length > 0) return [];
     const usual =
       member.index < newest

@@ -7,8 +7,8 @@ import type pg from 'pg';
 import { msSql } from '../../postgres/time.ts';
 import type { LockHolder } from './lock-holders.ts';
 
-/** Only a transaction that is open at two looks counts. Short ones come and go all the time. */
-const betweenLooksMs = 100;
+/** Only a transaction that is open at two samples counts. Short ones come and go all the time. */
+const betweenSamplesMs = 100;
 const parkedReadMax = 1000;
 
 /**
@@ -50,18 +50,18 @@ const holdersSql = `with recursive locks as materialized (
       from chain c left join pg_stat_activity a on a.pid = c.pid
       where not exists (select from locks w where w.pid = c.pid and not w.granted)) as holders`;
 
-interface Look {
+interface Sample {
   readonly open: readonly string[];
   readonly holders: readonly (LockHolder & { readonly transaction: string })[];
 }
 
 export async function readLockHolders(pool: pg.Pool): Promise<LockHolder[]> {
-  const look = async (): Promise<Look> =>
-    (await pool.query<Look>({ name: 'lock holders', text: holdersSql })).rows[0]!;
-  const first = await look();
-  await sleep(betweenLooksMs);
-  const looks = [first, await look()];
-  return looks
+  const sample = async (): Promise<Sample> =>
+    (await pool.query<Sample>({ name: 'lock holders', text: holdersSql })).rows[0]!;
+  const first = await sample();
+  await sleep(betweenSamplesMs);
+  const samples = [first, await sample()];
+  return samples
     .flatMap(({ holders }) => holders)
-    .filter(({ transaction }) => looks.every(({ open }) => open.includes(transaction)));
+    .filter(({ transaction }) => samples.every(({ open }) => open.includes(transaction)));
 }

@@ -13,7 +13,7 @@ import { emitEvent } from '../../jobs/events/log.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { replicaStatuses } from '../status/replica-status.ts';
 import type { StatusBoard } from '../status.pg.ts';
-import { eventOf, keyOf, observe, settled, type Observation, type Transition } from './watch.ts';
+import { eventOf, keyOf, observe, debounced, type Observation, type Transition } from './watch.ts';
 
 export interface WatchOptions {
   /** The events are written to this node. */
@@ -31,36 +31,36 @@ export async function watchReplication(options: WatchOptions, turns: Turns): Pro
       const seen = new Map<string, string>();
       return every(turns, async () => {
         await lock.check();
-        await look(client, options, seen);
+        await poll(client, options, seen);
       });
     }),
   );
 }
 
-async function look(client: pg.Client, options: WatchOptions, seen: Map<string, string>): Promise<void> {
+async function poll(client: pg.Client, options: WatchOptions, seen: Map<string, string>): Promise<void> {
   const { reports, edges, readAtMs } = await options.board.read();
   const numbers = new Map(reports.map(({ name, number }) => [name, number]));
-  const told = await readTold(client);
+  const emitted = await readEmitted(client);
   const observations = observe({
     replicas: replicaStatuses(reports, edges, readAtMs),
     edges,
     numberOf: (name) => numbers.get(name)!,
     lagExceededMs: options.lagExceededMs,
-    told,
+    emitted,
   });
-  const changed = settled(observations, seen, told);
-  if (changed.length > 0) await tell(client, changed);
+  const changed = debounced(observations, seen, emitted);
+  if (changed.length > 0) await emit(client, changed);
 }
 
-async function readTold(client: pg.Client): Promise<Map<string, string>> {
+async function readEmitted(client: pg.Client): Promise<Map<string, string>> {
   const { rows } = await client.query<Omit<Observation, 'facts'>>({
-    name: 'told',
+    name: 'emitted',
     text: 'select kind, origin, target, state from pgquorum.watched',
   });
   return new Map(rows.map((row) => [keyOf(row), row.state]));
 }
 
-async function tell(client: pg.Client, observations: readonly Observation[]): Promise<void> {
+async function emit(client: pg.Client, observations: readonly Observation[]): Promise<void> {
   await transaction(client, async () => {
     for (const change of await transitions(client, observations)) {
       const event = eventOf(change);

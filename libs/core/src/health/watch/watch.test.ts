@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import type { Edge } from '../status/status.ts';
-import { eventOf, keyOf, observe, settled, type Observation } from './watch.ts';
+import { eventOf, keyOf, observe, debounced, type Observation } from './watch.ts';
 
 const numberOf = (name: string): number => Number(name.slice(1));
 const edge = (ms: number | null, state: Edge['state'] = 'active'): Edge => ({
@@ -16,14 +16,14 @@ const edge = (ms: number | null, state: Edge['state'] = 'active'): Edge => ({
   state,
   problem: null,
 });
-const lagOf = (ms: number | null, told: string | null): string => {
+const lagOf = (ms: number | null, emitted: string | null): string => {
   const key = keyOf({ kind: 'lag', origin: 1, target: 2 });
   const observations = observe({
     replicas: [],
     edges: [edge(ms)],
     numberOf,
     lagExceededMs: 1000,
-    told: new Map(told === null ? [] : [[key, told]]),
+    emitted: new Map(emitted === null ? [] : [[key, emitted]]),
   });
   return observations.find(({ kind }) => kind === 'lag')!.state;
 };
@@ -37,19 +37,19 @@ test.each([
   [600, 'over', 'over'],
   [null, 'exceeded', 'exceeded'],
   [null, 'over', 'over'],
-])('a lag of %p ms that was told as %p is %s', (ms, told, state) => {
-  expect(lagOf(ms, told)).toBe(state);
+])('a lag of %p ms that was emitted as %p is %s', (ms, emitted, state) => {
+  expect(lagOf(ms, emitted)).toBe(state);
 });
 
-test('a state counts once it was seen twice in a row, and is told once', () => {
+test('a state counts once it was seen twice in a row, and is emitted once', () => {
   const before = new Map<string, string>();
-  const told = new Map<string, string>();
-  const look = (state: string): string[] =>
-    settled([{ kind: 'edge', origin: 1, target: 2, state, facts: {} }], before, told).map((one) => {
-      told.set(keyOf(one), one.state);
+  const emitted = new Map<string, string>();
+  const poll = (state: string): string[] =>
+    debounced([{ kind: 'edge', origin: 1, target: 2, state, facts: {} }], before, emitted).map((one) => {
+      emitted.set(keyOf(one), one.state);
       return one.state;
     });
-  expect(['active', 'active', 'active', 'down', 'active', 'active', 'down', 'down'].flatMap(look)).toEqual([
+  expect(['active', 'active', 'active', 'down', 'active', 'active', 'down', 'down'].flatMap(poll)).toEqual([
     'active',
     'down',
   ]);
@@ -58,7 +58,7 @@ test('a state counts once it was seen twice in a row, and is told once', () => {
 const transition = (kind: Observation['kind'], state: string, was: string | null) =>
   eventOf({ kind, origin: 1, target: 2, state, was, facts: {} });
 
-test('replicas tell every change, edges that they are well again, lags that they begin and end', () => {
+test('replicas emit every change, edges that they are well again, lags that they begin and end', () => {
   expect(transition('replica', 'down', 'active')).toEqual({
     type: 'replica-status',
     body: { replica: 2, status: 'down', was: 'active' },

@@ -22,7 +22,7 @@ export interface Transition extends Observation {
   readonly was: string | null;
 }
 
-export interface Told {
+export interface WatchEvent {
   readonly type: EventType;
   readonly body: Readonly<Record<string, unknown>>;
 }
@@ -36,10 +36,10 @@ export interface Watched {
   readonly numberOf: (name: string) => number;
   readonly lagExceededMs: number;
   /** The states that were reported last, by keyOf. */
-  readonly told: ReadonlyMap<string, string>;
+  readonly emitted: ReadonlyMap<string, string>;
 }
 
-export function observe({ replicas, edges, numberOf, lagExceededMs, told }: Watched): Observation[] {
+export function observe({ replicas, edges, numberOf, lagExceededMs, emitted }: Watched): Observation[] {
   const ofReplicas = replicas.map(({ id, status, lagMs, lastSync }): Observation => {
     const number = numberOf(id);
     return { kind: 'replica', origin: number, target: number, state: status, facts: { lagMs, lastSync } };
@@ -51,7 +51,7 @@ export function observe({ replicas, edges, numberOf, lagExceededMs, told }: Watc
     const lag = { kind: 'lag', ...pair } as const;
     // An exceeded lag is over only when it falls below half of the limit. So a lag that stays near the limit is
     // reported once.
-    const over = told.get(keyOf(lag)) === 'exceeded' ? ms !== null && ms < lagExceededMs / 2 : null;
+    const over = emitted.get(keyOf(lag)) === 'exceeded' ? ms !== null && ms < lagExceededMs / 2 : null;
     const exceeded = over === null ? ms !== null && ms > lagExceededMs : !over;
     return [
       { kind: 'edge', ...pair, state: edge.state, facts },
@@ -65,16 +65,16 @@ export function observe({ replicas, edges, numberOf, lagExceededMs, told }: Watc
  * Returns the states to report: those that are the same as the last time, but differ from what was reported last.
  * Updates `before` to the current states.
  */
-export function settled(
+export function debounced(
   observations: readonly Observation[],
   before: Map<string, string>,
-  told: Watched['told'],
+  emitted: Watched['emitted'],
 ): Observation[] {
   return observations.filter((one) => {
     const key = keyOf(one);
     const same = before.get(key) === one.state;
     before.set(key, one.state);
-    return same && told.get(key) !== one.state;
+    return same && emitted.get(key) !== one.state;
   });
 }
 
@@ -82,7 +82,7 @@ export function settled(
  * Returns null if the change needs no event: an edge that was never behind, or that changes from one problem to
  * another.
  */
-export function eventOf({ kind, origin, target, state, was, facts }: Transition): Told | null {
+export function eventOf({ kind, origin, target, state, was, facts }: Transition): WatchEvent | null {
   switch (kind) {
     case 'replica':
       return { type: 'replica-status', body: { replica: target, status: state, was, ...facts } };

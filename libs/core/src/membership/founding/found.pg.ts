@@ -35,7 +35,7 @@ import { beginTopology, beginLog } from '../../cluster/control/tables.pg.ts';
 import type { Command } from '../../cluster/topology/decide.ts';
 import { isUndecided, TopologyStore } from '../../cluster/control/store.pg.ts';
 import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
-import { adoptMembers } from '../../cluster/control/carry-out.pg.ts';
+import { adoptMembers } from '../../cluster/control/reconcile.pg.ts';
 import { adoptNumber } from '../../cluster/control/adopt.pg.ts';
 import { noteOwn } from '../identity/identity.pg.ts';
 import { createSlot, type SlotWait } from '../../changelog/wal/make-slot.pg.ts';

@@ -24,7 +24,7 @@ import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { waitForRunningTransactions, withWaitSql } from '../../replication/resync/recreate-slot.pg.ts';
 import { beginResync } from '../../changelog/resync-state.pg.ts';
-import { keepMember, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
+import { recordNumbers, type PeerIdentity } from '../../cluster/control/adopt.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 
 export interface RenumberingOptions {
@@ -73,7 +73,7 @@ export async function startRenumbering(
        on conflict (number) do update set spare = false, retired = true`,
       [former, own.name, own.zone],
     );
-    await keepMember(client, { ...own, number, spare: null });
+    await recordNumbers(client, { ...own, number, spare: null });
     await emitEvent(client, 'resync', {
       replica: number,
       former: own.number,

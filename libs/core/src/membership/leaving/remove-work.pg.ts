@@ -57,7 +57,7 @@ import {
   nodeNamed,
   type TopologyNode,
 } from '../../cluster/topology/topology.ts';
-import { carryOutPlacement } from '../../cluster/control/carry-out.pg.ts';
+import { reconcilePlacement } from '../../cluster/control/reconcile.pg.ts';
 import { storeTopology, readTopology } from '../../cluster/control/tables.pg.ts';
 import { checkRemovedBy } from '../../cluster/topology/node-commands.ts';
 import { closeNode, openNode } from '../identity/close.pg.ts';
@@ -272,7 +272,7 @@ class Removal {
     const topology = await store.decide({ kind: 'cancel-removal', name, job: this.#job.id });
     if (lost) return;
     await on(leaver, async (client) => {
-      await carryOutPlacement(client, topology, known.member);
+      await reconcilePlacement(client, topology, known.member);
       await openNode(client, name, async () => (await lockOwnEntry(client, name)).change === null);
     });
   }
@@ -320,7 +320,9 @@ class Removal {
     if (leaver !== undefined) await store.untilNoVoter(leaver.member);
     const topology = await store.propose({ kind: 'remove-node', name, job: this.#job.id }, this.#given.by);
     for (const node of survivors) {
-      await on(node, (client) => carryOutPlacement(client, topology, nodeNamed(topology, node.name)!.member));
+      await on(node, (client) =>
+        reconcilePlacement(client, topology, nodeNamed(topology, node.name)!.member),
+      );
       failpoint('removal-retired');
     }
     for (const node of survivors) {

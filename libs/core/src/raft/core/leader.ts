@@ -3,7 +3,6 @@
  * state, and commits what a majority has. It begins with no knowledge of the followers and is thrown away at its end.
  */
 import { payloadBytes, sumOf } from './entry-size.ts';
-import { followMembers, type Followers } from './followers.ts';
 import {
   changeMembership,
   isJoint,
@@ -15,9 +14,8 @@ import {
   type Membership,
 } from './membership.ts';
 import type { Entry, Message, Proposal } from './message.ts';
-import { Progress, type FlightLimits } from './progress.ts';
-import { committedIndex, voteResult, type NodeId } from './quorum.ts';
-import { WaitingReads } from './reads.ts';
+import { Progress, type FlightLimits, followMembers, type Followers } from './progress.ts';
+import { committedIndex, voteResult, type NodeId, type VoterSets } from './quorum.ts';
 import type { NodeState } from './state.ts';
 
 type MessageOf<K extends Message['kind']> = Extract<Message, { kind: K }>;
@@ -189,8 +187,8 @@ export class Leader {
     const follower = this.#followers.get(from);
     if (follower === undefined) return;
     follower.isActive = true;
-    const isNews = follower.appended(index);
-    if (!isNews && !(follower.matched === index && follower.mode === 'probe')) return;
+    const isNew = follower.appended(index);
+    if (!isNew && !(follower.matched === index && follower.mode === 'probe')) return;
     if (follower.mode === 'probe') follower.replicate();
     else if (follower.mode === 'replicate') follower.landed(index);
     // Any snapshot is good enough that lets the follower go on from the log.
@@ -299,5 +297,43 @@ export class Leader {
     follower.sendSnapshot(snapshot.index);
     this.#state.send(node, { kind: 'snapshot', snapshot });
     return true;
+  }
+}
+
+interface WaitingRead {
+  readonly from: NodeId;
+  readonly request: string;
+  /** What was committed when the read was asked for. */
+  readonly index: number;
+}
+
+/**
+ * Reads that wait until a majority confirms that this node is still the leader. Heartbeats carry how many reads were
+ * asked for so far. An answer to a heartbeat confirms all reads up to that number, so reads share them.
+ */
+class WaitingReads {
+  #waiting: WaitingRead[] = [];
+  #confirmed = 0;
+  readonly #confirmedBy = new Map<NodeId, number>();
+
+  /** What the next heartbeat carries. 0 if no read waits. */
+  get asked(): number {
+    return this.#waiting.length === 0 ? 0 : this.#confirmed + this.#waiting.length;
+  }
+
+  add(read: WaitingRead): void {
+    this.#waiting.push(read);
+  }
+
+  confirm(node: NodeId, reads: number): void {
+    this.#confirmedBy.set(node, Math.max(this.#confirmedBy.get(node) ?? 0, reads));
+  }
+
+  /** Returns the reads that a majority has confirmed by now. */
+  take(voters: VoterSets): WaitingRead[] {
+    const confirmed = committedIndex(voters, (node) => this.#confirmedBy.get(node));
+    const taken = this.#waiting.splice(0, Math.max(0, confirmed - this.#confirmed));
+    this.#confirmed += taken.length;
+    return taken;
   }
 }

@@ -34,9 +34,9 @@ export interface MembershipChange {
    * - `single`: one step, never joint.
    * - `auto`: joint only if there are several steps; the leader then leaves the joint membership itself.
    * - `joint`: always joint; the leader leaves it itself.
-   * - `joint-until-told`: always joint, until a change without steps is proposed.
+   * - `joint-explicit`: always joint, until a change without steps is proposed.
    */
-  readonly way: 'single' | 'auto' | 'joint' | 'joint-until-told';
+  readonly way: 'single' | 'auto' | 'joint' | 'joint-explicit';
   /** For the program that proposes. */
   readonly context: Uint8Array;
 }
@@ -81,8 +81,8 @@ const sorted = (nodes: Iterable<NodeId>): NodeId[] => [...new Set(nodes)].toSort
 const impossible = (problem: MembershipProblem): ChangedMembership => ({ kind: 'impossible', problem });
 
 export function changeMembership(from: Membership, { steps, way }: MembershipChange): ChangedMembership {
-  if (way === 'joint' || way === 'joint-until-told' || steps.length > 1)
-    return enterJoint(from, steps, way !== 'joint-until-told');
+  if (way === 'joint' || way === 'joint-explicit' || steps.length > 1)
+    return enterJoint(from, steps, way !== 'joint-explicit');
   return steps.length === 0 ? leaveJoint(from) : changeSingly(from, steps);
 }
 

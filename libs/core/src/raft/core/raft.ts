@@ -11,7 +11,7 @@
  */
 import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
 import { Leader } from './leader.ts';
-import { RaftLog } from './log.ts';
+import { RaftLog, type StoredLog } from './log.ts';
 import {
   changeMembership,
   isMember,
@@ -34,11 +34,54 @@ import {
   type Proposal,
   type Snapshot,
 } from './message.ts';
-import type { Outcome, RaftOptions, Ready, Role, Standing } from './program.ts';
 import type { Progress } from './progress.ts';
 import { voteResult, type NodeId } from './quorum.ts';
-import { checkSettings } from './settings.ts';
-import { NodeState, nothingStored, type Past } from './state.ts';
+import { checkSettings, type RaftSettings } from './settings.ts';
+import { NodeState, nothingStored, type Past, type ConfirmedRead } from './state.ts';
+
+export type Role = 'follower' | 'pre-candidate' | 'candidate' | 'leader';
+
+export interface Standing {
+  readonly role: Role;
+  readonly leader: NodeId | undefined;
+}
+
+export interface Ready {
+  /** Only if it has changed. */
+  readonly standing: Standing | undefined;
+  /** Only if it has changed. */
+  readonly hardState: HardState | undefined;
+  /** Whether this must be durable before the messages leave. A new commit index alone may be lost. */
+  readonly mustSync: boolean;
+  /** Replace everything that is stored from the first of them on. */
+  readonly entries: readonly Entry[];
+  /** Replaces the state machine and the whole stored log, durably. */
+  readonly snapshot: Snapshot | undefined;
+  readonly committed: readonly Entry[];
+  readonly messages: readonly Message[];
+  readonly reads: readonly ConfirmedRead[];
+}
+
+export interface RaftOptions {
+  readonly id: NodeId;
+  readonly settings: RaftSettings;
+  /** What was stored before. A new node that joins a group has nothing. */
+  readonly stored?: StoredLog & {
+    readonly hardState: HardState | undefined;
+    readonly membership: Membership;
+  };
+  /**
+   * For followers that lack entries which are compacted. It should be new enough to have them as members, or they
+   * ignore it. Undefined if there is none at the moment. The program must report what becomes of it
+   * (`reportSnapshot`), because the follower gets nothing else meanwhile.
+   */
+  readonly latestSnapshot: () => Snapshot | undefined;
+  /** Returns how many ticks to wait for a leader this time: from `electionTicks` up to twice that, by chance. */
+  readonly chooseElectionTicks: (electionTicks: number) => number;
+}
+
+/** What became of a call: `dropped` proposals may be tried again. Answers of a `stranger` are ignored. */
+export type Outcome = 'done' | 'dropped' | 'stranger';
 
 export class Raft {
   readonly #state: NodeState;
@@ -51,8 +94,8 @@ export class Raft {
   #electionElapsed = 0;
   #heartbeatElapsed = 0;
   #electionTimeout = 0;
-  #toldStanding: Standing;
-  #toldHardState: HardState;
+  #lastStanding: Standing;
+  #lastHardState: HardState;
   /** What `ready` has handed out and `advance` has not confirmed. */
   #handedOut: { readonly toSelf: readonly Message[]; readonly committed: readonly Entry[] } | undefined;
 
@@ -72,8 +115,8 @@ export class Raft {
     this.#state.term = hardState?.term ?? 0;
     this.#state.vote = hardState?.vote;
     this.#follow(this.#state.term, undefined);
-    this.#toldStanding = this.standing;
-    this.#toldHardState = this.hardState;
+    this.#lastStanding = this.standing;
+    this.#lastHardState = this.hardState;
   }
 
   get id(): NodeId {
@@ -218,8 +261,8 @@ export class Raft {
   hasReady(): boolean {
     const { log, messages, promises, reads } = this.#state;
     return (
-      !this.#isToldStanding() ||
-      !sameHardState(this.hardState, this.#toldHardState) ||
+      !this.#isStandingUnchanged() ||
+      !sameHardState(this.hardState, this.#lastHardState) ||
       messages.length + promises.length + reads.length > 0 ||
       log.received !== undefined ||
       log.hasUnwritten() ||
@@ -232,13 +275,13 @@ export class Raft {
       throw new PgquorumError('invariant_broken', 'ready was called again before advance');
     const state = this.#state;
     const { hardState, standing } = this;
-    const told = this.#toldHardState;
+    const last = this.#lastHardState;
     const entries = state.log.unwritten();
     const committed = state.log.unapplied(state.settings.applyBytesMax);
     const ready: Ready = {
-      standing: this.#isToldStanding() ? undefined : standing,
-      hardState: sameHardState(hardState, told) ? undefined : hardState,
-      mustSync: entries.length > 0 || hardState.term !== told.term || hardState.vote !== told.vote,
+      standing: this.#isStandingUnchanged() ? undefined : standing,
+      hardState: sameHardState(hardState, last) ? undefined : hardState,
+      mustSync: entries.length > 0 || hardState.term !== last.term || hardState.vote !== last.vote,
       entries,
       snapshot: state.log.received,
       committed,
@@ -246,8 +289,8 @@ export class Raft {
       reads: state.reads,
     };
     this.#handedOut = { toSelf: state.promises.filter(({ to }) => to === this.id), committed };
-    this.#toldStanding = standing;
-    this.#toldHardState = hardState;
+    this.#lastStanding = standing;
+    this.#lastHardState = hardState;
     state.messages = [];
     state.promises = [];
     state.reads = [];
@@ -271,9 +314,9 @@ export class Raft {
     this.#leader?.leaveJointIfDue();
   }
 
-  #isToldStanding(): boolean {
+  #isStandingUnchanged(): boolean {
     const { role, leader } = this.standing;
-    return role === this.#toldStanding.role && leader === this.#toldStanding.leader;
+    return role === this.#lastStanding.role && leader === this.#lastStanding.leader;
   }
 
   #canLead(): boolean {

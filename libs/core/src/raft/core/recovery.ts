@@ -3,10 +3,10 @@
  * promoted, or it has only started again, which looks the same from inside.
  *
  * Each such start gets a number. The node takes no part until a majority of the other voters has answered it:
- * 1. Whoever answers stores the number of the start first. From then on all its letters carry the number.
+ * 1. Whoever answers stores the number of the start first. From then on all its envelopes carry the number.
  * 2. Whoever learns of a new start forgets what the node had promised before it: its vote, and the entries that it had
  *    confirmed.
- * 3. The answer tells how far the promises of its sender go. The node then votes only in later terms, and only for
+ * 3. The answer says how far the promises of its sender go. The node then votes only in later terms, and only for
  *    candidates whose log reaches as far.
  *
  * This is enough: suppose that a majority elects a leader or commits an entry, and counts a promise that the node has
@@ -48,14 +48,14 @@ type Content =
   | { readonly kind: 'message'; readonly message: Message }
   /** The sender has started again, and wants to know the past of the receiver. */
   | { readonly kind: 'ask-past' }
-  /** `told`: how far the receiver had come, by what it has sent to the sender. */
-  | { readonly kind: 'past'; readonly past: Past; readonly told: LogPosition };
+  /** `claimed`: how far the receiver had come, by what it has sent to the sender. */
+  | { readonly kind: 'past'; readonly past: Past; readonly claimed: LogPosition };
 
-/** What nodes send each other. */
-export type Letter = {
+/** Nodes send each other envelopes. Each holds a Raft message, or a step of the recovery. */
+export type Envelope = {
   readonly from: NodeId;
   readonly to: NodeId;
-  /** What the sender knows. */
+  /** The starts that the sender knows of. */
   readonly starts: Starts;
 } & Content;
 
@@ -65,11 +65,11 @@ export interface Recovered {
   readonly floor: LogPosition;
 }
 
-const nothingTold: LogPosition = { index: 0, term: 0 };
+const nothingClaimed: LogPosition = { index: 0, term: 0 };
 
 /** The term that the sender of a message has stored, and an index that its log reaches in this term. */
-function toldBy(message: Message): LogPosition {
-  if (isOfFuture(message)) return nothingTold;
+function claimedBy(message: Message): LogPosition {
+  if (isOfFuture(message)) return nothingClaimed;
   const { term } = message;
   if (message.kind === 'append') return { term, index: message.previous.index + message.entries.length };
   return { term, index: message.kind === 'appended' ? message.index : 0 };
@@ -77,14 +77,14 @@ function toldBy(message: Message): LogPosition {
 
 const startOf = (starts: Starts, node: NodeId): number => starts[node] ?? 0;
 
-export class Letters {
+export class Recovery {
   readonly #id: NodeId;
   /** Returns a number from 0 up to 1. */
   readonly #chance: () => number;
   #starts: Starts;
   /** Only while this node waits for them. */
   #answers: Map<NodeId, Past> | undefined;
-  readonly #told = new Map<NodeId, LogPosition>();
+  readonly #claimed = new Map<NodeId, LogPosition>();
   #isContradicted = false;
   #outgoing: { readonly to: NodeId; readonly content: Content }[] = [];
 
@@ -120,7 +120,7 @@ export class Letters {
     return this.#outgoing.length > 0;
   }
 
-  take(messages: readonly Message[]): Letter[] {
+  take(messages: readonly Message[]): Envelope[] {
     const outgoing = this.#outgoing;
     this.#outgoing = [];
     const contents = messages.map((message) => ({
@@ -136,25 +136,25 @@ export class Letters {
   }
 
   /** While this node waits, `raft` is only what was stored. */
-  receive(letter: Letter, raft: Raft): void {
-    const { from, starts } = letter;
+  receive(envelope: Envelope, raft: Raft): void {
+    const { from, starts } = envelope;
     const isOld = startOf(starts, from) < startOf(this.#starts, from);
     this.#learn(starts, raft);
-    const told = this.#told.get(from) ?? nothingTold;
-    if (letter.kind === 'ask-past') {
-      this.#outgoing.push({ to: from, content: { kind: 'past', past: raft.past, told } });
+    const claimed = this.#claimed.get(from) ?? nothingClaimed;
+    if (envelope.kind === 'ask-past') {
+      this.#outgoing.push({ to: from, content: { kind: 'past', past: raft.past, claimed } });
       return;
     }
-    if (letter.kind === 'message') this.#told.set(from, laterOf(told, toldBy(letter.message)));
+    if (envelope.kind === 'message') this.#claimed.set(from, laterOf(claimed, claimedBy(envelope.message)));
     if (isOld) return;
     const isForThisStart = startOf(starts, this.#id) === startOf(this.#starts, this.#id);
-    if (isForThisStart && letter.kind === 'past') this.#hear(letter, raft);
-    else if (isForThisStart && letter.kind === 'message' && !this.isWaiting) raft.step(letter.message);
+    if (isForThisStart && envelope.kind === 'past') this.#receivePast(envelope, raft);
+    else if (isForThisStart && envelope.kind === 'message' && !this.isWaiting) raft.step(envelope.message);
     // So the sender learns of this start. A node that was blank learns who belongs to the group.
     else this.#outgoing.push({ to: from, content: { kind: 'ask-past' } });
   }
 
-  /** Asks all others again. Letters may get lost. */
+  /** Asks all others again. Messages may get lost. */
   ask(raft: Raft): void {
     for (const to of new Set(this.#voters(raft).flat()))
       if (to !== this.#id) this.#outgoing.push({ to, content: { kind: 'ask-past' } });
@@ -164,7 +164,7 @@ export class Letters {
   recovered(raft: Raft): Recovered | undefined {
     const voters = this.#voters(raft);
     const others = voters.map((set) => set.filter((node) => node !== this.#id));
-    return voters.flat().length > 0 && this.#haveAnswered(others) ? this.#keeping(raft) : undefined;
+    return voters.flat().length > 0 && this.#haveAnswered(others) ? this.#promised(raft) : undefined;
   }
 
   /** With this the node resumes unconfirmed. Undefined unless it and those who have answered are a majority. */
@@ -172,7 +172,7 @@ export class Letters {
     const voters = this.#voters(raft);
     const all = [...new Set(voters.flat())].toSorted((a, b) => a - b);
     if (!all.includes(this.#id) || !this.#haveAnswered(voters)) return undefined;
-    const { hardState, floor } = this.#keeping(raft);
+    const { hardState, floor } = this.#promised(raft);
     // This node may have begun a generation with the voters that are missing now, and have forgotten that too. Its
     // number depends on who has answered, so it is not the same as this one.
     const rank = all.filter((node) => node !== this.#id).findIndex((node) => this.#answers!.has(node));
@@ -180,12 +180,12 @@ export class Letters {
     return { hardState: { ...hardState, term, vote: this.#id }, floor };
   }
 
-  #hear({ from, past, told }: Extract<Letter, { kind: 'past' }>, raft: Raft): void {
+  #receivePast({ from, past, claimed }: Extract<Envelope, { kind: 'past' }>, raft: Raft): void {
     if (this.#answers === undefined) return;
     this.#answers.set(from, past);
     const { term, last } = raft.past;
     const stored = { term, index: last.index };
-    this.#isContradicted ||= laterOf(stored, told) !== stored;
+    this.#isContradicted ||= laterOf(stored, claimed) !== stored;
   }
 
   /** Whether a majority of each set has answered. This node counts as one that has. */
@@ -195,7 +195,7 @@ export class Letters {
   }
 
   /** The state with which this node keeps all promises that the answers cover. */
-  #keeping(raft: Raft): Recovered {
+  #promised(raft: Raft): Recovered {
     const answers = this.#answers ?? new Map<NodeId, Past>();
     const voters = this.#voters(raft);
     // A learner may have entries that no voter has. They are not committed.

@@ -105,7 +105,7 @@ async function plan(options: MoveOptions, entry: ShardEntry): Promise<ShardEntry
     if (entry.next.join() === next.join()) {
       // The run that planned it may have ended before it had told the nodes.
       await using store = new TopologyStore(nodes);
-      await store.spread();
+      await store.reconcileNodes();
       return entry;
     }
     throw new PgquorumError(

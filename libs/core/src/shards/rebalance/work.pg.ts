@@ -152,7 +152,7 @@ class Rebalance {
   async #claimed(): Promise<Topology> {
     await using store = new TopologyStore(this.#options.nodes);
     // A new replica must have heard of its switch before its shard changes again (`roleAfter`).
-    await store.spread();
+    await store.reconcileNodes();
     const topology = await store.read();
     const last = stored(topology, 'rebalance-job');
     if (last?.job === this.#job.id) return topology;

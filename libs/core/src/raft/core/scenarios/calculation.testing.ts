@@ -1,5 +1,5 @@
 /** Carries out the commands of etcd's scenario files about changes of membership, and about majorities. */
-import { followMembers, type Followers } from '../followers.ts';
+import { followMembers, type Followers } from '../progress.ts';
 import {
   changeSingly,
   enterJoint,

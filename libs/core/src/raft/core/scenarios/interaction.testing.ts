@@ -5,7 +5,7 @@
 import type { MembershipChange } from '../membership.ts';
 import type { Message } from '../message.ts';
 import type { NodeId } from '../quorum.ts';
-import type { Outcome } from '../program.ts';
+import type { Outcome } from '../raft.ts';
 import type { RaftSettings } from '../settings.ts';
 import { emptySnapshot, ScenarioNode, scenarioSettings } from './node.testing.ts';
 import { booleanOf, numberOf, type Argument, type Command } from './scenario-file.testing.ts';
@@ -81,7 +81,7 @@ export class Interaction {
       if (found === undefined) throw new Error(`there is no node ${text ?? ''}`);
       return found;
     };
-    const tell = (text: string): string => (this.#isQuiet ? '' : text);
+    const print = (text: string): string => (this.#isQuiet ? '' : text);
     switch (name) {
       case '_breakpoint':
         return '';
@@ -91,37 +91,37 @@ export class Interaction {
         return nothing(node().raft.campaign());
       case 'compact':
         return node().compact(numberOf(second))
-          ? tell(node().shownLog())
+          ? print(node().shownLog())
           : 'requested index is unavailable due to compaction';
       case 'deliver-msgs':
-        return tell(this.#deliverNamed(args));
+        return print(this.#deliverNamed(args));
       case 'forget-leader':
         return nothing(node().raft.forgetLeader());
       case 'log-level':
         return this.#setLevel(first!);
       case 'process-ready':
-        return tell(this.#each(args, 'handling Ready', (one) => this.#processReady(one)));
+        return print(this.#each(args, 'handling Ready', (one) => this.#processReady(one)));
       case 'process-append-thread':
       case 'process-apply-thread':
-        return tell(this.#processThread(args, name.split('-')[1]!));
+        return print(this.#processThread(args, name.split('-')[1]!));
       case 'propose':
         return outcomes[node().raft.propose(Buffer.from(second!))];
       case 'propose-conf-change':
         return this.#proposeChange(node(), args, input);
       case 'raft-log':
-        return tell(node().shownLog());
+        return print(node().shownLog());
       case 'raft-state':
-        return tell(this.#nodes.map(({ raft }) => shownStanding(raft)).join(''));
+        return print(this.#nodes.map(({ raft }) => shownStanding(raft)).join(''));
       case 'report-unreachable':
         return nothing(node().raft.reportUnreachable(node(second).raft.id));
       case 'send-snapshot':
-        return tell(this.#sendSnapshot(node(), node(second)));
+        return print(this.#sendSnapshot(node(), node(second)));
       case 'set-randomized-election-timeout':
         return nothing((node().raft.electionTimeout = numberOf(named(args, 'timeout')[0])));
       case 'stabilize':
         return this.#stabilizeAt(args);
       case 'status':
-        return tell(shownFollowers(node().raft.followers, node().raft.membership));
+        return print(shownFollowers(node().raft.followers, node().raft.membership));
       case 'tick-election':
         return nothing(this.#tick(node(), node().settings.electionTicks));
       case 'tick-heartbeat':
@@ -169,7 +169,7 @@ export class Interaction {
   }
 
   #proposeChange({ raft }: ScenarioNode, args: readonly Argument[], input: string): string {
-    const ways = { auto: 'auto', implicit: 'joint', explicit: 'joint-until-told' } as const;
+    const ways = { auto: 'auto', implicit: 'joint', explicit: 'joint-explicit' } as const;
     const way: MembershipChange['way'] = oneOf(ways, named(args, 'transition').at(-1) ?? 'auto');
     const isSingle = booleanOf(named(args, 'v1').at(-1) ?? 'false');
     const steps = parseSteps(input);

@@ -2,8 +2,7 @@
 import { noMembers } from '../membership.ts';
 import type { Entry, LogPosition, Snapshot } from '../message.ts';
 import type { NodeId } from '../quorum.ts';
-import type { Ready } from '../program.ts';
-import { Raft } from '../raft.ts';
+import { Raft, type Ready } from '../raft.ts';
 import { raftDefaults, type RaftSettings } from '../settings.ts';
 import { shownEntries } from './shown.testing.ts';
 

@@ -3,8 +3,7 @@ import { isVoter, type Membership, type MembershipChange, type MembershipStep } 
 import type { Entry, HardState, Message, Proposal, Snapshot } from '../message.ts';
 import type { NodeId } from '../quorum.ts';
 import type { Progress } from '../progress.ts';
-import type { Ready, Role } from '../program.ts';
-import type { Raft } from '../raft.ts';
+import type { Raft, Ready, Role } from '../raft.ts';
 import { numberOf } from './scenario-file.testing.ts';
 
 const roles: Readonly<Record<Role, string>> = {

@@ -4,7 +4,7 @@
 import type { StoredLog } from '../log.ts';
 import { noMembers } from '../membership.ts';
 import { laterOf, type Entry, type HardState, type LogPosition, type Snapshot } from '../message.ts';
-import type { Ready } from '../program.ts';
+import type { Ready } from '../raft.ts';
 import type { Recovered, Starts } from '../recovery.ts';
 
 export interface Written {

@@ -1,7 +1,7 @@
 /** What must always be true of a Raft group, checked with everything that any node has ever written or applied. */
 import type { Entry } from '../message.ts';
 import type { NodeId } from '../quorum.ts';
-import type { Ready } from '../program.ts';
+import type { Ready } from '../raft.ts';
 import type { Written } from './disk.testing.ts';
 
 function textOf(entry: Entry): string {

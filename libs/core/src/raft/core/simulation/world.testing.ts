@@ -8,7 +8,7 @@ import { isVoter, membersOf, noMembers, type MembershipChange, type MembershipSt
 import { laterOf, type Entry, type Snapshot } from '../message.ts';
 import type { NodeId } from '../quorum.ts';
 import { Raft } from '../raft.ts';
-import { Letters, type Letter } from '../recovery.ts';
+import { Recovery, type Envelope } from '../recovery.ts';
 import { raftDefaults, type RaftSettings } from '../settings.ts';
 import { blank, Disk } from './disk.testing.ts';
 import { Laws } from './laws.testing.ts';
@@ -21,7 +21,7 @@ export interface Chance {
 
 interface Process {
   readonly raft: Raft;
-  readonly letters: Letters;
+  readonly recovery: Recovery;
   /** The state machine after the last entry that was applied. Its data is a checksum of all data, in order. */
   state: Snapshot;
 }
@@ -56,7 +56,7 @@ export class World {
   /** If a node resumes while writes are lost, committed entries may be lost. The laws begin anew with its term. */
   #afterLoss: { readonly term: number; readonly laws: Laws } | undefined;
   readonly #nodes: readonly Node[];
-  #letters: Letter[] = [];
+  #envelopes: Envelope[] = [];
   readonly #cut = new Set<string>();
   readonly #reads = new Map<string, ReadonlyMap<Laws, number>>();
   #proposed = 0;
@@ -120,19 +120,19 @@ export class World {
     for (let round = 0; round < 400; round += 1) {
       for (const node of this.#nodes) {
         this.#tick(node.running!);
-        this.#settle(node);
+        this.#drain(node);
       }
-      for (let sent = 0; sent < 2_000 && this.#letters.length > 0; sent += 1)
-        this.#deliver(this.#letters.shift()!);
+      for (let sent = 0; sent < 2_000 && this.#envelopes.length > 0; sent += 1)
+        this.#deliver(this.#envelopes.shift()!);
       const leader = this.#nodes.find(({ running }) => running!.raft.standing.role === 'leader')?.running!
         .raft;
       if (leader === undefined) continue;
       // Whoever sends a snapshot must find out whether it has arrived.
       for (const id of round % 20 === 0 ? leader.followers.keys() : []) leader.reportSnapshot(id, false);
       const { committed } = this.#lawsOf(leader.hardState.term);
-      const isNews = (entry: Entry): boolean =>
+      const isNew = (entry: Entry): boolean =>
         entry.kind === 'data' && entry.index <= committed && Number(String(entry.data).slice(1)) > proposed;
-      const hasDecided = this.#nodes[leader.id - 1]!.disk.written.entries.some(isNews);
+      const hasDecided = this.#nodes[leader.id - 1]!.disk.written.entries.some(isNew);
       if (!hasDecided) this.#propose(this.#nodes[leader.id - 1]!);
       const members = membersOf(leader.membership).map((id) => this.#nodes[id - 1]!.running!.raft);
       if (hasDecided && members.every(({ applied }) => applied === committed)) return;
@@ -187,14 +187,14 @@ export class World {
     else if (dice < 970) raft.reportUnreachable(1 + random.below(nodesMax));
     else if (dice < 975) raft.reportSnapshot(1 + random.below(nodesMax), random.chance(50));
     else if (dice < 980) {
-      if (!node.running.letters.isWaiting) raft.campaign();
+      if (!node.running.recovery.isWaiting) raft.campaign();
     } else this.#compact(node);
     // Otherwise more comes together before it is written.
-    if (random.chance(80)) this.#settle(node);
+    if (random.chance(80)) this.#drain(node);
   }
 
-  #tick({ raft, letters }: Process): void {
-    if (letters.isWaiting) letters.ask(raft);
+  #tick({ raft, recovery }: Process): void {
+    if (recovery.isWaiting) recovery.ask(raft);
     else raft.tick();
   }
 
@@ -210,8 +210,8 @@ export class World {
     });
     const chance = (): number => this.#random.below(2 ** 30) / 2 ** 30;
     const mayHaveLost = this.#asks && node.mayHaveLost;
-    const letters = new Letters({ id, starts: disk.written.starts, mayHaveLost, chance });
-    node.running = { raft, letters, state };
+    const recovery = new Recovery({ id, starts: disk.written.starts, mayHaveLost, chance });
+    node.running = { raft, recovery, state };
   }
 
   /** Sometimes only the process ends, and sometimes the whole server. */
@@ -237,20 +237,20 @@ export class World {
   }
 
   /** Carries out everything that the core asks for. The node may crash in between. */
-  #settle(node: Node): void {
-    if (node.running?.letters.isWaiting) this.#wait(node);
-    while (node.running?.letters.isWaiting === false) {
+  #drain(node: Node): void {
+    if (node.running?.recovery.isWaiting) this.#wait(node);
+    while (node.running?.recovery.isWaiting === false) {
       const { running, disk, id } = node;
-      const { raft, letters } = running;
-      if (!raft.hasReady() && !letters.hasOutgoing()) return;
+      const { raft, recovery } = running;
+      if (!raft.hasReady() && !recovery.hasOutgoing()) return;
       const ready = raft.ready();
       if (this.#mayCrash()) return this.#crash(node);
       disk.write(ready);
-      disk.writeStarts(letters.starts);
+      disk.writeStarts(recovery.starts);
       if (raft.past.voters.some((voters) => voters.length === 1)) disk.deleteBackups();
       if (this.#mayCrash()) return this.#crash(node);
       this.#check(node, ready);
-      this.#letters.push(...letters.take(ready.messages));
+      this.#envelopes.push(...recovery.take(ready.messages));
       running.state = ready.snapshot ?? running.state;
       for (const entry of ready.committed) {
         running.state = this.#apply(running, entry);
@@ -263,12 +263,12 @@ export class World {
   /** The node answers others, and takes part again when enough of them have answered. */
   #wait(node: Node): void {
     const { disk, running } = node;
-    const { raft, letters } = running!;
-    disk.writeStarts(letters.starts);
-    this.#letters.push(...letters.take([]));
-    const confirmed = letters.recovered(raft);
+    const { raft, recovery } = running!;
+    disk.writeStarts(recovery.starts);
+    this.#envelopes.push(...recovery.take([]));
+    const confirmed = recovery.recovered(raft);
     const recovered =
-      confirmed ?? (node.resumes && this.#afterLoss === undefined ? letters.resumed(raft) : undefined);
+      confirmed ?? (node.resumes && this.#afterLoss === undefined ? recovery.resumed(raft) : undefined);
     if (recovered === undefined) return;
     if (confirmed === undefined) {
       this.resumed += 1;
@@ -328,7 +328,7 @@ export class World {
     const step = (): MembershipStep => ({ kind: kinds[random.below(4)]!, node: 1 + random.below(nodesMax) });
     const context = new Uint8Array();
     if (random.chance(40)) return { way: 'single', steps: [step()], context };
-    const ways = ['auto', 'joint', 'joint-until-told'] as const;
+    const ways = ['auto', 'joint', 'joint-explicit'] as const;
     return { way: ways[random.below(3)]!, steps: Array.from({ length: random.below(4) }, step), context };
   }
 
@@ -342,19 +342,19 @@ export class World {
   }
 
   #deliverAny(): void {
-    if (this.#letters.length === 0) return;
-    const at = this.#random.below(Math.min(this.#letters.length, 20));
-    const letter = this.#letters[at]!;
+    if (this.#envelopes.length === 0) return;
+    const at = this.#random.below(Math.min(this.#envelopes.length, 20));
+    const envelope = this.#envelopes[at]!;
     // Some arrive again later.
-    if (!this.#random.chance(5)) this.#letters.splice(at, 1);
-    if (!this.#random.chance(5)) this.#deliver(letter);
+    if (!this.#random.chance(5)) this.#envelopes.splice(at, 1);
+    if (!this.#random.chance(5)) this.#deliver(envelope);
   }
 
-  #deliver(letter: Letter): void {
-    const node = this.#nodes[letter.to - 1]!;
-    if (node.running === undefined || this.#cut.has(`${letter.from}->${letter.to}`)) return;
-    node.running.letters.receive(letter, node.running.raft);
-    this.#settle(node);
+  #deliver(envelope: Envelope): void {
+    const node = this.#nodes[envelope.to - 1]!;
+    if (node.running === undefined || this.#cut.has(`${envelope.from}->${envelope.to}`)) return;
+    node.running.recovery.receive(envelope, node.running.raft);
+    this.#drain(node);
   }
 }
 

@@ -1,5 +1,5 @@
 /**
- * Carries out on one node what the cluster has decided about nodes and shards. Writers and appliers lock the rows of
+ * Reconciles one node with the nodes and shard maps of the topology. Writers and appliers lock the rows of
  * pgquorum.member and pgquorum.shard_role, so changing them may have to wait. That is why it is not done while the log
  * is applied. The proposer of a command does it at once, and the replicator of the node if the proposer could not
  * (schema/reconcile-node.pg.ts). Both may do it at the same time, and neither can go back to an older topology.
@@ -12,7 +12,7 @@ import { retireNumbers } from './retire.pg.ts';
 import { type Topology, collectionNamed, type TopologyNode } from '../topology/topology.ts';
 import { storeTopology } from './tables.pg.ts';
 
-export const carryingOut = {
+export const reconcileConnection = {
   application: 'pgquorum topology',
   patience: 'brief',
   answerWithinMs: 60_000,
@@ -22,7 +22,7 @@ export const carryingOut = {
 const briefWait = { settings: { lock_timeout: '2s' } };
 
 /** Throws SQLSTATE 55P03 if a long transaction is in the way. A node that was removed is left as it is. */
-export async function carryOutPlacement(
+export async function reconcilePlacement(
   client: pg.Client,
   topology: Topology,
   member: number,

@@ -1,7 +1,7 @@
-/** Where a Raft node keeps what it must not forget. A port; memory-storage.ts and storage.pg.ts implement it. */
+/** A program gives these to a Raft node: a storage, a transport and a state machine. memory.ts has simple ones. */
 import { noMembers } from './core/membership.ts';
 import type { Entry, HardState, LogPosition, Snapshot } from './core/message.ts';
-import type { Starts } from './core/recovery.ts';
+import type { Starts, Envelope } from './core/recovery.ts';
 
 export interface StoredRaft {
   readonly hardState: HardState | undefined;
@@ -65,4 +65,31 @@ export function afterWrite(stored: StoredRaft, write: RaftWrite): StoredRaft {
     floor: write.floor ?? stored.floor,
     mayHaveLost: stored.mayHaveLost && write.floor === undefined,
   };
+}
+
+/** Messages may get lost, arrive twice and in any order. Raft repeats those that matter. */
+export interface RaftTransport {
+  start(receive: (envelope: Envelope) => void): Promise<void>;
+  /** Returns at once, and never throws. */
+  send(envelopes: readonly Envelope[]): void;
+  stop(): Promise<void>;
+}
+
+/** Each node of the group applies the same commands to it, in the same order. */
+export interface StateMachine {
+  /**
+   * Applies one command. It must do the same on every node, so it uses no clock, no randomness and nothing else that
+   * differs between them. It should be short: the node does nothing else meanwhile, and can lose its leadership. What
+   * it returns is for whoever proposed the command. If it throws, the node stops.
+   */
+  apply(command: Uint8Array, index: number): unknown;
+  /**
+   * Called when the group has begun a new generation, before its first command. Commands before it may have been lost.
+   * `index` is above all of theirs. `leaps` is the number of generations by which the group has advanced.
+   */
+  beginGeneration?(index: number, leaps: number): void | Promise<void>;
+  /** Everything that was applied so far. */
+  snapshot(): Uint8Array | Promise<Uint8Array>;
+  /** Replaces everything with a snapshot. Also called when the node starts. */
+  restore(snapshot: Uint8Array): void | Promise<void>;
 }

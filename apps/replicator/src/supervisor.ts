@@ -1,0 +1,140 @@
+/**
+ * Starts, restarts and stops the loops of a replicator. When a node joins, leaves or takes another
+ * number, only the loops that concern it start or stop, and those that work with all nodes. The edges between the
+ * other nodes go on.
+ */
+import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { pause } from '#core/platform/turns.ts';
+import type { Replication } from './tokens.ts';
+import { wantedLoops, keyOf, servedOf, type LoopOptions } from './loops.ts';
+import { ClusterView } from './cluster-view.ts';
+import { backoffMs } from '#core/platform/backoff.ts';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { isConnectionError } from '#core/postgres/sqlstate.ts';
+
+const againMs = 1000;
+
+export class Supervisor {
+  readonly #replication: Replication;
+  readonly #loops = new Map<string, Loop>();
+  readonly #stopping = new AbortController();
+  #isStale = false;
+  #reconciling: Promise<void> | null = null;
+
+  constructor(replication: Replication) {
+    this.#replication = replication;
+  }
+
+  start(): void {
+    for (const [key, options] of wantedLoops(this.#replication))
+      if (!this.#loops.has(key)) this.#loops.set(key, new Loop(this.#replication, options));
+  }
+
+  /** The nodes may have changed. */
+  nodesChanged(): void {
+    this.#isStale = true;
+    this.#reconciling ??= this.#reconcile().finally(() => (this.#reconciling = null));
+  }
+
+  async stop(): Promise<void> {
+    this.#stopping.abort();
+    await this.#reconciling;
+    await Promise.all([...this.#loops.values()].map((loop) => loop.stop()));
+    await this.#replication.view.close();
+  }
+
+  async #reconcile(): Promise<void> {
+    const { opening, logger } = this.#replication;
+    const { signal } = this.#stopping;
+    while (this.#isStale && !signal.aborted) {
+      this.#isStale = false;
+      try {
+        const opened = await openCluster({ ...opening, signal });
+        if (!signal.aborted) await this.#adopt(opened);
+      } catch (error) {
+        if (signal.aborted) return;
+        logger.warn({ err: error, retryInMs: againMs }, 'the nodes of the cluster could not be read');
+        this.#isStale = true;
+      }
+      if (this.#isStale) await pause(againMs, signal);
+    }
+  }
+
+  async #adopt({ nodes: found, removed, waiting, topology }: OpenedCluster): Promise<void> {
+    const r = this.#replication;
+    // Loops share their sessions by the object of a node.
+    const nodes = found.map((node) => r.nodes.find((old) => keyOf(old) === keyOf(node)) ?? node);
+    const oldView = r.view;
+    Object.assign(r, { removed, waiting, topology });
+    if (nodes.length !== r.nodes.length || nodes.some((node) => !r.nodes.includes(node))) {
+      r.logger.info({ nodes: nodes.map(keyOf) }, 'the nodes of the cluster or their numbers have changed');
+      Object.assign(r, { nodes, served: servedOf(nodes, r.settings) });
+      r.view = new ClusterView(r);
+    }
+    const wanted = wantedLoops(r);
+    const gone = [...this.#loops].filter(([key]) => !wanted.has(key));
+    await Promise.all(gone.map(([, loop]) => loop.stop()));
+    for (const [key] of gone) this.#loops.delete(key);
+    this.start();
+    if (r.view !== oldView) await oldView.close();
+  }
+}
+
+const restartBackoff = { firstMs: 100, maxMs: 5000 };
+
+/** After a loop has run for this long, the pause starts at its minimum again. */
+const healthyMs = 30_000;
+
+/** Runs one loop until it is stopped. After an error it restarts the loop, with a growing pause. */
+class Loop {
+  readonly #abort = new AbortController();
+  readonly #done: Promise<void>;
+
+  constructor(replication: Replication, options: LoopOptions) {
+    this.#done = this.#run(replication, options);
+  }
+
+  async #run({ logger, metrics }: Replication, { name, everyMs, does, run }: LoopOptions): Promise<void> {
+    const { signal } = this.#abort;
+    const turns = { everyMs, signal, healthy: () => metrics.running.set({ loop: name }, 1) };
+    let pauses = 0;
+    let logged = '';
+    metrics.running.set({ loop: name }, 0);
+    while (!signal.aborted) {
+      const started = performance.now();
+      try {
+        await run(turns);
+      } catch (error) {
+        if (signal.aborted) break;
+        metrics.restarts.inc({ loop: name });
+        if (performance.now() - started > healthyMs) {
+          pauses = 0;
+          logged = '';
+        }
+        const pauseMs = backoffMs(restartBackoff, pauses++);
+        // Log a repeated error only once; after that, at debug level.
+        const message = error instanceof Error ? error.message : String(error);
+        const awaited = awaitedBy(error);
+        logger[message === logged ? 'debug' : awaited === null ? 'error' : 'warn'](
+          { loop: name, does, err: error, retryInMs: pauseMs },
+          awaited === null ? `${name} failed and will be restarted` : `${name} waits: ${awaited}`,
+        );
+        logged = message;
+        metrics.running.set({ loop: name }, 0);
+        await pause(pauseMs, signal);
+      }
+    }
+    metrics.running.remove({ loop: name });
+  }
+
+  async stop(): Promise<void> {
+    this.#abort.abort();
+    await this.#done;
+  }
+}
+
+/** Returns what a loop waits for if the error is temporary. Returns null if something is wrong. */
+function awaitedBy(error: unknown): string | null {
+  if (isPgquorumError(error)) return error.entry.retry ? error.detail : null;
+  return isConnectionError(error) ? 'there is no connection to a node' : null;
+}
