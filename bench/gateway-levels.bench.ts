@@ -19,7 +19,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
-import { keyedRequestId } from '#core/model/versioning/request.ts';
+import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { BareServer } from './setup/bare-server.ts';
 import { partsBetween, processCpuMs, serverTimes, type ServerTimes } from './setup/cpu.ts';
 import {

@@ -2,7 +2,7 @@
 import { Groups, routes } from './calls.ts';
 import { localError, PgquorumError } from './error.ts';
 import { Leases } from './leases.ts';
-import { Cluster, Conflicts, DeadLetters, Jobs, Replication } from './operating.ts';
+import { Cluster, Conflicts, DeadLetters, Jobs, Replication } from './admin.ts';
 import { serverEvents, type StreamOptions } from './server-events.ts';
 import { requestTo, Transport, type CallOptions, type TransportOptions } from './transport.ts';
 import type { ChangeData, EventData, EventType, Ready } from './types.ts';

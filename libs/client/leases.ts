@@ -1,7 +1,7 @@
 /** Methods for leases. Calls return their outcome as a value: granted, held, released, lost. */
 import { LeasesCalls, routes } from './calls.ts';
 import { localError, PgquorumError } from './error.ts';
-import { pages, waiting } from './operating.ts';
+import { pages, waiting } from './admin.ts';
 import { pause, requestTo, type CallOptions, type Request } from './transport.ts';
 import type { LeaseInfo, LeaseQuery, LeaseState } from './types.ts';
 

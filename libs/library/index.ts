@@ -3,11 +3,11 @@
  * algorithms that need no connections, processes or settings, and the whole replication as a class.
  */
 export { PgquorumError } from '#core/platform/errors/error.ts';
-export { GCounter } from '#core/model/crdt/g-counter.ts';
+export { GCounter } from '#core/model/crdt/counters.ts';
 export { LwwRegister } from '#core/model/crdt/lww-register.ts';
 export { OrSet } from '#core/model/crdt/or-set.ts';
-export { PNCounter } from '#core/model/crdt/pn-counter.ts';
-export { Hlc } from '#core/model/clocks/hybrid-clock.ts';
+export { PNCounter } from '#core/model/crdt/counters.ts';
+export { Hlc } from '#core/model/clocks/hlc.ts';
 export { HashRing } from '#core/model/placement/ring.ts';
 export { JumpHash } from '#core/model/placement/jump-hash.ts';
 export { Rendezvous } from '#core/model/placement/rendezvous.ts';

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { storeDeadLetter } from '#core/replication/apply/parking/parking.pg.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import type { DataChange } from '#core/model/changes/change.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';

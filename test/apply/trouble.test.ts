@@ -1,6 +1,6 @@
 /** Changes that cannot be applied. Either their collection waits or they are parked, and other changes continue. */
 import { expect, test } from '@jest/globals';
-import { changeCodec } from '#core/changelog/encoding/schema.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { deadLetters, expectAlike, ids, parked, pauses, unpaused } from './set-aside.ts';

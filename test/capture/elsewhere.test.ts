@@ -1,6 +1,6 @@
 /** Changes whose rows are gone from their origin with a shard, while no replica of the shard can be reached. */
 import { expect, test } from '@jest/globals';
-import { ReplicaFallback } from '#core/changelog/wal/cleaned.pg.ts';
+import { ReplicaFallback } from '#core/changelog/wal/replica-fallback.pg.ts';
 import type { Reread } from '#core/changelog/wal/join.ts';
 import type { Version } from '#core/model/versioning/version.ts';
 import { eventually } from '#testing/wait.ts';

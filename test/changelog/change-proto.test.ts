@@ -6,8 +6,7 @@ import { expect, test } from '@jest/globals';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import protobuf from 'protobufjs';
-import { changeProtoFile } from '#core/changelog/encoding/schema.ts';
-import { ChangeCodec } from '#core/changelog/encoding/codec.ts';
+import { ChangeCodec, changeProtoFile } from '#core/changelog/encoding/codec.ts';
 import type { NodeNumber } from '#core/model/clocks/dot.ts';
 import { BatchSource } from './log-batches.ts';
 

@@ -5,8 +5,8 @@
 import { expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { MemoryLog } from '#core/changelog/memory.ts';
-import { FeedCheck } from '#core/replication/resync/fed.pg.ts';
-import { runResyncedFeed } from '#core/replication/resync/remade-feed.pg.ts';
+import { FeedCheck } from '#core/replication/resync/copier.pg.ts';
+import { runResyncedFeed } from '#core/replication/resync/resynced-feed.pg.ts';
 import { readSourceState } from '#core/changelog/resync-state.pg.ts';
 import { foundTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { logSlot } from '#core/model/names.ts';

@@ -7,7 +7,7 @@ import { readCollection } from '#core/collections/catalog.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { parseSearch } from '#core/data/search/request.ts';
 import { searchStatement } from '#core/data/search/statement.ts';
-import type { SearchPlan } from '#core/data/search/way.ts';
+import type { SearchPlan } from '#core/data/search/plan.ts';
 import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { GrpcClient } from '../support/grpc-client.ts';

@@ -1,5 +1,5 @@
 /** Inserts conflict records on all nodes, as apply would create them. */
-import { conflictId } from '#core/model/versioning/conflict-id.ts';
+import { conflictId } from '#core/model/changes/conflict-record.ts';
 import type { TestGateway } from '../support/gateway-fixture.ts';
 
 export interface Loser {

@@ -7,7 +7,7 @@ import {
   type ResolveKeyOptions,
   type ResolveKeyOutcome,
 } from '#core/data/conflicts/resolution.pg.ts';
-import { conflictId } from '#core/model/versioning/conflict-id.ts';
+import { conflictId } from '#core/model/changes/conflict-record.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { Dot } from '#core/model/clocks/dot.ts';
 import { freshGateway, type TestGateway } from '../support/gateway-fixture.ts';

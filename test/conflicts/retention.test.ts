@@ -1,7 +1,7 @@
 /** How long conflict records are kept, and what the replicator reports about them. */
 import { expect, test } from '@jest/globals';
 import { createLogger } from '#core/platform/observability/logger.ts';
-import { pruneConflicts } from '#core/data/conflicts/forget.pg.ts';
+import { pruneConflicts } from '#core/data/conflicts/prune.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';

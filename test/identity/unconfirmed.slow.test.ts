@@ -10,7 +10,7 @@ import type { LogBatch } from '#core/model/changes/change.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { closeClient, connect } from '#core/postgres/connect.pg.ts';
-import { markSlotPosition } from '#core/replication/resync/note.pg.ts';
+import { markSlotPosition } from '#core/replication/resync/mark-position.pg.ts';
 import { saveMarkedPosition, readSourceState } from '#core/changelog/resync-state.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { withServers } from '#testing/servers.pg.ts';

@@ -4,7 +4,7 @@ import { randomUUID } from 'node:crypto';
 import { Kafka, logLevel, type KafkaMessage } from 'kafkajs';
 import protobuf from 'protobufjs';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';

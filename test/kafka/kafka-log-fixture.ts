@@ -10,7 +10,7 @@ import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import type { Positions } from '#core/changelog/port.ts';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
 import type { Codec } from '#core/changelog/encoding/record-batch.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';

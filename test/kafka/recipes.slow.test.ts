@@ -10,7 +10,7 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#embedded/process.ts';

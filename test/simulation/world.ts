@@ -4,7 +4,7 @@
  * are checked on all nodes.
  */
 import { hlcFromMs } from '#core/model/clocks/hlc.ts';
-import { overwrittenRequest } from '#core/changelog/wal/overwritten-request.ts';
+import { overwrittenRequest } from '#core/changelog/wal/reread.pg.ts';
 import { currentLife } from '#core/model/crdt/state.ts';
 import { isOperation } from '#core/model/versioning/merge.ts';
 import type { Version } from '#core/model/versioning/version.ts';

@@ -1,7 +1,7 @@
 /** A busy cluster remembers many requests. Forgetting the old ones must not read all others. */
 import { expect, test } from '@jest/globals';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
-import { pruneRequests } from '#core/data/writes/forget-requests.pg.ts';
+import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
 
 const dayMs = 86_400_000;
 

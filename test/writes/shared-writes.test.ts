@@ -11,7 +11,7 @@ import type { KeyItem, WriteItem } from '#core/data/writes/item.ts';
 import { deleting, SharedWrites, upserting, type WriteKind } from '#core/data/writes/shared-writes.pg.ts';
 import type { CommitChecks, NodeOutcome, RequestIdentity } from '#core/data/writes/transaction.pg.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
-import { keyedRequestId } from '#core/model/versioning/request.ts';
+import { keyedRequestId } from '#core/model/versioning/request-id.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';

@@ -13,7 +13,7 @@ import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
-import { resolverCheck } from '#core/data/conflicts/resolver-check.pg.ts';
+import { resolverCheck } from '#core/data/conflicts/resolvers.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { Fencing } from '#core/data/writes/fencing.ts';

@@ -9,7 +9,7 @@ import type { NestFastifyApplication } from '@nestjs/platform-fastify';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';

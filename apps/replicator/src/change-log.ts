@@ -8,15 +8,19 @@ import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
 import { DebeziumEncoder, type DebeziumOptions } from '#core/changelog/encoding/debezium.ts';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
-import { changeCodec } from '#core/changelog/encoding/schema.ts';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
-import type { ReplicaFallbackOptions } from '#core/changelog/wal/cleaned.pg.ts';
+import type { ReplicaFallbackOptions } from '#core/changelog/wal/replica-fallback.pg.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
 import type { ChangeLogReader, ChangeLogWriter } from '#core/changelog/port.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deleteTopics, topicEnd, topicEndIfAny } from '#core/changelog/kafka/topic.kafka.ts';
 import { hasAppliedTopic } from '#core/replication/resync/hand-over.pg.ts';
-import { markSlotPosition, markTopicPosition, type MarkOptions } from '#core/replication/resync/note.pg.ts';
+import {
+  markSlotPosition,
+  markTopicPosition,
+  type MarkOptions,
+} from '#core/replication/resync/mark-position.pg.ts';
 import type { MarkedPosition, SourceState } from '#core/changelog/resync-state.pg.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { formatTopicName, topicName } from '#core/model/names.ts';

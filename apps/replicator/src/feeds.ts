@@ -3,7 +3,7 @@ import { runRepublish } from '#core/changelog/kafka/republish.pg.ts';
 import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
 import type { Turns } from '#core/platform/turns.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { runResyncedFeed } from '#core/replication/resync/remade-feed.pg.ts';
+import { runResyncedFeed } from '#core/replication/resync/resynced-feed.pg.ts';
 import { openFormatWriter, openTopic, openWal, openWriter } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 

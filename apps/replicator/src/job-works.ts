@@ -1,7 +1,7 @@
 /** The work of each kind of job. */
 import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { attachWork } from '#core/schema/attach/attach-job.pg.ts';
-import { bulkDecisionJob, bulkDecisionWork } from '#core/data/conflicts/settle-many.pg.ts';
+import { bulkDecisionJob, bulkDecisionWork } from '#core/data/conflicts/bulk-decision.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
 import { indexJob, indexWork } from '#core/schema/ddl/index-job.pg.ts';
 import { importIndexJob, importIndexWork } from '#core/schema/ddl/import-index.pg.ts';

@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import type { InspectedDeadLetter, DeadLetterPage } from '#core/data/dead-letters/dead-letter-store.pg.ts';
 import type { ReplayResult } from '#core/data/dead-letters/replay.pg.ts';
-import type { DeadLetterView } from '#core/replication/dead-letters/letter.ts';
+import type { DeadLetterView } from '#core/replication/apply/parking/dead-letter.ts';
 import { operations } from '../operation.ts';
 import { answer, emptyBody, filters, nothing, page, pageQuery, shows, time } from '../schemas.ts';
 

@@ -19,7 +19,7 @@ import {
 } from '#core/data/collections/definition-request.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import type { Settings } from '#core/platform/config/settings.ts';

@@ -12,10 +12,10 @@ import {
 import { RecordTransactions } from '#core/data/conflicts/record-transaction.pg.ts';
 import { ResolveCalls } from '#core/data/conflicts/resolve-call.pg.ts';
 import { ConflictRestorer } from '#core/data/conflicts/restorer.pg.ts';
-import { bulkDecisionJob } from '#core/data/conflicts/settle-many.pg.ts';
+import { bulkDecisionJob } from '#core/data/conflicts/bulk-decision.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';

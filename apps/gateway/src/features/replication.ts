@@ -15,7 +15,7 @@ import { ThrottleStore } from '#core/cluster/throttle/throttle-store.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { preflightJob } from '#core/membership/preflight/preflight.pg.ts';
 import { syncJob } from '#core/replication/resync/sync-job.pg.ts';
 import { verifyJob } from '#core/replication/verify/verify-job.pg.ts';

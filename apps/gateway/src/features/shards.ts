@@ -15,7 +15,7 @@ import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { idChecks } from '#core/data/writes/attached.ts';
-import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { checkKey } from '#core/data/writes/item.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';

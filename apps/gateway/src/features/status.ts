@@ -1,23 +1,26 @@
 /** Reports the state of nodes and edges, and of the gateway itself. */
+import { createHash } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { Controller, Inject, Injectable, Module, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { openApiDocument } from '#api/generate/openapi.ts';
-import type { Health } from '#core/health/problems/problem.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { replicaStatuses, type ReplicaView } from '#core/health/status/replica-status.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import { StatusBoard, type NodeView } from '#core/health/status.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
 import { conflictQuery } from '#core/data/conflicts/query.ts';
-import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/options.ts';
+import type { Health } from '#core/health/problems/problem.ts';
+import { StatusBoard, type NodeView } from '#core/health/status.pg.ts';
+import { replicaStatuses, type ReplicaView } from '#core/health/status/replica-status.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { provide, settingsToken } from '../core.module.ts';
-import { Dashboard } from '../dashboard/dashboard.ts';
 import { identityOf } from '../http/call.ts';
 import { GatewayMetrics } from '../metrics.ts';
 import { Route, Serves } from '../serving/decorators.ts';
@@ -72,7 +75,7 @@ export class StatusViews {
 }
 
 @Controller()
-export class StatusController {
+class StatusController {
   readonly #dashboard = new Dashboard();
   #document: object | undefined;
 
@@ -154,3 +157,35 @@ export class StatusController {
   exports: [StatusViews],
 })
 export class StatusModule {}
+
+/** The live page, a single HTML file. Its security policy only allows the script and the style in that file. */
+class Dashboard {
+  readonly html: string;
+  readonly headers: Readonly<Record<string, string>>;
+
+  constructor(file = join(projectRoot, 'apps/gateway/dashboard/index.html')) {
+    this.html = readFileSync(file, 'utf8');
+    const policy = [
+      `default-src 'none'`,
+      `script-src ${this.#hashes('script')}`,
+      `style-src ${this.#hashes('style')}`,
+      `connect-src 'self'`,
+      `img-src data:`,
+      `base-uri 'none'`,
+      `form-action 'none'`,
+      `frame-ancestors 'none'`,
+    ];
+    this.headers = {
+      'content-type': 'text/html; charset=utf-8',
+      'content-security-policy': policy.join('; '),
+      'referrer-policy': 'no-referrer',
+    };
+  }
+
+  #hashes(tag: string): string {
+    const found = [...this.html.matchAll(new RegExp(`<${tag}>([\\s\\S]*?)</${tag}>`, 'g'))];
+    return found
+      .map((match) => `'sha256-${createHash('sha256').update(match[1]!).digest('base64')}'`)
+      .join(' ');
+  }
+}

@@ -3,6 +3,7 @@
  * and one form for all errors, including those of the framework.
  */
 import { randomUUID } from 'node:crypto';
+import type { Socket } from 'node:net';
 import { FastifyAdapter } from '@nestjs/platform-fastify';
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
 import type { Settings } from '#core/platform/config/settings.ts';
@@ -16,7 +17,6 @@ import { httpsOptions } from '../access/transport.ts';
 import type { GatewayMetrics } from '../metrics.ts';
 import type { RightsGuard } from '../serving/rights.guard.ts';
 import { installAccess } from './access-hooks.ts';
-import { installClosing } from './closing.ts';
 import { installLineBodies } from './line-body.ts';
 import { sendProblem, toPgquorumError } from './problem.ts';
 
@@ -158,6 +158,51 @@ function installHooks(instance: FastifyInstance, { access, rights, metrics }: Ht
       { route: request.route ?? 'none', method: request.method, status: reply.statusCode },
       reply.elapsedTime / 1000,
     );
+    done();
+  });
+}
+
+const idleEveryMs = 100;
+
+/**
+ * Closes the HTTP server: answers every request that was accepted, and lets no open connection delay the end. Node
+ * closes only the connections that are idle at that moment. It leaves out those that become idle a moment later, after
+ * their answer, and those on which no request was ever sent.
+ */
+function installClosing(instance: FastifyInstance): void {
+  endUnusedConnections(instance);
+  let closing = false;
+  instance.addHook('preClose', (done) => {
+    closing = true;
+    // Answers that began earlier have no `connection: close`, so their connections become idle later. Close these, too.
+    const timer = setInterval(() => instance.server.closeIdleConnections(), idleEveryMs);
+    instance.server.once('close', () => clearInterval(timer));
+    done();
+  });
+  instance.addHook('onSend', (_request, reply, payload, done) => {
+    if (closing) reply.header('connection', 'close');
+    done(null, payload);
+  });
+}
+
+/**
+ * Closes connections without a request. Browsers open such connections in advance. The server counts them neither as
+ * idle nor as busy, and would wait for them. They are found by the client's address and port, because with TLS the
+ * socket of a request is not the one of its connection.
+ */
+function endUnusedConnections(instance: FastifyInstance): void {
+  const unused = new Map<string, Socket>();
+  const peerOf = ({ remoteAddress, remotePort }: Socket): string => `${remoteAddress} ${remotePort}`;
+  instance.server.on('connection', (socket) => {
+    const peer = peerOf(socket);
+    unused.set(peer, socket);
+    socket.once('close', () => unused.get(peer) === socket && unused.delete(peer));
+  });
+  instance.server.on('request', ({ socket }) => {
+    if (unused.size > 0) unused.delete(peerOf(socket));
+  });
+  instance.addHook('preClose', (done) => {
+    for (const socket of unused.values()) socket.destroy();
     done();
   });
 }

@@ -394,7 +394,7 @@ const recordTouchedKeys = (table: CollectionTable, event: TriggerEvent): string 
         '[]')) from (${touchedKeys(table, event)}) k), true);
     end if;`;
 
-/** Whether the id belongs to a request with an idempotency key (model/versioning/request.ts). */
+/** Whether the id belongs to a request with an idempotency key (model/versioning/request-id.ts). */
 export const isKeyedSql = (id: string): string => `(get_byte(uuid_send(${id}), 6) >> 4) = 8`;
 
 /**

@@ -12,8 +12,8 @@ import { LargeLoads, type LoadView } from '#core/data/imports/large-loads.pg.ts'
 import type { ParseLine } from '#core/data/imports/line.ts';
 import type { BlockOutcome, ImportProgress } from '#core/data/imports/progress.ts';
 import { readyBlock } from '#core/data/imports/write-block.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
-import { positionsOf } from '#core/data/writes/name-writes.pg.ts';
+import { defaultTimeoutMs } from '#core/data/writes/options.ts';
+import { positionsOf } from '#core/data/writes/write-token.pg.ts';
 import { tokenText } from '#core/data/writes/token.ts';
 import type { WriteContext, Writer } from '#core/data/writes/writer.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';

@@ -2,9 +2,9 @@
 import { Controller, Inject, Param, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api } from '#api/catalog.ts';
-import { changeCodec, changeType } from '#core/changelog/encoding/schema.ts';
+import { changeCodec, changeType } from '#core/changelog/encoding/codec.ts';
 import { changeJson, operationOf } from '#core/changelog/encoding/change-json.ts';
-import { positionText, type StreamPosition } from '#core/changelog/streams/place.ts';
+import { positionText, type StreamPosition } from '#core/changelog/streams/position.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { unknownField } from '#core/platform/requests/fields.ts';
 import { whileKnown } from '../../access/identity.ts';

@@ -1,9 +1,9 @@
 /** Streams of the changes of a collection. A gateway serves a limited number at once, and ends them when it stops. */
 import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
-import type { StreamPosition } from '#core/changelog/streams/place.ts';
+import type { StreamPosition } from '#core/changelog/streams/position.ts';
 import type { ChangeStep, ChangeStreams } from '#core/changelog/streams/streams.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/consistency.ts';
+import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { isDataChange, type DataChange } from '#core/model/changes/change.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';

@@ -1,13 +1,21 @@
 import { Module } from '@nestjs/common';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
+import { kafkaAddress } from '#core/changelog/kafka/address.ts';
+import { ChangeChannel } from '#core/changelog/streams/channel.ts';
+import { KafkaSource } from '#core/changelog/streams/source.kafka.ts';
+import { WalSource } from '#core/changelog/streams/source.pg.ts';
+import { ChangeStreams } from '#core/changelog/streams/streams.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { EventStreams } from '#core/data/events/stream.pg.ts';
+import { topicName } from '#core/model/names.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
 import { provide, settingsToken } from '../../core.module.ts';
-import { openChangeStreams } from './change-streams.ts';
 import { ChangesController } from './changes.controller.ts';
 import { ChangeOperations } from './changes.ts';
 import { EventsController } from './events.controller.ts';
 import { EventOperations } from './events.ts';
+
 @Module({
   controllers: [EventsController, ChangesController],
   providers: [
@@ -21,3 +29,31 @@ import { EventOperations } from './events.ts';
   ],
 })
 export class StreamsModule {}
+
+/** Opens the streams of changes from the change log that the settings name, WAL or Kafka. */
+function openChangeStreams(settings: Settings, nodes: Nodes): ChangeStreams {
+  const streams = new ChangeStreams(channelsOf(settings, nodes));
+  nodes.onChange(() => streams.replace(channelsOf(settings, nodes)));
+  return streams;
+}
+
+function channelsOf(settings: Settings, nodes: Nodes): ChangeChannel[] {
+  const { cluster, kafkaBrokers, transactionBytesMax, changesKeptBytes } = settings;
+  const sources = nodes.all.map((node) =>
+    kafkaBrokers === undefined
+      ? new WalSource({
+          cluster,
+          node,
+          peers: nodes.all.filter((peer) => peer !== node),
+          transactionBytesMax,
+          behindBytesMax: 2 * changesKeptBytes,
+        })
+      : new KafkaSource({
+          kafka: kafkaAddress(settings),
+          topic: topicName(cluster, node.name),
+          origin: node,
+          codec: changeCodec(),
+        }),
+  );
+  return sources.map((source) => new ChangeChannel(source));
+}

@@ -10,7 +10,7 @@ import { parseSearch, type SearchRequest } from '#core/data/search/request.ts';
 import type { SearchOutcome, SearchResult } from '#core/data/search/result.ts';
 import type { Searcher } from '#core/data/search/searcher.pg.ts';
 import { checkPatched, checkVerb, idChecks, shapeOf, type TableVerb } from '#core/data/writes/attached.ts';
-import { parseReadOptions, parseTimeout } from '#core/data/writes/consistency.ts';
+import { parseReadOptions, parseTimeout } from '#core/data/writes/options.ts';
 import { checkKey, parseIds, parseItems, type KeyItem, type ParsedItem } from '#core/data/writes/item.ts';
 import { parsePatch } from '#core/data/writes/patch-item.ts';
 import type { Patcher } from '#core/data/writes/patcher.pg.ts';

@@ -2,7 +2,7 @@
 import { parseFence } from '#core/cluster/topology/lease-names.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { checkVerb } from '#core/data/writes/attached.ts';
-import { parseWriteOptions } from '#core/data/writes/consistency.ts';
+import { parseWriteOptions } from '#core/data/writes/options.ts';
 import type { WriteContext } from '#core/data/writes/writer.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { invalid } from '#core/platform/requests/fields.ts';

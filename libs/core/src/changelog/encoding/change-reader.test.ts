@@ -8,7 +8,7 @@ import type { WriteChange } from '../../model/changes/change.ts';
 import { ChangeReader } from './change-reader.ts';
 import { ChangeMessages, type ChangeMessage, type Commit, type DecodedChange } from './message.ts';
 import { ProtoWriters } from './proto-writer.ts';
-import { changeProtoFile } from './schema.ts';
+import { changeProtoFile } from './codec.ts';
 
 const parsed = (): protobuf.Root => protobuf.parse(readFileSync(changeProtoFile, 'utf8')).root;
 /** This schema reads text columns as bytes. They are written as text. */

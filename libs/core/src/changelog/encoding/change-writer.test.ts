@@ -8,7 +8,7 @@ import { commits, writeChanges as change } from '#testing/changes.ts';
 import { ChangeWriter } from './change-writer.ts';
 import { ChangeMessages, type Commit } from './message.ts';
 import { ProtoWriters } from './proto-writer.ts';
-import { changeProtoFile } from './schema.ts';
+import { changeProtoFile } from './codec.ts';
 
 const schema = protobuf.parse(readFileSync(changeProtoFile, 'utf8')).root;
 const messages = new ChangeMessages(schema);

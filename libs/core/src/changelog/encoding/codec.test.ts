@@ -7,9 +7,8 @@ import type { RememberedRequest } from '../../model/versioning/merge.ts';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import type { Change, ConflictRecord, RowImage, WriteChange } from '../../model/changes/change.ts';
-import { eventId, messageKey, PROTOBUF } from './codec.ts';
+import { changeCodec, changeProtoFile, eventId, messageKey, PROTOBUF } from './codec.ts';
 import type { Commit } from './message.ts';
-import { changeCodec, changeProtoFile } from './schema.ts';
 
 const codec = changeCodec();
 const commit: Commit = {

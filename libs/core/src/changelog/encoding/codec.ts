@@ -7,13 +7,16 @@
  * message.
  */
 import { createHash } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import protobuf, { type Root, type Type } from 'protobufjs';
-import { lsnText } from '../lsn.ts';
-import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
+import { keyText, type Change } from '../../model/changes/change.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import { dotText } from '../../model/clocks/dot.ts';
-import { keyText, type Change } from '../../model/changes/change.ts';
+import { projectRoot } from '../../platform/config/project-root.ts';
+import { PgquorumError, unreachable } from '../../platform/errors/error.ts';
+import { lsnText } from '../lsn.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { ChangeReader } from './change-reader.ts';
 import { ChangeWriter } from './change-writer.ts';
@@ -208,3 +211,21 @@ function operationText(change: Change): string {
   if (change.kind !== 'write') return change.kind;
   return change.version.deleted ? 'delete' : 'upsert';
 }
+
+/*
+ * Reads the schema of the change log from the .proto file of the project. Consumers and the gRPC server use the same
+ * file.
+ */
+
+export const changeProtoFile = join(projectRoot, 'libs/core/proto/pgquorum/v1/change.proto');
+
+let codec: ChangeCodec | undefined;
+let schema: Root | undefined;
+
+const changeSchema = (): Root => (schema ??= protobuf.parse(readFileSync(changeProtoFile, 'utf8')).root);
+
+/** The codec of this process. Parsing the schema takes a few milliseconds, so it is done only once. */
+export const changeCodec = (): ChangeCodec => (codec ??= new ChangeCodec(changeSchema()));
+
+/** The type `pgquorum.v1.Change` as consumers see it. */
+export const changeType = (): Type => changeSchema().lookupType('pgquorum.v1.Change');

@@ -1,7 +1,6 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { jsonValue, singleText } from './json-value.ts';
-import { numericText } from './numeric-text.ts';
+import { jsonValue, numericText, singleText } from './json-value.ts';
 
 test('a single-precision number is the same after its text, which is short', () => {
   fc.assert(

@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 import protobuf, { type Field, type Type } from 'protobufjs';
 import { BackwardBytes, SwappedElements } from './backward-bytes.ts';
 import { ProtoWriters } from './proto-writer.ts';
-import { changeProtoFile } from './schema.ts';
+import { changeProtoFile } from './codec.ts';
 
 const schema = protobuf.parse(readFileSync(changeProtoFile, 'utf8')).root;
 const change = schema.lookupType('pgquorum.v1.Change');

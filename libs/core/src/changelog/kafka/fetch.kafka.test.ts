@@ -3,7 +3,7 @@ import * as kafka from '@platformatic/kafka';
 import fc from 'fast-check';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
 import { readBatches } from './fetch.kafka.ts';
-import { messagesOf } from './fetched.ts';
+import { messagesOf } from './reader.kafka.ts';
 import {
   codecs,
   stampBatch,

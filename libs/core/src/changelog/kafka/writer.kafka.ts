@@ -1,14 +1,30 @@
 /**
- * Appends the changes of an origin to its topic. Each change goes to the lane of its partition (lane.kafka.ts). The
+ * Appends the changes of an origin to its topic. Each change goes to the lane of its partition. The
  * caller is notified when all changes are durable.
  */
+import type { CompressionAlgorithmSpecification } from '@platformatic/kafka';
+import { isDataChange, type Change, type LogBatch } from '../../model/changes/change.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { Acknowledged } from './acknowledged.ts';
-import type { LogBatch } from '../../model/changes/change.ts';
-import { Lane, type KafkaLogWriterOptions } from './lane.kafka.ts';
+import { BackwardBytes } from '../encoding/backward-bytes.ts';
+import type { ChangeEncoder } from '../encoding/codec.ts';
+import type { Commit } from '../encoding/message.ts';
+import { writeBatchHeader, writeRecords, type Codec } from '../encoding/record-batch.ts';
 import type { ChangeLogWriter, HeldPositions } from '../port.ts';
-import { streamsOf } from '../stream-choice.ts';
-import { ensureTopic, TopicStatus } from './topic.kafka.ts';
+import { rowBytes, streamsOf } from '../stream-choice.ts';
+import { Acknowledged } from './acknowledged.ts';
+import {
+  Retries,
+  isUnknownTopic,
+  kafkaLibrary,
+  rootCause,
+  type KafkaError,
+  type KafkaAddress,
+  type KafkaObserver,
+} from './client.kafka.ts';
+import { KafkaProducer, type PartitionBatch } from './producer.kafka.ts';
+import { messageBytesMax, type TopicSettings } from './topic-settings.ts';
+import { ensureTopic, TopicStatus, translate } from './topic.kafka.ts';
 
 const lanesDefault = 4;
 
@@ -120,4 +136,227 @@ export class KafkaLogWriter implements ChangeLogWriter {
     for (const append of this.#outstanding) append.reject(this.#failure);
     for (const lane of this.#lanes) lane.close();
   }
+}
+
+/** The largest request. With half this size, each row costs the broker a third more. Twice the size is not faster. */
+const requestBytesMax = 512 * 1024;
+const requestMessagesMax = 500;
+/** The largest buffer that is kept for the next request. Only a large row needs a larger one. */
+const keptBytesMax = 1024 * 1024;
+
+export interface Item {
+  readonly change: Change;
+  readonly commit: Commit;
+  readonly partition: number;
+  readonly waiting: { held(): void };
+}
+
+export interface LaneOptions extends KafkaLogWriterOptions {
+  readonly acknowledged: Acknowledged;
+  readonly signal: AbortSignal;
+  fail(error: PgquorumError): void;
+}
+
+/** The messages for one partition in one request. */
+interface Part {
+  readonly items: readonly Item[];
+  readonly batch: PartitionBatch;
+}
+
+/**
+ * Appends messages to some of the partitions of a topic.
+ *
+ * Order: each partition belongs to one lane, and a lane has only one request per leader at a time. It sends the next
+ * request when the messages before are durable, so a retry never overtakes later messages. Throughput comes from
+ * several lanes with a producer each, and from large requests with all messages that queued up meanwhile. Messages are
+ * encoded once, directly into the memory from which they are sent. The next request uses that memory again.
+ */
+class Lane {
+  readonly #options: LaneOptions;
+  readonly #retries: Retries;
+  readonly #producer: KafkaProducer;
+  #bytes = new BackwardBytes(requestBytesMax * 1.25);
+  #queue: Item[] = [];
+  /** How many items at the start of the queue were already taken. */
+  #head = 0;
+  #sending = false;
+
+  constructor(options: LaneOptions) {
+    this.#options = options;
+    this.#retries = new Retries({ topic: options.topic, doing: 'appending' }, options.observer ?? {});
+    this.#producer = new KafkaProducer(options.kafka, options.topic, options.acknowledged);
+  }
+
+  add(item: Item): void {
+    this.#queue.push(item);
+    if (this.#sending) return;
+    this.#sending = true;
+    // Start after the caller has added the rest of its changes.
+    queueMicrotask(
+      () =>
+        void this.#drain().catch((error: unknown) =>
+          this.#options.fail(translate(error, this.#options.topic)),
+        ),
+    );
+  }
+
+  close(): void {
+    this.#queue = [];
+    this.#head = 0;
+    this.#producer.disconnect();
+  }
+
+  async #drain(): Promise<void> {
+    const { signal } = this.#options;
+    while (this.#head < this.#queue.length && !signal.aborted) {
+      const items = this.#take();
+      await this.#append(items);
+      if (signal.aborted) return;
+      for (const { waiting } of items) waiting.held();
+    }
+    this.#sending = false;
+  }
+
+  #take(): Item[] {
+    let end = this.#head;
+    let bytes = 0;
+    while (end < this.#queue.length && end - this.#head < requestMessagesMax) {
+      bytes += rowBytes(this.#queue[end]!.change);
+      if (bytes > requestBytesMax && end > this.#head) break;
+      end += 1;
+    }
+    const taken = this.#queue.slice(this.#head, end);
+    this.#head = end;
+    // Removes taken items from the queue only when they are at least half of it, so that not every request copies the
+    // queue.
+    if (this.#head * 2 >= this.#queue.length) {
+      this.#queue = this.#queue.slice(this.#head);
+      this.#head = 0;
+    }
+    return taken;
+  }
+
+  async #append(items: readonly Item[]): Promise<void> {
+    if (this.#bytes.capacity > keptBytesMax) this.#bytes = new BackwardBytes(requestBytesMax * 1.25);
+    const parts = Map.groupBy(await this.#encode(items), ({ batch }) => batch.bytes.length > messageBytesMax);
+    const refused = await this.#deliver(parts.get(false) ?? []);
+    for (const part of [...(parts.get(true) ?? []), ...refused]) await this.#appendHalves(part);
+  }
+
+  /** Encodes the items into memory that the next call uses again. */
+  async #encode(items: readonly Item[]): Promise<Part[]> {
+    const { codec, originName, compression = 'none' } = this.#options;
+    const groups = [...Map.groupBy(items, ({ partition }) => partition)];
+    const bytes = this.#bytes;
+    bytes.rewind();
+    const timeMs = Date.now();
+    const finished: (() => Part)[] = [];
+    for (const [partition, group] of groups) {
+      const count = group.length;
+      const before = bytes.length;
+      const content = (index: number) => codec.record(group[index]!.change, group[index]!.commit, originName);
+      writeRecords(bytes, count, content);
+      if (compression !== 'none') {
+        const records = await compressed(compression, bytes.view(before));
+        bytes.rewind(before);
+        bytes.bytes(records);
+      }
+      writeBatchHeader(bytes, { count, recordBytes: bytes.length - before, timeMs, codec: compression });
+      const after = bytes.length;
+      finished.push(() => ({
+        items: group,
+        batch: { partition, count, bytes: bytes.view(before, after), state: 'waiting' },
+      }));
+    }
+    // Create the views only after everything is written, because the buffer may have been replaced by a larger one.
+    return finished.map((finish) => finish());
+  }
+
+  /**
+   * Sends the parts until they are durable, however long that takes. Returns the parts that are too large. Throws if
+   * another attempt cannot help.
+   */
+  async #deliver(parts: readonly Part[]): Promise<Part[]> {
+    const { signal } = this.#options;
+    const tooLarge: Part[] = [];
+    let left = parts;
+    while (left.length > 0 && !signal.aborted) {
+      const failure: unknown = await this.#producer.send(left.map(({ batch }) => batch)).then(
+        () => null,
+        (error: unknown) => error,
+      );
+      if (failure === null) this.#retries.succeeded();
+      tooLarge.push(...left.filter(({ batch }) => isTooLarge(batch.state)));
+      left = left.filter(({ batch }) => batch.state !== 'durable' && !isTooLarge(batch.state));
+      if (left.length === 0 || signal.aborted) break;
+      if (failure instanceof PgquorumError) throw failure;
+      await this.#prepareRetry(rootCause(failure), left);
+    }
+    return tooLarge;
+  }
+
+  async #appendHalves({ items }: Part): Promise<void> {
+    if (this.#options.signal.aborted) return;
+    if (items.length === 1) return this.#append([this.#gapOf(items[0]!)]);
+    const half = Math.ceil(items.length / 2);
+    await this.#append(items.slice(0, half));
+    if (!this.#options.signal.aborted) await this.#append(items.slice(half));
+  }
+
+  /** Replaces a change that is too large for the topic. Readers of the gap copy the collection. */
+  #gapOf(item: Item): Item {
+    const { change } = item;
+    if (!isDataChange(change))
+      throw new PgquorumError('not_supported', `the topic ${this.#options.topic} refuses all messages`);
+    const reason =
+      `a row of ${rowBytes(change)} bytes is larger than the topic ${this.#options.topic} accepts ` +
+      '(max.message.bytes)';
+    return { ...item, change: { kind: 'gap', collection: change.collection, reason } };
+  }
+
+  async #prepareRetry(cause: KafkaError, left: readonly Part[]): Promise<void> {
+    const { kafka, topic, settings, signal } = this.#options;
+    this.#producer.disconnect();
+    await this.#retries.wait(cause, signal);
+    if (signal.aborted) return;
+    if (left.some(({ batch }) => isSequence(batch.state))) this.#producer.forget();
+    // Either some brokers do not know the topic yet, or it was deleted. Then it is created again, and the producer
+    // notices that it is another topic. If this fails, the next attempt reports the error.
+    if (isUnknownTopic(cause)) await ensureTopic(kafka, topic, settings).catch(() => undefined);
+  }
+}
+
+async function compressed(codec: Codec, bytes: Buffer): Promise<Buffer> {
+  const algorithm: CompressionAlgorithmSpecification = (await kafkaLibrary()).compressionsAlgorithms[codec];
+  return algorithm.compress?.(bytes) ?? algorithm.compressSync(bytes);
+}
+
+const idOf = (state: PartitionBatch['state']): string | undefined =>
+  state instanceof Error ? state.apiId : undefined;
+
+const isTooLarge = (state: PartitionBatch['state']): boolean =>
+  ['MESSAGE_TOO_LARGE', 'RECORD_LIST_TOO_LARGE'].includes(idOf(state) ?? '');
+
+/** The broker and the producer disagree about the last sequence number. Only a new producer id can continue. */
+const isSequence = (state: PartitionBatch['state']): boolean =>
+  [
+    'OUT_OF_ORDER_SEQUENCE_NUMBER',
+    'DUPLICATE_SEQUENCE_NUMBER',
+    'UNKNOWN_PRODUCER_ID',
+    'INVALID_PRODUCER_EPOCH',
+    'INVALID_PRODUCER_ID_MAPPING',
+  ].includes(idOf(state) ?? '');
+
+export interface KafkaLogWriterOptions {
+  readonly kafka: KafkaAddress;
+  readonly topic: string;
+  readonly origin: NodeNumber;
+  /** The name of the origin, which consumers see. */
+  readonly originName: string;
+  readonly settings: TopicSettings;
+  readonly codec: ChangeEncoder;
+  readonly compression?: Codec | undefined;
+  readonly observer?: KafkaObserver | undefined;
+  /** How many requests may run at once. Default: 4. */
+  readonly lanes?: number | undefined;
 }

@@ -4,7 +4,7 @@ import { MemoryLog } from '../memory.ts';
 import type { Epoch, ShardNumber } from '../../model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { ChangeChannel } from './channel.ts';
-import type { OriginPosition } from './place.ts';
+import type { OriginPosition } from './position.ts';
 import type { ChangeSource } from './source.ts';
 
 const origin = 1 as NodeNumber;

@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { ChangeLogReader, Positions } from '../port.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { OriginPosition } from './place.ts';
+import type { OriginPosition } from './position.ts';
 import type { ChangeSource } from './source.ts';
 import { TailBuffer, type TailCursor } from './tail-buffer.ts';
 

@@ -5,7 +5,7 @@ import type { ChangeLogReader } from '../port.ts';
 import { KafkaLogReader } from '../kafka/reader.kafka.ts';
 import { heldPositions, inspectTopic, translate } from '../kafka/topic.kafka.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import type { HeldLog, OriginPosition } from './place.ts';
+import type { HeldLog, OriginPosition } from './position.ts';
 import type { ChangeSource } from './source.ts';
 
 export interface KafkaSourceOptions {

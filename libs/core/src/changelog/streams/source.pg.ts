@@ -13,7 +13,7 @@ import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { edgeSlot, followSlot } from '../../model/names.ts';
 import { ensureAnchor, readAnchor, touchAnchor, type Anchor } from './anchor.pg.ts';
-import type { HeldLog, OriginPosition } from './place.ts';
+import type { HeldLog, OriginPosition } from './position.ts';
 import type { ChangeSource } from './source.ts';
 
 /** The node whose changes are read, and its connections. */

@@ -3,7 +3,7 @@
  * nodes.
  */
 import type { ChangeLogReader } from '../port.ts';
-import type { HeldLog, OriginPosition } from './place.ts';
+import type { HeldLog, OriginPosition } from './position.ts';
 
 export interface ChangeSource {
   /** The name of the origin. */

@@ -8,7 +8,13 @@ import { FetchQueue } from '../kafka/fetch-queue.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import type { ChangeChannel } from './channel.ts';
-import { checkHeld, parsePosition, type HeldLog, type OriginPosition, type StreamPosition } from './place.ts';
+import {
+  checkHeld,
+  parsePosition,
+  type HeldLog,
+  type OriginPosition,
+  type StreamPosition,
+} from './position.ts';
 import { pause } from '../../platform/turns.ts';
 
 export interface ChangeStep {
@@ -16,7 +22,7 @@ export interface ChangeStep {
   readonly batch: LogBatch | null;
   /** The name of the origin of the batch. */
   readonly origin: string;
-  /** Everything up to this place was returned, including this batch. */
+  /** Everything up to this position was returned, including this batch. */
   readonly place: StreamPosition;
   /** Origins that cannot be read at the moment, and the reason. */
   readonly waiting: ReadonlyMap<string, string>;

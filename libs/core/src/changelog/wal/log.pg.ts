@@ -6,21 +6,7 @@
  * monotonic, or the LSNs of keepalives, with which an idle reader advances.
  */
 import type pg from 'pg';
-import { OriginCatalog } from './catalog.pg.ts';
-import { TransactionJoin, type Joined, type RelationRole, type Reread } from './join.ts';
-import { lsnFromText } from '../lsn.ts';
-import { PublicationCheck } from './published.pg.ts';
-import { parsePgoutput, type PgoutputMessage, type Tuple } from './pgoutput.ts';
 import { noteUnversionedSql } from '../../collections/unversioned-writes.ts';
-import { ReplicaFallback, type ReplicaFallbackOptions } from './cleaned.pg.ts';
-import { rereadConflicts, rereadWrites } from './reread.pg.ts';
-import { SentStates } from './sent-states.ts';
-import { SlotStream } from './slot.pg.ts';
-import { partsBySize } from './state-size.pg.ts';
-import type { Pace } from '../../platform/bandwidth/pace.ts';
-import type { NodeAddress } from '../../platform/config/settings.ts';
-import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import type { NodeNumber } from '../../model/clocks/dot.ts';
 import {
   keyText,
   type Change,
@@ -28,9 +14,23 @@ import {
   type Position,
   type WriteChange,
 } from '../../model/changes/change.ts';
-import type { ChangeLogReader, HeldPositions, Positions } from '../port.ts';
+import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import type { Pace } from '../../platform/bandwidth/pace.ts';
+import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { lsnFromText } from '../lsn.ts';
+import type { ChangeLogReader, HeldPositions, Positions } from '../port.ts';
+import { OriginCatalog } from './catalog.pg.ts';
+import { TransactionJoin, type Joined, type RelationRole, type Reread } from './join.ts';
+import { parsePgoutput, type PgoutputMessage, type Tuple } from './pgoutput.ts';
+import { PublicationCheck } from './publication.pg.ts';
+import { ReplicaFallback, type ReplicaFallbackOptions } from './replica-fallback.pg.ts';
+import { rereadConflicts, rereadWrites } from './reread.pg.ts';
+import { SlotStream } from './slot.pg.ts';
+import { partsBySize } from './state-size.pg.ts';
 
 export interface WalOptions {
   readonly node: NodeAddress;
@@ -412,3 +412,40 @@ const rowBytes = (changes: readonly WriteChange[]): number =>
     (sum, { row }) => (row?.values ?? []).reduce((bytes, value) => bytes + (value?.length ?? 0), sum),
     0,
   );
+
+const keysMax = 10_000;
+
+/**
+ * Remembers what each key had seen when a reader recently returned its state.
+ *
+ * An operation on CRDT fields makes no new version. For each operation the whole state is read again and returned. That
+ * state includes all operations that were committed before the read, so the next operations in the log may have nothing
+ * new. Without this class, each operation on a busy counter would cost a read, and a reader that is behind would stay
+ * behind.
+ *
+ * Invariant: a state is left out only if the same reader returned it earlier. A reader that continues from a later
+ * position has already received it.
+ */
+class SentStates {
+  readonly #seen = new Map<string, Clock>();
+
+  note({ collection, key, version, seen }: WriteChange): void {
+    if (version.crdt === null) return;
+    const name = nameOf(collection, key);
+    this.#seen.delete(name);
+    this.#seen.set(name, seen ?? version.clock);
+    if (this.#seen.size > keysMax) this.#seen.delete(this.#seen.keys().next().value!);
+  }
+
+  /**
+   * Whether a state that includes this operation was returned. Never true for a write, because each write is returned
+   * separately.
+   */
+  hasOperation({ collection, key, version, seen }: Reread): boolean {
+    if (seen === null) return false;
+    const sent = this.#seen.get(nameOf(collection, key));
+    return sent !== undefined && covers(sent, version.dot) && includes(sent, seen);
+  }
+}
+
+const nameOf = (collection: string, key: Reread['key']): string => `${collection} ${keyText(key)}`;

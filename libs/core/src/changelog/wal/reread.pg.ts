@@ -10,8 +10,9 @@
  *   again for another write. So the states are returned only after the WAL is flushed up to the insert position that
  *   was taken after the read.
  */
-import type pg from 'pg';
 import { setTimeout as sleep } from 'node:timers/promises';
+import type pg from 'pg';
+import { columnsMarkSql } from '../../collections/columns-mark.ts';
 import {
   keyText,
   type ConflictChange,
@@ -20,7 +21,6 @@ import {
   type RowImage,
   type WriteChange,
 } from '../../model/changes/change.ts';
-import { columnsMarkSql } from '../../collections/columns-mark.ts';
 import {
   advances,
   conflictChange,
@@ -28,17 +28,21 @@ import {
   recordFromJson,
   type ConflictJson,
 } from '../../model/changes/conflict-record.ts';
+import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
+import { sameDot, type HlcValue, type NodeNumber } from '../../model/clocks/dot.ts';
+import type { CrdtState } from '../../model/crdt/state.ts';
+import type { RememberedRequest } from '../../model/versioning/merge.ts';
+import {
+  versionFrom,
+  type ShardNumber,
+  type Version,
+  type VersionFields,
+} from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
-import type { CrdtState } from '../../model/crdt/state.ts';
-import type { RememberedRequest } from '../../model/versioning/merge.ts';
-import { versionFrom, type ShardNumber, type VersionFields } from '../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { binaryColumnsSql, ColumnsChanged, type PublishedCollection } from './catalog.pg.ts';
 import type { ConflictMark, Reread } from './join.ts';
-import { overwrittenRequest } from './overwritten-request.ts';
 
 type Queryable = Pick<pg.ClientBase, 'query'>;
 
@@ -54,7 +58,7 @@ export interface RereadResult {
    * There is nothing to publish.
    */
   readonly rowless: KeyTexts[];
-  /** Changes whose rows were deleted because the node gave up their shard. See cleaned.pg.ts. */
+  /** Changes whose rows were deleted because the node gave up their shard. See replica-fallback.pg.ts. */
   readonly cleaned: readonly Reread[];
 }
 
@@ -391,3 +395,21 @@ const rememberedOf = ([request, origin, counter, hlc, clock]: RequestJson): Reme
   hlc: BigInt(hlc) as HlcValue,
   ...(clock === null ? {} : { clock }),
 });
+
+/**
+ * Decides which gateway request is sent with a whole state that was read again for a write. Pure; the simulation uses
+ * it too.
+ *
+ * The write may have been overwritten since, and its request with it. Then the state does not show that a write of
+ * another node with the same request is the same write. On nodes that received only the state, that write would stay an
+ * open conflict. The request of the write in hand is enough: requests of other writes are sent with those writes, at
+ * their own positions in the log.
+ */
+export function overwrittenRequest(
+  written: Version,
+  { winner, losers }: { readonly winner: Version; readonly losers: readonly Version[] },
+): RememberedRequest[] {
+  const { request, dot, hlc, clock } = written;
+  if (request === null || [winner, ...losers].some((one) => sameDot(one.dot, dot))) return [];
+  return [{ request, dot, hlc, ...(winner.crdt === null ? {} : { clock }) }];
+}

@@ -5,9 +5,8 @@
 import type { Writers } from '../../collections/writers.ts';
 import type { ShardMap } from '../../model/shards/entry.ts';
 import type { PlacementKind } from '../../platform/config/placement-kinds.ts';
-import { makePlacement } from '../../model/placement/kind.ts';
-import type { Placement } from '../../model/placement/placement-node.ts';
-import { replicasOf } from '../../model/placement/replicas.ts';
+import { makePlacement, replicasOf } from '../../model/placement/replicas.ts';
+import type { Placement } from '../../model/placement/placement.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 

@@ -1,19 +1,24 @@
-/** Lists and counts conflict records. A record exists on all nodes that hold its shard (seats.pg.ts). */
+/** Lists and counts conflict records. A record exists on all nodes that hold its shard. */
 import type pg from 'pg';
-import { listCollections, readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
-import type { Deadline } from '../../postgres/deadline.ts';
-import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
-import { makeCursor } from '../../platform/requests/list-query.ts';
+import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { currentJoinSql, noiseSql, type NoiseOptions } from './noise.ts';
-import { checkConflictId, filterConditions } from './query.ts';
-import type { ConflictFilter, ConflictQuery, ListPosition } from './query.ts';
-import { mergePages, type Page } from './pages.ts';
+import { listCollections, readCollection, type CollectionRow } from '../../collections/catalog.pg.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { columnsSql, rowTextsSql, type TableColumn } from '../../collections/row-statements.ts';
+import { versionTable } from '../../collections/trigger.ts';
 import { conflictJsonSql } from '../../model/changes/conflict-record.ts';
-import { queryScopes, scopeCondition, type ListScope } from './seats.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { makeCursor } from '../../platform/requests/list-query.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
+import {
+  checkConflictId,
+  filterConditions,
+  type ConflictFilter,
+  type ConflictQuery,
+  type ListPosition,
+} from './query.ts';
 import { readAttempts } from './resolver-attempts.pg.ts';
-import { columnsSql, type TableColumn } from '../../collections/row-statements.ts';
 import { conflictView, type ConflictView, type CurrentVersion, type StoredConflict } from './view.ts';
 
 /**
@@ -236,4 +241,159 @@ async function countFrom(
     values,
   );
   return rows.map((row) => ({ ...row, count: Number(row.count) }));
+}
+
+/*
+ * Decides which node lists which conflict records, so that all nodes together list each record once.
+ *
+ * If every node holds every shard, any node has all records, and one is enough. Records of a collection with a shard
+ * map are only on the replicas of their shards. The first replica of a shard that can be asked lists its records.
+ */
+
+export interface ListScope {
+  readonly me: string;
+  /** Names of the nodes that are asked, including this one. */
+  readonly asked: readonly string[];
+  /** This node lists the records of collections without a shard map. */
+  readonly first: boolean;
+}
+
+/** A condition on pgquorum.conflict c. If the scope is null, all records pass. */
+function scopeCondition(scope: ListScope | null, bind: (value: unknown) => string): string {
+  if (scope === null) return 'true';
+  return `coalesce((select (select r.name from unnest(m.replicas) with ordinality r(name, place)
+    where r.name = any(${bind(scope.asked)}::text[]) order by r.place limit 1) is not distinct from ${bind(scope.me)}
+    from pgquorum.shard_map m where m.collection = c.collection and m.shard = c.shard), ${scope.first})`;
+}
+
+/** Returns the results of all nodes that were asked. If a node fails, asks the others again without it. */
+async function queryScopes<T>(
+  nodes: readonly Node[],
+  deadline: Deadline,
+  work: (client: pg.PoolClient, scope: ListScope | null) => Promise<T>,
+): Promise<T[]> {
+  let left = nodes;
+  let lost: unknown;
+  while (left.length > 0) {
+    const [first] = left;
+    try {
+      const all = await first!.run(deadline, async (client) =>
+        (await hasMap(client)) ? null : { listed: await work(client, null) },
+      );
+      if (all !== null) return [all.listed];
+    } catch (cause) {
+      if (!isNodeFailure(cause)) throw cause;
+      lost = cause;
+      left = left.slice(1);
+      continue;
+    }
+    const usable = left.filter((node) => node === first || node.isUp);
+    const asked = usable.map(({ name }) => name);
+    const answers = await Promise.allSettled(
+      usable.map((node) =>
+        node.run(deadline, (client) => work(client, { me: node.name, asked, first: node === first })),
+      ),
+    );
+    const failed = usable.filter((_, at) => answers[at]!.status === 'rejected');
+    const causes = answers.flatMap((one) => (one.status === 'rejected' ? [one.reason as unknown] : []));
+    const other = causes.find((cause) => !isNodeFailure(cause));
+    if (other !== undefined) throw other;
+    if (failed.length === 0) return answers.map((one) => (one as PromiseFulfilledResult<T>).value);
+    lost = causes[0];
+    left = usable.filter((node) => !failed.includes(node));
+  }
+  throw new PgquorumError('replicas_unavailable', 'no node could serve the request', { cause: lost });
+}
+
+async function hasMap(client: pg.PoolClient): Promise<boolean> {
+  const { rows } = await client.query<{ mapped: boolean }>(
+    'select exists (select from pgquorum.shard_map) as mapped',
+  );
+  return rows[0]!.mapped;
+}
+
+/* Merges pages of several nodes into one. Each node lists different records. */
+
+export interface Page<Row> {
+  readonly rows: readonly Row[];
+  /** There may be more records after this position. Null: there are none. */
+  readonly more: ListPosition | null;
+}
+
+/** Newest first, then by id. */
+const isBefore = (a: ListPosition, b: ListPosition): boolean =>
+  a.foundAt === b.foundAt ? a.id < b.id : a.foundAt > b.foundAt;
+
+/**
+ * A page that is not the last one says nothing about records after its end. So the merged page ends where the first of
+ * the pages ends.
+ */
+function mergePages<Row>(
+  pages: readonly Page<Row>[],
+  limit: number,
+  positionOf: (row: Row) => ListPosition,
+): Page<Row> {
+  const ends = pages.flatMap(({ more }) => (more === null ? [] : [more]));
+  const end = ends.reduce<ListPosition | null>(
+    (first, one) => (first === null || isBefore(one, first) ? one : first),
+    null,
+  );
+  const known = pages
+    .flatMap(({ rows }) => rows)
+    .filter((row) => end === null || !isBefore(end, positionOf(row)))
+    .toSorted((a, b) => (isBefore(positionOf(a), positionOf(b)) ? -1 : 1));
+  const rows = known.slice(0, limit);
+  return { rows, more: known.length > limit ? positionOf(rows.at(-1)!) : end };
+}
+
+/*
+ * Builds the SQL that tells whether a conflict is noise: the losing row equals the current one, or their vectors are
+ * within the collection's tolerance of each other.
+ */
+
+export interface NoiseOptions {
+  readonly table: CollectionTable;
+  readonly columns: readonly TableColumn[];
+  readonly cosineTolerance: number | undefined;
+}
+
+/** Joins the records `c` with the current row `t` and version `v` of their keys. */
+function currentJoinSql({ table }: NoiseOptions): string {
+  const on = (alias: string) =>
+    table.key
+      .map(({ name, type }, at) => `${alias}.${quoteName(name)} = (c.key_texts ->> ${at})::${type}`)
+      .join(' and ');
+  return (
+    `pgquorum.conflict c left join ${quoteTable({ schema: table.schema, name: table.table })} t on ${on('t')} ` +
+    `left join ${versionTable(table)} v on ${on('v')}`
+  );
+}
+
+/** An expression that is true or false, over the aliases of `currentJoinSql`. */
+function noiseSql({ table, columns, cosineTolerance }: NoiseOptions): string {
+  const absent = `t.${quoteName(table.key[0]!.name)} is null`;
+  const close = columns.flatMap(({ name, vector, sparse }) => {
+    const type = sparse === true ? 'sparsevec' : vector;
+    return cosineTolerance === undefined || type === null
+      ? []
+      : [vectorsSql({ name, type }, cosineTolerance)];
+  });
+  // If neither row has a vector, every comparison is null. Such rows do not count as near.
+  const near = close.length === 0 ? 'false' : `coalesce(least(${close.join(', ')}), false)`;
+  return `case when c.loser_deleted or ${absent} then c.loser_deleted
+    and ${absent} else c.loser_row = ${rowTextsSql(columns, 't')} or ${near} end`;
+}
+
+/**
+ * True if the vectors are near, null if neither row has one. Vectors of different dimensions are not near; they exist
+ * when the column was changed.
+ */
+function vectorsSql({ name, type }: { name: string; type: string }, tolerance: number): string {
+  const lost = `(c.loser_row ->> ${quoteText(name)})::public.${quoteName(type)}`;
+  const now = `t.${quoteName(name)}`;
+  // pgvector shows the dimension of a sparse vector only in its text: `{1:0.5}/3`.
+  const dims = (value: string) =>
+    type === 'sparsevec' ? `split_part(${value}::text, '/', 2)` : `public.vector_dims(${value})`;
+  return `case when ${lost} is null and ${now} is null then null when ${lost} is null or ${now} is null then false
+    when ${dims(lost)} <> ${dims(now)} then false else ${lost} operator(public.<=>) ${now} <= ${tolerance}::float8 end`;
 }

@@ -9,10 +9,8 @@
  * overwritten, and the transaction starts again.
  */
 import type pg from 'pg';
-import { sqlState } from '../../postgres/sqlstate.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
-import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import {
   advanceDotSql,
   columnsSql,
@@ -25,6 +23,12 @@ import {
   type RowTexts,
   type TableColumn,
 } from '../../collections/row-statements.ts';
+import type { ConflictJson } from '../../model/changes/conflict-record.ts';
+import type { VersionColumns } from '../../model/versioning/version-view.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { sqlState } from '../../postgres/sqlstate.ts';
+import { modelOfRank } from '../writes/model.ts';
+import { nameModel } from '../writes/transaction.pg.ts';
 
 export type { RowTexts };
 
@@ -139,4 +143,37 @@ export class LockedKey {
       throw new PgquorumError('conflict_not_restorable', `the table no longer has a column ${missing}`);
     return this.columns.filter((column) => Object.hasOwn(row, column.name));
   }
+}
+
+/*
+ * When a losing row is written again, its embedding keeps its model. A version must never name a model that its
+ * embedding does not come from.
+ */
+
+/** Applies to the rest of the transaction. Throws `model_outdated` if the key has a later model now. */
+export async function nameLoserModel(
+  client: pg.ClientBase,
+  { definition }: CollectionRow,
+  { version }: LockedKey,
+  { loser_rank: rank }: ConflictJson,
+): Promise<void> {
+  const present = version?.rank ?? 0;
+  if (rank === present) return;
+  const { models = [] } = definition.conflicts;
+  const nameOf = (place: number) => {
+    const name = modelOfRank(place, models);
+    return name === null ? (place === 0 ? 'no named model' : `model ${place}`) : JSON.stringify(name);
+  };
+  if (rank < present)
+    throw new PgquorumError(
+      'model_outdated',
+      `the losing embedding belongs to ${nameOf(rank)}, but the key already has an embedding of ${nameOf(present)}`,
+    );
+  const name = modelOfRank(rank, models);
+  if (name === null)
+    throw new PgquorumError(
+      'model_unknown',
+      `on this node, the collection does not list ${nameOf(rank)} yet`,
+    );
+  await nameModel(client, name);
 }

@@ -1,8 +1,9 @@
-/** Collects the failures of custom resolvers from all nodes. Only the node that tried knows about a failure. */
-import type { Deadline } from '../../postgres/deadline.ts';
+/** The failures of custom resolvers. Only the node that tried knows of a failure, so a list asks all nodes. */
+import type pg from 'pg';
 import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import type { ResolverAttempt } from './resolver-attempt.pg.ts';
+import { backoffSql } from '../../platform/backoff.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
 import type { AttemptView } from './view.ts';
 
 /** Returns the latest failure of each record, by the record's id. Skips nodes that cannot be asked. */
@@ -36,3 +37,58 @@ export async function readAttempts(
   }
   return found;
 }
+
+/*
+ * Stores the failures of custom resolvers in the records that stay open: the error, the number of tries, and when to
+ * try again. Only this node knows them; they are not replicated.
+ */
+
+const retryBackoff = { firstMs: 1000, maxMs: 300_000 };
+const errorCharactersMax = 500;
+
+/** The column `attempt` of pgquorum.conflict. */
+export interface ResolverAttempt {
+  readonly at: string;
+  readonly resolver: string;
+  /** Version of the resolver's text. Null if there was no text. */
+  readonly version: string | null;
+  readonly error: string;
+  readonly tries: number;
+  readonly retryInMs: number;
+}
+
+export interface FailedAttempt {
+  readonly records: readonly string[];
+  readonly resolver: string;
+  readonly version: string | null;
+  readonly error: string;
+}
+
+/** The count of tries starts again when the text of the resolver changes. */
+export async function saveAttempt(
+  client: pg.ClientBase,
+  { records, resolver, version, error }: FailedAttempt,
+): Promise<void> {
+  await client.query(
+    `with locked as (
+       select c.id, case when c.attempt ->> 'resolver' = $2
+       and c.attempt ->> 'version' is not distinct from $3 then (c.attempt ->> 'tries')::integer else 0 end as before
+       from pgquorum.conflict c where c.id = any($1::uuid[]) and c.state = 'open' order by c.id for update)
+     update pgquorum.conflict c
+     set attempt = jsonb_build_object('at', clock_timestamp(), 'resolver', $2::text, 'version', $3::text, 'error',
+     $4::text,
+       'tries', l.before + 1, 'retryInMs', ${backoffSql(retryBackoff, 'l.before')})
+     from locked l where c.id = l.id`,
+    [records, resolver, version, error.replaceAll('\0', '').slice(0, errorCharactersMax)],
+  );
+}
+
+/**
+ * True if the resolver should be asked about this record now. Somebody may have set the clock back, so a time far in
+ * the future counts like one in the past.
+ */
+export const attemptIsDueSql = (alias: string, resolver: string, version: string): string =>
+  `(${alias}.attempt is null or ${alias}.attempt ->> 'resolver' <> ${resolver}
+    or ${alias}.attempt ->> 'version' is distinct from ${version}
+    or abs(extract(epoch from clock_timestamp() - (${alias}.attempt ->> 'at')::timestamptz)) * 1000 >=
+    (${alias}.attempt ->> 'retryInMs')::integer)`;

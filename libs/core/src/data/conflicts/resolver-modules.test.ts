@@ -42,7 +42,7 @@ test.each([
   ['sum.mjs', `export function resolve(ours, theirs) { ${sum} }`],
   ['sum.js', `export async function resolve(ours, theirs) { ${sum} }`],
   [
-    'sum.ts',
+    'counters.ts',
     `interface Side { row: { n: number } }\nexport const resolve = (ours: Side, theirs: Side): object => { ${sum} };`,
   ],
 ])('%s is loaded and asked', async (file, text) => {

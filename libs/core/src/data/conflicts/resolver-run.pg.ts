@@ -17,7 +17,7 @@ import {
   type ConflictJson,
 } from '../../model/changes/conflict-record.ts';
 import { resolveLocked, type ResolvedRow } from './resolution.pg.ts';
-import { saveAttempt } from './resolver-attempt.pg.ts';
+import { saveAttempt } from './resolver-attempts.pg.ts';
 import { rowValues, verdictOf, type Exactness } from './resolver-values.ts';
 import { decidedByResolver, ResolverFailure, sideVersion, type Resolver } from './resolver.ts';
 import type { TableColumn } from '../../collections/row-statements.ts';

@@ -5,16 +5,18 @@
  */
 import type pg from 'pg';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { every, type Turns } from '../../platform/turns.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import type { ShardNumber } from '../../model/versioning/version.ts';
-import { attemptIsDueSql, saveAttempt } from './resolver-attempt.pg.ts';
-import { openFunction } from './resolver-function.pg.ts';
-import type { ResolverModules } from './resolver-modules.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
+import type { DefinitionCheck } from '../../schema/create/change.pg.ts';
+import { attemptIsDueSql, saveAttempt } from './resolver-attempts.pg.ts';
+import { openFunction, readFunction } from './resolver-function.pg.ts';
+import { readModule, type ResolverModules } from './resolver-modules.ts';
 import { runResolver } from './resolver-run.pg.ts';
 import { parseResolverName, ResolverFailure, type Resolver } from './resolver.ts';
 
@@ -152,3 +154,17 @@ async function dueKeys(
   );
   return rows;
 }
+
+/**
+ * Refuses a collection whose custom resolver does not exist. A SQL function must exist on every node, a module in the
+ * folder of this process.
+ */
+export const resolverCheck =
+  (folder: string | undefined): DefinitionCheck =>
+  async (client, { conflicts }) => {
+    if (conflicts.resolver === undefined) return;
+    const name = parseResolverName(conflicts.resolver);
+    const found =
+      name.kind === 'module' ? await readModule(folder, name.file) : await readFunction(client, name);
+    if ('missing' in found) throw new PgquorumError('resolver_missing', found.missing);
+  };

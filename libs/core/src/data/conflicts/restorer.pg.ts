@@ -6,12 +6,11 @@
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { conflictId } from '../../model/versioning/conflict-id.ts';
+import { conflictColumns, conflictId, type ConflictJson } from '../../model/changes/conflict-record.ts';
 import type { VersionColumns } from '../../model/versioning/version-view.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { checkIfMatch, parseIfMatch } from '../writes/if-match.ts';
-import { LockedKey, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
-import { nameLoserModel } from './loser-model.pg.ts';
+import { LockedKey, nameLoserModel, type LockedVersion, type RowTexts } from './locked-key.pg.ts';
 import {
   readRecord,
   type RecordCall,
@@ -19,7 +18,6 @@ import {
   type DecisionAnswer,
   type Decided,
 } from './record-transaction.pg.ts';
-import { conflictColumns, type ConflictJson } from '../../model/changes/conflict-record.ts';
 
 export interface RestoreResult extends DecisionAnswer {
   readonly id: string;

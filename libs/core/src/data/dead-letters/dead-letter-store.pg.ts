@@ -3,26 +3,24 @@
  * those that did not answer.
  */
 import type pg from 'pg';
-import { changeCodec } from '../../changelog/encoding/schema.ts';
+import { changeCodec } from '../../changelog/encoding/codec.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import { makeCursor } from '../../platform/requests/list-query.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import { discardedSql } from '../../replication/dead-letters/events.ts';
-import {
-  deadLetterColumns,
-  deadLetterView,
-  type DeadLetterView,
-  type StoredDeadLetter,
-} from '../../replication/dead-letters/letter.ts';
 import {
   compareDeadLetters,
+  deadLetterColumns,
   deadLetterConditions,
+  deadLetterView,
+  discardedSql,
   parseDeadLetterId,
   type DeadLetterPosition,
   type DeadLetterQuery,
-} from '../../replication/dead-letters/query.ts';
+  type DeadLetterView,
+  type StoredDeadLetter,
+} from '../../replication/apply/parking/dead-letter.ts';
 
 const cursorOf = ({ at, node, number }: DeadLetterPosition): string => makeCursor(at, node, number);
 

@@ -12,11 +12,11 @@ import { oneTransactionLimit } from '../../replication/apply/parking/parking.pg.
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
 import { isDataChange, keyText, type Change, type DataChange } from '../../model/changes/change.ts';
-import { changeCodec } from '../../changelog/encoding/schema.ts';
+import { changeCodec } from '../../changelog/encoding/codec.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
-import { replayedSql, triedSql } from '../../replication/dead-letters/events.ts';
+import { replayedSql, triedSql } from '../../replication/apply/parking/dead-letter.ts';
 import { onRequiredNode, type DeadLetterStore } from './dead-letter-store.pg.ts';
 
 const lockTimeoutMs = 500;

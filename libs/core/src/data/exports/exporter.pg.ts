@@ -23,7 +23,7 @@ import type { ShardNumber } from '../../model/versioning/version.ts';
 import { notYetVisible, type Token } from '../writes/token.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasUnversioned, readPage, type ExportPage } from './page.pg.ts';
-import type { ExportedRow, ExportWanted } from './row.ts';
+import type { ExportedRow, ExportWanted } from './line.ts';
 
 /** For one page, including retries on other replicas. */
 const pageTimeoutMs = 60_000;

@@ -3,12 +3,29 @@
  * is complete. Pure.
  */
 import type { CollectionDefinition } from '../../collections/definition.ts';
+import { versionView, type NameOfNode, type VersionColumns } from '../../model/versioning/version-view.ts';
 import { checkFields, invalid, oneOf } from '../../platform/requests/fields.ts';
-import { versionView, type NameOfNode } from '../../model/versioning/version-view.ts';
 import { jsonOfEmbedding } from '../writes/embedding.ts';
 import { modelOfRank } from '../writes/model.ts';
 import { decodeToken, type Token } from '../writes/token.ts';
-import type { ExportedRow, ExportWanted } from './row.ts';
+
+/* A row of an export. */
+
+export interface ExportWanted {
+  /** `base64`: the numbers of dense vectors as bytes. Everything else is text. */
+  readonly embedding: 'numbers' | 'base64';
+  readonly crdt: boolean;
+}
+
+export interface ExportedRow extends VersionColumns {
+  readonly id: string;
+  /** A Buffer for dense vectors if `base64` was requested, in pgvector's binary format. Otherwise text. */
+  readonly embedding: string | Buffer | null;
+  /** JSON text. */
+  readonly metadata: string | null;
+  readonly rank: number;
+  readonly crdt?: unknown;
+}
 
 export interface ExportOptions extends ExportWanted {
   readonly version: boolean;

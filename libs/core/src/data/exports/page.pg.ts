@@ -12,7 +12,7 @@ import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { readWhole } from '../../postgres/together.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
-import type { ExportedRow, ExportWanted } from './row.ts';
+import type { ExportedRow, ExportWanted } from './line.ts';
 
 const pageRows = 500;
 const pageBytes = 2 * 1024 * 1024;

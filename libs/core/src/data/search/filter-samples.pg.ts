@@ -11,7 +11,7 @@ import { inOneAnswer } from '../../postgres/together.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import type { SearchRequest } from './request.ts';
 import { sampleStatement, tableStatement, type Wanted } from './statement.ts';
-import type { Sample } from './way.ts';
+import type { Sample } from './plan.ts';
 
 /** This is short, so that searches soon avoid an index that misses rows. The selectivity itself changes slowly. */
 const keptMs = { table: 1000, sample: 10_000 };

@@ -18,7 +18,7 @@ import {
   type Embedding,
   type EmbeddingView,
 } from '../writes/embedding.ts';
-import { parseToken } from '../writes/consistency.ts';
+import { parseToken } from '../writes/options.ts';
 import { checkKey } from '../writes/item.ts';
 import type { Token } from '../writes/token.ts';
 

@@ -3,7 +3,7 @@ import type { PgquorumError } from '../../platform/errors/error.ts';
 import type { JsonText } from '../../platform/requests/json-text.ts';
 import type { VersionView } from '../../model/versioning/version-view.ts';
 import type { EmbeddingView } from '../writes/embedding.ts';
-import type { Explanation } from './way.ts';
+import type { Explanation } from './plan.ts';
 
 export interface Match {
   readonly id: string;

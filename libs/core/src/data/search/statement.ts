@@ -18,7 +18,7 @@ import { notSupported } from '../../platform/requests/fields.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { compileFilter, type Bind } from './filter.ts';
 import { efSearchMax, type SearchRequest } from './request.ts';
-import type { SearchPlan } from './way.ts';
+import type { SearchPlan } from './plan.ts';
 
 /** pgvector's default of 40 misses one in ten of the nearest rows in large tables. */
 export const efSearchLeast = 128;

@@ -3,12 +3,11 @@
  * pgvector's text format (for reading). Accepts only finite numbers of single precision. Pure.
  */
 import pgvector from 'pgvector';
-import { PgquorumError } from '../../platform/errors/error.ts';
 import type { IndexDefinition, VectorType } from '../../collections/definition.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { isObject, unknownField } from '../../platform/requests/fields.ts';
 import { JsonText } from '../../platform/requests/json-text.ts';
 import { isRawNumber, rawNumber } from '../../platform/requests/lossless-json.ts';
-import { encodeBits, parseBits } from './bits.ts';
 import {
   encodeSparse,
   parseSparse,
@@ -232,4 +231,26 @@ export function hasDirection(embedding: Embedding | EmbeddingView, vectorType: V
   const least = vectorType === 'halfvec' ? leastHalf : leastSingle;
   const values: Float32Array | readonly number[] = 'indices' in embedding ? embedding.values : embedding;
   return values.some((value: number) => Math.abs(value) > least);
+}
+
+/* Converts a vector of bits from the text of 0 and 1 that users send to Postgres's binary format of `bit`. */
+
+export function parseBits(given: unknown, dimension: number): string {
+  if (typeof given !== 'string' || !/^[01]*$/.test(given))
+    throw new PgquorumError('invalid_vector', 'embedding: must be a string of 0 and 1');
+  if (given.length !== dimension)
+    throw new PgquorumError(
+      'dimension_mismatch',
+      `embedding: has ${given.length} dimensions, but the collection has ${dimension}`,
+    );
+  return given;
+}
+
+/** Format: the number of bits, then eight bits per byte, highest bit first. The last byte is padded with zeros. */
+export function encodeBits(bits: string): Buffer {
+  const buffer = Buffer.alloc(4 + Math.ceil(bits.length / 8));
+  buffer.writeInt32BE(bits.length, 0);
+  for (let at = 0; at < bits.length; at += 8)
+    buffer[4 + at / 8] = Number.parseInt(bits.slice(at, at + 8).padEnd(8, '0'), 2);
+  return buffer;
 }

@@ -7,22 +7,22 @@
  * And what it has seen of the key covers the write and is on its disk. Nothing here undoes a write: it is valid from
  * its first commit. If too few replicas answer in time, the change log still brings it to the others.
  */
-import type { CollectionRow } from '../../collections/catalog.pg.ts';
-
-import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { shardLease } from '../../collections/writers.ts';
 import { keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
 import { covers } from '../../model/clocks/clock.ts';
+import { dotText, type Dot } from '../../model/clocks/dot.ts';
+import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { dotOf } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { dotText, type Dot } from '../../model/clocks/dot.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { pause, until } from '../../platform/turns.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isStaleMap } from '../../postgres/request-error.ts';
 import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';
-import { pause, until } from '../../platform/turns.ts';
 import { staleMapTries } from '../collections/directory.pg.ts';
 import { expectHolders, expectWriting, replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
@@ -32,7 +32,6 @@ import {
   type CommittedWrite,
   type LevelContext,
 } from './acknowledgement.ts';
-import { confirmLeases } from './confirm-leases.pg.ts';
 import type { Fencing } from './fencing.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
@@ -486,4 +485,58 @@ function enough(asked: readonly Promise<unknown>[], isEnough: () => boolean): Pr
     for (const one of asked) one.then(check, check);
     void Promise.allSettled(asked).then(() => resolve());
   });
+}
+
+/* The last step of a write beyond ONE that needs a lease: its caller's, or that of its shard's writer (fencing.ts). */
+
+export interface Confirming extends LevelContext {
+  readonly fencing: Fencing;
+  /** Reads the collection again. */
+  readonly newer: () => Promise<CollectionRow>;
+  /** Whether this node has the write on disk. */
+  readonly isOn: (node: string, write: CommittedWrite) => Promise<boolean>;
+}
+
+/** Adds a refusal to the acknowledgements of writes whose lease is over. */
+async function confirmLeases(
+  confirming: Confirming,
+  writes: readonly CommittedWrite[],
+  acknowledged: Map<string, Acknowledgement>,
+): Promise<Map<string, Acknowledgement>> {
+  const { collection, fence, onTimeout, fencing, newer } = confirming;
+  const done = writes.filter(({ id }) => acknowledged.get(id)!.met || onTimeout === 'degrade');
+  if (done.length === 0) return acknowledged;
+  const refusalsIn = ({ writers }: CollectionRow) =>
+    fencing.after(
+      fence,
+      done.map(({ id, shard, line }) => ({
+        acks: acknowledged.get(id)!.acks,
+        writer: writers === undefined ? undefined : { resource: shardLease(collection, shard), line },
+      })),
+    );
+  let refusals = await refusalsIn(collection);
+  if (collection.writers !== undefined && refusals.some((refusal) => refusal !== null)) {
+    // The leases also end when the collection stops being leased.
+    const now = await newer();
+    const repeated = done.filter(({ fresh }, at) => !fresh && refusals[at] !== null);
+    await Promise.all(
+      repeated.map((write) => askWriter({ ...confirming, collection: now }, write, acknowledged)),
+    );
+    if (now.writers === undefined || repeated.length > 0) refusals = await refusalsIn(now);
+  }
+  for (const [at, { id }] of done.entries())
+    if (refusals[at] !== null) acknowledged.set(id, { ...acknowledged.get(id)!, refusal: refusals[at]! });
+  return acknowledged;
+}
+
+/** A repeated write counts only if the writer has it, but the quorum may have been reached without the writer. */
+async function askWriter(
+  { collection, isOn }: Confirming,
+  write: CommittedWrite,
+  acknowledged: Map<string, Acknowledgement>,
+): Promise<void> {
+  const writer = collection.writers?.byShard[write.shard]?.node;
+  const before = acknowledged.get(write.id)!;
+  if (writer !== undefined && !before.acks.includes(writer) && (await isOn(writer, write)))
+    acknowledged.set(write.id, { ...before, acks: [...before.acks, writer] });
 }

@@ -12,12 +12,12 @@
  * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
  * against the next writer (lost-writes.pg.ts). Then it was never done, and is done now.
  */
-import { randomUUID } from 'node:crypto';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { requestError } from '../../postgres/request-error.ts';
-import type { CommitProgress } from '../../postgres/transaction.pg.ts';
-import { lineOf } from '../../collections/writers.ts';
+import { createHash, randomUUID } from 'node:crypto';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
+import { findChange } from '../../collections/changed-table.pg.ts';
+import { lineOf } from '../../collections/writers.ts';
+import type { Dot } from '../../model/clocks/dot.ts';
+import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import {
   clockView,
   dotOf,
@@ -26,17 +26,17 @@ import {
   type VersionView,
 } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import type { Dot } from '../../model/clocks/dot.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { isStaleDefinition, requestError } from '../../postgres/request-error.ts';
+import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type CommittedWrite, type LevelContext } from './acknowledgement.ts';
-import { explainStale } from './explain-stale.pg.ts';
 import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
 import { earlierOutcomes, type EarlierWrite } from './lost-writes.pg.ts';
-import { tokenOfWrites } from './name-writes.pg.ts';
 import type { QuorumReplicator, ReadBack } from './quorum-replicator.pg.ts';
-import { bodyHash, requestIdOf } from './request-id.ts';
 import { deleting, upserting, type SharedWrites, type WriteKind } from './shared-writes.pg.ts';
 import type { Token } from './token.ts';
 import {
@@ -47,6 +47,7 @@ import {
   type WrittenKey,
 } from './transaction.pg.ts';
 import { homesOf, writeOrder, type WriteOrderOptions } from './write-order.pg.ts';
+import { tokenOfWrites } from './write-token.pg.ts';
 
 export interface WriteContext extends LevelContext, WriteOrderOptions {
   /** Set for a request with an idempotency key: the caller, and the body that was sent. */
@@ -347,3 +348,39 @@ export function identify(context: WriteContext): RequestIdentity {
     bodyHash: bodyHash(keyed.verb, keyed.body),
   };
 }
+
+/*
+ * Explains why a statement found no table or column that the collection should have: checks whether the table was
+ * renamed or dropped on that node.
+ */
+
+/**
+ * Returns null if the table was not changed, or if the node cannot be asked. The caller then reports the statement's
+ * own error.
+ */
+async function explainStale(
+  cause: unknown,
+  { node, name, deadline }: { readonly node: Node; readonly name: string; readonly deadline: Deadline },
+): Promise<PgquorumError | null> {
+  if (!isStaleDefinition(cause)) return null;
+  // If this fails, the caller still reports the statement's own error.
+  return node.run(deadline, (client) => findChange(client, name)).catch(() => null);
+}
+
+/* Makes the id of a request. Each repeat has the same id, whichever node takes it. */
+
+export interface KeyedRequest {
+  /** The caller. The same key from two callers means two requests. */
+  readonly principal: string;
+  readonly collection: string;
+  readonly idempotencyKey: string;
+}
+
+/** From sha256(principal, collection, key). */
+const requestIdOf = ({ principal, collection, idempotencyKey }: KeyedRequest): string =>
+  keyedRequestId(
+    createHash('sha256').update([principal, collection, idempotencyKey].join('\0'), 'utf8').digest(),
+  );
+
+const bodyHash = (verb: string, body: string | Uint8Array): string =>
+  createHash('sha256').update(verb).update('\0').update(body).digest('hex');

@@ -49,7 +49,7 @@ export const catchingUp = (node: string): Explanation =>
   );
 
 const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) => Explanation])[] = [
-  // changelog/wal/make-slot.pg.ts writes these two texts.
+  // changelog/wal/create-slot.pg.ts writes these two texts.
   [
     /process (\d+) has an open transaction/,
     (node, [, pid]) => ({

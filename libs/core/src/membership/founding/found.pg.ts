@@ -38,7 +38,7 @@ import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
 import { adoptMembers } from '../../cluster/control/reconcile.pg.ts';
 import { adoptNumber } from '../../cluster/control/adopt.pg.ts';
 import { noteOwn } from '../identity/identity.pg.ts';
-import { createSlot, type SlotWait } from '../../changelog/wal/make-slot.pg.ts';
+import { createSlot, type SlotWait } from '../../changelog/wal/create-slot.pg.ts';
 import { edgeSlot, logSlot, publicationName } from '../../model/names.ts';
 import { joinNode } from './join.pg.ts';
 import type { AddedBy } from '../../cluster/topology/replica-request.ts';

@@ -2,11 +2,12 @@
  * Converts conflict records between their table, the WAL and memory. In JSON, a bigint is a text, because a JSON number
  * would lose its last digits. Pure.
  */
-import { keyText, type ConflictChange, type ConflictRecord, type ConflictState } from './change.ts';
+import { createHash } from 'node:crypto';
 import type { Clock } from '../clocks/clock.ts';
+import { dotText, type Dot, type HlcValue, type NodeNumber } from '../clocks/dot.ts';
 import type { CrdtState } from '../crdt/state.ts';
 import { versionFrom, type ShardNumber } from '../versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../clocks/dot.ts';
+import { keyText, type ConflictChange, type ConflictRecord, type ConflictState } from './change.ts';
 
 /** A record as JSON: column name of pgquorum.conflict -> value. Bigints are texts. */
 export interface ConflictJson {
@@ -198,3 +199,14 @@ export const supersedeOpenSql = (which: string): string =>
   `update pgquorum.conflict c set state = 'superseded', state_hlc = pgquorum.now_hlc(), state_origin = n.number,
     applied = false
    from pgquorum.identity n where c.collection = $1 and c.state = 'open' and ${which}`;
+
+/**
+ * The id of a conflict record. It is derived from the record's collection, key and loser, so that every node gives the
+ * same record the same id.
+ */
+export function conflictId(collection: string, key: string, loser: Dot): string {
+  const hex = createHash('sha256')
+    .update(`${collection}\0${key}\0${dotText(loser)}`, 'utf8')
+    .digest('hex');
+  return `${hex.slice(0, 8)}-${hex.slice(8, 12)}-${hex.slice(12, 16)}-${hex.slice(16, 20)}-${hex.slice(20, 32)}`;
+}

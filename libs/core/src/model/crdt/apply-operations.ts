@@ -5,16 +5,14 @@
 import { unreachable } from '../../platform/errors/error.ts';
 import type { Dot, HlcValue } from '../clocks/dot.ts';
 import { fieldState, type CrdtFields, type FieldState } from './field.ts';
-import { addToCell, noCells } from './g-counter.ts';
+import { addToCell, addToPair, noCells, noPairs, sumOverflows } from './counters.ts';
 import { emptyIncarnation, type Incarnation } from './incarnation.ts';
 import { setRegister } from './lww-register.ts';
 import { operationProblem, type CrdtProblem, type Operation, type Operations } from './operation.ts';
 import { addElement, elementsMax, elementText, removeElement, type Element } from './or-set.ts';
-import { addToPair, noPairs } from './pn-counter.ts';
 import { currentLife, livesOf, type CrdtState, type Lives } from './state.ts';
-import { sumOverflows } from './sum.ts';
 import { counterParts, greatestRegister, keyedAmounts } from './values.ts';
-import { unlessEmpty } from './unless-empty.ts';
+import { unlessEmpty } from './entries.ts';
 
 export interface ApplyOperations {
   readonly state: CrdtState;

@@ -7,7 +7,7 @@
  * the other side has not seen survives. So if an addition and a removal are concurrent, the addition wins.
  */
 import type { Clock } from '../clocks/clock.ts';
-import { unlessEmpty } from './unless-empty.ts';
+import { unlessEmpty } from './entries.ts';
 
 export type Dots = { readonly [origin: string]: number };
 

@@ -1,8 +1,8 @@
 /**
- * Merges maps entry by entry. Most entries of two states are equal, so nothing is copied before a difference is found.
- * If the other map adds nothing, the result is the first map itself, so that callers can compare identities. Pure.
+ * The maps of CRDT states, which are merged entry by entry. Most entries of two states are equal, so nothing is copied
+ * before a difference is found. If the other map adds nothing, the result is the first map itself, so that callers can
+ * compare identities. Pure.
  */
-import { unlessEmpty } from './unless-empty.ts';
 
 export type Entries<T> = { readonly [key: string]: T };
 /** At least one argument is defined. Returns undefined if the entry is gone, and `a` itself if it does not change. */
@@ -31,4 +31,11 @@ export function mergeEntries<T>(
     merged[key] = entry;
   }
   return merged === undefined ? a : unlessEmpty(merged);
+}
+
+/** CRDT states leave out empty values, so that equal states are equal JSON. */
+export function unlessEmpty<T extends object>(value: T): T | undefined {
+  // Every merge calls this, and the loop is faster than counting the keys.
+  for (const key in value) if (Object.hasOwn(value, key)) return value;
+  return undefined;
 }

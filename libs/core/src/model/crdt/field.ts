@@ -8,13 +8,11 @@
  *
  * Empty values (a set without elements, a field without parts) are left out, so that equal states are equal JSON.
  */
-import { mergeCells, type Cells } from './g-counter.ts';
+import { mergeCells, mergePairs, type Cells, type Pairs } from './counters.ts';
 import { mergeRegisters, type Register } from './lww-register.ts';
 import { mergeElements, type Elements } from './or-set.ts';
-import { mergePairs, type Pairs } from './pn-counter.ts';
 import type { SeenBy } from './dots.ts';
-import { mergeEntries } from './entries.ts';
-import { unlessEmpty } from './unless-empty.ts';
+import { mergeEntries, unlessEmpty } from './entries.ts';
 
 export const crdtTypes = ['g-counter', 'pn-counter', 'lww-register', 'or-set'] as const;
 export type CrdtType = (typeof crdtTypes)[number];

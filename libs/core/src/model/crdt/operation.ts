@@ -6,7 +6,7 @@
 import { isObject } from '../../platform/requests/fields.ts';
 import { isRawNumber } from '../../platform/requests/lossless-json.ts';
 import type { CrdtFields, CrdtType } from './field.ts';
-import { isAmount } from './g-counter.ts';
+import { isAmount } from './counters.ts';
 import type { Json } from './lww-register.ts';
 import { elementBytesMax, elementsMax, elementText, type Element } from './or-set.ts';
 

@@ -6,8 +6,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { emptyClock, join, type Clock } from '../clocks/clock.ts';
 import type { Dot, NodeNumber } from '../clocks/dot.ts';
 import { mergeDots, type Dots, type SeenBy } from './dots.ts';
-import { mergeEntries } from './entries.ts';
-import { unlessEmpty } from './unless-empty.ts';
+import { mergeEntries, unlessEmpty } from './entries.ts';
 
 /** JSON text of an element -> the dots of its additions. */
 export type Elements = { readonly [element: string]: Dots };

@@ -16,7 +16,7 @@ import { covers, type Clock } from '../clocks/clock.ts';
 import { dotText, type Dot, type NodeNumber } from '../clocks/dot.ts';
 import type { SeenBy } from './dots.ts';
 import { emptyIncarnation, mergeIncarnations, type Incarnation } from './incarnation.ts';
-import { unlessEmpty } from './unless-empty.ts';
+import { unlessEmpty } from './entries.ts';
 
 /** Dot of the insert -> life. */
 export type Lives = { readonly [dot: string]: Incarnation };

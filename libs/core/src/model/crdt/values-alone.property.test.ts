@@ -1,10 +1,9 @@
 /** GCounter, PNCounter, LwwRegister and OrSet for use alone: lattices, with the values that their users expect. */
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { GCounter } from './g-counter.ts';
+import { GCounter, PNCounter } from './counters.ts';
 import { LwwRegister } from './lww-register.ts';
 import { OrSet, type Element } from './or-set.ts';
-import { PNCounter } from './pn-counter.ts';
 
 const nodes = 3;
 const node = fc.nat({ max: nodes - 1 });

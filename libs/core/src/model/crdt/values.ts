@@ -7,9 +7,8 @@ import type { CrdtFields, CrdtType } from './field.ts';
 import { mergeAmounts, type Amounts } from './incarnation.ts';
 import { mergeRegisters, type Json, type Register } from './lww-register.ts';
 import { sortElements } from './or-set.ts';
-import { pairParts } from './pn-counter.ts';
+import { pairParts, sumOf } from './counters.ts';
 import { livesOf, type CrdtState, type Lives } from './state.ts';
-import { sumOf } from './sum.ts';
 
 export type CrdtValues = { readonly [field: string]: Json };
 

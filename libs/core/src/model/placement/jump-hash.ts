@@ -11,7 +11,7 @@
  * shards of all later nodes move.
  */
 import { keyHash } from './key-hash.ts';
-import { checkNodes, type Placement, type PlacementNode } from './placement-node.ts';
+import { checkNodes, type Placement, type PlacementNode } from './placement.ts';
 
 const bucketsOfWeightOne = 10;
 /**

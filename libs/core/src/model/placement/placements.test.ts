@@ -3,8 +3,8 @@ import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { jump } from './jump-hash.ts';
 import { placementKinds, type PlacementKind } from '../../platform/config/placement-kinds.ts';
-import { makePlacement } from './kind.ts';
-import type { PlacementNode } from './placement-node.ts';
+import { makePlacement } from './replicas.ts';
+import type { PlacementNode } from './placement.ts';
 
 const shardKeys = Array.from({ length: 2000 }, (_, at) => `docs/${at}`);
 const equal = (names: readonly string[]): PlacementNode[] => names.map((name) => ({ name, weight: 1 }));

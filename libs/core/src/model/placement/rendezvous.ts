@@ -10,7 +10,7 @@
  * probability in proportion to its weight.
  */
 import { keyHash } from './key-hash.ts';
-import { byName, checkNodes, type Placement, type PlacementNode } from './placement-node.ts';
+import { byName, checkNodes, type Placement, type PlacementNode } from './placement.ts';
 
 const hashes = 2 ** 32;
 

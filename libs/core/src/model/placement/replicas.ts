@@ -5,6 +5,12 @@
  * that has the fewest replicas so far. So the loss of a zone costs as few replicas as possible. If there are more
  * replicas than zones, they are still spread evenly.
  */
+import type { PlacementKind } from '../../platform/config/placement-kinds.ts';
+import { JumpHash } from './jump-hash.ts';
+import type { Placement, PlacementNode } from './placement.ts';
+import { Rendezvous } from './rendezvous.ts';
+import { HashRing } from './ring.ts';
+
 export function replicasOf(
   preference: readonly string[],
   { count, zoneOf }: { readonly count: number; readonly zoneOf: (node: string) => string },
@@ -20,4 +26,29 @@ export function replicasOf(
     inZone.set(zoneOf(node), fewest + 1);
   }
   return chosen;
+}
+
+/* Creates the placement of the configured kind. */
+
+export interface PlacementOptions {
+  readonly kind: PlacementKind;
+  /** Number of points on the ring for a node of weight 1. */
+  readonly virtualNodes: number;
+}
+
+/** `nodes` must be in the order in which they joined. */
+export function makePlacement(
+  nodes: readonly PlacementNode[],
+  { kind, virtualNodes }: PlacementOptions,
+): Placement {
+  switch (kind) {
+    case 'ketama':
+      return new HashRing(nodes, { virtualNodes });
+    case 'jump':
+      return new JumpHash(nodes);
+    case 'rendezvous':
+      return new Rendezvous(nodes);
+    default:
+      return kind satisfies never;
+  }
 }

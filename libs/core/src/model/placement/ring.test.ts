@@ -1,6 +1,6 @@
 import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import type { PlacementNode } from './placement-node.ts';
+import type { PlacementNode } from './placement.ts';
 import { HashRing } from './ring.ts';
 
 const shardKeys = Array.from({ length: 4000 }, (_, at) => `docs/${at}`);

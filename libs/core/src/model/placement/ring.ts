@@ -11,7 +11,7 @@
  * would move.
  */
 import { keyHash } from './key-hash.ts';
-import { byName, checkNodes, type Placement, type PlacementNode } from './placement-node.ts';
+import { byName, checkNodes, type Placement, type PlacementNode } from './placement.ts';
 
 export const defaultVirtualNodes = 150;
 

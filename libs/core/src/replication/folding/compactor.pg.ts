@@ -10,23 +10,85 @@
 import type pg from 'pg';
 import { readCollection } from '../../collections/catalog.pg.ts';
 import type { CollectionTable } from '../../collections/definition.ts';
-import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { every, type Turns } from '../../platform/turns.ts';
-import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { foldable, lowestOrigin } from '../../model/crdt/fold.ts';
-import { livesOf } from '../../model/crdt/state.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import {
-  foldKeys,
-  foldAwaitingLock,
-  type FoldKey,
-  type FoldKeysOptions,
-  type StateRow,
-} from './fold-keys.pg.ts';
-import { FoldPeers, type Remembered, type SeenRow } from './members.pg.ts';
+import type { CrdtFields } from '../../model/crdt/field.ts';
+import { fold, foldable, lowestOrigin } from '../../model/crdt/fold.ts';
+import { livesOf, type CrdtState } from '../../model/crdt/state.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { every, type Turns } from '../../platform/turns.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { hasCondition, isConnectionError } from '../../postgres/sqlstate.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { hasUnfolded, isCaughtUpWith, isSeenByAll, type Snapshots } from './stability.ts';
-import { keyArrays, listedSql, placeSql, seenSql, statesSql } from './statements.ts';
+
+/*
+ * The SQL statements of folding, for a collection's table. Keys are passed as one array of texts per key column.
+ */
+
+/** Converts key texts (pgquorum.key_text) to the parameters of these statements. */
+function keyArrays(table: CollectionTable, keys: readonly string[]): string[][] {
+  const texts = keys.map((key) => (table.key.length === 1 ? [key] : (JSON.parse(key) as string[])));
+  return table.key.map((_, at) => texts.map((one) => one[at]!));
+}
+
+const wantedKeys = (table: CollectionTable): string =>
+  `unnest(${table.key.map((_, at) => `$${at + 1}::text[]`).join(', ')}) with ordinality ` +
+  `k(${table.key.map((_, at) => `k${at}`).join(', ')}, place)`;
+const match = (table: CollectionTable, alias: string): string =>
+  table.key
+    .map((column, at) => `${alias}.${quoteName(column.name)} = k.k${at}::${column.type}`)
+    .join(' and ');
+const order = (table: CollectionTable, alias: string): string =>
+  table.key.map((column) => `${alias}.${quoteName(column.name)}`).join(', ');
+
+/** Returns what this node has seen of the keys, and the node's number. */
+const seenSql = (table: CollectionTable): string =>
+  `select k.place::int as place, n.number, coalesce(v.seen, v.clock) as seen from ${wantedKeys(table)}
+    join ${versionTable(table)} v on ${match(table, 'v')} cross join pgquorum.node n`;
+
+const statesSql = (table: CollectionTable): string =>
+  `select k.place::int as place, n.number, coalesce(v.seen, v.clock) as seen, v.crdt, v.deleted
+    from ${wantedKeys(table)} join ${versionTable(table)} v on ${match(table, 'v')} cross join pgquorum.node n`;
+
+/** `skip` skips rows that others have locked. */
+const lockRowsSql = (table: CollectionTable, skip: boolean): string =>
+  `select k.place::int as place from ${wantedKeys(table)}
+    join ${quoteTable({ schema: table.schema, name: table.table })} t on ${match(table, 't')}
+    order by ${order(table, 't')} for no key update of t${skip ? ' skip locked' : ''}`;
+const lockStatesSql = (table: CollectionTable, skip: boolean): string =>
+  `${statesSql(table)} order by ${order(table, 'v')} for no key update of v${skip ? ' skip locked' : ''}`;
+
+/** After the keys, the parameters are the states and the clocks, as JSON. */
+function writeStatesSql(table: CollectionTable): string {
+  const width = table.key.length;
+  return `update ${versionTable(table)} v set crdt = s.crdt, seen = s.seen, applied = false
+    from ${wantedKeys(table)}
+    join unnest($${width + 1}::jsonb[], $${width + 2}::jsonb[]) with ordinality s(crdt, seen, place) on s.place =
+    k.place
+    where ${match(table, 'v')}`;
+}
+
+/** Stores requests with hlc 0, as operations do. */
+const rememberSql = `insert into pgquorum.request (collection, key, request, origin, counter, hlc)
+  select $1, r.key, r.request, $2, r.counter, 0
+  from unnest($3::text[], $4::uuid[], $5::bigint[]) r(key, request, counter) order by 2, 3 on conflict do nothing`;
+
+const listedSql = `select u.collection, u.key from pgquorum.unfolded u where (u.collection, u.key) > ($1, $2)
+  order by u.collection, u.key limit $3`;
+const unlistSql = 'delete from pgquorum.unfolded where collection = $1 and key = any($2::text[])';
+
+/** Returns this node's number, the numbers of the other members, and whether there is anything to fold. */
+const placeSql = `select n.number, exists (select from pgquorum.unfolded) as listed,
+    array(select m.number from pgquorum.member m where not m.spare and not m.retired and m.number <> n.number
+    order by m.number) as others
+  from pgquorum.node n`;
 
 export interface CompactorOptions {
   readonly node: ClusterNode;
@@ -236,4 +298,288 @@ function stableRequests(
       ? [{ key, request, counter: at[me]! }]
       : [],
   );
+}
+
+/*
+ * Folds keys of one collection on their node, in one short transaction that yields to all others. The decision was
+ * made without locks, so it is checked again on the locked states. For example, another node may have executed the same
+ * request, which then has more dots.
+ *
+ * A fold changes the state of a key. It has a dot of its own and is published like an operation. It does not change
+ * `ops`, because a delete does not need to know of it.
+ */
+
+export interface FoldKey {
+  readonly key: string;
+  readonly snapshots: Snapshots;
+  /** Requests that all other members remember now. Empty: only check whether the key has anything left to fold. */
+  readonly remembered: readonly Remembered[];
+}
+
+export interface FoldKeysOptions {
+  readonly table: CollectionTable;
+  readonly fields: CrdtFields;
+  readonly me: NodeNumber;
+}
+
+export interface StateRow {
+  readonly place: number;
+  readonly number: number;
+  readonly seen: Clock;
+  readonly crdt: CrdtState;
+  readonly deleted: boolean;
+}
+
+/** How long to wait for a locked key. */
+const lockTimeoutMs = 200;
+
+const byIndex = { settings: { enable_seqscan: 'off' } };
+
+interface FoldedKey {
+  readonly key: string;
+  readonly crdt: CrdtState;
+  readonly seen: Clock;
+}
+
+export interface FoldedKeys {
+  readonly changed: number;
+  /** Keys that should be folded but were locked by others. */
+  readonly locked: readonly FoldKey[];
+}
+
+/** Skips locked keys. */
+function foldKeys(
+  client: pg.Client,
+  keys: readonly FoldKey[],
+  options: FoldKeysOptions,
+): Promise<FoldedKeys> {
+  return transactionWith(client, byIndex, () => foldLocked(client, keys, { ...options, skip: true }));
+}
+
+/**
+ * Waits a short time for the locks of one key. It must be only one: a session that holds one key and waits for another
+ * could cause a deadlock.
+ */
+async function foldAwaitingLock(client: pg.Client, key: FoldKey, options: FoldKeysOptions): Promise<number> {
+  const withLockTimeout = { settings: { ...byIndex.settings, lock_timeout: lockTimeoutMs } };
+  try {
+    const done = await transactionWith(client, withLockTimeout, () =>
+      foldLocked(client, [key], { ...options, skip: false }),
+    );
+    return done.changed;
+  } catch (cause) {
+    if (hasCondition(cause, 'lock_not_available')) return 0; // the next pass tries again
+    throw cause;
+  }
+}
+
+async function foldLocked(
+  client: pg.Client,
+  keys: readonly FoldKey[],
+  options: FoldKeysOptions & { readonly skip: boolean },
+): Promise<FoldedKeys> {
+  const { table, me, skip } = options;
+  const arrays = keyArrays(
+    table,
+    keys.map((one) => one.key),
+  );
+  // Lock the row, then its version, as users' statements and apply do.
+  const rows = await client.query<{ place: number }>(lockRowsSql(table, skip), arrays);
+  const living = new Set(rows.rows.map((row) => row.place));
+  const states = await client.query<StateRow>(lockStatesSql(table, skip), arrays);
+  const folded: FoldedKey[] = [];
+  const done: string[] = [];
+  for (const row of states.rows) {
+    if (row.number !== (me as number))
+      throw new PgquorumError(
+        'node_misfit',
+        `the number of this node has changed from ${me} to ${row.number}`,
+      );
+    const one = keys[row.place - 1]!;
+    const crdt = living.has(row.place) && !row.deleted ? foldOne(row, one, options) : row.crdt;
+    if (crdt !== row.crdt) folded.push({ key: one.key, crdt, seen: row.seen });
+    // Decided under the lock that operations also hold when they add a key to the list.
+    if (!hasUnfolded(crdt, me)) done.push(one.key);
+  }
+  if (folded.length > 0) {
+    await write(client, folded, options);
+    const changed = new Set(folded.map((one) => one.key));
+    const requests = keys.flatMap((one) => (changed.has(one.key) ? one.remembered : []));
+    await remember(client, { collection: table.collection, origin: me, requests });
+  }
+  if (done.length > 0) await client.query(unlistSql, [table.collection, done]);
+  const reached = new Set(states.rows.filter((row) => living.has(row.place)).map((row) => row.place));
+  const locked = keys.filter((one, at) => one.remembered.length > 0 && !reached.has(at + 1));
+  return { changed: folded.length, locked };
+}
+
+function foldOne(
+  { seen, crdt }: StateRow,
+  { snapshots, remembered }: FoldKey,
+  { fields, me }: FoldKeysOptions,
+): CrdtState {
+  if (remembered.length === 0 || !isCaughtUpWith(seen, snapshots)) return crdt;
+  const known = new Set(remembered.map((one) => one.request));
+  return fold({
+    state: crdt,
+    fields,
+    me,
+    stable: (request, at) => known.has(request) && isSeenByAll(at, snapshots),
+  });
+}
+
+async function write(
+  client: pg.Client,
+  folded: readonly FoldedKey[],
+  { table, me }: FoldKeysOptions,
+): Promise<void> {
+  const counters = await drawCounters(client, folded, me);
+  const written = await client.query(writeStatesSql(table), [
+    ...keyArrays(
+      table,
+      folded.map((one) => one.key),
+    ),
+    folded.map((one) => JSON.stringify(one.crdt)),
+    folded.map((one, at) => JSON.stringify({ ...one.seen, [me]: counters[at]! })),
+  ]);
+  if (written.rowCount !== folded.length)
+    throw new PgquorumError(
+      'invariant_broken',
+      `${written.rowCount} of ${folded.length} locked keys of ${table.collection} were folded`,
+    );
+}
+
+/**
+ * Draws one counter per key, higher than any counter of this node that the keys have seen. The sequence may have been
+ * set back.
+ */
+async function drawCounters(
+  client: pg.Client,
+  folded: readonly FoldedKey[],
+  me: NodeNumber,
+): Promise<number[]> {
+  const lastOwn = Math.max(...folded.map((one) => one.seen[me] ?? 0));
+  const draw = async (): Promise<number[]> => {
+    const drawn = await client.query<{ counter: string }>(
+      `select nextval('pgquorum.dot')::text as counter from generate_series(1, $1)`,
+      [folded.length],
+    );
+    return drawn.rows.map((row) => Number(row.counter));
+  };
+  const first = await draw();
+  if (Math.min(...first) > lastOwn) return first;
+  await client.query('select pgquorum.advance_dot($1)', [lastOwn]);
+  return draw();
+}
+
+/*
+ * The other members, as seen by the node that folds. It asks them what they have seen of keys, and makes them remember
+ * requests before these are folded. If one of them fails, nothing is folded: an error ends this object and all
+ * snapshots taken through it.
+ */
+
+/** A silent member must not keep old snapshots valid, nor delay the others for long. */
+const answerWithinMs = 10_000;
+
+/** A request that will be folded. A member that stores it refuses repeats, as if it had executed the request. */
+export interface Remembered {
+  readonly key: string;
+  readonly request: string;
+  readonly counter: number;
+}
+
+export interface SeenRow {
+  readonly place: number;
+  readonly number: number;
+  readonly seen: Clock;
+}
+
+export interface RememberOptions {
+  readonly collection: string;
+  /** The node that folds. It executed the requests itself. */
+  readonly origin: NodeNumber;
+  readonly requests: readonly Remembered[];
+}
+
+async function remember(client: pg.Client, { collection, origin, requests }: RememberOptions): Promise<void> {
+  await client.query(rememberSql, [
+    collection,
+    origin,
+    requests.map((one) => one.key),
+    requests.map((one) => one.request),
+    requests.map((one) => one.counter),
+  ]);
+}
+
+class FoldPeers {
+  readonly numbers: readonly NodeNumber[];
+  readonly #sessions: Sessions<ClusterNode>;
+  #open: readonly Session<ClusterNode>[] = [];
+
+  private constructor(sessions: Sessions<ClusterNode>, numbers: readonly NodeNumber[]) {
+    this.#sessions = sessions;
+    this.numbers = numbers;
+  }
+
+  static async open(nodes: readonly ClusterNode[], numbers: readonly NodeNumber[]): Promise<FoldPeers> {
+    const named = numbers.map((number) => {
+      const node = nodes.find((one) => one.number === number);
+      if (node === undefined)
+        throw new PgquorumError('not_ready', `this process does not know a node for member ${number}`);
+      return node;
+    });
+    const connection = { application: 'pgquorum folding', patience: 'brief', answerWithinMs } as const;
+    const members = new FoldPeers(new Sessions(named, connection), numbers);
+    try {
+      members.#open = await members.#sessions.onAll();
+      return members;
+    } catch (cause) {
+      await members.close();
+      throw cause;
+    }
+  }
+
+  /**
+   * Returns for each key what each member has seen of it; an empty clock if the member does not have the key. Each
+   * statement sees only committed data, which is durable because our sessions commit with `synchronous_commit = on`.
+   */
+  async snapshot(table: CollectionTable, keys: readonly string[]): Promise<Snapshots[]> {
+    const found = keys.map(() => new Map<NodeNumber, Clock>(this.numbers.map((number) => [number, {}])));
+    await this.#all(async (client, number) => {
+      const { rows } = await client.query<SeenRow>(seenSql(table), keyArrays(table, keys));
+      for (const row of rows) {
+        if (row.number !== (number as number))
+          throw new PgquorumError(
+            'node_misfit',
+            `the database of node ${number} now has the number ${row.number}`,
+          );
+        found[row.place - 1]!.set(number, row.seen);
+      }
+    });
+    return found;
+  }
+
+  async remember(options: RememberOptions): Promise<void> {
+    await this.#all((client) => remember(client, options));
+  }
+
+  /** Waits for all members, so that no statement is running when this is closed. */
+  async #all(work: (client: pg.Client, number: NodeNumber) => Promise<void>): Promise<void> {
+    try {
+      await settled(this.#open.map(({ client, node }) => work(client, node.number)));
+    } catch (cause) {
+      if (!isConnectionError(cause)) throw cause;
+      throw new PgquorumError(
+        'node_unreachable',
+        'the connection to a node was lost while increments were being folded',
+        {
+          cause,
+        },
+      );
+    }
+  }
+
+  close(): Promise<void> {
+    return this.#sessions.close();
+  }
 }

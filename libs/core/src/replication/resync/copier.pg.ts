@@ -1,8 +1,8 @@
 /**
  * Copies to a node what one of its edges has missed: the states of all keys of the origin, by collection and shard,
  * with tombstones, open losers and closed records. States are merged, so nothing newer is overwritten and no deleted
- * row returns. If only single collections have missed changes, only those are copied (missed.pg.ts). A collection that
- * cannot be copied does not delay the others.
+ * row returns. If only single collections have missed changes, only those are copied (missed-collections.pg.ts). A
+ * collection that cannot be copied does not delay the others.
  *
  * These rules keep it correct:
  * - Copying begins after the edge's new position was noted, so no write falls between the two.
@@ -16,29 +16,34 @@
  * - Load is bounded: one batch is held at a time (replication/copy), and keys per second and the edge's bandwidth are
  *   limited.
  */
-import { pauseTogether } from '../../platform/turns.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
-import { recordMissed } from '../apply/parking/parking.pg.ts';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
-import { failpoint } from '../../platform/faults/failpoint.ts';
-import type { Logger } from '../../platform/observability/logger.ts';
-import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
-import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { FeedCheck } from './fed.pg.ts';
-import { MissedCollections, ofCollection } from './missed.pg.ts';
-import { republishFormer } from './republish-former.pg.ts';
 import {
+  beginResync,
   finishResync,
   readSourceState,
   saveCursor,
+  saveFeed,
   saveTotal,
   type Resync,
   type SourceId,
+  type SourceState,
 } from '../../changelog/resync-state.pg.ts';
+import { listCollections } from '../../collections/catalog.pg.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import type { Paces } from '../../platform/bandwidth/pace.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { pauseTogether } from '../../platform/turns.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import { quoteName } from '../../postgres/identifier.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
+import { recordMissed } from '../apply/parking/parking.pg.ts';
+import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
+import { MissedCollections, ofCollection } from './missed-collections.pg.ts';
 
 export interface CopierOptions {
   readonly cluster: string;
@@ -242,4 +247,111 @@ class Copier {
     await saveTotal(this.#control, this.#id, Math.round(keys));
     return rows;
   }
+}
+
+const feedPollEveryMs = 2000;
+
+/**
+ * With Kafka: detects that the slot that feeds an origin's topic was created again, or that the topic has lost changes
+ * which the slot no longer has. The topic continues without an error but lacks changes, so all its readers must copy.
+ */
+export class FeedCheck {
+  readonly #origin: ClusterNode;
+  readonly #id: SourceId;
+  #client: pg.Client | null = null;
+  #polledMs = -Infinity;
+
+  constructor(origin: ClusterNode, id: SourceId) {
+    this.#origin = origin;
+    this.#id = id;
+  }
+
+  /** If the origin is unreachable, it is checked again later. Meanwhile it does not feed the topic. */
+  async poll(control: pg.Client, state: SourceState | null): Promise<void> {
+    if (state === null || performance.now() - this.#polledMs < feedPollEveryMs) return;
+    this.#polledMs = performance.now();
+    const feed = await this.#feed();
+    if (feed === null || feed.generation === state.fed) return;
+    // At the first check, changes are missing too if the slot is not the original one.
+    if (state.fed !== '' || feed.remade) {
+      const reason =
+        `the slot that feeds the topic of ${this.#origin.name} was created again, or the topic has lost ` +
+        'changes';
+      const begun = await beginResync(control, {
+        ...this.#id,
+        reason,
+        phase: 'copying',
+        synced: null,
+        again: true,
+      });
+      // An edge that is marking a new position also records which slot feeds the topic.
+      if (!begun) return;
+    }
+    await saveFeed(control, this.#id, feed.generation);
+  }
+
+  async #feed(): Promise<{ readonly generation: string; readonly remade: boolean } | null> {
+    try {
+      this.#client ??= await connect(this.#origin.address, {
+        application: 'pgquorum resync',
+        patience: 'brief',
+        answerWithinMs: 5000,
+      });
+      const { rows } = await this.#client.query<{ generation: string; remade: boolean }>(
+        `select generation, synced > 0 as remade from pgquorum.source where log = 'capture' and state = 'ready'`,
+      );
+      return rows[0] ?? null;
+    } catch (cause) {
+      await this.close();
+      if (isUnreachable(cause)) return null;
+      throw cause;
+    }
+  }
+
+  async close(): Promise<void> {
+    const client = this.#client;
+    this.#client = null;
+    if (client !== null) await closeClient(client);
+  }
+}
+
+/*
+ * Publishes again what a node had lost and got back by copying. These are writes made under its former numbers. They
+ * are published like new writes of this node, because some nodes may never have received them and nobody else would
+ * send them.
+ *
+ * It processes one shard at a time, and locks versions in key order, as users' statements do.
+ */
+
+/** Returns the number of keys that were published again. */
+async function republishFormer(client: pg.Client, signal: AbortSignal): Promise<number> {
+  const { rows } = await client.query<{ number: number }>(
+    'select m.number from pgquorum.member m, pgquorum.node n where m.name = n.name and m.retired and m.number <> ' +
+      'n.number',
+  );
+  const former = rows.map((row) => row.number);
+  if (former.length === 0) return 0;
+  let keysOut = 0;
+  for (const { table } of await listCollections(client)) {
+    const version = versionTable(table);
+    const keys = table.key.map((column) => `v.${quoteName(column.name)}`).join(', ');
+    const same = table.key.map(({ name }) => `v.${quoteName(name)} = l.${quoteName(name)}`).join(' and ');
+    for (let shard = 0; shard < table.shards; shard += 1) {
+      signal.throwIfAborted();
+      // Operations on CRDT fields do not change a version's origin, so all versions with such fields are published.
+      const out = await client.query(
+        `with l as materialized (select ${keys} from ${version} v where v.shard = $1 and v.applied
+          and (v.origin = any($2::smallint[]) or v.crdt is not null) order by ${keys} for update)
+         update ${version} v set applied = false from l where ${same}`,
+        [shard, former],
+      );
+      keysOut += out.rowCount ?? 0;
+    }
+    await client.query(
+      `update pgquorum.conflict c set applied = false where c.collection = $1 and c.applied
+        and c.loser_origin = any($2::smallint[])`,
+      [table.collection, former],
+    );
+  }
+  return keysOut;
 }

@@ -20,7 +20,7 @@ import {
   transactionTextSql,
   type NewSlot,
   type SlotWait,
-} from '../../changelog/wal/make-slot.pg.ts';
+} from '../../changelog/wal/create-slot.pg.ts';
 import { publicationName } from '../../model/names.ts';
 
 export interface RecreatedSlot extends NewSlot {

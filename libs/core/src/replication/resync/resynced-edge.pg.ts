@@ -9,7 +9,7 @@ import { isPgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
-import type { MarkOptions } from './note.pg.ts';
+import type { MarkOptions } from './mark-position.pg.ts';
 import {
   beginResync,
   saveMarkedPosition,

@@ -2,7 +2,7 @@
  * Checks what a statement changes in the table of a collection. It compares an empty copy of the table before and after
  * the statement. Pure.
  */
-import { whenMissing } from '../../replication/apply/target/missing-column.ts';
+import { whenMissing } from '../../replication/apply/target/target-table.ts';
 import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
 import { isWidening } from '../../collections/key-types.ts';
 import { refused } from './tokens.ts';

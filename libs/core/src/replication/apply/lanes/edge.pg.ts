@@ -8,19 +8,18 @@
  * that was confirmed to the log, and which the log may have deleted.
  */
 import type pg from 'pg';
-import { isDataChange, type DataChange, type LogBatch } from '../../../model/changes/change.ts';
 import type { ChangeLogReader } from '../../../changelog/port.ts';
+import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
+import { isDataChange, type DataChange, type LogBatch } from '../../../model/changes/change.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
+import type { ClusterNode } from '../../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../../postgres/connect.pg.ts';
 import { NodeLock } from '../../../postgres/node-lock.pg.ts';
-import type { ClusterNode } from '../../../postgres/cluster-node.ts';
 import { problemText } from '../../../postgres/sqlstate.ts';
+import { recordMissed } from '../parking/parking.pg.ts';
+import type { ApplyCounts } from '../target/outcomes.ts';
 import { FlushedPositions } from './flushed.pg.ts';
 import { Lane } from './lane.pg.ts';
-import { recordMissed } from '../parking/parking.pg.ts';
-import { LanePositions } from './positions.ts';
-import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
-import type { ApplyCounts } from '../target/outcomes.ts';
 
 export interface EdgeOptions {
   readonly cluster: string;
@@ -265,4 +264,39 @@ class RunningEdge {
     const commitLsn = batch.origin === this.options.origin.number ? batch.commitLsn : 0n;
     for (const lane of this.lanes) lane.mark(batch.stream, { position, commitLsn, commitTimeMs });
   }
+}
+
+/**
+ * Tracks the positions that each lane holds, to find the position that may be confirmed to the log. Touches nothing
+ * outside its own state.
+ */
+class LanePositions {
+  private readonly lanes: number;
+  private readonly streams = new Map<number, (bigint | null)[]>();
+
+  constructor(lanes: number, start: ReadonlyMap<number, bigint>) {
+    this.lanes = lanes;
+    for (const [stream, position] of start)
+      this.streams.set(stream, new Array<bigint | null>(lanes).fill(position));
+  }
+
+  /** Records the position of a lane. Returns the minimum over all lanes if it has advanced, otherwise null. */
+  note(lane: number, stream: number, position: bigint): bigint | null {
+    let held = this.streams.get(stream);
+    if (held === undefined)
+      this.streams.set(stream, (held = new Array<bigint | null>(this.lanes).fill(null)));
+    const before = least(held);
+    held[lane] = position;
+    const after = least(held);
+    return after !== null && (before === null || after > before) ? after : null;
+  }
+}
+
+function least(held: readonly (bigint | null)[]): bigint | null {
+  let result: bigint | null = null;
+  for (const position of held) {
+    if (position === null) return null;
+    if (result === null || position < result) result = position;
+  }
+  return result;
 }

@@ -4,25 +4,31 @@
  * that it cannot apply now is durably parked or stored as a dead letter.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import type { DataChange, WriteChange } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
+import { int2Array, int8Array } from '../../../postgres/binary-array.ts';
 import { isStalePlan, hasCondition } from '../../../postgres/sqlstate.ts';
-import { applyInParts, type Obstacle } from '../parking/apply-in-parts.pg.ts';
-import { failureOf } from '../parking/failure-of.pg.ts';
+import {
+  applyInParts,
+  failureOf,
+  splitBatch,
+  splitByCollection,
+  type Obstacle,
+} from '../parking/apply-in-parts.pg.ts';
 import { storeDeadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
-import { LaneSession } from './lane-session.pg.ts';
-import type { ApplySession, SessionOptions } from '../target/session.pg.ts';
-import { nothingWritten, type ApplyCounts } from '../target/outcomes.ts';
-import { LockedTables } from './locked-tables.pg.ts';
-import { LaneQueue } from './lane-queue.ts';
 import type { ProgressMark, Reached } from '../reached.ts';
-import { BatchSizer } from './pace.ts';
-import { splitByCollection, splitBatch } from '../parking/parts.ts';
-import { LanePause } from './lane-pause.ts';
-import { KnownWrites } from './standing-writes.pg.ts';
-import { mayBeFlushedLater } from './early-commits.ts';
+import { CollectionStatements } from '../target/collection-statements.pg.ts';
+import { nothingWritten, type ApplyCounts } from '../target/outcomes.ts';
+import type { ApplySession, SessionOptions } from '../target/session.pg.ts';
+import { knownWritesSql } from '../transaction/statements.ts';
 import { applyTransaction, writeProgressAlone } from '../transaction/transaction.pg.ts';
+import { BatchSizer } from './batch-size.ts';
+import { mayBeFlushedLater } from './early-commits.ts';
+import { LanePause } from './lane-pause.ts';
+import { LaneQueue } from './lane-queue.ts';
+import { LaneSession } from './lane-session.pg.ts';
 
 export interface LaneOptions {
   readonly session: SessionOptions;
@@ -401,3 +407,93 @@ export class Lane {
 
 const collectionsOf = (items: readonly ApplyItem[]): ReadonlySet<string> =>
   new Set(items.map(({ change }) => change.collection));
+
+/** After this time the next change tries the table again. */
+const validMs = 1000;
+
+/** Also finds sessions that still wait for the lock, because later lock requests queue behind theirs. */
+const lockedSql = `select c.name from pgquorum.collection c where c.name = any($1::text[]) and exists (
+    select from pg_locks l where l.locktype = 'relation' and l.relation = c.relation::oid and l.pid <> pg_backend_pid()
+      and l.database = (select d.oid from pg_database d where d.datname = current_database())
+      and l.mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))`;
+
+/**
+ * Remembers tables that another session has locked or waits to lock. Each change of such a table would wait for the
+ * lock, and the rest of the lane would wait behind it. For a short time their changes are therefore parked without an
+ * attempt to apply them.
+ */
+class LockedTables {
+  readonly #until = new Map<string, number>();
+
+  has(collection: string): boolean {
+    const until = this.#until.get(collection);
+    if (until === undefined) return false;
+    if (until > performance.now()) return true;
+    this.#until.delete(collection);
+    return false;
+  }
+
+  /** Checks which of these tables are locked now. */
+  async refresh(session: ApplySession | null, collections: ReadonlySet<string>): Promise<void> {
+    if (session === null) return;
+    const { rows } = await session.client.query<{ name: string }>(lockedSql, [[...collections]]);
+    for (const { name } of rows) this.#until.set(name, performance.now() + validMs);
+  }
+}
+
+interface Item {
+  readonly change: DataChange;
+}
+
+/** If a check found few known writes, only one in this many batches is checked. */
+const checkEvery = 32;
+
+/**
+ * Finds writes of the log that this node already has. A gateway delivered them for an acknowledgement at QUORUM or ALL,
+ * durably and through the same apply transaction. For these there is nothing to merge, lock or remember, so one query
+ * is enough.
+ *
+ * Only a version that is still exactly this write counts. A write that was overwritten since takes the normal path,
+ * which also checks remembered requests. So does a write with CRDT fields, whose operations change a row without
+ * changing its dot.
+ *
+ * The query costs a round trip, so a lane that finds few such writes checks rarely.
+ */
+class KnownWrites {
+  private unlooked = checkEvery;
+
+  /** Returns the items that must still be applied. */
+  async without<T extends Item>(session: ApplySession, items: readonly T[]): Promise<readonly T[]> {
+    const asked = items.filter(({ change }) => mayBeKnown(change));
+    if (asked.length * 2 < items.length || asked.length === 0) return items;
+    this.unlooked += 1;
+    if (this.unlooked < checkEvery) return items;
+    const found = new Set<T>();
+    for (const [collection, ofOne] of Map.groupBy(asked, ({ change }) => change.collection)) {
+      const table = session.catalog.known(collection);
+      if (table === undefined) continue; // the normal path reads its definition
+      const statements = new CollectionStatements(session, table);
+      const writes = ofOne.map(({ change }) => change as WriteChange);
+      const { rows } = await session.run<{ place: number }>(
+        statements.named('standing'),
+        knownWritesSql(table),
+        [
+          ...statements.keyArrays(writes.map(({ key }) => key)),
+          int2Array(writes.map(({ version }) => version.dot.origin)),
+          int8Array(writes.map(({ version }) => version.dot.counter)),
+        ],
+      );
+      for (const { place } of rows) found.add(ofOne[place - 1]!);
+    }
+    if (found.size * 2 < asked.length) this.unlooked = 0;
+    else this.unlooked = checkEvery;
+    return found.size === 0 ? items : items.filter((item) => !found.has(item));
+  }
+}
+
+const mayBeKnown = (change: DataChange): boolean =>
+  change.kind === 'write' &&
+  change.version.request !== null &&
+  change.version.crdt === null &&
+  change.seen === null &&
+  change.losers.length === 0;

@@ -4,16 +4,17 @@
  * change that still fails. Used by lanes, parked changes, copies of states, and replays.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import type { DataChange } from '../../../model/changes/change.ts';
 import { backoffMs } from '../../../platform/backoff.ts';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
+import { isPgquorumError } from '../../../platform/errors/error.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { jittered } from '../../../platform/turns.ts';
-import type { Failure } from './failure.ts';
-import { failureOf } from './failure-of.pg.ts';
+import { isStalePlan, sqlStateOf, isCondition } from '../../../postgres/sqlstate.ts';
 import type { UnversionedRows } from '../target/outcomes.ts';
-import { halves } from './parts.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { stampRows } from '../target/stamp.pg.ts';
+import { classifyFailure, type Failure } from './failure.ts';
 
 /** The reason why a change could not be applied. */
 export type Obstacle = Extract<Failure, { code: string }>;
@@ -101,4 +102,72 @@ export async function applyTogether<T>(
   const left = (_: readonly T[], obstacle: Obstacle): void => void found.push(obstacle);
   await applyInParts(items, { ...how, partsOf: (some) => [some], left });
   return found[0] ?? null;
+}
+
+/* Divides changes that cannot be applied together. */
+
+interface Item {
+  readonly change: DataChange;
+}
+
+/** Returns the changes that write rows, then those that delete rows. Empty parts are left out. */
+export function deletesLast<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
+  const removes = ({ change }: T): boolean => change.kind === 'write' && change.version.deleted;
+  const parts = [items.filter((item) => !removes(item)), items.filter(removes)];
+  return parts.filter((part) => part.length > 0);
+}
+
+/**
+ * Divides by collection, so that one collection does not block another. Within one collection deletes come last,
+ * because the other changes may include those of rows that refer to the deleted ones.
+ */
+export function splitByCollection<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
+  const collections = [...Map.groupBy(items, ({ change }) => change.collection).values()];
+  return collections.length > 1 ? collections : deletesLast(items);
+}
+
+export function splitBatch<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
+  const kinds = splitByCollection(items);
+  return kinds.length > 1 ? kinds : halves(items);
+}
+
+/** A single item is not divided. */
+function halves<T>(items: readonly T[]): readonly (readonly T[])[] {
+  const middle = items.length >> 1;
+  return middle === 0 ? [items] : [items.slice(0, middle), items.slice(middle)];
+}
+
+/**
+ * Classifies an error that was thrown while changes were applied. Unless the connection is lost, the error concerns one
+ * collection and pauses only that one, even if the cause is a bug in pgquorum.
+ *
+ * A trigger or a foreign table may report that another connection was lost, with the same SQLSTATE as for our own. Only
+ * a query on our connection can tell the difference. A session must be replaced if it began while the database was
+ * read-only, or if it prepared statements before their table was altered.
+ */
+export async function failureOf(session: ApplySession | null, error: unknown): Promise<Failure> {
+  const failure = classifyFailure(error);
+  if (failure.kind === 'fatal') {
+    const message = error instanceof Error ? error.message : String(error);
+    return {
+      kind: 'operator',
+      code: isPgquorumError(error) ? error.code : 'internal',
+      sqlstate: null,
+      message,
+    };
+  }
+  if (isStalePlan(error)) return { kind: 'connection' };
+  const sqlstate = sqlStateOf(error);
+  if (sqlstate === null || session === null) return failure;
+  if (failure.kind !== 'connection' && !isCondition(sqlstate, 'read_only_sql_transaction')) return failure;
+  try {
+    const { rows } = await session.client.query<{ read_only: string }>(
+      `select current_setting('transaction_read_only') as read_only`,
+    );
+    if (isCondition(sqlstate, 'read_only_sql_transaction'))
+      return rows[0]!.read_only === 'on' ? { kind: 'connection' } : failure;
+  } catch {
+    return { kind: 'connection' };
+  }
+  return { kind: 'retry', code: 'internal', sqlstate, message: (error as Error).message };
 }

@@ -5,10 +5,9 @@
  */
 import type pg from 'pg';
 import { keyText, type DataChange, type GapChange, type KeyTexts } from '../../../model/changes/change.ts';
-import { eventId } from '../../../changelog/encoding/codec.ts';
+import { changeCodec, eventId } from '../../../changelog/encoding/codec.ts';
 import type { Commit } from '../../../changelog/encoding/message.ts';
-import { changeCodec } from '../../../changelog/encoding/schema.ts';
-import { insertDeadLetterSql } from '../../dead-letters/events.ts';
+import { insertDeadLetterSql } from './dead-letter.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { arrayOf, int2Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 

@@ -10,8 +10,7 @@ import type { RangePartitioning } from '../../../model/placement/partitioning.ts
 import { columnsMarkSql } from '../../../collections/columns-mark.ts';
 import { epochSql } from '../../../collections/epoch.ts';
 import { baseTypeNameSql, namesObjectsSql } from '../../../collections/type-name.ts';
-import { whenMissing } from './missing-column.ts';
-import type { TargetColumn, TargetTable } from './target-table.ts';
+import { whenMissing, type TargetColumn, type TargetTable } from './target-table.ts';
 import { firstOwnOid, withOids, type TypeShape } from './type-shape.ts';
 
 /** How long a definition is cached. */

@@ -2,15 +2,17 @@
  * Everything that an apply transaction does for one collection: lock, read, plan, write. The order of the statements
  * matters: see transaction.pg.ts.
  */
+import { isOfDropped } from '../../../collections/epoch.ts';
 import {
   keyText,
   type ConflictChange,
   type ConflictRecord,
   type DataChange,
   type RowImage,
+  type TableImage,
 } from '../../../model/changes/change.ts';
 import { recordToJson } from '../../../model/changes/conflict-record.ts';
-import { failpoint } from '../../../platform/faults/failpoint.ts';
+import { dotText, sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import {
   absentState,
   isOperation,
@@ -19,27 +21,26 @@ import {
   type Stamped,
 } from '../../../model/versioning/merge.ts';
 import { noHorizon } from '../../../model/versioning/purge.ts';
-import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
+import { PgquorumError } from '../../../platform/errors/error.ts';
+import { failpoint } from '../../../platform/faults/failpoint.ts';
 import { int2Array, int8Array, jsonbArray, textArray, uuidArray } from '../../../postgres/binary-array.ts';
-import { hasCondition } from '../../../postgres/sqlstate.ts';
+import { quoteText } from '../../../postgres/identifier.ts';
 import { settled } from '../../../postgres/settled.ts';
-import { isOfDropped } from '../../../collections/epoch.ts';
-import type { Watched, Written } from './caused-changes.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { CollectionStatements } from '../target/collection-statements.pg.ts';
-import { freeAssignments } from './free-values.pg.ts';
-import { mostAdvanced, isKeptApart, requestsOf, type KeyWork, type Planned } from './key-work.ts';
-import { IncompleteRows } from './lacking-images.pg.ts';
-import { inOrder, readKeyOrder, type KeyOrder } from './key-order.pg.ts';
+import { ValuesNotFreed, type ApplyCounts } from '../target/outcomes.ts';
+import type { ApplySession } from '../target/session.pg.ts';
+import { checkHeld, checkSkipped } from '../target/shard-roles.ts';
+import { checkMissing, missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
+import { matchColumns } from '../target/target.pg.ts';
+import type { Watched, Written } from './caused-changes.ts';
+import { isKeptApart, mostAdvanced, requestsOf, type KeyWork, type Planned } from './key-work.ts';
 import { LocalStates } from './local-states.pg.ts';
 import { LoserRows } from './loser-rows.pg.ts';
-import { ValuesNotFreed, type ApplyCounts } from '../target/outcomes.ts';
 import { isNothing, planKey, type ReceivedState, type RowSource } from './plan.ts';
-import { returningRow } from './returning-rows.pg.ts';
-import { RowWrites, type RowWriting } from './row-writes.pg.ts';
-import { checkHeld, checkSkipped } from '../target/shard-roles.ts';
-import type { ApplySession } from '../target/session.pg.ts';
+import { freeAssignments, RowWrites, type RowWriting } from './row-writes.pg.ts';
 import * as sql from './statements.ts';
-import type { TargetTable } from '../target/target-table.ts';
+import { holdingSql, keyOrderSql } from './statements.ts';
 import { writeVersions } from './version-writes.pg.ts';
 
 /** For this many keys or more, `copy` is cheaper than a prepared statement. */
@@ -386,4 +387,119 @@ export class CollectionWork {
       ]),
     );
   }
+}
+
+/*
+ * Sorts the keys of a batch as the table's key sorts them. Only the server knows this order: it depends on types and
+ * collations.
+ */
+
+/** Key text -> position in key order. */
+export type KeyOrder = ReadonlyMap<string, number>;
+
+async function readKeyOrder(statements: CollectionStatements, works: readonly KeyWork[]): Promise<KeyOrder> {
+  const found = await statements.run(
+    'order',
+    keyOrderSql(statements.table),
+    statements.keyArrays(works.map((work) => work.key)),
+  );
+  const places = String(found.rows[0]!['places']).split(' ');
+  return new Map(places.map((at, place) => [keyText(works[Number(at)]!.key), place]));
+}
+
+function inOrder<T>(order: KeyOrder, items: readonly T[], keyOf: (item: T) => readonly string[]): T[] {
+  return items
+    .map((item) => ({ item, place: order.get(keyText(keyOf(item)))! }))
+    .sort((a, b) => a.place - b.place)
+    .map(({ item }) => item);
+}
+
+/**
+ * Handles rows from an origin whose table lacks a column that exists here. The column gets its default, as it would on
+ * the origin. But a value that is already stored here must not be overwritten by a write that knew the row but not the
+ * column: nobody intended that, and no conflict record would keep the value.
+ */
+class IncompleteRows {
+  readonly #statements: CollectionStatements;
+  readonly #known = new Map<TableImage, readonly TargetColumn[]>();
+
+  constructor(statements: CollectionStatements) {
+    this.#statements = statements;
+  }
+
+  /** Throws `schema_drift` if rows with these columns cannot be written here. */
+  note(image: TableImage): void {
+    if (this.#known.has(image)) return;
+    const { table } = this.#statements;
+    const columns = matchColumns(table, image);
+    checkMissing(table, columns);
+    this.#known.set(image, missingColumns(table, columns));
+  }
+
+  /**
+   * Call this while the rows are locked. A row that loses a conflict may be overwritten, because its record keeps it.
+   */
+  async check(winners: readonly Planned[]): Promise<void> {
+    if ([...this.#known.values()].every((missing) => missing.length === 0)) return;
+    const keys = new Map<readonly TargetColumn[], (readonly string[])[]>();
+    for (const { work, local, plan } of winners) {
+      const { row, version } = plan.winner!;
+      if (local === undefined || local.version.deleted || version.deleted || row.kind !== 'incoming')
+        continue;
+      if (plan.newLosers.some(({ loser }) => sameDot(loser.version.dot, local.version.dot))) continue;
+      const missing = this.#known.get(work.writes[row.at]!.row!.table)!;
+      if (missing.length === 0) continue;
+      keys.set(missing, [...(keys.get(missing) ?? []), work.key]);
+    }
+    for (const [missing, some] of keys) await this.#checkKeys(missing, some);
+  }
+
+  async #checkKeys(missing: readonly TargetColumn[], keys: readonly (readonly string[])[]): Promise<void> {
+    const { session, table } = this.#statements;
+    const { rowCount } = await session.client.query(
+      holdingSql(table, missing),
+      this.#statements.keyArrays(keys),
+    );
+    if ((rowCount ?? 0) > 0)
+      throw new PgquorumError(
+        'schema_drift',
+        `the table on the origin of the change has no column ${missing.map(({ name }) => name).join(', ')}, but ` +
+          `${table.schema}.${table.table} on this node has values in it`,
+      );
+  }
+}
+
+/**
+ * Rebuilds the row of a version that had lost before and wins now. This happens if the former winner is superseded by a
+ * version that is lower than both, for example after a table was created again on its node. The row is stored as text
+ * in the conflict record.
+ */
+async function returningRow(
+  session: ApplySession,
+  table: TargetTable,
+  { dot, records }: { readonly dot: Dot; readonly records: readonly ConflictRecord[] },
+): Promise<RowImage> {
+  const text = records.find(({ loser }) => sameDot(loser.dot, dot))?.row;
+  if (typeof text !== 'string')
+    throw new PgquorumError('invariant_broken', `version ${dotText(dot)} wins, but its row is missing`);
+  const texts = JSON.parse(text) as Readonly<Record<string, string | null>>;
+  const columns = table.columns.filter(({ name, generated }) => !generated && Object.hasOwn(texts, name));
+  const values = columns.map(({ name, sqlType, send, named }) =>
+    named === null
+      ? `${send}(($1::jsonb ->> ${quoteText(name)})::${sqlType})`
+      : `convert_to($1::jsonb ->> ${quoteText(name)}, 'UTF8')`,
+  );
+  const { rows } = await session.client.query<(Buffer | null)[]>({
+    text: `select ${values.join(', ')}`,
+    values: [text],
+    rowMode: 'array',
+  });
+  const isKey = (name: string): boolean => table.key.some((column) => column.name === name);
+  return {
+    table: {
+      collection: table.collection,
+      columns: columns.map(({ name, type }) => ({ name, type, isKey: isKey(name) })),
+    },
+    values: rows[0]!,
+  };
 }

@@ -4,7 +4,7 @@ import { advances } from '../../../model/changes/conflict-record.ts';
 import type { Clock } from '../../../model/clocks/clock.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { RememberedRequest } from '../../../model/versioning/merge.ts';
-import { isKeyedRequest } from '../../../model/versioning/request.ts';
+import { isKeyedRequest } from '../../../model/versioning/request-id.ts';
 import type { Version } from '../../../model/versioning/version.ts';
 import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import type { KeyPlan } from './plan.ts';

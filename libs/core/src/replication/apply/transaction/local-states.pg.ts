@@ -2,24 +2,25 @@
  * Locks and reads the local rows and versions of the keys in a batch. They are locked in the same order as users'
  * statements lock them, and read after that. The order of the statements matters: see transaction.pg.ts.
  */
+import { epochSql } from '../../../collections/epoch.ts';
 import { keyText, type ConflictRecord } from '../../../model/changes/change.ts';
 import { recordFromJson, type ConflictJson } from '../../../model/changes/conflict-record.ts';
-import { PgquorumError } from '../../../platform/errors/error.ts';
 import { covers, type Clock } from '../../../model/clocks/clock.ts';
+import type { HlcValue, NodeNumber } from '../../../model/clocks/dot.ts';
 import type { CrdtState } from '../../../model/crdt/state.ts';
+import type { ShardRole } from '../../../model/shards/entry.ts';
 import type { RequestWrite } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import { versionFrom, type VersionFields } from '../../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../../model/clocks/dot.ts';
+import { PgquorumError } from '../../../platform/errors/error.ts';
 import { textArray, uuidArray } from '../../../postgres/binary-array.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
 import { runPrepared } from '../../../postgres/prepared.pg.ts';
 import { settled } from '../../../postgres/settled.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
-import { horizonsOf, type HorizonRow, readEpoch } from './forgotten-data.pg.ts';
-import { requestsOf, type KeyWork, type LocalVersion } from './key-work.ts';
-import type { ShardRole } from '../../../model/shards/entry.ts';
 import { ConcurrentLocalWrite, UnversionedRows } from '../target/outcomes.ts';
+import { type ApplySession } from '../target/session.pg.ts';
+import { requestsOf, type KeyWork, type LocalVersion } from './key-work.ts';
 import * as sql from './statements.ts';
 
 interface RequestRow {
@@ -270,3 +271,24 @@ function readVersion(row: unknown[]): LocalVersion {
     seenText: seenText ?? clockText,
   };
 }
+
+/**
+ * Reads what a node remembers of data that no longer exists: the epoch that tells dropped collections from the present
+ * one (collections/epoch.ts), and the horizons of purged versions (model/versioning/purge.ts).
+ */
+export async function readEpoch(session: ApplySession, collection: string): Promise<bigint> {
+  const { rows } = await session.run<{ epoch: string }>('epoch', `select ${epochSql('$1')}::text as epoch`, [
+    collection,
+  ]);
+  return BigInt(rows[0]!.epoch);
+}
+
+export interface HorizonRow {
+  readonly shard: number;
+  readonly clock: Clock;
+  readonly hlc: string;
+}
+
+/** By shard. A shard in which nothing was ever purged has no entry. */
+const horizonsOf = (rows: readonly HorizonRow[]): ReadonlyMap<number, PurgeHorizon> =>
+  new Map(rows.map(({ shard, clock, hlc }) => [shard, { clock, hlc: BigInt(hlc) as HlcValue }]));

@@ -9,7 +9,7 @@ import {
   type WriteChange,
 } from '../../../model/changes/change.ts';
 import { hlcFromMs } from '../../../model/clocks/hlc.ts';
-import { conflictId } from '../../../model/versioning/conflict-id.ts';
+import { conflictId } from '../../../model/changes/conflict-record.ts';
 import type { Stamped } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
 import type { ShardNumber } from '../../../model/versioning/version.ts';

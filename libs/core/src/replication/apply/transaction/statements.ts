@@ -13,8 +13,7 @@ import {
 } from '../../../model/changes/conflict-record.ts';
 import { quoteName, quoteTable, quoteText } from '../../../postgres/identifier.ts';
 import { epochSql } from '../../../collections/epoch.ts';
-import { missingColumns } from '../target/missing-column.ts';
-import type { TargetColumn, TargetTable } from '../target/target-table.ts';
+import { missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
 
 const names = (count: number, prefix: string): string[] =>
   Array.from({ length: count }, (_, at) => `${prefix}${at}`);
@@ -198,7 +197,7 @@ export const deleteRowsSql = perTable((table) => {
     where ${key.match('t')}`;
 });
 
-/** Gives the rows of these keys temporary unique values: see free-values.pg.ts. */
+/** Gives the rows of these keys temporary unique values: see row-writes.pg.ts. */
 export function freeRowsSql(table: TargetTable, assignments: string): string {
   const key = keySource(table);
   return `update ${quoteTable({ schema: table.schema, name: table.table })} t set ${assignments} from ${key.from}

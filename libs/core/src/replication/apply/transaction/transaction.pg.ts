@@ -36,7 +36,7 @@ import { progressAloneSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 import { CollectionWork } from './collection-work.pg.ts';
 import { collectionEpochOf } from '../../../collections/epoch.ts';
-import { readEpoch } from './forgotten-data.pg.ts';
+import { readEpoch } from './local-states.pg.ts';
 
 export interface ProgressWrite {
   readonly origin: number;

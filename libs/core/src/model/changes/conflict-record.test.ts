@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { conflictId } from './conflict-id.ts';
+import { conflictId } from './conflict-record.ts';
 import type { NodeNumber } from '../clocks/dot.ts';
 
 const dot = (origin: number, counter: number) => ({ origin: origin as NodeNumber, counter });

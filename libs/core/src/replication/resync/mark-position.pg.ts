@@ -9,7 +9,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
-import type { SlotWait } from '../../changelog/wal/make-slot.pg.ts';
+import type { SlotWait } from '../../changelog/wal/create-slot.pg.ts';
 import { edgeSlot } from '../../model/names.ts';
 import { recreateSlot, waitForRunningTransactions } from './recreate-slot.pg.ts';
 import type { MarkedPosition, SourceState } from '../../changelog/resync-state.pg.ts';

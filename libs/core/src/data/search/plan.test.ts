@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { planFilteredSearch, type Sample } from './way.ts';
+import { planFilteredSearch, type Sample } from './plan.ts';
 
 /** A hundredth of a table of 100,000 rows. */
 const sample = (passing: number): Sample => ({

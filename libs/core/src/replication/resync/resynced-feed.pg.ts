@@ -1,6 +1,6 @@
 /**
  * A feed that creates a new slot if it loses its own. Changes committed in between never reach the topic. Its readers
- * detect the new slot (fed.pg.ts) and copy.
+ * detect the new slot (copier.pg.ts) and copy.
  */
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { setProblem } from '../../changelog/progress.pg.ts';

@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { BatchSizer } from './pace.ts';
+import { BatchSizer } from './batch-size.ts';
 
 interface Cost {
   readonly fixedMs: number;

@@ -8,7 +8,7 @@ import {
   type HeldLog,
   type OriginPosition,
   type StreamPosition,
-} from './place.ts';
+} from './position.ts';
 
 const positions = fc
   .array(fc.option(fc.bigInt({ min: -1n, max: 2n ** 63n - 1n }), { nil: undefined }), { maxLength: 12 })

@@ -1,7 +1,7 @@
 /**
- * A place in the changes of a whole cluster: for each origin, how far its log was read, and the generation of that log,
- * because positions are not valid in another log with the same name. Clients store a place as text, and can continue
- * from it at any gateway. Pure.
+ * A position in the changes of a whole cluster: for each origin, how far its log was read, and the generation of that
+ * log, because positions are not valid in another log with the same name. Clients store a position as text, and can
+ * continue from it at any gateway. Pure.
  */
 import type { Position } from '../../model/changes/change.ts';
 import type { Positions } from '../port.ts';
@@ -71,7 +71,7 @@ function fromBase36(digits: string): bigint {
   return value;
 }
 
-/** Throws `position_expired` unless everything after the place can still be read. */
+/** Throws `position_expired` unless everything after the position can still be read. */
 export function checkHeld(origin: string, place: OriginPosition, held: HeldLog): void {
   const expired = (why: string) =>
     new PgquorumError(
