@@ -5,7 +5,7 @@
  */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { buildWhatIsOld, projectNode, projectRoot, requireInstalled, runHere } from './prepare.mjs';
+import { buildIfStale, projectNode, projectRoot, requireInstalled, runHere } from './prepare.mjs';
 import { runPgquorum } from './run.mjs';
 import { runWatching } from './watch.mjs';
 
@@ -26,7 +26,7 @@ const typecheckCache = ['--incremental', '--tsBuildInfoFile', 'node_modules/.cac
 
 const commands = {
   build: async () => {
-    await buildWhatIsOld();
+    await buildIfStale();
     // Type declarations for programs that use the package. Nothing in this project needs them.
     return tool('typescript/bin/tsc', '-p', 'tsconfig.types.json', '--noCheck');
   },
@@ -45,7 +45,7 @@ const commands = {
     runWatching({ script: 'scripts/start.mjs', args, folders: ['apps', 'libs', 'migrations'], stops: true }),
   /** Runs the command line program, built from the current sources. */
   pgquorum: async (args) => {
-    await buildWhatIsOld();
+    await buildIfStale();
     return runPgquorum(args);
   },
 };
@@ -59,7 +59,7 @@ async function bench(names) {
     process.stderr.write(`there is no benchmark ${unknown.join(', ')}; there are ${all.join(', ')}\n`);
     return 2;
   }
-  await buildWhatIsOld();
+  await buildIfStale();
   let worst = 0;
   for (const name of names.length > 0 ? names : all) {
     process.stderr.write(`\n=== ${name}\n`);

@@ -52,7 +52,7 @@ function hasPackages() {
 }
 
 /** If npm fails, ends the process with its exit code. */
-export async function installWhatIsMissing() {
+export async function installIfMissing() {
   if (!hasPackages()) {
     process.stderr.write('installing packages (npm ci)\n');
     await npm('ci', '--include=dev', '--prefer-offline', '--no-audit', '--no-fund', '--loglevel=error');
@@ -78,7 +78,7 @@ async function npm(...args) {
 /** For developer commands: prints what to do instead of installing packages. */
 export async function requireInstalled() {
   requireNode();
-  if (hasPackages()) return installWhatIsMissing();
+  if (hasPackages()) return installIfMissing();
   process.stderr.write(
     'the packages are not installed, or not those of package-lock.json: run npm ci first\n',
   );
@@ -89,7 +89,7 @@ export async function requireInstalled() {
  * Compiles and bundles without type checks if a source file or a compiler setting has changed since the last build.
  * Ends the process if that fails.
  */
-export async function buildWhatIsOld() {
+export async function buildIfStale() {
   const sources = ['apps', 'libs', 'bench']
     .flatMap((folder) => filesBelow(join(projectRoot, folder)))
     .filter((file) => file.endsWith('.ts') && !file.endsWith('.test.ts'));

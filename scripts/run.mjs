@@ -7,7 +7,7 @@ import { spawn } from 'node:child_process';
 import { existsSync, readFileSync, realpathSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { buildWhatIsOld, projectNode, projectRoot, requireInstalled } from './prepare.mjs';
+import { buildIfStale, projectNode, projectRoot, requireInstalled } from './prepare.mjs';
 
 const program = join(projectRoot, 'dist/apps/cli/src/main.js');
 const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'];
@@ -69,7 +69,7 @@ function endWithNpx() {
 if (process.argv[1] !== undefined && realpathSync(process.argv[1]) === fileURLToPath(import.meta.url)) {
   if (!existsSync(program)) {
     await requireInstalled();
-    await buildWhatIsOld();
+    await buildIfStale();
   }
   endWithNpx();
   process.exitCode = await runPgquorum(process.argv.slice(2));

@@ -114,7 +114,7 @@ function expectWithin(what, msMax, readyMs) {
   expect(`${what} is ready within ${msMax / 1000} s (${shown} s)`, Math.min(...readyMs) < msMax);
 }
 
-const tellSlow = (what, goalMs) =>
+const reportSlow = (what, goalMs) =>
   process.stdout.write(`slow   ${what} misses the goal of ${goalMs / 1000} s\n`);
 
 /**
@@ -129,7 +129,7 @@ async function secondStart() {
     readyMs.push(run.readyMs);
     if (run.readyMs < wantedMs || readyMs.length === laterStartsMax) {
       expectWithin('the second start', laterStartMs.max, readyMs);
-      if (run.readyMs >= laterStartMs.goal) tellSlow('the second start', laterStartMs.goal);
+      if (run.readyMs >= laterStartMs.goal) reportSlow('the second start', laterStartMs.goal);
       expect('no loop warns that it waits', !/ waits: /.test(run.output), run.output.slice(-2000));
       return run;
     }
@@ -247,7 +247,7 @@ async function main() {
   expectWithin('the first start', firstStartMs.max, [first.readyMs]);
   expect('nothing is warned of', !/warning/i.test(first.output), first.output.slice(-2000));
   if (account === undefined && first.readyMs >= firstStartMs.goal)
-    tellSlow('the first start', firstStartMs.goal);
+    reportSlow('the first start', firstStartMs.goal);
   await checkWrites();
   const other = npmStart();
   await other.ended;

@@ -16,8 +16,8 @@ import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { availableParallelism, tmpdir } from 'node:os';
 import { join, relative } from 'node:path';
 import {
-  buildWhatIsOld,
-  installWhatIsMissing,
+  buildIfStale,
+  installIfMissing,
   projectNode,
   projectRoot,
   requireNode,
@@ -55,16 +55,16 @@ if (unknown.length > 0) {
 }
 
 requireNode();
-await installWhatIsMissing();
+await installIfMissing();
 if (options.includes('--watch')) {
   // Jest's own mode would not build the programs that tests start, and would keep the modules that it has loaded.
   const args = process.argv.slice(2).filter((argument) => argument !== '--watch');
   await runWatching({ script: 'scripts/test.mjs', args, folders: ['apps', 'libs', 'migrations', 'test'] });
   process.exit(0);
 }
-await buildWhatIsOld();
+await buildIfStale();
 
-const missing = whatIsMissing();
+const missing = missingTools();
 const results = mkdtempSync(join(tmpdir(), 'pgquorum-results-'));
 const files = [];
 const tooLong = [];
@@ -92,7 +92,7 @@ function runsOf() {
  * Returns what the tests need and this machine lacks, with the reason. Tests skip themselves if PGQUORUM_TEST_SKIP
  * names what they need.
  */
-function whatIsMissing() {
+function missingTools() {
   const named = (process.env.PGQUORUM_TEST_SKIP ?? '').split(/[\s,]+/).filter(Boolean);
   const found = new Map([
     ['containers', isDaily ? undefined : dockerProblem()],
@@ -150,7 +150,7 @@ async function runJest({ name, isDelayed }, selection) {
   const broken = { path: name, passed: 0, failed: [ended], skipped: [] };
   if (!existsSync(output)) return [broken];
   const { testResults } = JSON.parse(readFileSync(output, 'utf8'));
-  tellTimes(name, testResults);
+  printTimes(name, testResults);
   const found = testResults.map(resultOf);
   return code === 0 || found.some(({ failed }) => failed.length > 0) ? found : [...found, broken];
 }
@@ -181,7 +181,7 @@ function resultOf(file) {
   };
 }
 
-function tellTimes(name, testResults) {
+function printTimes(name, testResults) {
   const seconds = ({ startTime, endTime }) => Math.round((endTime - startTime) / 1000);
   const began = Math.min(...testResults.map(({ startTime }) => startTime));
   const took = Math.round((Math.max(...testResults.map(({ endTime }) => endTime)) - began) / 1000);

@@ -20,14 +20,14 @@ export function serverAccount(existingDataDir?: string): ServerAccount | undefin
   if (process.getuid?.() !== 0) return undefined;
   const owner = existingDataDir === undefined ? undefined : ownerOf(existingDataDir);
   if (owner !== undefined && owner.uid !== 0) return owner;
-  harmless ??= findHarmless();
-  return harmless;
+  unprivileged ??= findUnprivileged();
+  return unprivileged;
 }
 
-/** Looked up only once, because a large process needs a long time to start another one. */
-let harmless: ServerAccount | undefined;
+/** The account is cached, because the lookup starts a program, which takes long in a large process. */
+let unprivileged: ServerAccount | undefined;
 
-function findHarmless(): ServerAccount {
+function findUnprivileged(): ServerAccount {
   for (const name of candidates) {
     try {
       const id = (flag: string) =>
@@ -76,18 +76,18 @@ function mayEnter(folder: string, account: ServerAccount): boolean {
 }
 
 /** Creates a folder that the account can pass through, but that others cannot list. */
-export function makePassage(folder: string, account: ServerAccount | undefined): void {
+export function makeTraversableFolder(folder: string, account: ServerAccount | undefined): void {
   mkdirSync(folder, { recursive: true, mode: account === undefined ? 0o700 : 0o711 });
 }
 
 /** Makes the account the owner of a file or a whole folder. */
-export function giveTo(path: string, account: ServerAccount | undefined): void {
+export function chownTo(path: string, account: ServerAccount | undefined): void {
   if (account === undefined) return;
   chownSync(path, account.uid, account.gid);
   if (!lstatSync(path).isDirectory()) return;
   for (const name of readdirSync(path)) {
     const inside = join(path, name);
     if (lstatSync(inside).isSymbolicLink()) continue; // a link may lead out of the folder
-    giveTo(inside, account);
+    chownTo(inside, account);
   }
 }

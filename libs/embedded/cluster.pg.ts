@@ -18,8 +18,8 @@ export interface ClusterOptions {
   readonly pgBin: string | undefined;
   readonly pgMajor: number;
   readonly pgImage: string;
-  readonly say: (line: string) => void;
-  /** Aborts when the cluster is to stop before it has started. */
+  readonly print: (line: string) => void;
+  /** Cancels the start. */
   readonly signal: AbortSignal;
   /** Called when a node starts or ends, with the pids of all running nodes. */
   readonly onChange: (pids: readonly number[]) => void;
@@ -44,11 +44,11 @@ export class EmbeddedCluster {
    * tried again in the background.
    */
   async start(): Promise<void> {
-    const { folder, say, signal } = this.#options;
+    const { folder, print, signal } = this.#options;
     const nodesFolder = join(folder.serverFolder, 'nodes');
     const installation = await this.#installation(nodesFolder);
     signal.throwIfAborted();
-    say(`Postgres ${installation.version} from ${installation.source}`);
+    print(`Postgres ${installation.version} from ${installation.source}`);
     this.#nodes = places.map(({ name, zone }) => {
       const account = serverAccount(join(nodesFolder, name, 'data'));
       return new EmbeddedNode({
@@ -70,7 +70,7 @@ export class EmbeddedCluster {
       throw failed[0]!.cause;
     }
     for (const { node, cause } of failed) {
-      say(`node ${node.name} does not start, the other nodes continue without it: ${cause.message}`);
+      print(`node ${node.name} does not start, the other nodes continue without it: ${cause.message}`);
       this.#watch(node);
       this.#repair(node);
     }
@@ -88,12 +88,12 @@ export class EmbeddedCluster {
 
   /** Existing data decides the major version, because a server of another major cannot read it. */
   async #installation(nodesFolder: string): Promise<Installation> {
-    const { folder, pgBin, pgMajor, pgImage, say, signal } = this.#options;
+    const { folder, pgBin, pgMajor, pgImage, print, signal } = this.#options;
     const majorOfNodes = places
       .map(({ name }) => majorOfData(nodesFolder, name))
       .find((major) => major !== undefined);
     if (majorOfNodes !== undefined && majorOfNodes !== pgMajor)
-      say(`the nodes in ${folder.root} were created with Postgres ${majorOfNodes}`);
+      print(`the nodes in ${folder.root} were created with Postgres ${majorOfNodes}`);
     const major = majorOfNodes ?? pgMajor;
     const cacheDirs = [join(folder.serverFolder, 'cache'), machineCacheDir()];
     const installation = await findPostgres({
@@ -102,7 +102,7 @@ export class EmbeddedCluster {
       image: pgImage,
       cacheDirs,
       account: serverAccount(),
-      say,
+      print,
       signal,
     });
     if (majorOfNodes !== undefined && installation.major !== majorOfNodes) {
@@ -125,7 +125,7 @@ export class EmbeddedCluster {
     node.server.onExit((how) => {
       this.#changed();
       if (this.#stopping.signal.aborted || this.#repairs.has(node)) return;
-      this.#options.say(`node ${node.name} ended unexpectedly (${how}) and will be restarted`);
+      this.#options.print(`node ${node.name} ended unexpectedly (${how}) and will be restarted`);
       this.#repair(node);
     });
   }
@@ -146,10 +146,10 @@ export class EmbeddedCluster {
       try {
         await node.startAgain();
         this.#changed();
-        this.#options.say(`node ${node.name} is up again`);
+        this.#options.print(`node ${node.name} is up again`);
         return;
       } catch (cause) {
-        this.#options.say(`node ${node.name} does not start: ${(cause as Error).message}`);
+        this.#options.print(`node ${node.name} does not start: ${(cause as Error).message}`);
       }
       await pause(backoffMs(restartBackoff, pauses), this.#stopping.signal);
     }

@@ -7,9 +7,9 @@ import { randomUUID } from 'node:crypto';
 import { existsSync, mkdirSync, readFileSync, readdirSync, statSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { firstClosedFolder, makePassage, type ServerAccount } from './account.ts';
+import { firstClosedFolder, makeTraversableFolder, type ServerAccount } from './account.ts';
 
-/** Root's servers live here if their account cannot enter the data folder, for example because it is in root's home. */
+/** When root starts the servers, their account may be unable to enter the data folder. Their data is then here. */
 const systemFolder = '/var/lib/pgquorum';
 
 export interface DataFolder {
@@ -34,15 +34,15 @@ export function dataFolderPaths(path: string): Omit<DataFolder, 'serverFolder'> 
   };
 }
 
-/** Creates what is missing in the folder. `say` reports if the servers must live somewhere else. */
+/** Creates what is missing in the folder. `print` reports if the servers must live somewhere else. */
 export function openDataFolder(
   path: string,
   account: ServerAccount | undefined,
-  say: (line: string) => void,
+  print: (line: string) => void,
 ): DataFolder {
   const paths = dataFolderPaths(path);
   try {
-    makePassage(paths.root, account);
+    makeTraversableFolder(paths.root, account);
     mkdirSync(paths.logs, { recursive: true, mode: 0o700 });
   } catch (cause) {
     throw new PgquorumError(
@@ -60,7 +60,7 @@ export function openDataFolder(
         'account, or set PGQUORUM_DATA_DIR',
     );
   }
-  return { ...paths, serverFolder: serverFolder(paths.root, account, say) };
+  return { ...paths, serverFolder: serverFolder(paths.root, account, print) };
 }
 
 /**
@@ -68,7 +68,11 @@ export function openDataFolder(
  * id. So if a data folder is deleted and created again, it does not find the nodes of the old one. Those nodes are
  * never deleted here, because the data folder may only have been moved. A message names them instead.
  */
-function serverFolder(root: string, account: ServerAccount | undefined, say: (line: string) => void): string {
+function serverFolder(
+  root: string,
+  account: ServerAccount | undefined,
+  print: (line: string) => void,
+): string {
   const memory = join(root, 'elsewhere.json');
   if (existsSync(memory))
     return (JSON.parse(readFileSync(memory, 'utf8')) as { serverFolder: string }).serverFolder;
@@ -86,12 +90,12 @@ function serverFolder(root: string, account: ServerAccount | undefined, say: (li
   }
   writeFileSync(join(elsewhere, ownerFile), root);
   writeFileSync(memory, JSON.stringify({ serverFolder: elsewhere }), { mode: 0o600 });
-  say(
+  print(
     `Postgres does not run as root, and the account ${account?.name} cannot enter ${closed}: storing the nodes ` +
       `in ${elsewhere}`,
   );
   for (const folder of earlier)
-    say(`${folder} contains the nodes of an earlier ${root}: remove the folder if you no longer need them`);
+    print(`${folder} contains the nodes of an earlier ${root}: remove the folder if you no longer need them`);
   return elsewhere;
 }
 

@@ -11,13 +11,13 @@ import { run } from './process.ts';
 /** Returns the image as an installation, or the reason why it cannot be used. */
 export async function dockerInstallation(
   image: string,
-  say: (line: string) => void,
+  print: (line: string) => void,
 ): Promise<Installation | string> {
   const daemon = await run('docker', ['version', '--format', '{{.Server.Version}}'], { timeoutMs: 10_000 });
   if (daemon.code === 127) return 'docker is not installed';
   if (daemon.code !== 0) return 'the Docker daemon does not answer';
   if ((await run('docker', ['image', 'inspect', image])).code !== 0) {
-    say(`pulling the image ${image}`);
+    print(`pulling the image ${image}`);
     const pull = await run('docker', ['pull', image], { showOutput: true });
     if (pull.code !== 0) return `the image ${image} cannot be pulled`;
   }

@@ -7,7 +7,7 @@ import { randomBytes } from 'node:crypto';
 import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { makePassage, type ServerAccount } from './account.ts';
+import { makeTraversableFolder, type ServerAccount } from './account.ts';
 import { prepareDatabase, runtimeDatabase, runtimeRole, serverUrl } from './database.pg.ts';
 import type { Installation } from './installation.ts';
 import { freePorts, isPortFree } from './ports.ts';
@@ -131,10 +131,10 @@ export class EmbeddedNode {
 
   async #make(): Promise<void> {
     const { nodesFolder, account } = this.#options;
-    makePassage(nodesFolder, account);
+    makeTraversableFolder(nodesFolder, account);
     const making = join(nodesFolder, `.making-${this.name}`);
     rmSync(making, { recursive: true, force: true }); // left by an earlier start that was killed
-    makePassage(making, account);
+    makeTraversableFolder(making, account);
     const secrets = {
       superPassword: randomBytes(16).toString('hex'),
       rolePassword: randomBytes(16).toString('hex'),

@@ -25,7 +25,7 @@ import { basename, dirname, join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { until } from '#core/platform/turns.ts';
-import { giveTo, type ServerAccount } from './account.ts';
+import { chownTo, type ServerAccount } from './account.ts';
 import { serverEnvironment, type Installation } from './installation.ts';
 import {
   identify,
@@ -101,10 +101,10 @@ export class PostgresServer {
     const parent = dirname(dataDir);
     const passwordFile = join(parent, `.${basename(dataDir)}.password`);
     mkdirSync(dataDir, { recursive: true, mode: 0o700 });
-    giveTo(dataDir, account);
+    chownTo(dataDir, account);
     try {
       writeFileSync(passwordFile, superuserPassword, { mode: 0o600 });
-      giveTo(passwordFile, account);
+      chownTo(passwordFile, account);
       const flags = [
         '--username=postgres',
         `--pwfile=${passwordFile}`,

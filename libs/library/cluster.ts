@@ -1,4 +1,4 @@
-/** A replicator with the operations on nodes and shards. Each calls what the route of the same purpose calls. */
+/** A replicator with the operations on nodes and shards. They run the same code as the HTTP routes. */
 import type { LeaderView, TopologyView } from '#core/health/decisions/views.ts';
 import type { Measure, RebalancePlan } from '#core/shards/plan/plan.ts';
 import { ownCall, Replicator } from './replicator.ts';

@@ -47,7 +47,7 @@ export interface EventsOptions {
   readonly signal?: AbortSignal;
 }
 
-/** A database that shall become a node. */
+/** A database to add as a node. */
 export interface AddedReplica extends ReplicaAddress {
   /**
    * `sequences`: add the node even if attached tables draw keys from sequences that can give the same key on two nodes.
@@ -67,9 +67,9 @@ export interface RemoveOptions {
   readonly deleteTopics?: boolean;
 }
 
-const jobLookMs = 100;
+const jobPollMs = 100;
 
-/** The caller in the history of decisions. */
+/** The history of decisions records this as the caller. */
 export const ownCall = { principal: 'library', rights: Rights.all };
 
 export interface Running {
@@ -264,7 +264,7 @@ export class Replicator {
         throw new PgquorumError('job_cancelled', `job ${id} is ${state}`);
       if (ended.signal.aborted)
         throw new PgquorumError('shutting_down', `job ${id} goes on without this process`);
-      await pause(jobLookMs, ended.signal);
+      await pause(jobPollMs, ended.signal);
     }
   }
 

@@ -31,8 +31,8 @@ const stopMsMax = 30_000;
  * A test broker runs for only a minute or two. The optimizing compiler and a parallel garbage collector would cost more
  * than they save.
  */
-const forShort = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'];
-/** Any 16 bytes in URL-safe base64, because a single broker cannot be confused with another cluster. */
+const shortRunFlags = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'];
+/** Kafka wants 16 bytes in URL-safe base64. The value does not matter, because the cluster has one broker. */
 const clusterId = 'cGdxdW9ydW0tdGVzdC1pZA';
 const portTaken = /Address already in use|BindException/;
 
@@ -133,7 +133,7 @@ export class KafkaBroker {
       command: 'java',
       args: [
         '-Xmx512m',
-        ...forShort,
+        ...shortRunFlags,
         '-Djava.awt.headless=true',
         loggingOption,
         '-cp',
@@ -203,7 +203,7 @@ export class KafkaBroker {
   }
 }
 
-/** Whether the broker can serve clients. This is so when it is registered with its controller. */
+/** Whether the broker can serve clients. It can once it has registered with its controller. */
 async function answers(brokers: string[]): Promise<boolean> {
   const admin = new Kafka({
     brokers,
@@ -248,7 +248,7 @@ async function format({ folder, jars, properties, scram }: Storage): Promise<voi
     config,
     ...scram.flatMap((user) => ['--add-scram', user]),
   ];
-  const { code, stdout, stderr } = await run('java', [...forShort, ...tool]);
+  const { code, stdout, stderr } = await run('java', [...shortRunFlags, ...tool]);
   if (code !== 0) throw new Error(`the broker's storage could not be formatted: ${stderr}${stdout}`);
 }
 

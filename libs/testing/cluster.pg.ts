@@ -72,7 +72,7 @@ export type EdgeOverrides = Partial<
   Partial<Pick<ParkedDrainOptions, 'otherWithinMs'>>;
 
 /** Runs a task and starts it again when it fails, as a replicator does. */
-class Kept {
+class RestartingTask {
   readonly #abort = new AbortController();
   readonly #done: Promise<void>;
 
@@ -108,7 +108,7 @@ export class TestEdge {
   readonly lines: LogLine[];
   /** Keys for which the capture of the origin found a version but no row. */
   readonly rowless: string[] = [];
-  readonly #kept: Kept;
+  readonly #task: RestartingTask;
 
   constructor(cluster: string, origin: ClusterNode, target: ClusterNode, overrides: EdgeOverrides) {
     this.origin = origin;
@@ -135,7 +135,7 @@ export class TestEdge {
       onApplied: (counts) => this.#add(counts),
       ...overrides,
     };
-    this.#kept = new Kept((signal) => runEdge(options, signal), this.failures);
+    this.#task = new RestartingTask((signal) => runEdge(options, signal), this.failures);
   }
 
   #add(counts: ApplyCounts): void {
@@ -146,7 +146,7 @@ export class TestEdge {
   }
 
   async stop(): Promise<void> {
-    await this.#kept.stop();
+    await this.#task.stop();
   }
 }
 
@@ -216,8 +216,8 @@ export class TestCluster implements AsyncDisposable {
   nodes: readonly ClusterNode[] = [];
   #edges: TestEdge[] = [];
   /** Tasks that retry parked changes, by target node. */
-  readonly #drains = new Map<number, Kept>();
-  readonly #copiers: Kept[] = [];
+  readonly #drains = new Map<number, RestartingTask>();
+  readonly #copiers: RestartingTask[] = [];
   readonly #pools: pg.Pool[];
   readonly #clients: pg.Client[] = [];
   readonly #release: (() => Promise<void>) | undefined;
@@ -316,18 +316,18 @@ export class TestCluster implements AsyncDisposable {
     return edge;
   }
 
-  #drain(target: ClusterNode, { otherWithinMs = 60_000 }: EdgeOverrides): Kept {
+  #drain(target: ClusterNode, { otherWithinMs = 60_000 }: EdgeOverrides): RestartingTask {
     const { cluster, nodes } = this;
     const { logger } = listeningLogger();
     const options = { cluster, log: 'wal', target, nodes, logger, otherWithinMs, roundMs: 50 } as const;
-    return new Kept((signal) => drainParked(options, signal), []);
+    return new RestartingTask((signal) => drainParked(options, signal), []);
   }
 
   /** Copies what the edge between these nodes has missed, until the edges are stopped. */
   copier(origin: number, target: number): void {
     const { cluster, nodes } = this;
     const ends = { cluster, origin: nodes[origin]!, target: nodes[target]! };
-    this.#copiers.push(new Kept((signal) => runUnlimitedCopier(ends, signal), []));
+    this.#copiers.push(new RestartingTask((signal) => runUnlimitedCopier(ends, signal), []));
   }
 
   /** Starts an edge between each pair of nodes, in both directions. */

@@ -7,7 +7,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
-import { giveTo, makePassage } from '#embedded/account.ts';
+import { chownTo, makeTraversableFolder } from '#embedded/account.ts';
 import {
   prepareDatabase,
   runtimeDatabase,
@@ -121,8 +121,8 @@ async function startShared(
   options: { major: TestMajor; originPrivileges: boolean },
 ): Promise<SharedServer> {
   const template = await templateFor(options.major, 0);
-  makePassage(folder, template.account);
-  giveTo(folder, template.account);
+  makeTraversableFolder(folder, template.account);
+  chownTo(folder, template.account);
   const dataDir = join(folder, 'data');
   const settings = {
     ...testServerSettings,

@@ -12,7 +12,7 @@
 import { mkdtempSync, realpathSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { giveTo, makePassage, serverAccount } from '#embedded/account.ts';
+import { chownTo, makeTraversableFolder, serverAccount } from '#embedded/account.ts';
 import { prepareDatabase, runtimeDatabase, runtimeRole, serverUrl } from '#embedded/database.pg.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
@@ -73,8 +73,8 @@ const guard = new Guard();
 
 export async function startServers(options: ServersOptions = {}): Promise<Servers> {
   const folder = realpathSync(mkdtempSync(join(tmpdir(), 'pgquorum-test-')));
-  makePassage(folder, serverAccount());
-  if (serverAccount() !== undefined) giveTo(folder, serverAccount());
+  makeTraversableFolder(folder, serverAccount());
+  if (serverAccount() !== undefined) chownTo(folder, serverAccount());
   const majors = majorsOf(options);
   const servers: Server[] = [];
   let kept = process.env['PGQUORUM_TEST_KEEP'] === '1';
@@ -184,8 +184,8 @@ class Server implements TestServer {
   }
 
   async create(originPrivileges: boolean): Promise<void> {
-    makePassage(join(this.dataDir, '..'), this.#template.account);
-    giveTo(join(this.dataDir, '..'), this.#template.account);
+    makeTraversableFolder(join(this.dataDir, '..'), this.#template.account);
+    chownTo(join(this.dataDir, '..'), this.#template.account);
     await copyTemplate(this.#template, this.dataDir);
     for (let tries = 1; !this.isRunning; tries++) {
       [this.#port = 0] = await freePorts(1);

@@ -22,8 +22,8 @@ import {
 import { join } from 'node:path';
 import {
   firstClosedFolder,
-  giveTo,
-  makePassage,
+  chownTo,
+  makeTraversableFolder,
   serverAccount,
   type ServerAccount,
 } from '#embedded/account.ts';
@@ -63,14 +63,14 @@ const installations = new Map<TestMajor, Promise<Installation>>();
 export function testInstallation(major: TestMajor): Promise<Installation> {
   let found = installations.get(major);
   if (found === undefined) {
-    const say = (line: string) => process.stderr.write(`${line}\n`);
+    const print = (line: string) => process.stderr.write(`${line}\n`);
     found = findPostgres({
       pgBin: undefined,
       major,
       cacheDirs: [machineCacheDir()],
       image: `pgvector/pgvector:pg${major}`,
       account: serverAccount(),
-      say,
+      print,
     });
     installations.set(major, found);
   }
@@ -142,8 +142,8 @@ async function build(
 ): Promise<void> {
   const work = mkdtempSync(join(cache, 'building-'));
   try {
-    makePassage(work, account);
-    giveTo(work, account);
+    makeTraversableFolder(work, account);
+    chownTo(work, account);
     const secrets = {
       superPassword: randomBytes(16).toString('hex'),
       rolePassword: randomBytes(16).toString('hex'),

@@ -8,7 +8,7 @@
 import { mkdirSync, readFileSync, realpathSync, renameSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { makePassage, serverAccount } from '#embedded/account.ts';
+import { makeTraversableFolder, serverAccount } from '#embedded/account.ts';
 import { waitForLock } from '#embedded/lock.ts';
 import { identify } from '#embedded/process.ts';
 
@@ -51,7 +51,7 @@ export async function sharedInTestRun<T>(shared: Shared<T>): Promise<T> {
   const folder = testRunFolder(shared.name);
   // Postgres may also use the folder of this run. It runs under another account, which must be able to enter the
   // folder.
-  makePassage(testRunFolder(), serverAccount());
+  makeTraversableFolder(testRunFolder(), serverAccount());
   mkdirSync(folder, { recursive: true });
   const lock = await waitForLock(`${folder}.lock`, 2 * shared.startMsMax);
   try {

@@ -24,7 +24,7 @@ let gateway: TestGateway;
 /** A cluster without replication between its two nodes. */
 let cluster: TestCluster;
 let folder: string;
-const say = () => undefined;
+const print = () => undefined;
 
 beforeAll(async () => {
   folder = mkdtempSync(join(tmpdir(), 'pgquorum-codes-'));
@@ -71,7 +71,7 @@ test('an answer that would take the memory of everybody', async () => {
 });
 
 test('a folder that is said to have Postgres and has none', async () => {
-  const options = { pgBin: folder, major: 18, cacheDirs: [], image: 'none', account: undefined, say };
+  const options = { pgBin: folder, major: 18, cacheDirs: [], image: 'none', account: undefined, print };
   await expect(findPostgres(options)).rejects.toMatchObject({ code: 'postgres_missing' });
 });
 
@@ -86,7 +86,7 @@ async function findIn(folders: string): Promise<Installation> {
       cacheDirs: [],
       image: 'none',
       account: undefined,
-      say,
+      print,
     });
   } finally {
     process.env['PATH'] = path;
@@ -117,12 +117,12 @@ test('without the wheel the Postgres of the machine is taken, and without that i
 
 test('a data folder that can not be one', () => {
   writeFileSync(join(folder, 'file'), '');
-  expect(() => openDataFolder(join(folder, 'file', 'data'), undefined, say)).toThrow(/^embedded_failed: /);
+  expect(() => openDataFolder(join(folder, 'file', 'data'), undefined, print)).toThrow(/^embedded_failed: /);
 });
 
 test('a second cluster in one data folder', async () => {
   const path = join(folder, 'data');
-  const lock = tryLock(openDataFolder(path, undefined, say).lockFile);
+  const lock = tryLock(openDataFolder(path, undefined, print).lockFile);
   process.env['PGQUORUM_DATA_DIR'] = path;
   try {
     await expect(up([])).rejects.toMatchObject({ code: 'already_running' });

@@ -7,7 +7,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { afterEach, beforeEach, expect, test } from '@jest/globals';
 import { identify, isRunning } from '#embedded/process.ts';
 import { SupervisedChild } from '../../apps/cli/src/supervisor/child.ts';
-import { LogFile } from '../../apps/cli/src/supervisor/log-file.ts';
+import { LogFile } from '../../apps/cli/src/supervisor/log.ts';
 import { ProcessRecord } from '../../apps/cli/src/supervisor/leftovers.ts';
 import { eventually } from '#testing/wait.ts';
 
@@ -29,7 +29,7 @@ function child(
     entry,
     environment: () => process.env,
     logFile,
-    say: (line: string) => void said.push(line),
+    print: (line: string) => void said.push(line),
     onChange: () => undefined,
   };
   return { child: new SupervisedChild(options), said, log: () => readFileSync(logFile, 'utf8') };
@@ -43,7 +43,7 @@ test('a child that ends by itself is started again, its log goes on, its errors 
   await app.child.start();
   await eventually('three lives', () => app.log().split('one more life').length > 3);
   expect(app.child.failures).toBeGreaterThanOrEqual(2);
-  expect(app.child.lastWords).toBe('cannot go on');
+  expect(app.child.lastError).toBe('cannot go on');
   expect(app.said).toContain('app error: cannot go on');
   expect(app.said.some((line) => line.includes('app ended unexpectedly (code 3)'))).toBe(true);
   await app.child.stop(5000);
@@ -88,7 +88,7 @@ test('a disk without room ends neither the supervisor nor its children', async (
 
 test('a log that grows too large begins anew, and the one before it is kept', () => {
   const path = join(folder, 'long.log');
-  const log = new LogFile(path, { say: () => undefined, bytesMax: 100 });
+  const log = new LogFile(path, { print: () => undefined, bytesMax: 100 });
   for (let at = 0; at < 17; at += 1) log.write(`line ${at}`.padEnd(20, '.'));
   log.close();
   const lines = [`${path}.1`, path].flatMap((file) => readFileSync(file, 'utf8').trim().split('\n'));

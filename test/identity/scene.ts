@@ -3,7 +3,7 @@ import { expect } from '@jest/globals';
 import { rmSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
-import { giveTo, serverAccount } from '#embedded/account.ts';
+import { chownTo, serverAccount } from '#embedded/account.ts';
 import { run } from '#embedded/process.ts';
 import type { TestServer } from '#testing/servers.pg.ts';
 import { query } from '#testing/query.pg.ts';
@@ -191,7 +191,7 @@ export async function baseBackup(server: TestServer, to: string, flags: readonly
   if (serverAccount() !== undefined) {
     const owned = await run('chown', ['-R', '--reference', server.dataDir, to]);
     expect(owned.code).toBe(0);
-    giveTo(to, serverAccount());
+    chownTo(to, serverAccount());
   }
 }
 

@@ -5,7 +5,6 @@
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { isNodeNewEnough } from '#core/platform/node-version.ts';
 import type { Command } from './command.ts';
-import { commandHelp, generalHelp } from './commands/help.ts';
 
 const commands: readonly Command[] = [
   {
@@ -53,6 +52,25 @@ const commands: readonly Command[] = [
   },
 ];
 
+/** The help of one command. */
+const commandHelp = ({ name, usage, about }: Command): string =>
+  `pgquorum ${name}${usage === '' ? '' : ` ${usage}`}\n\n  ${about}\n`;
+
+/** All commands and settings. */
+async function generalHelp(): Promise<string> {
+  // Loading the settings takes longer than everything else that prints help.
+  const { describeSettings } = await import('#core/platform/config/settings.ts');
+  const lines = [
+    'pgquorum <command>',
+    '',
+    ...commands.map((one) => `  ${one.name.padEnd(14)}${one.about}`),
+    '',
+    'Settings, from the environment or from pgquorum.yaml (the environment wins):',
+    ...describeSettings().map((line) => `  ${line}`),
+  ];
+  return `${lines.join('\n')}\n`;
+}
+
 /**
  * scripts/run.mjs starts this program with a channel, which closes if the script is killed. Whoever killed it meant
  * this process. `up` first stops its servers.
@@ -79,7 +97,7 @@ async function main(args: readonly string[]): Promise<number> {
   // The arguments after `--` belong to another program.
   const own = rest.includes('--') ? rest.slice(0, rest.indexOf('--')) : rest;
   if (command !== undefined && !isHelp && !own.includes('--help')) return (await command.load())(rest);
-  process.stdout.write(command === undefined ? await generalHelp(commands) : commandHelp(command));
+  process.stdout.write(command === undefined ? await generalHelp() : commandHelp(command));
   return 0;
 }
 

@@ -1,7 +1,7 @@
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
 import type { RunCommand } from '../command.ts';
-import { nodesOf } from '../node-list.ts';
+import { nodesOf } from '../cluster.ts';
 import { readSettings } from '../settings.ts';
 
 export const doctor: RunCommand = async (args) => {

@@ -26,14 +26,14 @@ export const dumpSchema: RunCommand = async (args) => {
 export async function dumpMigratedSchema(): Promise<string> {
   const { pgBin, pgImage } = readSettings();
   const account = serverAccount();
-  const say = (line: string) => process.stderr.write(`${line}\n`);
+  const print = (line: string) => process.stderr.write(`${line}\n`);
   const installation = await findPostgres({
     pgBin,
     major,
     image: pgImage,
     cacheDirs: [machineCacheDir()],
     account,
-    say,
+    print,
   });
   if (installation.major !== major)
     throw new PgquorumError(

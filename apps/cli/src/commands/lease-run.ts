@@ -8,7 +8,7 @@ import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { integerParameter, invalid } from '#core/platform/requests/fields.ts';
 import { readArguments, type RunCommand } from '../command.ts';
 import { runGuarded } from '../guarded-command.ts';
-import { openLeaseStore } from '../lease-store.ts';
+import { openLeaseStore } from '../cluster.ts';
 import { environmentWith } from '../settings.ts';
 
 const options = {
@@ -40,12 +40,12 @@ export const leaseRun: RunCommand = async (args) => {
   const given = readArguments('lease', () => parse(args));
   if (given === null) return 2;
   const { resource, holder, ttlMs, waitMs, json, command } = given;
-  const say = (text: string, outcome: object): void =>
+  const print = (text: string, outcome: object): void =>
     void process.stderr.write(json ? `${JSON.stringify(outcome)}\n` : `pgquorum: ${text}\n`);
   await using store = await openLeaseStore(ttlMs);
   const outcome = await store.acquire(resource, { holder, waitMs });
   if (outcome.kind === 'held') {
-    say(`${outcome.by.holder} holds the lease of ${resource} since ${outcome.by.since}`, outcome);
+    print(`${outcome.by.holder} holds the lease of ${resource} since ${outcome.by.since}`, outcome);
     return 3;
   }
   await using lease = outcome.lease;
@@ -57,6 +57,10 @@ export const leaseRun: RunCommand = async (args) => {
   const code = lease.isHeld ? await runGuarded(command, { env, permit: lease }) : null;
   if (lease.isHeld && code !== null) return code;
   const detail = (lease.signal.reason as PgquorumError | undefined)?.detail ?? 'it was not renewed in time';
-  say(`lost the lease of ${resource}, and ended the command: ${detail}`, { kind: 'lost', resource, detail });
+  print(`lost the lease of ${resource}, and ended the command: ${detail}`, {
+    kind: 'lost',
+    resource,
+    detail,
+  });
   return 1;
 };

@@ -1,7 +1,7 @@
 import { parseArgs } from 'node:util';
 import type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
 import { readArguments, type RunCommand } from '../command.ts';
-import { openLeaseStore } from '../lease-store.ts';
+import { openLeaseStore } from '../cluster.ts';
 
 const options = { prefix: { type: 'string' }, json: { type: 'boolean' } } as const;
 const limit = 1000;

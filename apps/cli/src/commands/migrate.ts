@@ -1,7 +1,7 @@
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
 import { refuseArguments, type RunCommand } from '../command.ts';
-import { nodesOf } from '../node-list.ts';
+import { nodesOf } from '../cluster.ts';
 import { readSettings } from '../settings.ts';
 
 export const migrateNodes: RunCommand = async (args) => {

@@ -6,7 +6,7 @@ import type { FoundNode } from '#core/model/node-numbers.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 import type { RunCommand } from '../command.ts';
-import { nodesOf } from '../node-list.ts';
+import { nodesOf } from '../cluster.ts';
 import { readSettings } from '../settings.ts';
 
 export const status: RunCommand = async (args) => {

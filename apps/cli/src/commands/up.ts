@@ -25,7 +25,7 @@ export const up: RunCommand = async (args) => {
   const refused = refuseArguments('up', args);
   if (refused !== undefined) return refused;
   const settings = readSettings();
-  const folder = openDataFolder(settings.dataDir, serverAccount(), say);
+  const folder = openDataFolder(settings.dataDir, serverAccount(), print);
   const lock = tryLock(folder.lockFile);
   if (!isHeld(lock)) {
     const running = readClusterFile(folder.clusterFile);
@@ -43,7 +43,7 @@ export const up: RunCommand = async (args) => {
   }
 };
 
-function say(line: string): void {
+function print(line: string): void {
   process.stderr.write(`${line}\n`);
 }
 
@@ -52,7 +52,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
   const record = new ProcessRecord(folder.childrenFile);
   removeClusterFile(folder.clusterFile);
   const left = await record.endLeftovers();
-  if (left.length > 0) say(`stopped processes of an earlier run: ${left.join(', ')}`);
+  if (left.length > 0) print(`stopped processes of an earlier run: ${left.join(', ')}`);
   const running = { children: [] as readonly number[], servers: [] as readonly number[] };
   const note = (change: Partial<typeof running>) => record.update(Object.assign(running, change));
 
@@ -60,7 +60,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
     ? new EmbeddedCluster({
         folder,
         ...settings,
-        say,
+        print,
         signal: stop.signal,
         onChange: (pids) => note({ servers: pids }),
       })
@@ -70,20 +70,20 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
   try {
     await servers?.start();
     if (!stop.signal.aborted) {
-      const listed = servers?.nodes ?? (await listedNodes(settings, say));
+      const listed = servers?.nodes ?? (await listedNodes(settings, print));
       const { nodes, topology } = await openCluster({
         nodes: listed,
         cluster: settings.cluster,
         log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
         signal: stop.signal,
-        onWaiting: say,
+        onWaiting: print,
       });
       applications = new Applications({
         settings,
         folder,
         listed,
         nodes: [...nodes, ...witnessesOf(topology)],
-        say,
+        print,
         onChange: (pids) => note({ children: pids }),
       });
       await serve(applications, { settings, folder, nodes, topology, stop });
@@ -96,7 +96,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
     await record.close();
     stop.dispose();
   }
-  say('pgquorum stopped');
+  print('pgquorum stopped');
   return clean ? 0 : 1;
 }
 
@@ -120,20 +120,20 @@ async function serve(
   }
   const { http, grpc } = applications.addresses;
   const watched = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up', probeEveryMs: 5000, topology });
-  const tell = (): void =>
+  const updateClusterFile = (): void =>
     writeClusterFile(folder.clusterFile, {
       http,
       grpc,
       nodes: watched.all.map(({ address: { name, zone, url } }) => ({ name, zone, url })),
     });
   watched.onChange(() => {
-    tell();
+    updateClusterFile();
     applications
       .follow([...watched.all, ...watched.witnesses].map(({ name }) => name))
-      .catch((cause: unknown) => say(`a replicator could not be started: ${(cause as Error).message}`));
+      .catch((cause: unknown) => print(`a replicator could not be started: ${(cause as Error).message}`));
   });
   try {
-    tell();
+    updateClusterFile();
     process.stdout.write(`pgquorum ready: dashboard ${http}/ HTTP ${http} gRPC ${grpc}\n`);
     await stop.requested;
   } finally {
@@ -151,7 +151,7 @@ async function stopAll(
   const hard = await (applications?.stop() ?? []);
   const hardServers = await (servers?.stop() ?? []);
   for (const name of [...hard, ...hardServers.map((name) => `node ${name}`)])
-    say(`${name} did not stop in time and was killed`);
+    print(`${name} did not stop in time and was killed`);
   return hard.length + hardServers.length === 0;
 }
 
@@ -172,7 +172,7 @@ function stopSignal(): StopSignal {
   let resolve: () => void = () => undefined;
   const requested = new Promise<void>((done) => (resolve = done));
   const listener = () => {
-    if (!controller.signal.aborted) say('stopping');
+    if (!controller.signal.aborted) print('stopping');
     controller.abort();
     resolve();
   };

@@ -2,6 +2,7 @@
  * Runs the gateway and the replicators. Each node has its own replicator process, so a crash only interrupts the
  * replication of one node.
  */
+import { get } from 'node:https';
 import { join } from 'node:path';
 import type { StatusBoard } from '#core/health/status.pg.ts';
 import { stuckEdges } from '#core/health/status/status.ts';
@@ -12,13 +13,13 @@ import { portOr } from '#embedded/ports.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { settingsAsEnvironment } from '../settings.ts';
 import { SupervisedChild } from './child.ts';
-import { askReady } from './probe.ts';
 import { pause } from '#core/platform/turns.ts';
 
 const drainMs = 15_000;
 const probeEveryMs = 50;
+const probeTimeoutMs = 2000;
 /** How often to print the reason while the cluster is not ready. */
-const tellEveryMs = 10_000;
+const printEveryMs = 10_000;
 /** If a process fails this often before the gateway was ever ready, give up. */
 const failuresMax = 5;
 
@@ -29,7 +30,7 @@ export interface ApplicationsOptions {
   readonly listed: readonly NodeAddress[];
   /** All nodes and witnesses of the cluster. */
   readonly nodes: readonly { readonly name: string }[];
-  readonly say: (line: string) => void;
+  readonly print: (line: string) => void;
   /** Called with the pids of all running processes when one starts or ends. */
   readonly onChange: (pids: readonly number[]) => void;
 }
@@ -88,22 +89,22 @@ export class Applications {
 
   /** Waits until the gateway serves and changes move between the nodes that are up, or until the signal aborts. */
   async waitUntilReady(board: StatusBoard, signal: AbortSignal): Promise<void> {
-    let toldAt = performance.now();
+    let printedAt = performance.now();
     while (!signal.aborted) {
       const reason = (await this.#probe()) ?? (await whyNotReplicating(board));
       if (reason === undefined) {
         this.#wasReady = true;
         return;
       }
-      const hopeless = this.#children.find((child) => child.failures >= failuresMax);
-      if (hopeless !== undefined)
+      const failing = this.#children.find((child) => child.failures >= failuresMax);
+      if (failing !== undefined)
         throw new PgquorumError(
           'embedded_failed',
-          `${hopeless.name} crashed ${failuresMax} times: ${hopeless.lastWords}`,
+          `${failing.name} crashed ${failuresMax} times: ${failing.lastError}`,
         );
-      if (performance.now() - toldAt > tellEveryMs) {
-        this.#options.say(`not ready yet: ${reason}`);
-        toldAt = performance.now();
+      if (performance.now() - printedAt > printEveryMs) {
+        this.#options.print(`not ready yet: ${reason}`);
+        printedAt = performance.now();
       }
       await pause(probeEveryMs, signal);
     }
@@ -124,13 +125,13 @@ export class Applications {
     app: string,
     environment: () => NodeJS.ProcessEnv | Promise<NodeJS.ProcessEnv>,
   ): SupervisedChild {
-    const { folder, say, onChange } = this.#options;
+    const { folder, print, onChange } = this.#options;
     return new SupervisedChild({
       name,
       entry: join(projectRoot, 'dist/apps', app, 'src/main.js'),
       environment,
       logFile: join(folder.logs, `${name}.log`),
-      say,
+      print,
       onChange: () => onChange(this.#children.map((child) => child.pid).filter((pid) => pid !== undefined)),
     });
   }
@@ -154,14 +155,14 @@ export class Applications {
    */
   async #gatewayEnvironment(): Promise<NodeJS.ProcessEnv> {
     if (!this.#wasReady) {
-      const { settings, say } = this.#options;
+      const { settings, print } = this.#options;
       const http = await portOr(settings.httpPort, settings.host);
       let grpc = await portOr(settings.grpcPort, settings.host);
       while (grpc === http) grpc = await portOr(0, settings.host);
       if (settings.httpPort !== 0 && http !== settings.httpPort)
-        say(`port ${settings.httpPort} is in use: HTTP listens on port ${http}`);
+        print(`port ${settings.httpPort} is in use: HTTP listens on port ${http}`);
       if (settings.grpcPort !== 0 && grpc !== settings.grpcPort)
-        say(`port ${settings.grpcPort} is in use: gRPC listens on port ${grpc}`);
+        print(`port ${settings.grpcPort} is in use: gRPC listens on port ${grpc}`);
       this.#ports = { http, grpc };
     }
     return this.#environment({
@@ -181,6 +182,39 @@ export class Applications {
       return `the gateway does not answer (${inner instanceof Error ? inner.message : message})`;
     }
   }
+}
+
+interface ReadyAnswer {
+  readonly status: number;
+  readonly body: string;
+}
+
+async function askReady(base: string): Promise<ReadyAnswer> {
+  const url = `${base}/readyz`;
+  if (url.startsWith('https:')) return askSecurely(url);
+  const answer = await fetch(url, { signal: AbortSignal.timeout(probeTimeoutMs) });
+  return { status: answer.status, body: await answer.text() };
+}
+
+/**
+ * Does not verify the certificate. The certificate is for the public name of the gateway, not for this address. This is
+ * safe, because we have started the gateway on this machine and send nothing secret to it.
+ */
+function askSecurely(url: string): Promise<ReadyAnswer> {
+  return new Promise((resolve, reject) => {
+    const sent = get(
+      url,
+      { rejectUnauthorized: false, signal: AbortSignal.timeout(probeTimeoutMs), agent: false },
+      (answer) => {
+        let body = '';
+        answer.setEncoding('utf8');
+        answer.on('data', (text: string) => (body += text));
+        answer.on('end', () => resolve({ status: answer.statusCode ?? 0, body }));
+        answer.on('error', reject);
+      },
+    );
+    sent.on('error', reject);
+  });
 }
 
 /** Reads the databases, because the health of the gateway needs a key. */

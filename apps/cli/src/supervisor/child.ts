@@ -7,12 +7,11 @@
 import { spawn, type ChildProcess } from 'node:child_process';
 import { createInterface } from 'node:readline';
 import { backoffMs } from '#core/platform/backoff.ts';
-import { LogFile } from './log-file.ts';
-import { readLogLine } from './log-line.ts';
+import { LogFile, readLogLine } from './log.ts';
 
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };
 /** If a process has run for this long, the next failure counts as the first one again. */
-const wellAfterMs = 60_000;
+const stableAfterMs = 60_000;
 
 export interface ChildOptions {
   readonly name: string;
@@ -20,7 +19,7 @@ export interface ChildOptions {
   /** Called at every start, so that each start may use other ports. */
   readonly environment: () => NodeJS.ProcessEnv | Promise<NodeJS.ProcessEnv>;
   readonly logFile: string;
-  readonly say: (line: string) => void;
+  readonly print: (line: string) => void;
   /** Called when the process starts or ends. */
   readonly onChange: () => void;
 }
@@ -31,7 +30,7 @@ export class SupervisedChild {
   #child: ChildProcess | undefined;
   #stopping = false;
   #failures = 0;
-  #lastWords = '';
+  #lastError = '';
   #retry: NodeJS.Timeout | undefined;
 
   constructor(options: ChildOptions) {
@@ -49,15 +48,15 @@ export class SupervisedChild {
   }
 
   /** The last warning or error in its log. */
-  get lastWords(): string {
-    return this.#lastWords;
+  get lastError(): string {
+    return this.#lastError;
   }
 
   async start(): Promise<void> {
-    const { entry, environment, logFile, say, onChange } = this.#options;
+    const { entry, environment, logFile, print, onChange } = this.#options;
     const env = await environment();
     if (this.#stopping) return;
-    const log = new LogFile(logFile, { say });
+    const log = new LogFile(logFile, { print });
     const startedAt = performance.now();
     const child = spawn(process.execPath, [entry], {
       env,
@@ -66,7 +65,7 @@ export class SupervisedChild {
     });
     this.#child = child;
     for (const stream of [child.stdout, child.stderr]) {
-      createInterface({ input: stream }).on('line', (line) => this.#heard(line, log));
+      createInterface({ input: stream }).on('line', (line) => this.#onLine(line, log));
     }
     let ended = false;
     const end = (how: string) => {
@@ -93,31 +92,31 @@ export class SupervisedChild {
     if (child === undefined) return true;
     return new Promise((resolve) => {
       let clean = true;
-      const impatience = setTimeout(() => {
+      const timer = setTimeout(() => {
         clean = false;
         child.kill('SIGKILL');
       }, timeoutMs);
       child.once('close', (code) => {
-        clearTimeout(impatience);
+        clearTimeout(timer);
         resolve(clean && code === 0);
       });
       child.kill('SIGTERM');
     });
   }
 
-  #heard(line: string, log: LogFile): void {
+  #onLine(line: string, log: LogFile): void {
     log.write(line);
     const entry = readLogLine(line);
     if (entry === undefined) return;
-    this.#lastWords = entry.text;
-    this.#options.say(`${this.name} ${entry.level}: ${entry.text}`);
+    this.#lastError = entry.text;
+    this.#options.print(`${this.name} ${entry.level}: ${entry.text}`);
   }
 
   #ended(how: string, livedMs: number): void {
     if (this.#stopping) return;
-    this.#failures = livedMs >= wellAfterMs ? 1 : this.#failures + 1;
+    this.#failures = livedMs >= stableAfterMs ? 1 : this.#failures + 1;
     const waitMs = backoffMs(restartBackoff, this.#failures - 1);
-    this.#options.say(
+    this.#options.print(
       `${this.name} ended unexpectedly (${how}) and will be restarted in ${waitMs} ms; see ${this.#options.logFile}`,
     );
     this.#retry = setTimeout(() => {

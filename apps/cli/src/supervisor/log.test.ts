@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { readLogLine } from './log-line.ts';
+import { readLogLine } from './log.ts';
 
 test('information stays in the log file', () => {
   expect(readLogLine('{"level":30,"msg":"listening"}')).toBeUndefined();

@@ -1,0 +1,28 @@
+/** Finds the cluster that a command works on. */
+import { PostgresLeaseNetwork, processHolder } from '#core/cluster/leases/network.pg.ts';
+import { LeaseStore } from '#core/cluster/leases/store.ts';
+import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
+import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
+import { dataFolderPaths } from '#embedded/data-folder.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { readSettings } from './settings.ts';
+import { readClusterFile } from './supervisor/cluster-file.ts';
+
+/** Returns the nodes from the settings. If there are none, returns those of the embedded cluster that is running. */
+export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[]> {
+  if (namesNodes(settings)) return listedNodes(settings, (line) => process.stderr.write(`${line}\n`));
+  const running = readClusterFile(dataFolderPaths(settings.dataDir).clusterFile);
+  if (running === undefined)
+    throw new PgquorumError(
+      'settings_invalid',
+      'PGQUORUM_NODES is not set, and no embedded cluster is running: set PGQUORUM_NODES, or run npm start first',
+    );
+  return running.nodes.map((node) => ({ ...node, weight: 1 }));
+}
+
+/** The commands use the databases and no gateway. So they need no key, and a lease ends with their process. */
+export async function openLeaseStore(ttlMs?: number): Promise<LeaseStore> {
+  const settings = readSettings();
+  const network = new PostgresLeaseNetwork(settings.cluster, await nodesOf(settings));
+  return new LeaseStore(network, { holder: processHolder(), ttlMs });
+}
