@@ -3,6 +3,7 @@
  * nodes. A node that was removed as lost must be told so when it returns.
  */
 import { describe, expect, test } from '@jest/globals';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { readTopology } from '#core/cluster/control/tables.pg.ts';
 import { refuseAnswering } from '#core/membership/leaving/removable.pg.ts';
 import { watchReturned } from '#core/membership/identity/returned.pg.ts';
@@ -233,6 +234,14 @@ test('a node that was declared lost is told when it is back, also where no setti
   } finally {
     end.abort();
     await watching;
+  }
+  // Its own topology does not show the removal. A process that reaches no other node must not use it all the same.
+  const alone = new Nodes(cluster.nodes.slice(1), { poolMax: 1 });
+  try {
+    await eventually('it counts as down', () => alone.all[0]?.problem?.includes('a removed node') === true);
+    expect(alone.live).toEqual([]);
+  } finally {
+    await alone.close();
   }
 });
 

@@ -8,7 +8,8 @@ import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { finishRenumbering, startRenumbering } from '#core/membership/identity/renumber.pg.ts';
-import { decideOn } from '#core/cluster/control/store.pg.ts';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { nodeNamed } from '#core/cluster/topology/topology.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -345,7 +346,17 @@ test('a node that this gateway has never reached is one of those that have to ha
     weight: 1,
     role: 'learner',
   } as const;
-  await decideOn(cluster.nodes, { kind: 'add-node', ...far });
+  await using store = new TopologyStore(cluster.nodes);
+  await store.propose({ kind: 'add-node', ...far });
+  // It does not count before a node accepts its number, because all nodes would refuse the write.
+  const nodes = new Nodes(cluster.nodes, { poolMax: 1 });
+  try {
+    await eventually('the topology has it', () => nodeNamed(nodes.topology, 'far') !== undefined);
+    expect(nodes.byName('far')).toBeUndefined();
+  } finally {
+    await nodes.close();
+  }
+  await store.reconcileNodes();
   await eventually('it is known, and counts', async () => {
     const { status, body } = await put(['far'], '?consistency=all');
     return status === 503 && (body as { code: string }).code === 'replicas_unavailable';

@@ -11,7 +11,7 @@ import type { Replication } from './tokens.ts';
 
 type EdgeLoop = (turns: Turns, origin: ClusterNode, target: ClusterNode) => Promise<void>;
 
-/** How often an idle lane writes its progress. Less than the usual heartbeat, so that none waits for a timer. */
+/** How often an idle lane writes its progress. It is below the heartbeat interval, so no heartbeat waits. */
 const idleProgressMs = 900;
 
 export const applyChanges =
@@ -75,7 +75,7 @@ export const copyMissed =
     );
   };
 
-/** A loop of its own and not a part of an edge, because it needs no origin. */
+/** This is a loop of its own, because parked changes can be applied while their origin is down. */
 export const applyParked =
   ({ settings, log, nodes, logger }: Replication) =>
   ({ signal, healthy }: Turns, target: ClusterNode): Promise<void> =>

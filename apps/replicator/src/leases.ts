@@ -34,7 +34,7 @@ export const serveSqlHolders =
       turns,
     );
 
-/** So does this one. */
+/** This loop also continues when nodes come or go, for the same reason. */
 export const writeShards =
   (r: Replication) =>
   (turns: Turns, node: ClusterNode): Promise<void> => {

@@ -92,7 +92,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   {
     name: 'topology',
     everyMs: 500,
-    does: 'carries out what the cluster has decided',
+    does: 'reconciles the node with the topology',
     run: reconcileTopology,
   },
   {
@@ -132,7 +132,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     run:
       ({ settings: { heartbeatIntervalMs: everyMs, failureTimeoutMs } }) =>
       (turns, node) =>
-        // Not so rarely that one late heartbeat makes the node suspect.
+        // The longest pause stays short enough that one late heartbeat does not make the node suspect.
         runHeartbeat(node.address, Math.max(everyMs, Math.min(2 * everyMs, 0.4 * failureTimeoutMs)), turns),
   },
   {
@@ -246,7 +246,7 @@ const ofEdge: readonly Kind<[origin: ClusterNode, target: ClusterNode]>[] = [
   { name: 'resync', alone: true, everyMs: 1000, does: 'copies what the edge has missed', run: copyMissed },
 ];
 
-/** A node with another number is another origin. */
+/** The key includes the number, because the loops of a node must restart when it takes a new one. */
 export const keyOf = ({ name, number }: Numbered): string => `${name}=${number}`;
 
 export const servedOf = <T extends { readonly name: string }>(

@@ -62,7 +62,7 @@ export class Supervisor {
 
   async #adopt({ nodes: found, removed, waiting, topology }: OpenedCluster): Promise<void> {
     const r = this.#replication;
-    // Loops share their sessions by the object of a node.
+    // Keep the old object of an unchanged node, because loops use it as the key of their shared sessions.
     const nodes = found.map((node) => r.nodes.find((old) => keyOf(old) === keyOf(node)) ?? node);
     const oldView = r.view;
     Object.assign(r, { removed, waiting, topology });
@@ -133,7 +133,7 @@ class Loop {
   }
 }
 
-/** Returns what a loop waits for if the error is temporary. Returns null if something is wrong. */
+/** For a temporary error, returns what the loop waits for. For any other error, returns null. */
 function awaitedBy(error: unknown): string | null {
   if (isPgquorumError(error)) return error.entry.retry ? error.detail : null;
   return isConnectionError(error) ? 'there is no connection to a node' : null;

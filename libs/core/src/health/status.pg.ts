@@ -40,7 +40,7 @@ export interface NodeView {
   readonly deadLetters: number | null;
   /** Offset of its clock from the median of the nodes. Positive if the clock is ahead. */
   readonly clockOffsetMs: number | null;
-  /** What is wrong with the node although it can be reached. */
+  /** A problem of a node that can be reached. */
   readonly problem: 'clock_drift' | null;
   /** Whether this process sends requests to the node (breaker.ts). */
   readonly breaker: BreakerState;
@@ -61,7 +61,7 @@ export class StatusBoard {
   /** The nodes that have answered in the newest reading. */
   #answered: NodeReport[] = [];
   readonly #examiner: Examiner;
-  /** Without a time limit while it is being made. */
+  /** `untilMs` is infinite while the answer is being computed. */
   #health: { readonly answer: Promise<Health>; untilMs: number } | null = null;
 
   constructor(nodes: Nodes, limits: HealthLimits, keptMs = keptDefaultMs) {

@@ -32,7 +32,7 @@ export interface MailboxOptions {
   /** All members, this one included. They may change while the group changes. */
   readonly members: () => readonly NodeId[];
   readonly connections: MemberConnections;
-  /** How often to look for messages without a hint. About the interval of heartbeats. */
+  /** How often to poll for messages if no notification comes. About the interval of heartbeats. */
   readonly everyMs: number;
 }
 
@@ -63,7 +63,7 @@ function isUrgent(envelope: Envelope): boolean {
   return kind !== 'heartbeat' && kind !== 'heartbeat-answer';
 }
 
-/** It only tells how far the log is committed. While proposals come, the next entries follow in a moment. */
+/** Such a message only carries the commit index. While proposals come, the next entries follow in a moment. */
 const mayLinger = (envelope: Envelope): boolean =>
   envelope.kind === 'message' && envelope.message.kind === 'append' && envelope.message.entries.length === 0;
 const lingerMs = 5;
@@ -91,7 +91,7 @@ class Outbox {
     if (performance.now() < this.#restsUntil || this.#waiting.length >= waitingMax) return;
     this.#waiting.push(envelope);
     if (mayLinger(envelope)) this.#lingering ??= setTimeout(() => this.#flush(), lingerMs);
-    // What the core has to send at this moment goes together.
+    // Messages that the core sends at the same moment go in one batch.
     else queueMicrotask(() => this.#flush());
   }
 
@@ -116,7 +116,7 @@ class Outbox {
       try {
         await this.#write(batch);
       } catch {
-        // Messages may get lost. The core sends again what matters.
+        // Messages may get lost. Raft resends those that matter.
         this.#restsUntil = Math.max(this.#restsUntil, performance.now() + restMs);
         this.#waiting = [];
         this.#client = undefined;
@@ -192,7 +192,7 @@ export class PostgresMailbox implements RaftTransport {
       try {
         await this.#receiveOnce(receive);
       } catch {
-        // The database does not answer. Then the storage fails too, and tells the reason.
+        // The database does not answer. Then the storage fails too, and reports the reason.
         this.#started.resolve();
         await this.#options.connections.drop(this.#options.member);
         await pause(restMs, signal);
@@ -239,7 +239,7 @@ export class PostgresMailbox implements RaftTransport {
     const { member, members } = this.#options;
     for (const sender of members()) {
       if (sender === member || positions.has(sender)) continue;
-      // What was sent before this process began is out of date.
+      // Messages that were sent before this process started are out of date.
       const { rows } = await client.query<{ last: string }>(lastSql, [sender]);
       positions.set(sender, { read: Number(rows[0]!.last), deleted: 0 });
     }

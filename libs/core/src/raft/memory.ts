@@ -16,7 +16,7 @@ export class MemoryRaftDisk {
   #stored: StoredRaft | undefined;
   #epoch = 0;
 
-  /** Whoever starts with the backup may have forgotten votes and entries. */
+  /** A node that starts from the backup may have forgotten votes and entries. */
   backup(): MemoryRaftDisk {
     const backup = new MemoryRaftDisk();
     backup.#stored = { ...(this.#stored ?? nothingStored), mayHaveLost: true };

@@ -12,7 +12,7 @@ export interface StoredRaft {
   /** See core/recovery.ts. */
   readonly starts: Starts;
   readonly floor: LogPosition;
-  /** What was written last may be missing. True until a `floor` is written. */
+  /** The last writes may be missing. True until a `floor` is written. */
   readonly mayHaveLost: boolean;
 }
 
@@ -26,7 +26,7 @@ export const nothingStored: StoredRaft = {
   mayHaveLost: false,
 };
 
-/** One write. Nothing in it is an order to do nothing but check that this node may still write. */
+/** One write. An empty one only checks that this node may still write. */
 export interface RaftWrite {
   readonly hardState?: HardState;
   readonly snapshot?: Snapshot;
@@ -50,7 +50,7 @@ export interface RaftStorage {
   close(): Promise<void>;
 }
 
-/** What is stored after a write. For storages that keep everything in one value. */
+/** Applies a write. For storages that keep everything in one value. */
 export function afterWrite(stored: StoredRaft, write: RaftWrite): StoredRaft {
   const base = write.base ?? stored.base;
   const kept = stored.entries.filter(

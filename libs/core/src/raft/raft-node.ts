@@ -95,7 +95,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   readonly #settings: RaftNodeSettings;
   readonly #waiters = new Waiters();
   readonly #stopping = new AbortController();
-  /** What happened since the core was asked last. */
+  /** The events that the core has not seen yet. */
   #inputs: ((raft: Raft) => void)[] = [];
   #wake: () => void = () => undefined;
   #raft: Raft | undefined;
@@ -103,7 +103,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   #writtenStarts: Starts = {};
   #running: Promise<void> | undefined;
   readonly #ticker: Ticker;
-  /** What the state machine contains. */
+  /** The last applied position, and the membership at it. */
   #applied: LogPosition & { readonly membership: Membership } = { index: 0, term: 0, membership: noMembers };
   #snapshot: Snapshot | undefined;
   #needsSnapshot = false;
@@ -286,7 +286,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     }
   }
 
-  /** Proposes again whenever it is certain that the proposal before has no effect. */
+  /** Proposes again only when it is certain that the previous attempt had no effect. */
   async #proposed(key: Buffer, propose: (raft: Raft) => Outcome): Promise<unknown> {
     const name = key.toString('hex');
     const attempt = (): void =>
@@ -447,7 +447,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
       await this.stateMachine.restore(ready.snapshot.data);
       this.#snapshot = ready.snapshot;
       this.#applied = ready.snapshot;
-      // Nobody can see in a snapshot which commands are in it.
+      // A snapshot does not show which commands it contains, so the outcome of pending proposals is unknown.
       for (const [name, { term }] of this.#pending)
         if (term !== undefined) this.#waiters.resolve(name, unknown);
     }

@@ -47,13 +47,13 @@ import {
 } from '../../postgres/unwritable.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 
-/** A proposal also comes with a hint. So this only bounds how late a silent database is noticed. */
+/** A notification announces each proposal. So this only bounds how late a silent database is noticed. */
 const pollEveryMs = 2000;
 
-/** A member that an operator lets resume still gives the other voters this long to answer. */
+/** After an operator asks a member to resume, it still waits this long for the other voters. */
 const askedResumeAfterMs = 1000;
 
-/** What the settings say about Raft. */
+/** The settings of a Raft member. */
 export interface ControlSettings extends Omit<RaftNodeSettings, 'requestTimeoutMs'> {
   /** When a member resumes unconfirmed (raft/core/recovery.ts). Without it, or with 0, an operator decides. */
   readonly resumeAfterMs?: number;
@@ -65,7 +65,7 @@ export interface MemberOptions {
   readonly settings: ControlSettings;
   /** Without it, the member asks the others after each start of its server. */
   readonly memory?: RaftMemory;
-  /** Without it, the member judges no other node. A stand-in does not run long enough for that. */
+  /** Without it, the member does not watch the liveness of others. A stand-in does not run long enough for that. */
   readonly watch?: WatchOptions;
   /** The member stops when its node cannot write, except for this reason. */
   readonly endures?: Unwritable;
@@ -261,10 +261,10 @@ export class ControlMember {
     });
     const { index, epoch, proposals } = rows[0]!;
     const { unwritable } = rows[0]!;
-    // An idle member writes nothing, so it would go on leading, or count as up.
+    // An idle member writes nothing. Without this check it would stay the leader, or count as up.
     if (unwritable !== null && unwritable !== this.#options.endures)
       throw cannotWrite(this.#options.node.name, unwritable);
-    // A member without a leader writes nothing, so its storage would not tell it.
+    // A member without a leader writes nothing, so no failing write would reveal the takeover.
     if (epoch !== this.#storage.epoch)
       throw new PgquorumError('lock_lost', `another process has taken over Raft member ${this.raft.id}`);
     for (const proposal of proposals) void this.#propose(proposal);
@@ -277,7 +277,7 @@ export class ControlMember {
     void this.#lead().finally(() => (this.#isStepping = false));
   }
 
-  /** Tells health what the member waits for. The time counts from the moment at which resuming would help. */
+  /** Stores for health what the member waits for. The wait is timed from when a majority has answered. */
   async #resumeIfDue({ isContradicted, majority }: Waiting): Promise<void> {
     const { settings, logger } = this.#options;
     const { resumeAfterMs = 0 } = settings;
@@ -400,7 +400,7 @@ export class ControlMember {
     if (step === null) return;
     const { kind, member } = step;
     try {
-      // The next leader takes the vote of this node.
+      // A leader does not change its own vote. It hands over, and the next leader makes the change.
       if (member === raft.id)
         await raft.transferLeadership(
           raft.membership.voters.find((id) => id !== member && raft.isCaughtUp(id))!,
@@ -417,7 +417,7 @@ export class ControlMember {
   }
 }
 
-/** A follower looks for heartbeats as often as they are sent. So it must not give up before three of them are due. */
+/** A follower polls for heartbeats as often as they are sent, so its timeout must cover three of them. */
 export const controlSettings = (settings: Pick<Settings, keyof ControlSettings>): ControlSettings => ({
   heartbeatIntervalMs: Math.min(settings.heartbeatIntervalMs, Math.floor(settings.electionTimeoutMinMs / 3)),
   electionTimeoutMinMs: settings.electionTimeoutMinMs,
@@ -444,7 +444,7 @@ export async function runControlMember(
   const { signal } = turns;
   await withConnection(options.node, checking, (client) => requireWritable(client, options.node.name));
   const onStandby = (): void => {
-    // Another process makes promises now. A backup from before them may still have the last mark of this one.
+    // Another process runs the member now. Our last mark no longer proves that the database has all its votes.
     if (options.memory !== undefined) options.memory.marks = [];
     turns.healthy?.();
   };

@@ -18,7 +18,7 @@ export const reconcileConnection = {
   answerWithinMs: 60_000,
 } as const;
 
-/** New writers wait behind a change that waits for running ones. */
+/** The wait is short, because new writers queue behind a change that waits for a lock. */
 const briefWait = { settings: { lock_timeout: '2s' } };
 
 /** Throws SQLSTATE 55P03 if a long transaction is in the way. A node that was removed is left as it is. */
@@ -56,7 +56,7 @@ function memberRows({ name, zone, number, spare, former, change, removed }: Topo
   ];
 }
 
-/** A number that is retired or used stays so: the node may have heard that from its owner before the log has it. */
+/** A number never becomes spare or unretired again. The node may know of its use before the topology does. */
 const putMembersSql = `insert into pgquorum.member as m (number, name, zone, spare, retired, change)
   select * from jsonb_to_recordset($1::jsonb)
     as g(number smallint, name text, zone text, spare boolean, retired boolean, change text)
@@ -83,7 +83,7 @@ export async function adoptMembers(client: pg.Client, topology: Topology, self: 
     if (own === undefined) return;
     for (const node of nodes)
       if (node.removed && node.index > Number(own.members_index)) await retireNumbers(client, node);
-    // If this node has another number than the log says, it finds out the truth by itself (identity.pg.ts).
+    // If the topology has another number for this node, its rows are left to the identity check (identity.pg.ts).
     const isSure = own.number === self.number;
     const rows = nodes.filter(({ name }) => isSure || name !== self.name).flatMap(memberRows);
     await client.query(putMembersSql, [JSON.stringify(rows)]);

@@ -12,7 +12,7 @@ import { type ControlSettings, ControlMember } from './member.pg.ts';
 import { type ControlConnections } from './connections.pg.ts';
 import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 
-/** Timers hardly matter here: a stand-in asks for votes at once, and messages come with a hint. */
+/** Timers hardly matter here: a stand-in asks for votes at once, and notifications announce messages. */
 const settings: ControlSettings = {
   heartbeatIntervalMs: 100,
   electionTimeoutMinMs: 1500,

@@ -45,7 +45,7 @@ const decidedWithinMs = 10_000;
 /** If the decision takes longer, the next node is asked too. */
 const askNextMs = 1000;
 const pollBackoff = { firstMs: 4, maxMs: 100, growth: 1.3 };
-/** The name in the history for what pgquorum decides by itself. */
+/** The history shows this name for the decisions that pgquorum makes by itself. */
 const itself = 'pgquorum';
 
 const witnessAdvice =
@@ -61,7 +61,7 @@ export class TopologyStore implements AsyncDisposable {
   readonly #connections: ControlConnections;
   readonly #given: readonly string[];
   readonly #standIns: StandIns;
-  /** Without the nodes that have failed, so that nothing waits for them twice. */
+  /** A node that fails is deleted from this map, so that nothing waits for it twice. */
   readonly #nodes: Map<string, NodeAddress>;
   readonly #failures = new Map<string, unknown>();
   /** The nodes that answer, but cannot write. */
@@ -153,7 +153,7 @@ export class TopologyStore implements AsyncDisposable {
     );
   }
 
-  /** Resolves when this member does not vote any more. The leader sees to that (voters.ts). */
+  /** Resolves when this member does not vote any more. The leader changes the voters (voters.ts). */
   async untilNoVoter(member: number): Promise<void> {
     await this.#withLeader(() => this.#hasVote(member, false));
   }
@@ -165,7 +165,7 @@ export class TopologyStore implements AsyncDisposable {
     await this.#withLeader(() => this.#hasVote(member, true));
   }
 
-  /** Whether both the Raft group and the leases count the member as wanted. */
+  /** Whether the Raft group and the leases both agree with `votes` about this member. */
   async #hasVote(member: number, votes: boolean): Promise<boolean> {
     const { voters } = latestStatus(await this.#reach())!;
     const node = this.#known.nodes.get(String(member));
@@ -191,7 +191,7 @@ export class TopologyStore implements AsyncDisposable {
    */
   async decideWithoutMajority(command: Command, by = itself): Promise<void> {
     await this.#standIns.stop();
-    // The old members must decide nothing more that the new group would not know.
+    // Opening the storage locks out the old members, so they decide nothing behind the new group.
     for (const { client, member } of await this.#reachWritable())
       await new PostgresRaftStorage({ client }, member).open();
     const reached = await this.#reachWritable();

@@ -13,7 +13,7 @@ import { type Liveness, presentNodes, type Topology } from '../topology/topology
 
 export interface WatchOptions {
   readonly failureTimeoutMs: number;
-  /** Whether a node with data has the changes and collections that it had missed. `since` tells its returns apart. */
+  /** Whether a node with data has the changes and collections that it had missed. `since` identifies its return. */
   readonly hasCaughtUp: (name: string, since: string) => boolean;
 }
 
@@ -27,7 +27,7 @@ export interface WatcherOptions extends WatchOptions, LivenessSettings {
 
 export class Watcher {
   readonly #options: WatcherOptions;
-  /** The members about which a proposal is on its way. */
+  /** The members whose liveness is being proposed. */
   readonly #deciding = new Set<number>();
   #leading: { readonly term: number; readonly watch: LivenessWatch } | undefined;
 

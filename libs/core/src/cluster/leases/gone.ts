@@ -25,7 +25,7 @@ export async function goneSessions(links: Links, own: string): Promise<SessionSt
   const mayBeGone = (free: Free, id: string): boolean =>
     links.isMajority((name) => !free.has(name) || isFreeOn(free, name, id));
   const allSeized = Promise.withResolvers<void>();
-  /** Node -> the locks that the caller still had when it let go. */
+  /** Node -> the locks that the caller still held when it released them. */
   const kept = new Map<string, Promise<readonly SessionState[]>>();
   const seized = await links.ask(
     async (link, name) => {

@@ -15,7 +15,7 @@ import {
   type Report,
 } from './port.ts';
 
-/** A node that has refused a link is left alone for this time. */
+/** After a node refuses a link, the next attempt waits this long. */
 const restMs = 200;
 /** A link gets no further calls while so many wait for their answers. */
 const pendingMax = 16;
@@ -214,6 +214,6 @@ export class Links {
   }
 }
 
-/** The report that has most of the log. There must be one. */
+/** Returns the report with the highest index. There must be at least one report. */
 export const newestReport = (reports: ReadonlyMap<string, Report>): Report =>
   [...reports.values()].reduce((a, b) => (b.index > a.index ? b : a));

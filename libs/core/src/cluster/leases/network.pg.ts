@@ -43,7 +43,7 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
   readonly timers = timers;
   readonly #cluster: string;
   readonly #nodes: () => readonly Address[];
-  /** Passwords in the topology may be sealed for these, also when they are gone. */
+  /** Their passwords may open the sealed addresses in the topology, even after these nodes are removed. */
   readonly #first: readonly Address[];
   /** The addresses of nodes and witnesses that only the topology has. Their passwords are sealed. */
   #urls = { index: 0, byName: new Map<string, string>() };
@@ -103,7 +103,7 @@ export class PostgresLeaseNetwork implements LeaseNetwork {
 
   async #checkIdentity(client: pg.Client, name: string): Promise<void> {
     const [, { rows }] = await settled([
-      // For arrays, the server would otherwise plan each question anew.
+      // Otherwise the server would plan a statement with array parameters at each execution.
       client.query('set plan_cache_mode = force_generic_plan'),
       client
         .query<{ cluster: string; name: string }>('select t.cluster, t.name from pgquorum.topology t')
@@ -153,7 +153,7 @@ const readPage = {
   ),
 };
 
-/** Any role may take an advisory lock. One that could not be a holder must not keep a dead one alive. */
+/** Any role may take an advisory lock. A role that cannot hold leases must not keep a dead session alive. */
 const seizeSql = `select ${sessionJsonSql} as session from pgquorum.lease_session s
   where case when s.id = $1 then false when pg_try_advisory_lock_shared(s.id) then true
     else s.id in (select (l.classid::bigint << 32) | l.objid::bigint from pg_locks l

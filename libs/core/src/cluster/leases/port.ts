@@ -31,9 +31,9 @@ export interface Report {
   readonly index: number;
   /** False after its server has started, until it has caught up. It may have been restored, and have lost leases. */
   readonly isCurrent: boolean;
-  /** The member that it takes for the leader. */
+  /** The leader, as far as this node knows. */
   readonly leader: number | null;
-  /** Of those that were asked for. */
+  /** Only those that the question named. */
   readonly leases: readonly Lease[];
   readonly session: SessionState | null;
   /** Null if its topology is not newer than the caller's. */
@@ -63,7 +63,7 @@ export interface LeaseTimers {
   readonly now: () => number;
   /** Returns a function that cancels the timer. */
   after(ms: number, work: () => void): () => void;
-  /** The time of day, for people. */
+  /** The time of day. It is only displayed. */
   date(): string;
 }
 
@@ -71,7 +71,7 @@ export interface LeaseNetwork {
   /** The names of some nodes. They know the others. */
   readonly seeds: readonly string[];
   open(name: string, onLost: () => void): Promise<LeaseLink>;
-  /** How long to wait for nodes that need `workMs` to answer. It adds the way to them, and the time to open links. */
+  /** How long to wait for nodes that need `workMs` to answer. It adds the round trip, and the time to open links. */
   timeoutMs(workMs: number): number;
   /** A new random id for a session. */
   newSession(): string;

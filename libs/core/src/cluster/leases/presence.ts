@@ -41,7 +41,7 @@ export class Presence {
     this.links = new Links(network, {
       prepare: (link) => link.hold(this.id, ttlMs),
       onReport: (name, { index, leader }, askedAtMs) => {
-        // A late answer does not bring back what was already over.
+        // A late answer does not revive a session that has already expired.
         if (!this.isAlive()) return;
         this.heard.set(name, { index, leader, askedAtMs, roundTripMs: this.#timers.now() - askedAtMs });
       },
@@ -71,7 +71,7 @@ export class Presence {
     return this.#over.signal;
   }
 
-  /** Does not wait for a timer, so it is right at once after a freeze. */
+  /** Reads the clock instead of waiting for a timer, so it is correct right after a freeze. */
   isAlive(): boolean {
     if (this.#hasBegun && !this.over.aborted && this.#safeUntilMs() <= this.#timers.now())
       this.end(`the connections to most nodes were lost, or were not used for ${this.ttlMs} ms`);
@@ -105,7 +105,7 @@ export class Presence {
     this.#over.abort(new PgquorumError('lease_lost', why));
   }
 
-  /** Until then, half of the locks are safe. So no majority is free. */
+  /** Until this time the session holds at least half of its locks, so nobody can find a majority of them free. */
   #safeUntilMs(): number {
     const asked = this.links.voters.map(({ name }) => this.heard.get(name)?.askedAtMs ?? -Infinity);
     const half = Math.ceil(asked.length / 2);

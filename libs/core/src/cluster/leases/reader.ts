@@ -15,7 +15,7 @@ import { ownPrefix, type Lease } from '../topology/lease-state.ts';
 /** Enough for a node whose server has restarted to catch up. */
 const answeredWithinMs = 3000;
 const againMs = 50;
-/** The nodes that were fastest are asked alone for so long. Then all are asked again. */
+/** For this long, only the fastest nodes are asked. Then all are asked again. */
 const fastestForMs = 1000;
 /** If they take this much longer than before, all nodes are asked. */
 const lateMs = 50;
@@ -83,7 +83,7 @@ export class LeaseReader {
     if (page.prefix.startsWith(ownPrefix)) return leases;
     const shown = leases.filter(({ resource }) => !resource.startsWith(ownPrefix));
     if (shown.length === leases.length || leases.length < page.limit) return shown;
-    // No resource has the character ~, and it sorts behind all that they have.
+    // The character ~ sorts after every character that a resource may contain.
     const after = [leases.at(-1)!.resource, `${ownPrefix}~`].toSorted()[1]!;
     return [...shown, ...(await this.list({ ...page, after, limit: page.limit - shown.length }))];
   }

@@ -18,7 +18,7 @@ export interface RenewedAcquire {
   readonly holder: string;
   readonly ttlMs: number;
   readonly waitMs: number;
-  /** The same for all repeats of one request, and not to be guessed by others. */
+  /** All repeats of one request have the same value. Other clients must not be able to guess it. */
   readonly request?: string | undefined;
   readonly signal?: AbortSignal | undefined;
 }

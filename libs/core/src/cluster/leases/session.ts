@@ -59,7 +59,7 @@ const askNextMs = 400;
 const pollBackoff = { firstMs: 3, maxMs: 100, growth: 1.3 };
 /** How often a session that waits for a lease checks whether its holder is gone. */
 const judgeEveryMs = 200;
-/** A node fences with what it has itself. So a new holder waits this long for the nodes that usually keep up. */
+/** A node checks fences against its own copy of the leases. So a new holder waits this long for the other nodes. */
 const allWithinMs = 300;
 const goodbyeWithinMs = 1000;
 
@@ -190,7 +190,7 @@ export class LeaseSession {
         await pauseOn(this.#timers, Math.min(beatMs, pollMs), this.#wake.signal);
         this.#pauses += 1;
       }
-      // Without this, the others would find out a moment later.
+      // This only saves time: the other sessions would notice the end a moment later.
       if (this.#state !== null)
         await orAfter(this.#timers, goodbyeWithinMs, this.#propose(this.#ending([this.#state]), 0));
     } finally {

@@ -215,7 +215,7 @@ export class LeaseStore implements AsyncDisposable {
     const { resource, holder, untilMs, signal, onBehalf } = wish;
     if (session.presence.links.nodes.length === 2 && this.#options.isOwn !== true) throw twoNodes();
     const waits = timers.now() < untilMs;
-    // A caller who only tries does not burden the log.
+    // A caller that does not want to wait adds nothing to the log.
     const before = waits ? null : await open.reader.get(resource);
     if (before !== null) {
       if (!(await session.endGone()).includes(before.session)) return held(before);

@@ -9,7 +9,7 @@
  * changes than the other nodes have.
  */
 
-/** What a node reports about itself in a probe. Times are in ms. */
+/** The part of a probe's answer that shows how far the node has caught up. Times are in ms. */
 export interface Followed {
   readonly number: number;
   readonly nowMs: number;

@@ -13,7 +13,7 @@ import type { Nodes } from './nodes.pg.ts';
 
 /** Short, because a node that does not answer must not delay the others for long. */
 const answerWithinMs = 2000;
-/** Findings that differ by less from those written before are written only every `rewriteMs`. */
+/** If the offsets have changed by less than this, they are written only every `rewriteMs`. */
 const changeMinMs = 20;
 const rewriteMs = 4000;
 /** How long the last sample of a node counts after the node stopped answering. */

@@ -29,7 +29,7 @@ export class Hedging {
     this.#saved = Math.min(savedMax, this.#saved + share);
     const known = this.#latencies.get(kind) ?? [];
     if (known.length < samplesMin) return unknownMs;
-    // An array of this kind sorts numbers without a function that compares them.
+    // A typed array sorts numerically without a comparator.
     const usual = Float64Array.from(known).sort()[Math.ceil(known.length * usualShare) - 1]!;
     return Math.max(delayMinMs, usual);
   }

@@ -36,7 +36,7 @@ const probeTimeoutMs = 2000;
 const trialMs = 25;
 /** A node counts as silent if requests wait for a connection and a probe has waited this long for its answer. */
 const silentMsMin = 800;
-/** For so long, it is in doubt whether a node is down. A probe on a silent connection takes most of it. */
+/** For this long after a loss, the node may still be up. A probe on a silent connection takes most of this time. */
 const momentMs = 3000;
 /** How long a node counts as late after another node had to answer a read for it. */
 const lateMs = 1000;

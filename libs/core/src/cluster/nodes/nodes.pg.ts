@@ -128,7 +128,7 @@ export class Nodes {
     return this.#byName.get(name);
   }
 
-  /** They hold no data, so they are not among the nodes. */
+  /** Witnesses hold no data, so they are not in `all`. */
   get witnesses(): readonly TopologyNode[] {
     return witnessesOf(this.#topology);
   }
@@ -138,7 +138,7 @@ export class Nodes {
     this.#listeners.add(listener);
   }
 
-  /** The newest one that a node has answered with. */
+  /** The newest topology that a probe has read. */
   get topology(): NodeTopology {
     return this.#topology;
   }
@@ -192,7 +192,7 @@ export class Nodes {
     await Promise.all(this.#all.map((node) => node.isProbed(firstProbeMs)));
   }
 
-  /** For a caller that has just changed a collection. A node that lacks the change now was left out of it. */
+  /** Call this after changing a collection. A node that still lacks the change has missed it. */
   async learnChange(collection: string, deadline: Deadline): Promise<void> {
     await this.probeNow(deadline);
     this.#revisions.changeEnded(collection);
@@ -221,7 +221,7 @@ export class Nodes {
 
   /**
    * Whether a node that has returned has the changes and the topology that the others had at the first of these calls.
-   * `since` tells its returns apart.
+   * `since` identifies the return.
    */
   hasCaughtUp(name: string, since: string): boolean {
     const own = this.#answers.get(name)?.reconciled;

@@ -27,7 +27,7 @@ export class Revisions {
   ): void {
     const before = this.#reports.get(node);
     const revisions = new Map(Object.entries(answer));
-    // What a node has at its first answer may be of any age.
+    // The revisions in the first answer of a node may be old, so they are due at once.
     const dueMs = before === undefined ? -Infinity : atMs + commitsWithinMs;
     for (const [collection, revision] of revisions)
       if (revision > (this.#newest.get(collection)?.revision ?? 0))

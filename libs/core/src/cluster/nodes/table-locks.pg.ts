@@ -15,7 +15,7 @@ import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';
 import { msSql } from '../../postgres/time.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 
-/** What a request does with a collection. */
+/** How a request uses a collection. */
 export interface TableUse {
   readonly collection: string;
   readonly access: 'write' | 'read' | 'read versions';
@@ -55,7 +55,7 @@ const locksSql = `select c.name as collection, l.relation::regclass::text as rel
 
 /** A request that takes this long may be waiting for a lock. Polls are at least half as far apart. */
 const pollMs = 200;
-/** For so long after a lock, the node may lack writes that other nodes took in its place. */
+/** For this long after a lock, the node may lack writes that other nodes accepted in its place. */
 const behindMs = 30_000;
 
 export const isTableBusy = (cause: unknown): cause is PgquorumError =>

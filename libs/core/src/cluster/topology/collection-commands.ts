@@ -83,7 +83,7 @@ function created(
   const { name } = next;
   if (next.live !== null && epoch === next.epoch)
     throw new PgquorumError('collection_exists', `collection ${name}`);
-  // A write could be committed before the slot exists that has to carry it.
+  // Otherwise a write could be committed before its replication slot exists.
   const preparing = presentNodes(topology).find(
     ({ joining, change }) => joining === 'preparing' && change === null,
   );

@@ -47,7 +47,7 @@ export type Command =
     }
   /** Changes only the history. The member that takes the proposal then asks the leader to hand over. */
   | { readonly kind: 'transfer-leadership'; readonly name: string }
-  /** Changes only the history. Waiting members were told in their own tables (TopologyStore.resume). */
+  /** Changes only the history. TopologyStore.resume has marked the waiting members in their own tables. */
   | { readonly kind: 'resume'; readonly names: readonly string[] }
   | { readonly kind: 'set'; readonly name: string; readonly revision: number; readonly value: unknown };
 
@@ -58,7 +58,7 @@ export interface TopologyProposal {
   readonly command: Command;
 }
 
-/** Proposals are repeated for seconds, and far fewer than these are decided in that time. */
+/** The history must outlast the repeats of a proposal. Those take seconds, in which far fewer are decided. */
 export const historyMax = 1000;
 
 export function decide(topology: Topology, proposal: TopologyProposal, index: number): Topology {

@@ -8,13 +8,13 @@
 import { shardLeasePrefix } from '../../collections/writers.ts';
 import { unreachable } from '../../platform/errors/error.ts';
 
-/** The wish of one holder to have one resource. */
+/** The request of one holder for one resource. */
 export interface Claim {
   /** The name that the holder has given itself. */
   readonly holder: string;
   /** The session that keeps the claim alive. */
   readonly session: string;
-  /** Tells the claims of one session apart. */
+  /** Identifies the claim within its session. */
   readonly ticket: number;
   readonly ttlMs: number;
   /** Names the request of a client, so that a repeat of it finds its own lease. */

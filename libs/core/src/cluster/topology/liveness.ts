@@ -20,11 +20,11 @@ export interface LivenessSettings {
 const gapsMax = 100;
 /** A silence is unusual if it is this many standard deviations longer than the mean gap. */
 const deviations = 4;
-/** Times the shortest limit. A node cannot teach the leader to wait for ever. */
+/** A multiple of the shortest limit. It caps the limit that a slow node can get. */
 const limitTimesMax = 6;
-/** Times the limit of the node. */
+/** A multiple of the limit of the node. */
 const downTimes = 2;
-/** Times the shortest limit. */
+/** A multiple of the shortest limit. */
 const steadyTimesMax = 16;
 /** After a node was up for this long, its failures are forgotten. */
 const forgottenAfterMs = 600_000;
@@ -113,7 +113,7 @@ export class LivenessWatch {
     Object.assign(heard, { atMs: nowMs, hasAnswered: true, silentMs: 0 });
   }
 
-  /** Returns what should be decided now. A verdict comes again until `liveness` has it. */
+  /** Returns the changes of liveness that are due. Each is returned again until `liveness` has it. */
   check({ members, voters, liveness, hasCaughtUp }: Group, nowMs: number): Verdict[] {
     this.answered(this.#leader, nowMs);
     const stepMs = this.#step(voters);

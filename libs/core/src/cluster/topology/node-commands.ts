@@ -197,7 +197,7 @@ function checkRemovable(topology: Topology, node: TopologyNode, lost: boolean): 
       );
 }
 
-/** So a runner of a job that was frozen, and continues too late, changes nothing. */
+/** Throws unless this job removes the node. So a runner that was frozen and continues too late changes nothing. */
 export function checkRemovedBy(node: TopologyNode, job: string): void {
   if (node.change === null || node.job !== job)
     throw new PgquorumError(

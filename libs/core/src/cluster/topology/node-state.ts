@@ -47,14 +47,14 @@ export interface MemberStatus {
   readonly generation?: Generation | null;
 }
 
-/** The status that knows most about the voters. */
+/** Returns the status with the most recent list of voters. */
 export const latestStatus = <S extends Pick<MemberStatus, 'applied' | 'term'>>(
   all: readonly S[],
 ): S | undefined => all.toSorted((a, b) => b.applied - a.applied || b.term - a.term)[0];
 
 /**
- * What a member waits for after a start of its server, while too few voters answer it.
- * - `majority`: with those who have answered it is no majority, so resuming would not help.
+ * After a start of its server, a member waits for one of these while too few voters answer it.
+ * - `majority`: too few have answered for a majority, so resuming would not help.
  * - `time`: it resumes by itself.
  * - `setting`: an operator, because the settings say so.
  * - `loss`: an operator, because its database has lost writes, or has another timeline.

@@ -3,7 +3,7 @@ import { z } from 'zod';
 import { nodeAddress } from '../../platform/config/settings.ts';
 import { defineJob } from '../../jobs/job.ts';
 
-/** Who adds a node, for the history, and as what. By default it may vote. */
+/** The history records who adds a node. The default role is `voter`. */
 export interface AddedBy {
   readonly by?: string;
   readonly role?: 'learner';

@@ -43,13 +43,13 @@ export interface TopologyNode {
   readonly index: number;
 }
 
-/** What the leader has last decided about a node that was silent. A node without an entry is up. */
+/** The last decision of the leader about a node that was silent. A node without an entry is up. */
 export interface Liveness {
   /** `returning`: it answers again, but has not caught up yet. */
   readonly state: 'up' | 'suspect' | 'down' | 'returning';
   /** By the clock of the leader that decided it. */
   readonly since: string;
-  /** How often it has failed without a long time between. The more often, the later it may return (liveness.ts). */
+  /** The number of its recent failures. Each one delays its return further (liveness.ts). */
   readonly failures: number;
 }
 
@@ -92,13 +92,13 @@ export interface DecidedSetting {
   readonly by: string;
 }
 
-/** The setting that tells of the last generation which began because a member resumed unconfirmed. */
+/** This setting records the last generation that began because a member resumed unconfirmed. */
 export const generationSetting = 'generation';
 
 export interface Generation {
   /** The index with which it began. */
   readonly index: number;
-  /** Whether all voters have taken it up. The leader decides this. */
+  /** Whether all voters have reached it. The leader decides this. */
   readonly isEverywhere: boolean;
 }
 
@@ -246,7 +246,7 @@ export const lastNodeChange = ({ nodes }: Topology): number =>
 export const nextNumber = ({ nodes }: Topology): number =>
   Math.max(0, ...[...nodes.values()].map(({ highest }) => highest)) + 1;
 
-/** Also for a name that was never used. */
+/** For a name that was never used, this returns an empty entry. */
 export const collectionNamed = ({ collections }: Topology, name: string): DecidedCollection =>
   collections.get(name) ?? { name, epoch: 0, revision: 0, live: null };
 
@@ -270,7 +270,7 @@ export interface TopologyPart {
   readonly value: unknown;
 }
 
-/** What a command has changed. Commands replace what they change, so this compares objects by identity. */
+/** Returns the parts that differ. Commands replace what they change, so this compares objects by identity. */
 export const changedParts = (before: Topology, after: Topology): TopologyPart[] =>
   kinds.flatMap((kind) =>
     before[kind] === after[kind]

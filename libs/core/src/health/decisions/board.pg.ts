@@ -19,7 +19,7 @@ type Client = Pick<pg.ClientBase, 'query'>;
 type Answer = MemberReport & Pick<MemberStatus, 'name'> & { readonly client: Client };
 
 export interface ControlReading extends ControlState {
-  /** By `performance.now()`. It shows everything that had happened before. */
+  /** By `performance.now()`. The reading shows everything that happened before this time. */
   readonly beganMs: number;
 }
 
@@ -69,7 +69,7 @@ export class ControlBoard {
     return reading;
   }
 
-  /** Reads the topology from those who have a newer one. */
+  /** Reads the topology from a node that has a newer one. */
   async #follow(answers: readonly (Answer | null)[]): Promise<void> {
     for (const answer of answers) {
       if (answer === null || answer.index <= this.#topology.index) continue;

@@ -1,5 +1,5 @@
 /**
- * What callers are shown of the control plane: the leader, the topology, its history, and whether the cluster is
+ * The public views of the control plane: the leader, the topology, its history, and whether the cluster is
  * stable. Views name their fields one by one, so that no address ever gets into them. Pure.
  */
 import type { ReplicaView } from '../status/replica-status.ts';
@@ -140,7 +140,7 @@ export interface DecisionView extends Omit<Decision, 'refusal'> {
 export const historyView = ({ history }: Topology): DecisionView[] =>
   [...history.values()].toSorted((a, b) => b.index - a.index);
 
-/** Empty if the cluster is stable. A node that is down is no reason: the cluster may stay like that. */
+/** Empty if the cluster is stable. A node that is down does not make it unstable. */
 export function unstableReasons(state: ControlState): string[] {
   const { topology, reports } = state;
   const moving = [...topology.collections.values()].flatMap(({ name, live }) =>

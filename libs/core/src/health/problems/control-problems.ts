@@ -119,7 +119,7 @@ function tooFewVoters(missing: readonly string[], group: Group, ofNodes: readonl
     what:
       `only ${voters.length - missing.length} of ${voters.length} voters can take part: ${writesGoOn} ` +
       'there are no leases, and collections, nodes and shards cannot be changed',
-    // The majority was lost with this one.
+    // The majority was lost when this voter failed.
     sinceMs: times.length === missing.length ? times[Math.ceil(voters.length / 2) - 1] : undefined,
     cause: reasons[0]?.cause ?? 'connection',
     why:
@@ -151,7 +151,7 @@ function noLeader({ nodes, limits }: Evidence, group: Group): Finding[] {
   if (times.some(({ atMs, nowMs }) => nowMs - atMs <= graceMs(limits))) return [];
   const idle = missingFrom(running, voters);
   const waiting = running.filter(({ restartedMs }) => restartedMs !== null).map(({ name }) => name);
-  // `member_waiting` says it.
+  // The problem `member_waiting` already reports this case.
   if (
     waitingMembers({ limits }, group).length > 0 &&
     !areTooMany(idle, group) &&

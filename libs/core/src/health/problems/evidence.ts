@@ -14,7 +14,7 @@ export interface ExaminedNode extends NodeReport {
   readonly hasAnswered?: boolean;
   /** Since when statements of this process fail there because the disk is full. */
   readonly diskFullSinceMs?: number | undefined;
-  /** When the first decision was made that the node has not carried out. */
+  /** The time of the oldest decision with which the node is not reconciled yet. */
   readonly undoneSinceMs?: number | undefined;
 }
 

@@ -23,7 +23,7 @@ export function findProblems(evidence: Evidence): Finding[] {
 
 /**
  * A node that the leader does not hear from falls behind. A node cannot catch up while an edge into it does not run, or
- * while it does not carry out a decision. In both cases the other problem says what to do.
+ * while it is behind the topology. In both cases the other problem says what to do.
  */
 function isExplained({ code, node, cause }: Finding, all: readonly Finding[]): boolean {
   const has = (...codes: Finding['code'][]): boolean =>

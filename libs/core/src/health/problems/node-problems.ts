@@ -118,7 +118,7 @@ function unfit({ name, unfit: problem }: ExaminedNode): OfNode[] {
   return [{ code: 'node_unfit', what: `node ${name}: ${problem}`, ...explanation }];
 }
 
-/** What keeps a node from writing anything, if that is known. */
+/** Explains why a node cannot write anything, if that is known. */
 export function whyUnwritable({ name, facts, details, diskFullSinceMs }: ExaminedNode) {
   if (facts?.unwritable === 'commits_hang') return commitsHang(name, details?.awaitsStandby);
   if (facts?.unwritable === 'disk_full') return diskFull(name);

@@ -1,4 +1,4 @@
-/** What health answers: each problem says what is wrong, since when, why, and the next step. Pure. */
+/** The answer of health: each problem says what is wrong, since when, why, and the next step. Pure. */
 
 /** Each code names a kind of problem. The codes are stable, and docs/operating/health.md explains each one. */
 export const problemCodes = [
@@ -79,11 +79,11 @@ export interface Health {
 /** The work that a lock of another session may hold up. */
 export type LockedWork = 'heartbeat' | 'apply' | 'parked' | 'topology' | 'index';
 
-/** A problem before its time and its lock are looked up. */
+/** A problem whose start time and blocking lock are not filled in yet. */
 export interface Finding extends Omit<HealthProblem, 'since'> {
   /** Undefined if no database knows it. */
   readonly sinceMs?: number | undefined;
-  /** Tells problems apart that have the same code, nodes and collection. */
+  /** Distinguishes problems that have the same code, nodes and collection. */
   readonly object?: string;
   /** Set if a lock on `node` may be the cause. If one is found, it replaces the explanation. */
   readonly mayWait?: LockedWork | undefined;

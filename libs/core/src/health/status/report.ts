@@ -125,7 +125,7 @@ export interface NodeDetails {
   readonly leased?: readonly LeasedFacts[];
   readonly oldestDeadLetter: { readonly sqlstate: string | null; readonly sinceMs: number } | null;
   readonly withDeadLetters: readonly string[];
-  /** What verifications have found and not repaired. `inRows`: versions do not show some of it. */
+  /** Differences that verifications found and did not repair. `inRows`: the versions do not show all of them. */
   readonly differences: readonly {
     readonly collection: string;
     readonly keys: number;

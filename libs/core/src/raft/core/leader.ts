@@ -1,5 +1,5 @@
 /**
- * What a node does while it is the leader: it appends proposals to its log, brings the followers' logs to the same
+ * While a node is the leader, it appends proposals to its log, brings the followers' logs to the same
  * state, and commits what a majority has. It begins with no knowledge of the followers and is thrown away at its end.
  */
 import { payloadBytes, sumOf } from './entry-size.ts';
@@ -115,14 +115,14 @@ export class Leader {
   heartbeat(): void {
     for (const node of this.#others()) {
       const follower = this.#followers.get(node)!;
-      // A follower must not commit entries that it may have from somebody else.
+      // A follower must not commit entries that it may have received from another leader.
       const commit = Math.min(follower.matched, this.#state.log.committed);
       this.#state.send(node, { kind: 'heartbeat', commit, reads: this.#reads.asked });
       follower.sentCommit(commit);
     }
   }
 
-  /** Whether a majority was heard of since the last call. */
+  /** Whether a majority has answered since the last call. */
   hasQuorum(): boolean {
     const { membership } = this.#state;
     const voters = [...this.#followers].filter(([node]) => isVoter(membership, node));
@@ -173,7 +173,7 @@ export class Leader {
 
   unreachable(node: NodeId): void {
     const follower = this.#followers.get(node);
-    // What was sent without waiting for answers is probably lost.
+    // The messages in flight are probably lost.
     if (follower?.mode === 'replicate') follower.probe();
   }
 
@@ -191,7 +191,7 @@ export class Leader {
     if (!isNew && !(follower.matched === index && follower.mode === 'probe')) return;
     if (follower.mode === 'probe') follower.replicate();
     else if (follower.mode === 'replicate') follower.landed(index);
-    // Any snapshot is good enough that lets the follower go on from the log.
+    // Any snapshot will do if the follower can continue from the log after it.
     else if (follower.matched + 1 >= log.firstIndex) {
       follower.probe();
       follower.replicate();
@@ -303,7 +303,7 @@ export class Leader {
 interface WaitingRead {
   readonly from: NodeId;
   readonly request: string;
-  /** What was committed when the read was asked for. */
+  /** The commit index when the read was requested. */
   readonly index: number;
 }
 
@@ -316,7 +316,7 @@ class WaitingReads {
   #confirmed = 0;
   readonly #confirmedBy = new Map<NodeId, number>();
 
-  /** What the next heartbeat carries. 0 if no read waits. */
+  /** The next heartbeat carries this count. It is 0 if no read waits. */
   get asked(): number {
     return this.#waiting.length === 0 ? 0 : this.#confirmed + this.#waiting.length;
   }

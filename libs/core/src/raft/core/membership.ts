@@ -23,7 +23,7 @@ export interface Membership {
 export interface MembershipStep {
   /** `update` changes nothing here. Programs use it to announce a change of what they know of the node. */
   readonly kind: 'voter' | 'learner' | 'remove' | 'update';
-  /** A program that decides not to carry out a step sets this to 0. */
+  /** A program that decides to skip a step sets this to 0. */
   readonly node: NodeId;
 }
 
@@ -69,7 +69,7 @@ export const noMembers: Membership = {
 export const isJoint = ({ outgoing }: Membership): boolean => outgoing.length > 0;
 export const voterSets = ({ voters, outgoing }: Membership): VoterSets => [voters, outgoing];
 export const votersOf = ({ voters, outgoing }: Membership): NodeId[] => sorted([...voters, ...outgoing]);
-/** Learners-to-be are among the outgoing voters. */
+/** The future learners are among the outgoing voters. */
 export const membersOf = (membership: Membership): NodeId[] =>
   sorted([...votersOf(membership), ...membership.learners]);
 export const isMember = (membership: Membership, node: NodeId): boolean =>
@@ -86,7 +86,7 @@ export function changeMembership(from: Membership, { steps, way }: MembershipCha
   return steps.length === 0 ? leaveJoint(from) : changeSingly(from, steps);
 }
 
-/** Carries out steps that together add or remove at most one voter. */
+/** Applies steps that together add or remove at most one voter. */
 export function changeSingly(from: Membership, steps: readonly MembershipStep[]): ChangedMembership {
   if (isJoint(from)) return impossible('single-while-joint');
   const changed = carryOut(from, steps);
@@ -134,7 +134,7 @@ function carryOut(from: Membership, steps: readonly MembershipStep[]): ChangedMe
     if (kind === 'learner' && learners.has(node)) continue;
     const wasIn = takeOut(node);
     if (kind === 'voter') voters.add(node);
-    // Who still votes among the outgoing voters cannot be a learner yet.
+    // A node that is still an outgoing voter cannot be a learner yet.
     else if (kind === 'learner') (outgoing.has(node) ? nextLearners : learners).add(node);
     else if (wasIn && !outgoing.has(node)) removed.add(node);
   }

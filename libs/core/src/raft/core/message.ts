@@ -1,4 +1,4 @@
-/** What the nodes of a Raft group store and send. Plain values. */
+/** The nodes of a Raft group store and send these plain values. */
 import type { Membership, MembershipChange } from './membership.ts';
 import type { NodeId } from './quorum.ts';
 
@@ -34,7 +34,7 @@ export type Proposal =
 
 export type Entry = LogPosition & Proposal;
 
-/** What a node must remember to never vote twice in a term. */
+/** A node stores this, so that it never votes twice in a term. */
 export interface HardState {
   readonly term: number;
   readonly vote: NodeId | undefined;
@@ -82,7 +82,7 @@ export type MessageBody =
   | { readonly kind: 'read-answer'; readonly request: string; readonly index: number };
 
 export type Message = {
-  /** Who asked first, where others pass a message on. */
+  /** The original sender, also if another node forwards the message. */
   readonly from: NodeId;
   readonly to: NodeId;
   /** The term of the sender. 0 for proposals and reads, which belong to no term. */
@@ -100,7 +100,7 @@ export const isAnswer = ({ kind }: MessageBody): boolean =>
 export const isOfLeader = ({ kind }: MessageBody): boolean =>
   kind === 'append' || kind === 'heartbeat' || kind === 'snapshot';
 
-/** A pre-vote and its success speak of a term that has not begun. */
+/** A pre-vote, and an answer that grants it, carry a term that has not begun. */
 export const isOfFuture = (message: MessageBody): boolean =>
   (message.kind === 'ask-vote' && message.isPreVote) ||
   (message.kind === 'vote' && message.isPreVote && message.isGranted);

@@ -1,5 +1,5 @@
 /**
- * What the leader knows of one follower's log, and how fast it may send.
+ * The leader tracks the log of each follower, and limits how fast it sends.
  *
  * - `probe`: the leader looks for the place where the logs agree. It sends one message, then waits.
  * - `replicate`: the logs agree up to `matched`. The leader sends without waiting for answers, up to the limits.
@@ -31,7 +31,7 @@ export class Progress {
   #flights: { readonly index: number; readonly bytes: number }[] = [];
   #flightBytes = 0;
   readonly #limits: FlightLimits;
-  /** Heard of since the leader last counted who is there. */
+  /** The follower has answered since the leader last checked its quorum. */
   isActive: boolean;
 
   constructor(options: { readonly next: number; readonly isActive: boolean; readonly limits: FlightLimits }) {

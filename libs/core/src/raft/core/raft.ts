@@ -65,7 +65,7 @@ export interface Ready {
 export interface RaftOptions {
   readonly id: NodeId;
   readonly settings: RaftSettings;
-  /** What was stored before. A new node that joins a group has nothing. */
+  /** The stored state. A new node that joins a group has none. */
   readonly stored?: StoredLog & {
     readonly hardState: HardState | undefined;
     readonly membership: Membership;
@@ -80,7 +80,7 @@ export interface RaftOptions {
   readonly chooseElectionTicks: (electionTicks: number) => number;
 }
 
-/** What became of a call: `dropped` proposals may be tried again. Answers of a `stranger` are ignored. */
+/** The result of a call. `dropped` proposals may be tried again. Answers of a `stranger` are ignored. */
 export type Outcome = 'done' | 'dropped' | 'stranger';
 
 export class Raft {
@@ -90,13 +90,13 @@ export class Raft {
   /** Only while this node leads. */
   #leader: Leader | undefined;
   #votes = new Map<NodeId, boolean>();
-  /** Since this node last heard of a leader or, as leader, last counted who is there. */
+  /** Counts since this node last heard from a leader or, as the leader, last checked its quorum. */
   #electionElapsed = 0;
   #heartbeatElapsed = 0;
   #electionTimeout = 0;
   #lastStanding: Standing;
   #lastHardState: HardState;
-  /** What `ready` has handed out and `advance` has not confirmed. */
+  /** The work that `ready` has returned and `advance` has not confirmed. */
   #handedOut: { readonly toSelf: readonly Message[]; readonly committed: readonly Entry[] } | undefined;
 
   constructor(options: RaftOptions) {
@@ -143,7 +143,7 @@ export class Raft {
     return this.#state.past;
   }
 
-  /** What the leader knows of each node. Empty on all others. */
+  /** The progress of each node. Empty unless this node leads. */
   get followers(): ReadonlyMap<NodeId, Progress> {
     return this.#leader?.followers ?? new Map();
   }
@@ -235,7 +235,7 @@ export class Raft {
     return this.#state.compact(index);
   }
 
-  /** Carries out a committed change, and returns the new membership for the next snapshot. */
+  /** Applies a committed change, and returns the new membership for the next snapshot. */
   applyMembership(change: MembershipChange): Membership {
     const changed = changeMembership(this.membership, change);
     if (changed.kind === 'impossible')

@@ -1,5 +1,5 @@
 /**
- * What nodes of a Raft group do when one of them may have lost its last writes. Its database was restored, copied or
+ * A Raft group follows this protocol when a node may have lost its last writes. Its database was restored, copied or
  * promoted, or it has only started again, which looks the same from inside.
  *
  * Each such start gets a number. The node takes no part until a majority of the other voters has answered it:
@@ -48,7 +48,7 @@ type Content =
   | { readonly kind: 'message'; readonly message: Message }
   /** The sender has started again, and wants to know the past of the receiver. */
   | { readonly kind: 'ask-past' }
-  /** `claimed`: how far the receiver had come, by what it has sent to the sender. */
+  /** `claimed`: the highest log position that the receiver has ever reported to the sender. */
   | { readonly kind: 'past'; readonly past: Past; readonly claimed: LogPosition };
 
 /** Nodes send each other envelopes. Each holds a Raft message, or a step of the recovery. */
@@ -59,7 +59,7 @@ export type Envelope = {
   readonly starts: Starts;
 } & Content;
 
-/** With this the node takes part again. */
+/** The node stores this state, and then takes part again. */
 export interface Recovered {
   readonly hardState: HardState;
   readonly floor: LogPosition;
@@ -167,7 +167,7 @@ export class Recovery {
     return voters.flat().length > 0 && this.#haveAnswered(others) ? this.#promised(raft) : undefined;
   }
 
-  /** With this the node resumes unconfirmed. Undefined unless it and those who have answered are a majority. */
+  /** The state for an unconfirmed resume. Undefined unless this node and those that answered are a majority. */
   resumed(raft: Raft): Recovered | undefined {
     const voters = this.#voters(raft);
     const all = [...new Set(voters.flat())].toSorted((a, b) => a - b);
@@ -234,7 +234,7 @@ export class Recovery {
     }
   }
 
-  /** A start that is forgotten before all know of it must not have the same number as the next one. */
+  /** A node may forget a start before all others know of it. Its next start must still get another number. */
   #startAfter(start: number): void {
     this.#starts = { ...this.#starts, [this.#id]: Math.floor(start) + 1 + this.#chance() };
   }

@@ -1,4 +1,4 @@
-/** What a node knows whatever its role is, and what it wants to say. Used by raft.ts and leader.ts. */
+/** The state that a node has in every role, and its outgoing messages. Used by raft.ts and leader.ts. */
 import type { RaftLog } from './log.ts';
 import { changeMembership, isVoter, voterSets, noMembers, type Membership } from './membership.ts';
 import { placeOf, type LogPosition, type Message, type MessageBody, type Snapshot } from './message.ts';

@@ -1,4 +1,4 @@
-/** Carries out the commands of etcd's scenario files about changes of membership, and about majorities. */
+/** Runs the commands of etcd's scenario files about changes of membership, and about majorities. */
 import { followMembers, type Followers } from '../progress.ts';
 import {
   changeSingly,

@@ -1,5 +1,5 @@
 /**
- * Carries out the commands with which etcd's scenario files drive a Raft group, and prints what they print.
+ * Runs the commands with which etcd's scenario files drive a Raft group, and prints what they print.
  * Asynchronous storage writes are not built: `usesAsynchronousWrites` finds the files that need them.
  */
 import type { MembershipChange } from '../membership.ts';

@@ -6,7 +6,7 @@ import { Raft, type Ready } from '../raft.ts';
 import { raftDefaults, type RaftSettings } from '../settings.ts';
 import { shownEntries } from './shown.testing.ts';
 
-/** What the scenarios assume where they say nothing else. */
+/** The scenarios use these settings unless they name others. */
 export const scenarioSettings: RaftSettings = {
   ...raftDefaults,
   heartbeatTicks: 1,

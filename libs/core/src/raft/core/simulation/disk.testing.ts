@@ -1,5 +1,5 @@
 /**
- * What a simulated node has written. A crash may lose what was not written durably. A restored backup loses more.
+ * The disk of a simulated node. A crash may lose what was not written durably. A restored backup loses more.
  */
 import type { StoredLog } from '../log.ts';
 import { noMembers } from '../membership.ts';

@@ -1,4 +1,4 @@
-/** What must always be true of a Raft group, checked with everything that any node has ever written or applied. */
+/** The invariants of a Raft group, checked with everything that any node has ever written or applied. */
 import type { Entry } from '../message.ts';
 import type { NodeId } from '../quorum.ts';
 import type { Ready } from '../raft.ts';
@@ -12,7 +12,7 @@ function textOf(entry: Entry): string {
 export class Laws {
   readonly #votes = new Map<string, NodeId>();
   readonly #leaders = new Map<number, NodeId>();
-  /** What stands at `index/term`, and the term before it. */
+  /** The entry at `index/term`, and the term before it. */
   readonly #entries = new Map<string, string>();
   /** Each committed entry, and the term of the node that knew first. */
   readonly #committed = new Map<number, { readonly text: string; readonly knownIn: number }>();
@@ -49,7 +49,7 @@ export class Laws {
     }
   }
 
-  /** What is committed once stays, on every node. */
+  /** A committed entry stays, on every node. */
   committedStays(node: NodeId, { base, entries, hardState }: Written, from: number, to: number): void {
     for (let index = Math.max(from, base.index) + 1; index <= to; index += 1) {
       const entry = entries[index - base.index - 1];

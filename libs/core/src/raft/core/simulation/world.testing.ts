@@ -236,7 +236,7 @@ export class World {
     return !this.#isCalm && this.#random.below(500) === 0;
   }
 
-  /** Carries out everything that the core asks for. The node may crash in between. */
+  /** Does everything that the core asks for. The node may crash in between. */
   #drain(node: Node): void {
     if (node.running?.recovery.isWaiting) this.#wait(node);
     while (node.running?.recovery.isWaiting === false) {
