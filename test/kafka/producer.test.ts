@@ -1,6 +1,6 @@
 /** The producer of the change log relies on Kafka to recognize repeated batches. */
 import { beforeAll, describe, expect, test } from '@jest/globals';
-import { Acknowledged } from '#core/changelog/kafka/acknowledged.ts';
+import { AcknowledgedOffsets } from '#core/changelog/kafka/acknowledged.ts';
 import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import { KafkaProducer, type PartitionBatch } from '#core/changelog/kafka/producer.kafka.ts';
 import { writeBatchHeader, writeRecords } from '#core/changelog/encoding/record-batch.ts';
@@ -42,7 +42,7 @@ async function newTopic(
   const producer = new KafkaProducer(
     log.kafka,
     log.topic,
-    new Acknowledged(log.topic, await ensureTopic(log.kafka, log.topic, { partitions })),
+    new AcknowledgedOffsets(log.topic, await ensureTopic(log.kafka, log.topic, { partitions })),
   );
   closing.push(async () => producer.disconnect());
   const ends = async () => {

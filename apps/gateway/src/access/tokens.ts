@@ -15,10 +15,9 @@ import {
   type JWTPayload,
   type FlattenedJWSInput,
 } from 'jose';
-import { GrantMistake, makeGrant, parseGrants, Rights, type Grant } from '#core/platform/access/rights.ts';
+import { GrantMistake, rightsOfClaim } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { isObject } from '#core/platform/requests/fields.ts';
 import type { Identity } from './identity.ts';
 
 export type TokenSettings = Pick<
@@ -170,28 +169,3 @@ function reasonOf(cause: unknown): string {
     return `the claim ${cause.claim} of the token ${cause.reason === 'missing' ? 'is missing' : 'has a wrong value'}`;
   return 'the token cannot be verified';
 }
-
-/*
- * Parses the claim of a JWT that says what its bearer may do. It is a text of grants (rights.ts), a list of such texts,
- * or `{"capabilities": [...], "collections": [...]}`.
- */
-
-/** A token without the claim gives no rights. Throws a GrantMistake if the claim cannot be parsed. */
-export function rightsOfClaim(claim: unknown): Rights {
-  return claim === undefined || claim === null ? Rights.none : new Rights(grantsOf(claim));
-}
-
-function grantsOf(claim: unknown): Grant[] {
-  if (typeof claim === 'string') return parseGrants(claim);
-  if (isTexts(claim)) return claim.flatMap(parseGrants);
-  if (!isObject(claim)) throw new GrantMistake('the claim must be a string, a list of strings or an object');
-  const { capabilities, collections = null, ...rest } = claim;
-  if (Object.keys(rest).length > 0)
-    throw new GrantMistake('the claim must have only the fields capabilities and collections');
-  if (!isTexts(capabilities) || (collections !== null && !isTexts(collections)))
-    throw new GrantMistake('capabilities and collections must be lists of strings');
-  return [makeGrant(capabilities, collections)];
-}
-
-const isTexts = (value: unknown): value is string[] =>
-  Array.isArray(value) && value.every((one) => typeof one === 'string');

@@ -284,4 +284,4 @@ export async function emitResyncEvent(
 }
 
 /** The reason of the pause while a node copies a collection that was created in its absence. */
-export const createdLate = 'the collection was created while this node could not take part';
+export const createdWhileAbsent = 'the collection was created while this node could not take part';

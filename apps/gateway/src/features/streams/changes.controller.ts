@@ -70,14 +70,14 @@ export class ChangesController {
     const gone = new AbortController();
     const signal = AbortSignal.any([gone.signal, caller.signal]);
     try {
-      const { place, steps } = await this.changes.open({
+      const { position, steps } = await this.changes.open({
         collection,
         from: from === '' ? 'now' : from,
         caller: { ...caller, signal },
       });
-      yield { position: positionText(place) };
+      yield { position: positionText(position) };
       let sentAt = performance.now();
-      for await (const { changes, batch, origin, place: reached } of steps) {
+      for await (const { changes, batch, origin, position: reached } of steps) {
         const position = batch?.position === null ? '' : positionText(reached);
         for (const [at, change] of changes.entries()) {
           // This is exactly the message of the change log.
@@ -96,13 +96,13 @@ export class ChangesController {
     }
   }
 
-  async #send(write: (text: string) => Promise<void>, { place, steps }: OpenChangeStream): Promise<void> {
-    await write(`retry: 1000\n\n${showPosition(place, new Map())}`);
+  async #send(write: (text: string) => Promise<void>, { position, steps }: OpenChangeStream): Promise<void> {
+    await write(`retry: 1000\n\n${showPosition(position, new Map())}`);
     let writtenAt = performance.now();
     for await (const step of steps) {
       if (step.changes.length > 0) for (const text of this.#show(step)) await write(text);
       else if (performance.now() - writtenAt > silenceMaxMs)
-        await write(showPosition(step.place, step.waiting));
+        await write(showPosition(step.position, step.waiting));
       else continue;
       writtenAt = performance.now();
     }
@@ -112,8 +112,8 @@ export class ChangesController {
    * Only the last change of a transaction carries the position. So a client that reconnects before it gets the whole
    * transaction again. Yields one change at a time, because a transaction may be large.
    */
-  *#show({ changes, batch, place, origin }: CollectionStep): Generator<string, void> {
-    const id = batch!.position === null ? '' : `id: ${positionText(place)}\n`;
+  *#show({ changes, batch, position, origin }: CollectionStep): Generator<string, void> {
+    const id = batch!.position === null ? '' : `id: ${positionText(position)}\n`;
     const context = { commit: batch!, origin, nameOf: (number: number) => this.nodes.nameOf(number) };
     for (const [at, change] of changes.entries())
       yield (
@@ -123,8 +123,8 @@ export class ChangesController {
   }
 }
 
-const showPosition = (place: StreamPosition, waiting: ReadonlyMap<string, string>): string =>
-  `id: ${positionText(place)}\nevent: position\ndata: ${JSON.stringify({
+const showPosition = (position: StreamPosition, waiting: ReadonlyMap<string, string>): string =>
+  `id: ${positionText(position)}\nevent: position\ndata: ${JSON.stringify({
     at: new Date().toISOString(),
     waiting: Object.fromEntries(waiting),
   })}\n\n`;

@@ -22,7 +22,7 @@ export interface CollectionStep extends ChangeStep {
 }
 
 export interface OpenChangeStream {
-  readonly place: StreamPosition;
+  readonly position: StreamPosition;
   readonly steps: AsyncGenerator<CollectionStep, void>;
   /** Aborts when the client has disconnected or the gateway stops. */
   readonly signal: AbortSignal;
@@ -41,8 +41,8 @@ export class ChangeOperations implements OnModuleDestroy, OnApplicationShutdown 
   async open({ collection, from, caller }: ChangesCall): Promise<OpenChangeStream> {
     return this.#open.open(caller, async (signal) => {
       await this.#directory.get(collection, deadlineIn(defaultTimeoutMs, signal));
-      const { place, steps } = await this.#streams.open({ from, signal });
-      return { place, steps: ofCollection(steps, collection), signal };
+      const { position, steps } = await this.#streams.open({ from, signal });
+      return { position, steps: ofCollection(steps, collection), signal };
     });
   }
 

@@ -9,13 +9,13 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { TopicExtent } from './offset-position.ts';
 
 /** The state as it is stored, as JSON text, by the process that feeds the topic. */
-interface KeptEnd {
+interface StoredEnd {
   readonly generation: string;
   /** The offset of the next message in each partition. */
   readonly next: readonly string[];
 }
 
-export class Acknowledged {
+export class AcknowledgedOffsets {
   readonly #topic: string;
   readonly #generation: string;
   readonly #opened: readonly bigint[];
@@ -34,7 +34,7 @@ export class Acknowledged {
 
   /** The end of everything acknowledged so far, as text. */
   get end(): string {
-    const kept: KeptEnd = { generation: this.#generation, next: this.#next.map(String) };
+    const kept: StoredEnd = { generation: this.#generation, next: this.#next.map(String) };
     return JSON.stringify(kept);
   }
 
@@ -43,7 +43,7 @@ export class Acknowledged {
    * notice it by its generation.
    */
   lacks(end: string): boolean {
-    const { generation, next } = JSON.parse(end) as KeptEnd;
+    const { generation, next } = JSON.parse(end) as StoredEnd;
     return (
       generation === this.#generation &&
       next.some((offset, partition) => BigInt(offset) > (this.#opened[partition] ?? 0n))
@@ -65,7 +65,7 @@ export class Acknowledged {
   }
 
   /** Records the offsets that Kafka gave to a batch. A batch that Kafka already had keeps its first offsets. */
-  note(partition: number, { offset, count }: { readonly offset: bigint; readonly count: number }): void {
+  record(partition: number, { offset, count }: { readonly offset: bigint; readonly count: number }): void {
     const end = offset + BigInt(count);
     this.#refuseLost(partition, end, this.#next[partition] ?? 0n);
     this.#next[partition] = end;

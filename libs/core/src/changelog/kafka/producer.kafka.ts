@@ -9,7 +9,7 @@
  */
 import type * as KafkaLibrary from '@platformatic/kafka';
 import type { Connection, produceV7 } from '@platformatic/kafka';
-import type { Acknowledged } from './acknowledged.ts';
+import type { AcknowledgedOffsets } from './acknowledged.ts';
 import { kafkaLibrary, TopicConnection, type KafkaAddress, type KafkaError } from './client.kafka.ts';
 import { stampBatch } from '../encoding/record-batch.ts';
 import { inspectTopic } from './topic.kafka.ts';
@@ -40,7 +40,7 @@ interface Identity {
 export class KafkaProducer {
   readonly #address: KafkaAddress;
   readonly #topic: string;
-  readonly #acknowledged: Acknowledged;
+  readonly #acknowledged: AcknowledgedOffsets;
   #open: TopicConnection | null = null;
   #identity: Identity | null = null;
   /** The identity and sequence number with which a batch was sent before. */
@@ -49,7 +49,7 @@ export class KafkaProducer {
     { readonly identity: Identity; readonly sequence: number }
   >();
 
-  constructor(address: KafkaAddress, topic: string, acknowledged: Acknowledged) {
+  constructor(address: KafkaAddress, topic: string, acknowledged: AcknowledgedOffsets) {
     this.#address = address;
     this.#topic = topic;
     this.#acknowledged = acknowledged;
@@ -131,7 +131,7 @@ export class KafkaProducer {
   }
 
   #acknowledge(batch: PartitionBatch, offset: bigint): void {
-    this.#acknowledged.note(batch.partition, { offset, count: batch.count });
+    this.#acknowledged.record(batch.partition, { offset, count: batch.count });
     batch.state = 'durable';
     const { identity, sequence } = this.#stamped.get(batch)!;
     identity.next.set(batch.partition, (sequence + batch.count) % sequences);

@@ -12,7 +12,7 @@ import type { Commit } from '../encoding/message.ts';
 import { writeBatchHeader, writeRecords, type Codec } from '../encoding/record-batch.ts';
 import type { ChangeLogWriter, HeldPositions } from '../port.ts';
 import { rowBytes, streamsOf } from '../stream-choice.ts';
-import { Acknowledged } from './acknowledged.ts';
+import { AcknowledgedOffsets } from './acknowledged.ts';
 import {
   Retries,
   isUnknownTopic,
@@ -58,16 +58,16 @@ export class KafkaLogWriter implements ChangeLogWriter {
   readonly #ended = new AbortController();
   readonly #outstanding = new Set<Append>();
   readonly #lanes: readonly Lane[];
-  readonly #acknowledged: Acknowledged;
+  readonly #acknowledged: AcknowledgedOffsets;
   #failure: PgquorumError | null = null;
 
   /** Creates the topic if it is missing. */
   static async open(options: KafkaLogWriterOptions): Promise<KafkaLogWriter> {
     const found = await ensureTopic(options.kafka, options.topic, options.settings, options.observer);
-    return new KafkaLogWriter(options, new Acknowledged(options.topic, found));
+    return new KafkaLogWriter(options, new AcknowledgedOffsets(options.topic, found));
   }
 
-  private constructor(options: KafkaLogWriterOptions, acknowledged: Acknowledged) {
+  private constructor(options: KafkaLogWriterOptions, acknowledged: AcknowledgedOffsets) {
     this.#acknowledged = acknowledged;
     this.#status = new TopicStatus(options.kafka, options.topic);
     const count = Math.min(options.lanes ?? lanesDefault, acknowledged.partitions);
@@ -152,7 +152,7 @@ export interface Item {
 }
 
 export interface LaneOptions extends KafkaLogWriterOptions {
-  readonly acknowledged: Acknowledged;
+  readonly acknowledged: AcknowledgedOffsets;
   readonly signal: AbortSignal;
   fail(error: PgquorumError): void;
 }

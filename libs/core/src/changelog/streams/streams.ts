@@ -1,7 +1,7 @@
 /**
  * Provides the changes of all origins of a cluster to clients, in one stream. The changes of each origin are in the
- * order of its log. Clients can store their place in the stream and continue from it. If an origin cannot be read, the
- * stream waits for it while the others continue.
+ * order of its log. Clients can store their position in the stream and continue from it. If an origin cannot be read,
+ * the stream waits for it while the others continue.
  */
 import type { LogBatch, Position } from '../../model/changes/change.ts';
 import { FetchQueue } from '../kafka/fetch-queue.ts';
@@ -23,14 +23,14 @@ export interface ChangeStep {
   /** The name of the origin of the batch. */
   readonly origin: string;
   /** Everything up to this position was returned, including this batch. */
-  readonly place: StreamPosition;
+  readonly position: StreamPosition;
   /** Origins that cannot be read at the moment, and the reason. */
   readonly waiting: ReadonlyMap<string, string>;
 }
 
 export interface OpenChanges {
   /** Where the stream starts. */
-  readonly place: StreamPosition;
+  readonly position: StreamPosition;
   readonly steps: AsyncGenerator<ChangeStep, void>;
 }
 
@@ -38,8 +38,8 @@ const silenceMs = 2000;
 const retryMs = 1000;
 
 /**
- * Where a stream may start without a stored place: `now` returns only new changes, `earliest` everything that the logs
- * still have.
+ * Where a stream may start without a stored position: `now` returns only new changes, `earliest` everything that the
+ * logs still have.
  */
 export const fromWords = ['now', 'earliest'] as const;
 
@@ -54,7 +54,7 @@ export class ChangeStreams {
 
   /**
    * Call this after nodes were added or removed. Open streams do not include the changes of new nodes. So they end with
-   * the same error that a client gets if it returns with its old place.
+   * the same error that a client gets if it returns with its old position.
    */
   replace(channels: readonly ChangeChannel[]): void {
     const before = this.#channels;
@@ -66,19 +66,19 @@ export class ChangeStreams {
   }
 
   /**
-   * `from` is the text of a place, `now` or `earliest`. Throws `position_expired` if the place is known to have
+   * `from` is the text of a position, `now` or `earliest`. Throws `position_expired` if the position is known to have
    * expired.
    */
   async open({ from, signal }: { from: string; signal: AbortSignal }): Promise<OpenChanges> {
-    const place =
+    const position =
       from === 'now' || from === 'earliest'
         ? await this.#positionNow(from)
         : await this.#positionAgain(parsePosition(from));
-    return { place, steps: this.#steps(place, signal) };
+    return { position, steps: this.#steps(position, signal) };
   }
 
   /**
-   * Needs an answer from every origin. If the position of one were missing, a client could not continue from the place.
+   * Needs an answer from every origin. Without the position of one of them, a client could not continue from here.
    */
   async #positionNow(from: (typeof fromWords)[number]): Promise<StreamPosition> {
     const places = await Promise.all(
@@ -95,10 +95,10 @@ export class ChangeStreams {
     return new Map(places);
   }
 
-  async #positionAgain(place: StreamPosition): Promise<StreamPosition> {
+  async #positionAgain(position: StreamPosition): Promise<StreamPosition> {
     const origins = this.#channels.map(({ origin }) => origin);
-    const gone = [...place.keys()].filter((origin) => !origins.includes(origin));
-    const fresh = origins.filter((origin) => !place.has(origin));
+    const gone = [...position.keys()].filter((origin) => !origins.includes(origin));
+    const fresh = origins.filter((origin) => !position.has(origin));
     if (gone.length > 0 || fresh.length > 0)
       throw new PgquorumError(
         'position_expired',
@@ -110,10 +110,10 @@ export class ChangeStreams {
           if (isTransient(cause)) return null; // checked again when the origin can be read
           throw cause;
         });
-        if (held !== null) checkHeld(origin, place.get(origin)!, held);
+        if (held !== null) checkHeld(origin, position.get(origin)!, held);
       }),
     );
-    return place;
+    return position;
   }
 
   async *#steps(begin: StreamPosition, signal: AbortSignal): AsyncGenerator<ChangeStep, void> {
@@ -126,22 +126,22 @@ export class ChangeStreams {
     either.addEventListener('abort', end, { once: true });
     if (either.aborted) end();
     const pumps = this.#channels.map((channel) =>
-      pump({ channel, place: begin.get(channel.origin)!, queue, waiting, signal: either }),
+      pump({ channel, position: begin.get(channel.origin)!, queue, waiting, signal: either }),
     );
     const silence = setInterval(() => {
       if (queue.bytes === 0) queue.put({ origin: '', batch: null }, 1);
     }, silenceMs);
-    const place = new Map(begin);
+    const position = new Map(begin);
     try {
       for (;;) {
         const taken = await queue.take();
         if (taken === null) return;
         const { origin, batch } = taken.value;
         if (batch !== null && batch.position !== null) {
-          const { generation, positions } = place.get(origin)!;
-          place.set(origin, { generation, positions: advanced(positions, batch.stream, batch.position) });
+          const { generation, positions } = position.get(origin)!;
+          position.set(origin, { generation, positions: advanced(positions, batch.stream, batch.position) });
         }
-        yield { origin, batch, place, waiting };
+        yield { origin, batch, position, waiting };
         taken.release();
       }
     } finally {
@@ -169,20 +169,23 @@ const advanced = (
 
 interface Pump {
   readonly channel: ChangeChannel;
-  readonly place: OriginPosition;
+  readonly position: OriginPosition;
   readonly queue: FetchQueue<{ origin: string; batch: LogBatch | null }>;
   readonly waiting: Map<string, string>;
   readonly signal: AbortSignal;
 }
 
 /** Never rejects. A permanent error ends the stream. */
-async function pump({ channel, place, queue, waiting, signal }: Pump): Promise<void> {
+async function pump({ channel, position, queue, waiting, signal }: Pump): Promise<void> {
   const { origin } = channel;
-  const held = new Map(place.positions);
+  const held = new Map(position.positions);
   while (!signal.aborted) {
     try {
-      checkHeld(origin, { generation: place.generation, positions: held }, await channel.source.held());
-      for await (const batch of channel.follow({ generation: place.generation, positions: held }, signal)) {
+      checkHeld(origin, { generation: position.generation, positions: held }, await channel.source.held());
+      for await (const batch of channel.follow(
+        { generation: position.generation, positions: held },
+        signal,
+      )) {
         waiting.delete(origin);
         await queue.waitForCapacity();
         if (signal.aborted) return;

@@ -16,8 +16,8 @@ export const foreignMarksSql = `exists (select from pg_replication_origin o wher
 
 /** Whether a slot may leave out marked changes. This needs Postgres 16 or later. */
 export async function maySkipMarked(client: pg.Client): Promise<boolean> {
-  const { rows } = await client.query<{ spares: boolean }>(
-    `select current_setting('server_version_num')::int >= 160000 and not ${foreignMarksSql} as spares`,
+  const { rows } = await client.query<{ skips: boolean }>(
+    `select current_setting('server_version_num')::int >= 160000 and not ${foreignMarksSql} as skips`,
   );
-  return rows[0]!.spares;
+  return rows[0]!.skips;
 }

@@ -82,7 +82,7 @@ export class PublicationCheck {
   private readonly client: pg.Client;
   private readonly slot: string;
   private readonly publication: number | null;
-  private readonly sparesMarked: boolean;
+  private readonly skipsMarked: boolean;
   /**
    * Maps the name of a table to the oid of its publication membership. The oid changes if the table was removed and
    * added again.
@@ -95,13 +95,13 @@ export class PublicationCheck {
     options: {
       readonly slot: string;
       readonly publication: number | null;
-      readonly stream: { readonly sparesMarked: boolean };
+      readonly stream: { readonly skipsMarked: boolean };
     },
   ) {
     this.client = client;
     this.slot = options.slot;
     this.publication = options.publication;
-    this.sparesMarked = options.stream.sparesMarked;
+    this.skipsMarked = options.stream.skipsMarked;
   }
 
   isDue(nowMs: number): boolean {
@@ -149,7 +149,7 @@ export class PublicationCheck {
       members.set(relation, member);
     }
     this.members = members;
-    if (this.sparesMarked && rows.some(({ foreign }) => foreign))
+    if (this.skipsMarked && rows.some(({ foreign }) => foreign))
       throw new PgquorumError(
         'not_ready',
         `slot ${this.slot} skips the changes of replication origins, and somebody has created an origin for ` +

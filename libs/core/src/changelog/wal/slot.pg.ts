@@ -109,18 +109,18 @@ class Arena {
  */
 class BinaryPgoutput {
   readonly name = 'pgoutput';
-  readonly options: { readonly prepare: (client: pg.Client) => Promise<{ readonly sparesMarked: boolean }> };
+  readonly options: { readonly prepare: (client: pg.Client) => Promise<{ readonly skipsMarked: boolean }> };
 
   constructor(options: BinaryPgoutput['options']) {
     this.options = options;
   }
 
   async start(client: pg.Client, slot: string, from: string): Promise<unknown> {
-    const { sparesMarked } = await this.options.prepare(client);
+    const { skipsMarked } = await this.options.prepare(client);
     const options = [`proto_version '1'`, `publication_names '${publicationName}'`, `binary 'true'`];
     // If appliers may mark their writes, the server need not decode what replication applied. This only saves work: the
     // versions of such writes have `applied` set anyway.
-    if (sparesMarked) options.push(`origin 'none'`);
+    if (skipsMarked) options.push(`origin 'none'`);
     return client.query(`START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${from} (${options.join(', ')})`);
   }
 
@@ -150,13 +150,13 @@ export class SlotStream {
   private confirmed: bigint;
   private statusTimer: NodeJS.Timeout | null = null;
   private readonly aheadBytesMax: number;
-  private heardMs = performance.now();
+  private lastMessageMs = performance.now();
   /** Process id of the walsender. */
   private pid = 0;
   private askedForWork = false;
   private readonly arena = new Arena();
   /** Whether the server leaves out writes that are marked with a replication origin. */
-  sparesMarked = false;
+  skipsMarked = false;
 
   constructor(options: SlotOptions) {
     this.options = options;
@@ -204,7 +204,7 @@ export class SlotStream {
       await this.close();
       throw this.failure;
     }
-    this.heardMs = performance.now();
+    this.lastMessageMs = performance.now();
     this.statusTimer = setInterval(() => void this.checkLife(), this.options.statusIntervalMs ?? 5000);
   }
 
@@ -218,7 +218,7 @@ export class SlotStream {
     await this.copySlot(client);
     await this.lock(client);
     await this.checkSlot(client);
-    this.sparesMarked = await maySkipMarked(client);
+    this.skipsMarked = await maySkipMarked(client);
     return this;
   }
 
@@ -322,7 +322,7 @@ export class SlotStream {
   }
 
   private enqueue(message: SlotMessage, bytes: number): void {
-    this.heardMs = performance.now();
+    this.lastMessageMs = performance.now();
     const last = this.queue.length > this.head ? this.queue[this.queue.length - 1] : undefined;
     if (message.kind === 'keepalive' && last?.kind === 'keepalive')
       this.queue[this.queue.length - 1] = message;
@@ -353,7 +353,7 @@ export class SlotStream {
     }
     if (this.held === null) return;
     this.held = null;
-    this.heardMs = performance.now();
+    this.lastMessageMs = performance.now();
     if (!this.paused) this.socket?.resume();
   }
 
@@ -391,7 +391,7 @@ export class SlotStream {
       this.queuedBytes -= message.message.length;
       if (this.paused && this.queuedBytes < this.aheadBytesMax / 2) {
         this.paused = false;
-        this.heardMs = performance.now();
+        this.lastMessageMs = performance.now();
         if (this.held === null) this.socket?.resume();
       }
     }
@@ -410,7 +410,7 @@ export class SlotStream {
    * machine may be gone.
    */
   private async checkLife(): Promise<void> {
-    const silentMs = performance.now() - this.heardMs;
+    const silentMs = performance.now() - this.lastMessageMs;
     const isSilent = silentMs > 4 * (this.options.statusIntervalMs ?? 5000);
     if (!isSilent || this.paused || this.held !== null) {
       this.sendStatus(true);
@@ -420,7 +420,7 @@ export class SlotStream {
     this.askedForWork = true;
     const works = await this.serverWorks();
     this.askedForWork = false;
-    if (works) this.heardMs = performance.now();
+    if (works) this.lastMessageMs = performance.now();
     else
       this.fail(
         new PgquorumError(
@@ -472,9 +472,9 @@ export class SlotStream {
     if (this.held !== null) clearTimeout(this.held);
     this.socket?.resume();
     // A server that does not answer any more must not delay the shutdown.
-    const hurry = setTimeout(() => this.socket?.destroy(), 2000);
+    const killTimer = setTimeout(() => this.socket?.destroy(), 2000);
     await this.service.destroy().catch(() => undefined); // the connection is gone either way
-    clearTimeout(hurry);
+    clearTimeout(killTimer);
     this.wake?.();
   }
 }

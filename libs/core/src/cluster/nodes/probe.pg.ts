@@ -3,7 +3,7 @@
  * second, with one statement. Status and health need more, and read the report (health/status/report.pg.ts).
  */
 import type pg from 'pg';
-import { createdLate } from '../../changelog/resync-state.pg.ts';
+import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { changedTablesSql } from '../../collections/changed-table.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -62,7 +62,7 @@ const probeSql = `select json_build_object(${nodeStateSql},
     where b.at < clock_timestamp() - interval '${graceMs} milliseconds'),
   'started', pg_postmaster_start_time(),
   'whole', ${confirmedSql} and not exists (select from pgquorum.source s where s.state = 'resync')
-    and not exists (select from pgquorum.pause u where u.missed and u.reason ^@ ${quoteText(createdLate)}),
+    and not exists (select from pgquorum.pause u where u.missed and u.reason ^@ ${quoteText(createdWhileAbsent)}),
   'beats', exists (select from pgquorum.pulse b
     where b.at between statement_timestamp() - interval '2 minutes' and statement_timestamp() + interval '2 minutes'),
   'applied', (select coalesce(json_object_agg(p.origin, json_build_object('position', p.reached, 'ms', p.at_ms)), '{}')

@@ -17,7 +17,7 @@ import {
   type ResolverContext,
   type ResolverSide,
 } from './resolver.ts';
-import type { WorkerAnswer, WorkerQuestion } from './resolver-worker.ts';
+import type { WorkerAnswer, WorkerRequest } from './resolver-worker.ts';
 
 const extensions: ReadonlySet<string> = new Set(['.ts', '.mjs', '.js']);
 /** Starting a thread and loading a module may take longer than an answer. */
@@ -144,7 +144,7 @@ class Thread {
     const asked = this.#queue.then(() => {
       if (this.#ended !== null) throw new ResolverFailure(this.#ended);
       const answer = this.#answer(this.#limits.timeoutMs);
-      this.#worker.postMessage({ ours, theirs, context } satisfies WorkerQuestion);
+      this.#worker.postMessage({ ours, theirs, context } satisfies WorkerRequest);
       return answer;
     });
     this.#queue = asked.catch(() => undefined); // the caller gets the error from `asked`

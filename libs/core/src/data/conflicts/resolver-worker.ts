@@ -4,7 +4,7 @@
  */
 import { parentPort, workerData } from 'node:worker_threads';
 
-export interface WorkerQuestion {
+export interface WorkerRequest {
   readonly ours: unknown;
   readonly theirs: unknown;
   readonly context: unknown;
@@ -30,7 +30,7 @@ async function load(): Promise<Resolve> {
   return module.resolve as Resolve;
 }
 
-async function ask(resolve: Resolve, { ours, theirs, context }: WorkerQuestion): Promise<void> {
+async function ask(resolve: Resolve, { ours, theirs, context }: WorkerRequest): Promise<void> {
   try {
     // If the result cannot be copied to another thread, for instance a function, this throws, and is reported like any
     // error.
@@ -42,7 +42,7 @@ async function ask(resolve: Resolve, { ours, theirs, context }: WorkerQuestion):
 
 load().then(
   (resolve) => {
-    port.on('message', (question: WorkerQuestion) => void ask(resolve, question));
+    port.on('message', (question: WorkerRequest) => void ask(resolve, question));
     answer({ kind: 'loaded' });
   },
   (error: unknown) => answer({ kind: 'failed', error: `cannot be loaded: ${textOf(error)}` }),

@@ -26,9 +26,9 @@ import { deadlineIn } from '../../postgres/session.pg.ts';
 const rowsMin = 1000;
 /** The index of a table that has more rows than this, with those of the imports, is never removed. */
 const rowsMax = 200_000;
-/** A load is over when it brings fewer than `rowsPerTurnMin` rows in this time. */
-const turnMs = 5000;
-const rowsPerTurnMin = 500;
+/** A load is over when it brings fewer than `rowsPerIntervalMin` rows in this time. */
+const intervalMs = 5000;
+const rowsPerIntervalMin = 500;
 const answerWithinMs = 10_000;
 const watchEveryMs = 500;
 /** A job that reports no progress waits for something else, such as a long transaction. Slow imports do not help it. */
@@ -50,16 +50,18 @@ export interface LoadView {
 interface Load {
   /** How many rows these imports have written. */
   rows: number;
-  rowsThisTurn: number;
-  /** The next number of rows at which the size of the collection is looked at. */
-  lookAt: number;
-  looking: Promise<void>;
+  rowsThisInterval: number;
+  /** The number of rows at which the size of the collection is checked next. */
+  checkAtRows: number;
+  checking: Promise<void>;
   view: LoadView;
   /** While it is open, the job waits. */
   held: LockSession | null;
   /** The job was cancelled, and builds the index now. */
   isRebuilding: boolean;
-  /** In this turn. Such a load goes on, or else its next rows could remove the index again. */
+  /**
+   * Whether it was slowed in this interval. If so, it stays open, so that its next rows do not remove the index again.
+   */
   wasSlowed: boolean;
   readonly timer: NodeJS.Timeout;
   readonly over: AbortController;
@@ -79,11 +81,11 @@ export class LargeLoads {
   wrote(collection: CollectionRow, written: number): void {
     const load = this.#loads.get(collection.name) ?? this.#begin(collection.name);
     load.rows += written;
-    load.rowsThisTurn += written;
-    if (load.rows < load.lookAt) return;
-    load.lookAt = load.rows >= rowsMax / 2 ? Infinity : Math.min(2 * load.rows, rowsMax / 2);
-    load.looking = load.looking
-      .then(() => this.#look(collection, load))
+    load.rowsThisInterval += written;
+    if (load.rows < load.checkAtRows) return;
+    load.checkAtRows = load.rows >= rowsMax / 2 ? Infinity : Math.min(2 * load.rows, rowsMax / 2);
+    load.checking = load.checking
+      .then(() => this.#checkSize(collection, load))
       .catch((cause: unknown) =>
         this.#logger.warn(
           { err: cause, collection: collection.name },
@@ -94,32 +96,35 @@ export class LargeLoads {
 
   /** Called before a block is written. The wait is limited, so that no client runs into its timeout. */
   async waitForRebuild(collection: string): Promise<void> {
-    await until(() => this.#loads.get(collection)?.isRebuilding !== true, { everyMs: 100, withinMs: turnMs });
+    await until(() => this.#loads.get(collection)?.isRebuilding !== true, {
+      everyMs: 100,
+      withinMs: intervalMs,
+    });
   }
 
   /** What the callers of imports should know. */
   async view(collection: string): Promise<LoadView> {
     const load = this.#loads.get(collection);
-    await load?.looking;
+    await load?.checking;
     return { ...load?.view, ...(load?.isRebuilding === true ? { hint: slowedHint } : {}) };
   }
 
   #begin(name: string): Load {
-    const onTurn = (): void => {
-      if (load.rowsThisTurn < rowsPerTurnMin && !load.wasSlowed) void this.#end(name, load);
-      load.rowsThisTurn = 0;
+    const onInterval = (): void => {
+      if (load.rowsThisInterval < rowsPerIntervalMin && !load.wasSlowed) void this.#end(name, load);
+      load.rowsThisInterval = 0;
       load.wasSlowed = false;
     };
     const load: Load = {
       rows: 0,
-      rowsThisTurn: 0,
-      lookAt: rowsMin,
-      looking: Promise.resolve(),
+      rowsThisInterval: 0,
+      checkAtRows: rowsMin,
+      checking: Promise.resolve(),
       view: {},
       held: null,
       isRebuilding: false,
       wasSlowed: false,
-      timer: setInterval(onTurn, turnMs).unref(),
+      timer: setInterval(onInterval, intervalMs).unref(),
       over: new AbortController(),
     };
     this.#loads.set(name, load);
@@ -130,11 +135,11 @@ export class LargeLoads {
     clearInterval(load.timer);
     load.over.abort();
     this.#loads.delete(name);
-    await load.looking;
+    await load.checking;
     await load.held?.leave();
   }
 
-  async #look(collection: CollectionRow, load: Load): Promise<void> {
+  async #checkSize(collection: CollectionRow, load: Load): Promise<void> {
     const { definition, name } = collection;
     if (load.held !== null || (definition.attached === undefined && definition.index.type === 'none')) return;
     // Gateways should choose the same node, so that one job serves all.
@@ -156,10 +161,10 @@ export class LargeLoads {
       throw cause;
     }
     load.held = session;
-    // If the node was restarted, its job no longer waits. So look again.
+    // If the node was restarted, its job no longer waits, so check again.
     session.lost.addEventListener('abort', () => {
       load.held = null;
-      load.lookAt = load.rows;
+      load.checkAtRows = load.rows;
     });
     void this.#watchJob(load, session);
   }

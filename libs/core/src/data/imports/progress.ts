@@ -3,7 +3,7 @@
  * only when all lines before it count. So an import that resumes after `line` skips nothing. Pure.
  */
 import type { PgquorumError } from '../../platform/errors/error.ts';
-import { isNameable, joinTokens, type Token } from '../writes/token.ts';
+import { fitsInToken, joinTokens, type Token } from '../writes/token.ts';
 
 export interface FailedLine {
   /** Starts at 1. */
@@ -47,7 +47,7 @@ const errorsMax = 100;
 
 /** Drops a token with too many entries. It could not be sent, and would only use memory. */
 const short = (names: Token | null): Token | null =>
-  names !== null && isNameable(names.writes.map(({ id }) => id)) ? names : null;
+  names !== null && fitsInToken(names.writes.map(({ id }) => id)) ? names : null;
 
 export class ImportTally {
   #line = 0;

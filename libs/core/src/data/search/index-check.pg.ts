@@ -179,7 +179,7 @@ export async function rebuildIndex(
   signal: AbortSignal,
 ): Promise<boolean> {
   await client.query(`update pgquorum.index_check set state = 'rebuilding' where index = $1`, [index]);
-  const options = { dropWithinMs: 1000, monitor: { node, giveWay: signal } };
+  const options = { dropWithinMs: 1000, monitor: { node, cancelIfBlocking: signal } };
   return reconcileIndexes(client, table, [{ kind: 'reindexed', name }], options).catch((cause: unknown) => {
     if (!hasCondition(cause, 'query_canceled', 'lock_not_available')) throw cause;
     return false;

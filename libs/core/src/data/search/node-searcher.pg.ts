@@ -56,7 +56,7 @@ export class NodeSearcher {
   readonly #nodes: Nodes;
   readonly #onSecondRead: OnSecondRead | undefined;
   readonly #hedging = new Hedging();
-  readonly #leftovers = new Leftovers();
+  readonly #foreignShards = new ForeignShardFilter();
   readonly #samples = new FilterSamples();
 
   constructor(nodes: Nodes, onSecondRead?: OnSecondRead) {
@@ -153,7 +153,7 @@ export class NodeSearcher {
             explain,
           },
         );
-      const rows = await this.#leftovers.around({ node, collection, shards }, part, run);
+      const rows = await this.#foreignShards.around({ node, collection, shards }, part, run);
       return { rows, nodes: [node.name], explained };
     };
     return node.read({ collection: collection.name, access: 'read' }, deadline, work, forUsers);
@@ -361,7 +361,7 @@ interface ShardQuery {
  * search for 200 rows. The shard follows from the key, and such rows are rarely among the results. So the results are
  * checked here first. The server filters by shard only if such rows were found on the node recently.
  */
-class Leftovers {
+class ForeignShardFilter {
   /** Node and collection -> the time until which rows of other shards are expected there. */
   readonly #met = new Map<string, number>();
 

@@ -42,7 +42,7 @@ interface Waiting extends AwaitedWrite {
 const pollWritesMax = 1000;
 const pauseMsMin = 1;
 
-export class Arrivals {
+export class ArrivalPoller {
   readonly #sessions: ApplySessions;
   readonly #nodes: Nodes;
   readonly #logger: Logger;

@@ -82,7 +82,7 @@ const isLarge = ({ keys, bytes }: Grouped): boolean =>
   keys.length > sharedMax.keys || bytes > sharedMax.bytes;
 
 /** A queue of requests that run alone. */
-interface Line<W, R> {
+interface SoloQueue<W, R> {
   readonly waiting: Entry<W, R>[];
   readonly runningMax: number;
   running: number;
@@ -97,9 +97,9 @@ export class GroupQueue<W extends Grouped, R> {
   readonly #chains = new Map<string, Entry<W, R>[]>();
   /** Requests that may run, in the order in which they became ready. */
   #ready: Entry<W, R>[] = [];
-  readonly #alone: Line<W, R>;
+  readonly #alone: SoloQueue<W, R>;
   /** Requests that have run into a lock timeout. */
-  readonly #locked: Line<W, R>;
+  readonly #locked: SoloQueue<W, R>;
   /** Halves of groups that failed. */
   readonly #halves: Entry<W, R>[][] = [];
   /** The groups that run, in the order in which they began. */
@@ -209,7 +209,7 @@ export class GroupQueue<W extends Grouped, R> {
     }
   }
 
-  #startAlone(line: Line<W, R>): void {
+  #startAlone(line: SoloQueue<W, R>): void {
     while (line.running < line.runningMax) {
       const entry = line.waiting.shift();
       if (entry === undefined) break;
@@ -289,7 +289,7 @@ export class GroupQueue<W extends Grouped, R> {
     return [...entries];
   }
 
-  async #runAlone(entry: Entry<W, R>, line: Line<W, R>): Promise<void> {
+  async #runAlone(entry: Entry<W, R>, line: SoloQueue<W, R>): Promise<void> {
     const { runAlone, classify } = this.#options;
     const waitMs = line === this.#locked || isLarge(entry.work) ? lockTimeoutMs.long : lockTimeoutMs.short;
     const beganMs = performance.now();

@@ -81,7 +81,7 @@ export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
     recorded.push(...answer.recorded);
   };
   const others = options.nodes.slice(1).filter((node) => node.isUp);
-  const asked = [noteAtHome(options), ...others.map((node) => ask(options, node, false))].map((answer) =>
+  const asked = [recordAtHome(options), ...others.map((node) => ask(options, node, false))].map((answer) =>
     answer.then(take),
   );
   await new Promise<void>((resolve, reject) => {
@@ -92,7 +92,7 @@ export async function askAboutRequest<R>(options: AskOptions<R>): Promise<R[]> {
 }
 
 /** Uses the first node that answers. */
-async function noteAtHome<R>(options: AskOptions<R>): Promise<Answer<R>> {
+async function recordAtHome<R>(options: AskOptions<R>): Promise<Answer<R>> {
   for (const home of options.nodes) {
     const answer = await ask(options, home, true);
     if (answer !== null) return answer;
@@ -111,7 +111,7 @@ async function ask<R>(
 ): Promise<Answer<R> | null> {
   let queue = queues.get(node);
   if (queue === undefined) queues.set(node, (queue = queueFor(node)));
-  const question: Question = {
+  const question: Lookup = {
     request,
     note,
     read,
@@ -137,15 +137,15 @@ async function ask<R>(
 }
 
 /** One request's lookup on a node. Lookups that wait at the same time share a transaction. */
-interface Question extends Grouped, Pick<AskOptions<unknown>, 'request' | 'read'> {
+interface Lookup extends Grouped, Pick<AskOptions<unknown>, 'request' | 'read'> {
   readonly note: boolean;
 }
 type Answers = ReadonlyMap<string, Answer<unknown>>;
 
-const queues = new WeakMap<Node, GroupQueue<Question, Answers>>();
+const queues = new WeakMap<Node, GroupQueue<Lookup, Answers>>();
 
 /** A repeat waits here for a lock while the first request is being written. */
-const queueFor = (node: Node): GroupQueue<Question, Answers> =>
+const queueFor = (node: Node): GroupQueue<Lookup, Answers> =>
   new GroupQueue({
     ...cheapGroups,
     aloneMax: cheapGroups.groupsMax,
@@ -165,7 +165,7 @@ const bodiesStatement = statement(
 /** All statements are one transaction, and get one answer. */
 async function answer(
   client: pg.PoolClient,
-  group: readonly Question[],
+  group: readonly Lookup[],
   lockTimeoutMs: number,
 ): Promise<Answers> {
   const requests = group.map(({ request }) => request);

@@ -41,10 +41,10 @@ export interface EarlierWrite {
 }
 
 /**
- * `stood`: the write is in the row, or was there until a later write replaced it. An error says why the outcome is
+ * `won`: the write is in the row, or was there until a later write replaced it. An error says why the outcome is
  * unknown.
  */
-export type EarlierOutcome = 'stood' | 'lost' | PgquorumError;
+export type EarlierOutcome = 'won' | 'lost' | PgquorumError;
 
 /** The facts that one node has about one write. */
 interface Evidence {
@@ -149,7 +149,7 @@ function outcomeOf(
   const isNewest = newest !== undefined && sameDot(newest.dot, dot);
   const isBeaten = evidence.some(({ hasSeen }) => hasSeen) && !covers(newest!.clock, dot);
   if (isBeaten || (!isNewest && evidence.some(({ isLost }) => isLost))) return 'lost';
-  if (collection.writers === undefined || level === 'one') return 'stood';
+  if (collection.writers === undefined || level === 'one') return 'won';
   const line = Math.max(0, ...evidence.map((one) => one.line ?? 0));
   // A node that was the writer in between may have a write of the row that will win when it arrives.
   const mayBeBeatenOn = (name: string): boolean =>
@@ -160,7 +160,7 @@ function outcomeOf(
   const needed = silent.find(
     (name) => mayHaveNote || mayBeBeatenOn(name) || name === collection.writers!.byShard[shard]?.node,
   );
-  if (needed === undefined) return 'stood';
+  if (needed === undefined) return 'won';
   return new PgquorumError(
     'write_outcome_unknown',
     `an earlier try of this request was committed, but it may have lost against a write of another writer; node ` +

@@ -133,8 +133,8 @@ export class Patcher {
           (item.operations === null ? '' : '; only its operations on CRDT fields count'),
       );
     }
-    const counting = records.filter((record) => (results[rows.indexOf(record)] ?? 'stood') === 'stood');
-    const unknown = results.includes('stood') ? undefined : results.find(isPgquorumError);
+    const counting = records.filter((record) => (results[rows.indexOf(record)] ?? 'won') === 'won');
+    const unknown = results.includes('won') ? undefined : results.find(isPgquorumError);
     const result = this.#recorded(item, unknown === undefined ? counting : records);
     const answer = answerOf(context, item, { result, dots: records, acknowledged });
     if (unknown !== undefined) throw unknown;

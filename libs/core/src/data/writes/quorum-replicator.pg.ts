@@ -58,7 +58,7 @@ export interface PendingKey {
 export type ReadBack = Map<string, ReadonlyMap<string, WriteChange>>;
 
 /** Records a failure that is worth a retry. */
-function noteFailure(key: PendingKey, node: Node, cause: unknown): void {
+function recordFailure(key: PendingKey, node: Node, cause: unknown): void {
   key.isLost ||= isNodeFailure(cause) || isTableBusy(cause);
   if (isTableBusy(cause)) (key.locks ??= new Map()).set(node.name, cause);
 }
@@ -142,7 +142,7 @@ export class QuorumReplicator {
         sets: replicaSets(collection, shard, this.#router.nodes),
         holders: new Set([node.name]),
       };
-      if (this.#broughtByLog(node, key, { collection, level }).length > 0) return { expected };
+      if (this.#deliveredByLog(node, key, { collection, level }).length > 0) return { expected };
     }
     const readBack: ReadWritten = async (client, written) => {
       const states = await this.#states.readOn(client, node, {
@@ -218,7 +218,7 @@ export class QuorumReplicator {
    * none if the log is not fast enough. The first replica of the shard is always among them if it is up, because
    * `catchUp` expects it to have all writes. The log may be fast to one node, and far behind to another.
    */
-  #broughtByLog(
+  #deliveredByLog(
     source: Node,
     { shard, sets, holders }: Pick<PendingKey, 'shard' | 'sets' | 'holders'>,
     { collection, level }: Pick<LevelContext, 'collection' | 'level'>,
@@ -250,7 +250,7 @@ export class QuorumReplicator {
   async #waitForLog(source: Node, keys: readonly PendingKey[], context: LevelContext): Promise<void> {
     const { collection, deadline } = context;
     const waits = keys.flatMap((key) =>
-      this.#broughtByLog(source, key, context).map((node) => ({ node, key })),
+      this.#deliveredByLog(source, key, context).map((node) => ({ node, key })),
     );
     if (waits.length === 0) return;
     const confirmed = this.#states.confirmedNumber(source, deadline);
@@ -416,7 +416,7 @@ export class QuorumReplicator {
             ? await this.#newerThan(current, deadline)
             : null;
         if (newer === null) {
-          for (const key of keys) noteFailure(key, source, cause);
+          for (const key of keys) recordFailure(key, source, cause);
           this.#logger.debug(
             { err: cause, node: source.name },
             'a write could not be read for its replication',
@@ -454,7 +454,7 @@ export class QuorumReplicator {
           key.locks?.delete(node.name);
         } catch (cause) {
           isRefused ||= isStaleMap(cause);
-          noteFailure(key, node, cause);
+          recordFailure(key, node, cause);
           const about = { err: cause, node: node.name, collection: current.name };
           this.#logger.debug(about, 'a replica did not accept a write');
         }

@@ -25,7 +25,7 @@ import { dotText, type NodeNumber } from '../../model/clocks/dot.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { expectHolders, readExpecting, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { ApplySessions } from './apply-sessions.pg.ts';
-import { Arrivals, type AwaitedWrite } from './arrivals.pg.ts';
+import { ArrivalPoller, type AwaitedWrite } from './arrivals.pg.ts';
 import { LogPace } from './log-pace.ts';
 import { StateDelivery } from './state-delivery.pg.ts';
 import { run } from './transaction.pg.ts';
@@ -62,7 +62,7 @@ export interface ReplicaStatesOptions {
 interface Link {
   readonly sessions: ApplySessions;
   readonly delivery: StateDelivery;
-  readonly arrivals: Arrivals;
+  readonly arrivals: ArrivalPoller;
   /** How fast the change log of each other node is. */
   readonly paces: Map<Node, LogPace>;
 }
@@ -154,7 +154,7 @@ export class ReplicaStates {
           logger,
           onLost: () => node.noticeLoss(),
         }),
-        arrivals: new Arrivals({ sessions, nodes, logger }),
+        arrivals: new ArrivalPoller({ sessions, nodes, logger }),
         paces: new Map(),
       };
       this.#links.set(node, link);

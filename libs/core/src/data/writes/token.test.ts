@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
-import { decodeToken, encodeToken, isNameable, joinTokens, tokenText, type Token } from './token.ts';
+import { decodeToken, encodeToken, fitsInToken, joinTokens, tokenText, type Token } from './token.ts';
 
 test('a token says again what it was made of, whatever the keys are', () => {
   fc.assert(
@@ -63,13 +63,13 @@ test('two tokens of as many writes as can be named fit into the head of a reques
   const idOf = (length: number) => (_: unknown, at: number) => `${at}`.padEnd(length, 'é');
   const longest = Array.from({ length: 50 }, (_, at) => at + 1)
     .map((length) => Array.from({ length: 50 }, idOf(length)))
-    .findLast(isNameable)!;
+    .findLast(fitsInToken)!;
   const token: Token = {
     collection: 'c'.repeat(48),
     writes: longest.map((id) => ({ id, dot: { origin: 32_767 as NodeNumber, counter: 2 ** 40 } })),
     positions: [],
   };
   expect(tokenText(joinTokens(token, token))!.length).toBeLessThan(15 * 1024);
-  expect(isNameable(Array.from({ length: 50 }, idOf(512)))).toBe(false);
-  expect(isNameable(Array.from({ length: 51 }, idOf(2)))).toBe(false);
+  expect(fitsInToken(Array.from({ length: 50 }, idOf(512)))).toBe(false);
+  expect(fitsInToken(Array.from({ length: 51 }, idOf(2)))).toBe(false);
 });

@@ -80,7 +80,7 @@ export function decodeToken(text: unknown): Token {
 }
 
 /** Whether a token can name the writes of these keys one by one. */
-export const isNameable = (ids: readonly string[]): boolean =>
+export const fitsInToken = (ids: readonly string[]): boolean =>
   ids.length <= tokenWritesMax && Buffer.byteLength(JSON.stringify(ids)) <= tokenIdBytesMax;
 
 /**

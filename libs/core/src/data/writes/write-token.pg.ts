@@ -8,7 +8,7 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { CommittedWrite, LevelContext } from './acknowledgement.ts';
-import { isNameable, type Token, type TokenPosition } from './token.ts';
+import { fitsInToken, type Token, type TokenPosition } from './token.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 
 /** The writes are valid without a token, so the caller does not wait long for one. */
@@ -23,7 +23,7 @@ export async function tokenOfWrites(
   done: readonly CommittedWrite[],
   nodes: Nodes,
 ): Promise<Token | null> {
-  if (isNameable(done.map(({ id }) => id)))
+  if (fitsInToken(done.map(({ id }) => id)))
     return {
       collection,
       // Sorted, so that a repeated request gets the same token.

@@ -171,7 +171,7 @@ export class Writer {
     const keys = open.map(({ id }) => id);
     const recorded = await recallRequest({ nodes, table: collection.table, request, keys, deadline });
     for (const item of open)
-      if (recorded.has(item.id)) this.#noteRecorded(outcomes, item, recorded.get(item.id)!);
+      if (recorded.has(item.id)) this.#recordEarlier(outcomes, item, recorded.get(item.id)!);
   }
 
   /** Commits the items that have no result yet, each on one node. Returns the collection with the newest shard map. */
@@ -211,7 +211,7 @@ export class Writer {
               progress,
             });
             for (const item of items)
-              this.#note(outcomes, item, {
+              this.#record(outcomes, item, {
                 node,
                 outcome,
                 mayBeCommitted: mayBeCommitted.has(item),
@@ -256,7 +256,7 @@ export class Writer {
     return earlier.filter((_, at) => earlierResults[at] === 'lost');
   }
 
-  #note(
+  #record(
     outcomes: Outcomes,
     item: KeyItem,
     {
@@ -273,16 +273,16 @@ export class Writer {
   ): void {
     const { id } = item;
     const row = outcome.written.get(id);
-    if (row !== undefined) return this.#noteWritten(outcomes, item, { node, line }, row);
+    if (row !== undefined) return this.#recordWritten(outcomes, item, { node, line }, row);
     const before = outcome.recorded.get(id);
-    if (before !== undefined) return this.#noteRecorded(outcomes, item, before);
+    if (before !== undefined) return this.#recordEarlier(outcomes, item, before);
     // Perhaps an earlier try on another node has deleted the row already.
     const error =
       outcome.refused?.get(id) ?? new PgquorumError('vector_not_found', 'there was nothing to delete');
     outcomes.results.set(id, { id, error: mayBeCommitted ? outcomeUnknown() : error });
   }
 
-  #noteWritten(
+  #recordWritten(
     { results, committed }: Outcomes,
     { id, shard }: KeyItem,
     { node, line }: { readonly node: Node; readonly line: number | undefined },
@@ -293,7 +293,7 @@ export class Writer {
     committed.set(id, { id, shard, dots: dotsOf(row), coordinator: node.name, fresh: true, line });
   }
 
-  #noteRecorded({ results, committed }: Outcomes, { id, shard }: KeyItem, row: RecordedKey): void {
+  #recordEarlier({ results, committed }: Outcomes, { id, shard }: KeyItem, row: RecordedKey): void {
     const origin = this.#router.nodes.nameOf(row.origin);
     const version = {
       text: versionText(row.origin, row.counter),

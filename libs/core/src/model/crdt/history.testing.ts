@@ -128,8 +128,8 @@ export class CrdtHistory {
   }
 
   #seenByAll(request: string): boolean {
-    const carriedOut = this.events.filter(({ what }) => what.kind === 'operate' && what.request === request);
-    return carriedOut.every(({ id }) => this.current.every((node) => node.events.has(id)));
+    const executed = this.events.filter(({ what }) => what.kind === 'operate' && what.request === request);
+    return executed.every(({ id }) => this.current.every((node) => node.events.has(id)));
   }
 
   #draw(node: number): Dot {

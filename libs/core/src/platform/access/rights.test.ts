@@ -1,8 +1,7 @@
 import { createHash } from 'node:crypto';
 import { describe, expect, test } from '@jest/globals';
 import { keysMistake, parseApiKey } from './api-key.ts';
-import { rightsOfClaim } from '../../../../../apps/gateway/src/access/tokens.ts';
-import { allCapabilities, GrantMistake, parseGrants, Rights } from './rights.ts';
+import { allCapabilities, GrantMistake, parseGrants, Rights, rightsOfClaim } from './rights.ts';
 
 const rights = (text: string): Rights => new Rights(parseGrants(text));
 const hex = (key: string): string => createHash('sha256').update(key).digest('hex');

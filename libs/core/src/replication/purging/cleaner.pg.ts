@@ -46,16 +46,16 @@ export interface CleanOptions {
   readonly signal?: AbortSignal;
 }
 
-export interface Kept {
+export interface KeptRows {
   rows: number;
   /** The reason why the first of them was kept. */
   reason: unknown;
 }
 
-export interface Cleaned {
+export interface CleanResult {
   readonly keys: number;
   /** Rows that every replica has, but that a foreign key or a user's trigger keeps from being deleted. */
-  readonly kept: Readonly<Kept>;
+  readonly kept: Readonly<KeptRows>;
   /** Whether nothing is left except the rows in `kept`. */
   readonly empty: boolean;
 }
@@ -72,13 +72,13 @@ export interface LocalState {
 const limitDefault = 500;
 const lockTimeoutMs = 300;
 
-export async function cleanShard(options: CleanOptions): Promise<Cleaned> {
+export async function cleanShard(options: CleanOptions): Promise<CleanResult> {
   const { table, entry, client, isPermanent = false } = options;
   const limit = options.limit ?? limitDefault;
   const condition = isPermanent ? 'true' : 'v.hlc <= pgquorum.now_hlc()';
   const removal = { client, table, mayDelete: () => holdsNothing(client, entry, 'share') };
   let keys = 0;
-  const kept: Kept = { rows: 0, reason: null };
+  const kept: KeptRows = { rows: 0, reason: null };
   for (let after: readonly string[] | null = null; ;) {
     options.signal?.throwIfAborted();
     const page = await readPage(client, { table, shard: entry.shard, after, limit, condition });
@@ -219,7 +219,7 @@ export interface Removal {
 export async function removeStates(
   removal: Removal,
   keys: readonly LocalState[],
-  kept: Kept,
+  kept: KeptRows,
 ): Promise<number> {
   try {
     return await remove(removal, keys);

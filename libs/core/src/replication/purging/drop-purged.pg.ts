@@ -25,7 +25,7 @@ import {
   removeStates,
   wantedKeys,
   type LocalState,
-  type Kept,
+  type KeptRows,
 } from './cleaner.pg.ts';
 import { emptyClock, includes, join, type Clock } from '../../model/clocks/clock.ts';
 import { purgedSql } from './horizon.pg.ts';
@@ -88,12 +88,12 @@ async function dropShard(
   { client, signal }: DropPurgedOptions,
   peer: pg.Client,
   { table, shard, clock }: HeldShard & { readonly table: CollectionTable },
-): Promise<{ keys: number; kept: Kept }> {
+): Promise<{ keys: number; kept: KeptRows }> {
   const under = `pgquorum.clock_includes(${quoteText(JSON.stringify(clock))}::jsonb, coalesce(v.seen, v.clock))`;
   const removal = { client, table, mayDelete: () => Promise.resolve(true) };
   let keys = 0;
   for (;;) {
-    const kept: Kept = { rows: 0, reason: null };
+    const kept: KeptRows = { rows: 0, reason: null };
     let purged = 0;
     let gone = 0;
     for (let after: readonly string[] | null = null; ;) {

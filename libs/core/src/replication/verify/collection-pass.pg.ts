@@ -239,7 +239,7 @@ export class CollectionPass implements AsyncDisposable {
    * Stores for health what `shard` has left different. An earlier difference ends only if this pass would have seen it.
    * One node is enough to report it, so a node that cannot write does not fail the verification.
    */
-  async noteLeft(shard: number): Promise<void> {
+  async recordUnrepaired(shard: number): Promise<void> {
     const { collection, deep, logger } = this.#options;
     this.#differedBefore ??= new Set(
       (await Promise.all(this.nodes.map(({ client }) => differingShards(client, collection)))).flat(),

@@ -146,7 +146,7 @@ async function compareShard(
   const listed = report.listed.length;
   await pass.digest([shard]);
   const keys = await pass.shard(shard);
-  await pass.noteLeft(shard);
+  await pass.recordUnrepaired(shard);
   const differences = report.differences - before.differences;
   const repaired = report.byOutcome.repaired - before.byOutcome.repaired;
   const complete = pass.isWhole(shard) && differences === repaired && report.inFlight === before.inFlight;

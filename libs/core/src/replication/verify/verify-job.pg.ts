@@ -77,7 +77,7 @@ export const verifyWork =
       const at = { target, first, began, wasWhole, leftBefore, report, progress };
       const isWhole = await verifyCollection(all, at);
       if (isWhole && request.deep && leftIn(report) === leftBefore)
-        await noteCompared(nodes, target.name, began);
+        await recordCompared(nodes, target.name, began);
     }
     return { ...verifyArguments(request), ...report };
   };
@@ -94,7 +94,7 @@ const timeOf = (node: ClusterNode): Promise<string> =>
     return rows[0]!.now;
   });
 
-const noteCompared = (nodes: readonly ClusterNode[], collection: string, began: string): Promise<unknown> =>
+const recordCompared = (nodes: readonly ClusterNode[], collection: string, began: string): Promise<unknown> =>
   settled(
     nodes.map(({ address }) =>
       withConnection(address, connection, (client) => client.query(noteComparedSql, [collection, began])),
@@ -140,7 +140,7 @@ async function verifyCollection(
     job.signal.throwIfAborted();
     const { differences } = report;
     await pass.shard(shard);
-    await pass.noteLeft(shard);
+    await pass.recordUnrepaired(shard);
     progress.done += 1;
     const keep =
       report.differences > differences || progress.done % checkpointEvery === 0 || shard === shards.at(-1);

@@ -34,7 +34,7 @@ import { wantedIndexes } from '../indexes/wanted.ts';
 import { runAll, tableLike, additionsOf, createAddition } from '../tables/own-tables.pg.ts';
 import { keepLosers } from '../tables/losers-table.pg.ts';
 import { sessionRole } from '../../postgres/session-role.pg.ts';
-import { createdLate } from '../../changelog/resync-state.pg.ts';
+import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { wordsOfTable } from '../../collections/indexes.ts';
 
@@ -172,7 +172,7 @@ async function create(client: pg.Client, decided: Live, context: ReconcileContex
   if (when === 'late')
     await client.query(
       `insert into pgquorum.pause as p (collection, origin, missed, code, reason)
-       select $1, s.origin, true, 'position_lost', ${quoteText(createdLate)}
+       select $1, s.origin, true, 'position_lost', ${quoteText(createdWhileAbsent)}
        from pgquorum.source s where s.log <> 'capture'
        on conflict (collection, origin, missed) do update set times = p.times + 1`,
       [name],

@@ -10,7 +10,7 @@ import { Sessions } from '../../postgres/sessions.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Background, type Task } from './background.ts';
-import { cleanShard, shardsToClean, type Cleaned } from '../../replication/purging/cleaner.pg.ts';
+import { cleanShard, shardsToClean, type CleanResult } from '../../replication/purging/cleaner.pg.ts';
 import { shardText, type ShardEntry } from '../../model/shards/entry.ts';
 
 export interface CleaningOptions {
@@ -78,7 +78,7 @@ export class Cleaning {
     }
   }
 
-  #noteKept(entry: ShardEntry, { rows, reason }: Cleaned['kept']): void {
+  #noteKept(entry: ShardEntry, { rows, reason }: CleanResult['kept']): void {
     const { collection, shard } = entry;
     const name = shardText(entry);
     if (rows === 0) return void this.#keeping.delete(name);

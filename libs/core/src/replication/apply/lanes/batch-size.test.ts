@@ -11,7 +11,7 @@ function sizes(pace: BatchSizer, count: number, { fixedMs, eachMs }: Cost): numb
   return Array.from({ length: count }, (_, at) => {
     const changes = Math.min(1000, pace.changesMax);
     const chance = 0.95 + 0.1 * ((at * 0.618) % 1);
-    pace.note({ changes, ms: (fixedMs + changes * eachMs) * chance });
+    pace.record({ changes, ms: (fixedMs + changes * eachMs) * chance });
     return changes;
   });
 }
@@ -34,6 +34,6 @@ test.each([200, 260, 1000])('%d ms that a transaction takes by itself do not mak
 
 test('changes that come one by one do not keep the next batch small for long', () => {
   const pace = new BatchSizer();
-  for (let at = 0; at < 100; at += 1) pace.note({ changes: 1, ms: 3 });
+  for (let at = 0; at < 100; at += 1) pace.record({ changes: 1, ms: 3 });
   expect(Math.max(...sizes(pace, 8, { fixedMs: 2, eachMs: 0.05 }))).toBe(1000);
 });

@@ -24,7 +24,7 @@ export class BatchSizer {
   #last = 0;
   #count = 0;
 
-  note({ changes, ms }: { readonly changes: number; readonly ms: number }): void {
+  record({ changes, ms }: { readonly changes: number; readonly ms: number }): void {
     this.#n = this.#n * decay + 1;
     this.#x = this.#x * decay + changes;
     this.#y = this.#y * decay + ms;

@@ -151,8 +151,8 @@ class RunningEdge {
         started: this.start.serverStarted,
       },
       onHeld: (stream, position) => {
-        const held = positions.note(lane, stream, position);
-        if (held !== null) this.options.flushed.note(stream, held);
+        const held = positions.record(lane, stream, position);
+        if (held !== null) this.options.flushed.record(stream, held);
       },
       onApplied: (counts, durationMs) => {
         this.reportQueued();
@@ -281,7 +281,7 @@ class LanePositions {
   }
 
   /** Records the position of a lane. Returns the minimum over all lanes if it has advanced, otherwise null. */
-  note(lane: number, stream: number, position: bigint): bigint | null {
+  record(lane: number, stream: number, position: bigint): bigint | null {
     let held = this.streams.get(stream);
     if (held === undefined)
       this.streams.set(stream, (held = new Array<bigint | null>(this.lanes).fill(null)));

@@ -24,7 +24,7 @@ export class FlushedPositions {
   }
 
   /** Says that everything up to this position is committed. */
-  note(stream: number, position: bigint): void {
+  record(stream: number, position: bigint): void {
     this.#held.set(stream, position);
     this.#wake?.();
   }

@@ -58,7 +58,7 @@ export class LaneSession {
   }
 
   /** Called when this lane itself has paused the collection. */
-  notePaused(collection: string): void {
+  markPaused(collection: string): void {
     this.#paused.add(collection);
   }
 

@@ -72,7 +72,7 @@ export class Lane {
   private ended = false;
   private readonly knownWrites = new KnownWrites();
   private readonly lanePause = new LanePause();
-  private readonly pace = new BatchSizer();
+  private readonly batchSize = new BatchSizer();
   private readonly lockedTables = new LockedTables();
   /** Changes applied since progress was last written. */
   private uncounted = 0;
@@ -182,8 +182,8 @@ export class Lane {
     const { items } = this.queue;
     if (items > 0) {
       if (items >= this.batchMax) return 0;
-      const restMs = items < fullBatchChanges ? this.lanePause.leftMs : 0;
-      return Math.max(0, this.oldestMs + this.options.syncIntervalMs - performance.now(), restMs);
+      const pauseMs = items < fullBatchChanges ? this.lanePause.leftMs : 0;
+      return Math.max(0, this.oldestMs + this.options.syncIntervalMs - performance.now(), pauseMs);
     }
     this.queue.takeMarks();
     if (!this.marksPending()) return null;
@@ -191,7 +191,7 @@ export class Lane {
   }
 
   private get batchMax(): number {
-    return Math.min(this.options.batchSize, this.pace.changesMax);
+    return Math.min(this.options.batchSize, this.batchSize.changesMax);
   }
 
   private takeBatch(): ApplyItem[] {
@@ -301,7 +301,7 @@ export class Lane {
         await this.lockedTables.refresh(session, collectionsOf(items)).catch(() => undefined);
       throw cause;
     });
-    this.pace.note({ changes: items.length, ms: performance.now() - started });
+    this.batchSize.record({ changes: items.length, ms: performance.now() - started });
     failpoint('apply-committed');
     this.uncounted = marks.length > 0 ? 0 : this.uncounted + items.length;
     if (marks.length > 0) this.held(marks);
@@ -392,7 +392,7 @@ export class Lane {
           },
           signal,
         );
-        this.connection.notePaused(item.change.collection);
+        this.connection.markPaused(item.change.collection);
         return;
       case 'poison':
         logger.error(about, 'a change cannot be applied here and was stored as a dead letter');

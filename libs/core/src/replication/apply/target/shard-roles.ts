@@ -13,7 +13,7 @@ export class KnownRoles {
   readonly #roles = new Map<string, Map<number, ShardRole>>();
 
   /** If `asked` has a shard without a role, the collection has no such shard. */
-  note(collection: string, asked: readonly number[], roles: ReadonlyMap<number, ShardRole>): void {
+  update(collection: string, asked: readonly number[], roles: ReadonlyMap<number, ShardRole>): void {
     let known = this.#roles.get(collection);
     if (known === undefined) this.#roles.set(collection, (known = new Map()));
     for (const shard of asked) {

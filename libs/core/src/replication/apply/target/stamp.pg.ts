@@ -72,8 +72,8 @@ async function stampPresence(
       values,
     );
     const stamped = await client.query<{ key: string }>(
-      `with drawn as (select v.*, nextval('pgquorum.dot') as drawn from ${versionTable(table)} v join ${from} on ${match}
-      where v.deleted = exists (${row}))
+      `with drawn as (select v.*, nextval('pgquorum.dot') as drawn from ${versionTable(table)} v
+      join ${from} on ${match} where v.deleted = exists (${row}))
      update ${versionTable(table)} v set hlc = v.hlc + 1, origin = n.number, counter = d.drawn,
      clock = coalesce(v.seen, v.clock) || jsonb_build_object(n.number, d.drawn), seen = null, deleted = not d.deleted,
        applied = false, request = null

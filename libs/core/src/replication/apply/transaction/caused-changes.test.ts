@@ -1,18 +1,18 @@
 import { expect, test } from '@jest/globals';
-import { causedRows, type Watched, type Written } from './caused-changes.ts';
+import { causedRows, type WatchedStatement, type WrittenKeys } from './caused-changes.ts';
 
 const reportOf = (...lines: readonly (readonly [string, number, ...string[]])[]): string =>
   ['on', ...lines.map(([name, depth, ...ids]) => JSON.stringify([name, depth, ids.map((id) => [id])]))].join(
     '\n',
   );
-const watched = (one: Partial<Watched>): Watched => ({
+const watched = (one: Partial<WatchedStatement>): WatchedStatement => ({
   collection: 'folders',
   removing: true,
   acting: true,
   report: reportOf(),
   ...one,
 });
-const written = new Map<string, Written>([
+const written = new Map<string, WrittenKeys>([
   ['folders', { removed: new Set(['f1', 'f2']), upserted: new Set(['f3']) }],
   ['files', { removed: new Set(['d1']), upserted: new Set(['d2']) }],
 ]);
@@ -29,11 +29,11 @@ test('a removal causes what its foreign keys do to rows that the transaction doe
 });
 
 test('a row that is written and then changed once more is not what was written', () => {
-  const one = { removing: false, reportOf: reportOf(['folders', 1, 'f3']) };
+  const one = { removing: false, report: reportOf(['folders', 1, 'f3']) };
   expect(causedRows([watched(one)], written).size).toBe(0);
-  const twice = { removing: false, reportOf: reportOf(['folders', 1, 'f3'], ['folders', 1, 'f3']) };
+  const twice = { removing: false, report: reportOf(['folders', 1, 'f3'], ['folders', 1, 'f3']) };
   expect(causedRows([watched(twice)], written)).toEqual(new Map([['folders', [['f3']]]]));
-  const other = { removing: false, reportOf: reportOf(['folders', 1, 'f3'], ['files', 1, 'd2']) };
+  const other = { removing: false, report: reportOf(['folders', 1, 'f3'], ['files', 1, 'd2']) };
   expect(causedRows([watched(other)], written)).toEqual(new Map([['files', [['d2']]]]));
 });
 

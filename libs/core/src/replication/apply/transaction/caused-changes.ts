@@ -17,7 +17,7 @@ import { keyText, type KeyTexts } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 
 /** One statement of a transaction, and the rows that it touched. */
-export interface Watched {
+export interface WatchedStatement {
   readonly collection: string;
   readonly removing: boolean;
   /** Whether foreign keys that reference the collection have actions, such as `on delete cascade`. */
@@ -27,7 +27,7 @@ export interface Watched {
 }
 
 /** The keys that the transaction writes itself, as texts. */
-export interface Written {
+export interface WrittenKeys {
   readonly removed: ReadonlySet<string>;
   readonly upserted: ReadonlySet<string>;
 }
@@ -39,8 +39,8 @@ type ReportLine = readonly [collection: string, depth: number, keys: readonly Ke
  * must list all deletes before all upserts.
  */
 export function causedRows(
-  watched: readonly Watched[],
-  written: ReadonlyMap<string, Written>,
+  watched: readonly WatchedStatement[],
+  written: ReadonlyMap<string, WrittenKeys>,
 ): ReadonlyMap<string, readonly KeyTexts[]> {
   const caused = new Map<string, Map<string, KeyTexts>>();
   for (const { collection: writing, removing, acting, report } of watched) {

@@ -33,7 +33,7 @@ import type { ApplySession } from '../target/session.pg.ts';
 import { checkHeld, checkSkipped } from '../target/shard-roles.ts';
 import { checkMissing, missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
 import { matchColumns } from '../target/target.pg.ts';
-import type { Watched, Written } from './caused-changes.ts';
+import type { WatchedStatement, WrittenKeys } from './caused-changes.ts';
 import { isKeptApart, mostAdvanced, requestsOf, type KeyWork, type Planned } from './key-work.ts';
 import { LocalStates } from './local-states.pg.ts';
 import { LoserRows } from './loser-rows.pg.ts';
@@ -65,7 +65,7 @@ export class CollectionWork {
    * Rows that the statements of this collection touched. Filled only if triggers or foreign keys may write further
    * rows.
    */
-  readonly watched: Watched[] = [];
+  readonly watched: WatchedStatement[] = [];
   /** Whether writes were skipped because they belong to a dropped collection. */
   hasDropped = false;
   /** Rows of versions that had lost earlier and win now. */
@@ -221,7 +221,7 @@ export class CollectionWork {
   }
 
   /** The keys whose rows this transaction writes. */
-  written(): Written {
+  written(): WrittenKeys {
     const of = (deleted: boolean): Set<string> =>
       new Set(
         this.writing.winners

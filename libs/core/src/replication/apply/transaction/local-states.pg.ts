@@ -77,7 +77,7 @@ export class LocalStates {
       // the horizons include every version that was purged before the read above.
       this.readTableState([...keys.keys()], places),
     ]);
-    this.noteRoles(places, shards.rows);
+    this.updateRoles(places, shards.rows);
     const [columnsMark, userTriggers, acting, losers, horizonRows, epoch] = readTableState;
     if (columnsMark !== table.columnsMark) {
       session.catalog.forget(table.collection);
@@ -101,16 +101,16 @@ export class LocalStates {
       readEpoch(session, table.collection),
       places.length === 0 ? Promise.resolve({ rows: [] }) : this.shards(places),
     ]);
-    this.noteRoles(places, shards.rows);
+    this.updateRoles(places, shards.rows);
     return epoch;
   }
 
-  private noteRoles(
+  private updateRoles(
     asked: readonly number[],
     rows: readonly { readonly shard: number; readonly role: ShardRole }[],
   ): void {
     this.roles = new Map(rows.map((row) => [row.shard, row.role]));
-    this.statements.session.roles.note(this.statements.table.collection, asked, this.roles);
+    this.statements.session.roles.update(this.statements.table.collection, asked, this.roles);
   }
 
   private shards(shards: readonly number[]) {

@@ -95,7 +95,7 @@ export function planKey(
   for (const next of incoming) {
     const fast = planFast(state, next);
     const merged = fast ?? mergeStates(state, next, known);
-    if (fast === null) noteLosers(merged, local.losers, found);
+    if (fast === null) addLosers(merged, local.losers, found);
     state = merged;
   }
   if (state === local || state.winner === null)
@@ -163,7 +163,7 @@ function planFast(state: KeyState<RowSource>, next: KeyState<RowSource>): KeySta
 }
 
 /** Adds the losers that have no conflict record yet. */
-function noteLosers(
+function addLosers(
   merged: KeyState<RowSource>,
   recorded: readonly Stamped<RowSource>[],
   found: NewLoser[],
