@@ -120,7 +120,11 @@ async function runStep(
       const drop = `drop index ${concurrently}if exists ${quoted(step.name)}`;
       if (dropWithinMs === undefined) return client.query(drop);
       await client.query(`set lock_timeout = ${dropWithinMs}`);
-      return client.query(drop).finally(() => client.query('reset lock_timeout'));
+      try {
+        return await client.query(drop);
+      } finally {
+        await client.query('reset lock_timeout');
+      }
     }
   }
 }
