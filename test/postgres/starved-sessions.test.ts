@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
 import { closeClient, connect, withConnection } from '#core/postgres/connect.pg.ts';
 import { LockSession } from '#core/postgres/lock-session.pg.ts';
-import { runPrepared } from '#core/postgres/prepared.pg.ts';
+import { runPrepared } from '#core/postgres/driver/statements.pg.ts';
 import { troubleError } from '#core/postgres/request-error.ts';
 import { deadlineIn, withSession } from '#core/postgres/session.pg.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';

@@ -25,8 +25,52 @@ const banned: readonly Banned[] = [
     instead: 'connect and createPool of postgres/connect.pg.ts: they set durability, names and deadlines',
     where: product,
     except:
-      /libs\/(testing\/|embedded\/database|core\/src\/(postgres\/connect|replication\/apply\/target\/session|changelog\/wal\/replication-service))/,
+      /libs\/(testing\/|embedded\/database|core\/src\/(postgres\/connect|replication\/apply\/target\/session|changelog\/wal\/slot))/,
     broken: inProduct('const client = new pg.Client();'),
+  },
+  {
+    what: 'private parts of pg',
+    pattern:
+      /\b(processID|secretKey)\b|[cC]lient\.connection\b|\{ connection \} =|\bconnection\.stream\b|[pP]ool\.options\b|\bextends pg\.(Query|Client|Pool|Connection)\b|\bpg\.(Query|Connection)\b|from 'pg(-pool|-protocol|\/)/,
+    instead: 'a function of postgres/driver/',
+    where: product,
+    except: /libs\/(testing|core\/src\/postgres\/driver)\//,
+    broken: inProduct('pool.options.max += 1;'),
+  },
+  {
+    what: 'private parts of grpc-js',
+    pattern: /\b(call|server) as unknown\b|\bcall\._\w|from '@grpc\/grpc-js\//,
+    instead: 'a function of grpc/private-parts.ts',
+    where: /^apps\/.*(?<!\.test)\.ts$/,
+    except: /grpc\/private-parts\.ts$/,
+    broken: { path: 'apps/gateway/src/grpc/x.ts', text: 'const { decoder } = call as unknown as Inner;' },
+  },
+  {
+    what: 'a formula for growing pauses',
+    pattern:
+      /Ms \* \d(\.\d+)? (\*\*|\^)|\b2 \*\* [(a-zA-Z].*Math\.random|(?<!this\.)\b(\w+Ms) = Math\.min\(.*(\3 \*|\* \3\b)/,
+    instead: 'backoffMs of platform/backoff.ts',
+    where: product,
+    // The client imports nothing from the server.
+    except: /platform\/backoff\.ts$|^libs\/client\/transport\.ts$/,
+    broken: inProduct('pauseMs = Math.min(pauseMaxMs, pauseMs * 2);'),
+  },
+  {
+    what: 'a `begin` or `rollback` that is written by hand',
+    pattern: /query\(\s*['`](begin|rollback)['`;]|['`]begin(;| isolation| read )/,
+    instead: 'the functions of postgres/transaction.pg.ts',
+    where: product,
+    except: /postgres\/transaction\.pg\.ts$/,
+    broken: inProduct(`await client.query('begin');`),
+  },
+  {
+    what: 'the characters of a SQLSTATE',
+    pattern: /(?<!errcode = )'([0-5][0-9A-Z]|P[0Q]|XX)[0-9P]\d\d'|[sS]tate.*startsWith\('/,
+    instead: 'its name in postgres/sqlstate.ts',
+    where: /^(libs\/core|apps)\/.*(?<!\.test|\.testing)\.ts$/,
+    // The pipeline imitates an error of the server, and its folder imports nothing from outside.
+    except: /postgres\/(sqlstate|driver\/pipeline\.pg)\.ts$/,
+    broken: inProduct(`if (sqlStateOf(cause) === '55P03') return;`),
   },
   {
     what: 'a timeout for a connection that is a constant',

@@ -59,7 +59,6 @@ const pure: Rule = {
 
 const kindOfDriver: Readonly<Record<string, string>> = {
   pg: 'pg',
-  'pg-logical-replication': 'pg',
   '@platformatic/kafka': 'kafka',
   kafkajs: 'kafka',
 };

@@ -8,7 +8,6 @@
 import {
   ServerInterceptingCall,
   type Metadata,
-  type ServerInterceptingCallInterface,
   type ServerInterceptor,
   type ServiceError,
 } from '@grpc/grpc-js';
@@ -17,6 +16,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Leave } from '#core/platform/requests/waiting-room.ts';
 import type { Access } from '../access/access.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
+import { limitMessages } from './private-parts.ts';
 
 /**
  * How many streams one connection may have open at once. A client library that needs more opens another connection, or
@@ -110,10 +110,4 @@ export class Admission {
     clearTimeout(admitted.timer);
     return admitted;
   }
-}
-
-/** The library has only one limit for all methods, so this sets a private field. A test fails if the field is gone. */
-function limitMessages(call: ServerInterceptingCallInterface, bytesMax: number): void {
-  const { decoder } = call as unknown as { readonly decoder: { maxReadMessageLength: number } };
-  decoder.maxReadMessageLength = bytesMax;
 }

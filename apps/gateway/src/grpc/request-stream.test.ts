@@ -1,42 +1,65 @@
-import { setImmediate as turn } from 'node:timers/promises';
-import { Readable } from 'node:stream';
+import { once } from 'node:events';
+import { setImmediate } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import * as grpc from '@grpc/grpc-js';
 import { expect, test } from '@jest/globals';
-import { RequestStream, type RequestCall } from './request-stream.ts';
+import { readOnDemand, RequestStream, type RequestCall } from './request-stream.ts';
 
-const asCall = (messages: Readable): RequestCall =>
-  Object.assign(messages, { sendMetadata: () => undefined });
+const path = '/test.Numbers/Send';
+const encode = (message: object): Buffer => Buffer.from(JSON.stringify(message));
+const decode = (bytes: Buffer): object => JSON.parse(bytes.toString()) as object;
 
-/** As the library makes them: an object a read, whenever it comes. */
-function callOf(messages: readonly object[]): { call: RequestCall; reads: () => number } {
+/** Opens a call to a real server. `reads` counts the messages that the library has delivered. */
+async function openCall() {
   let reads = 0;
-  const call = new Readable({
-    objectMode: true,
-    autoDestroy: false,
-    read() {
-      const message = messages[reads] ?? null;
-      reads += 1;
-      if (reads % 2 === 0) this.push(message);
-      else setImmediate(() => this.push(message));
+  const count: grpc.ServerInterceptor = (_, call) =>
+    new grpc.ServerInterceptingCall(call, {
+      start: (next) =>
+        next({
+          onReceiveMessage: (message, proceed) => {
+            reads += 1;
+            proceed(message);
+          },
+        }),
+    });
+  const server = new grpc.Server({ interceptors: [count, readOnDemand] });
+  const received = Promise.withResolvers<RequestCall>();
+  server.register(path, received.resolve as never, encode, decode, 'bidi');
+  const port = await promisify(server.bindAsync.bind(server))(
+    '127.0.0.1:0',
+    grpc.ServerCredentials.createInsecure(),
+  );
+  const client = new grpc.Client(`127.0.0.1:${port}`, grpc.credentials.createInsecure());
+  const sending = client.makeBidiStreamRequest(path, encode, decode);
+  sending.on('error', () => undefined); // the test cancels the call, or stops the server
+  return {
+    sending,
+    call: await received.promise,
+    reads: () => reads,
+    [Symbol.dispose]: () => {
+      client.close();
+      server.forceShutdown();
     },
-  });
-  return { call: asCall(call), reads: () => reads };
+  };
 }
 
 test('no message is read before it is asked for', async () => {
   const messages = Array.from({ length: 40 }, (_, at) => ({ at }));
-  const { call, reads } = callOf(messages);
-  const stream = new RequestStream(call);
+  using open = await openCall();
+  const stream = new RequestStream(open.call);
+  for (const message of messages) open.sending.write(message);
+  await once(open.sending.end(), 'finish');
   for (const [at, message] of messages.entries()) {
-    for (let turns = 0; turns < 3; turns += 1) await turn();
-    expect(reads()).toBe(at);
-    expect(await stream.next()).toBe(message);
+    for (let ticks = 0; ticks < 3; ticks += 1) await setImmediate();
+    expect(open.reads()).toBe(at);
+    expect(await stream.next()).toEqual(message);
   }
   expect(await stream.next()).toBeNull();
 });
 
-test('who waits for a message of a call that has gone is told so', async () => {
-  const call = asCall(new Readable({ objectMode: true, read: () => undefined }));
-  const next = new RequestStream(call).next();
-  call.destroy();
+test('waiting for a message fails if the caller cancels the call', async () => {
+  using open = await openCall();
+  const next = new RequestStream(open.call).next();
+  open.sending.cancel();
   await expect(next).rejects.toMatchObject({ code: 'timeout' });
 });

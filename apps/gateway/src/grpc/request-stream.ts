@@ -1,7 +1,12 @@
 /** Reads the messages of gRPC requests, also of calls that send a stream of them. */
 import type { Readable } from 'node:stream';
 import { setImmediate as yieldToEventLoop } from 'node:timers/promises';
-import { Metadata, type ServiceDefinition } from '@grpc/grpc-js';
+import {
+  Metadata,
+  type ServiceDefinition,
+  ServerInterceptingCall,
+  type ServerInterceptor,
+} from '@grpc/grpc-js';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 
 /** Replaces a message that could not be decoded. Otherwise the library would answer with an internal error. */
@@ -32,32 +37,66 @@ export function checkReadable(message: object): void {
     throw new PgquorumError('invalid_request', 'the message cannot be read', { cause: message.cause });
 }
 
-export type RequestCall = Readable & { sendMetadata(metadata: Metadata): void };
-
 /**
- * The messages of one call. Each is read from the connection only when it is asked for. The library on its own reads
- * sixteen messages ahead, however large they are.
+ * Reads a message from the connection only when it is asked for. The library on its own reads sixteen messages ahead,
+ * however large they are.
  */
+class OnDemandCall extends ServerInterceptingCall {
+  #isWanted = false;
+  #isHeld = false;
+
+  /** The library calls this when it has room for a message. */
+  override startRead(): void {
+    this.#isHeld = true;
+    this.#readIfDue();
+  }
+
+  want(): void {
+    this.#isWanted = true;
+    this.#readIfDue();
+  }
+
+  #readIfDue(): void {
+    if (!this.#isWanted || !this.#isHeld) return;
+    this.#isWanted = this.#isHeld = false;
+    super.startRead();
+  }
+}
+
+/** The key is the metadata object that the handler of the call gets. */
+const onDemand = new WeakMap<Metadata, OnDemandCall>();
+
+/** Applies to calls that send a stream of requests, except those of the library's own services. */
+export const readOnDemand: ServerInterceptor = ({ path, requestStream }, call) => {
+  // Other calls do without a further layer, which would cost processor time.
+  if (!requestStream || path.startsWith('/grpc.')) return call as ServerInterceptingCall;
+  const intercepted: OnDemandCall = new OnDemandCall(call, {
+    start: (next) =>
+      next({
+        onReceiveMetadata: (metadata, proceed) => {
+          onDemand.set(metadata, intercepted);
+          proceed(metadata);
+        },
+      }),
+  });
+  return intercepted;
+};
+
+export type RequestCall = Readable & { readonly metadata: Metadata; sendMetadata(metadata: Metadata): void };
+
+/** The messages of one call. The server must have the interceptor `readOnDemand`. */
 export class RequestStream<T extends object = object> {
   readonly #call: RequestCall;
-  #isWanted = false;
-  #held: (() => void) | null = null;
   #wake = (): void => undefined;
 
   constructor(call: RequestCall) {
     this.#call = call;
-    const read = call._read.bind(call);
-    call._read = (size) => {
-      if (!this.#isWanted) return void (this.#held = () => read(size));
-      this.#isWanted = false;
-      read(size);
-    };
     for (const event of ['readable', 'end', 'close']) call.on(event, () => this.#wake());
   }
 
   /** Returns null after the last message. Do not call it again before its promise has resolved. */
   async next(): Promise<T | null> {
-    this.#want();
+    onDemand.get(this.#call.metadata)!.want();
     for (;;) {
       const message = this.#call.read() as T | null;
       if (message !== null) {
@@ -80,12 +119,5 @@ export class RequestStream<T extends object = object> {
   async #checkComplete(): Promise<void> {
     this.#call.sendMetadata(new Metadata());
     await yieldToEventLoop();
-  }
-
-  #want(): void {
-    const held = this.#held;
-    this.#held = null;
-    if (held === null) this.#isWanted = true;
-    else held();
   }
 }

@@ -13,8 +13,8 @@ import type { Access } from '../access/access.ts';
 import { Admission, streamsPerConnectionMax } from './admission.ts';
 import { refusalOf, RpcCall, type CallParts, type OpenCall } from './call.ts';
 import { protoFolder } from './message-types.ts';
-import { readable } from './request-stream.ts';
-import { widenWindows } from './windows.ts';
+import { readable, readOnDemand } from './request-stream.ts';
+import { widenWindows } from './private-parts.ts';
 
 const closeTimeoutMs = 8000;
 const healthNames = ['', ...services.map((service) => `${protoPackage}.${service}`)];
@@ -53,7 +53,7 @@ export class GrpcServer extends ServerGrpc {
   override async createClient(): Promise<grpc.Server> {
     const { admission, settings, access } = this.#parts;
     const server = new grpc.Server({
-      interceptors: [admission.interceptor],
+      interceptors: [admission.interceptor, readOnDemand],
       'grpc.max_concurrent_streams': streamsPerConnectionMax,
       'grpc.max_receive_message_length': settings.bodyBytesMax,
       'grpc.max_send_message_length': -1,

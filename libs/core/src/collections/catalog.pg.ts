@@ -4,7 +4,7 @@ import { PgquorumError } from '../platform/errors/error.ts';
 import { hasCondition } from '../postgres/sqlstate.ts';
 import { quoteName } from '../postgres/identifier.ts';
 import { locks } from '../postgres/locks.ts';
-import { readWhole } from '../postgres/together.pg.ts';
+import { readWhole } from '../postgres/connect.pg.ts';
 import { type ShardMap } from '../model/shards/entry.ts';
 import {
   type CollectionDefinition,

@@ -1,12 +1,12 @@
 /**
  * A prepared statement whose parameters are arrays of a megabyte or more: the rows of a batch. The driver would copy
- * each parameter into newly allocated memory before it sends it. The allocations and the garbage collections that they
- * cause took a third of a replicator's time, and a quarter of a gateway's. This class writes the bind message directly
- * from the rows into a buffer, which is used again after the socket has taken it.
+ * each parameter into newly allocated memory before it sends it. The allocations and their garbage collections took a
+ * third of a replicator's time, and a quarter of a gateway's. So the Bind message is written directly from the rows
+ * into a buffer, which is used again after the socket has taken it.
  */
 import type pg from 'pg';
 import { arrayBytes, writeArray, type ColumnArray } from './binary-array.ts';
-import { PreparedStatement, type PreparingConnection, type Querying } from './prepared.pg.ts';
+import { type Querying, runBound } from './driver/statements.pg.ts';
 import type { SendBuffer } from './send-buffer.ts';
 
 /** An array that is already in the binary format, or its elements. */
@@ -19,42 +19,16 @@ export interface BulkOptions {
   readonly buffer: SendBuffer;
 }
 
-class BulkStatement extends PreparedStatement {
-  readonly #options: BulkOptions;
-
-  constructor(options: BulkOptions, answer: (error: Error | null, result: pg.QueryResult) => void) {
-    super({ name: options.name, text: options.text, values: [] }, answer);
-    this.#options = options;
-  }
-
-  /** Replaces only the bind message of the driver. */
-  override prepare(connection: PreparingConnection): void {
-    connection.bind = () => this.#bind(connection);
-    try {
-      super.prepare(connection);
-    } finally {
-      delete connection.bind; // restores the method of the class
-    }
-  }
-
-  #bind(connection: PreparingConnection): void {
-    const { name, columns, buffer } = this.#options;
+export const runBulk = (
+  client: Querying,
+  { name, text, columns, buffer }: BulkOptions,
+): Promise<pg.QueryResult> =>
+  runBound(client, { name, text }, () => {
     const bytes = bindBytes(name, columns);
     const message = buffer.take(bytes);
     writeBind(message, { name, columns, bytes });
-    connection.stream.write(message.subarray(0, bytes), () => buffer.give(message));
-  }
-}
-
-export function runBulk(client: Querying, options: BulkOptions): Promise<pg.QueryResult> {
-  return new Promise((resolve, reject) => {
-    client.query(
-      new BulkStatement(options, (error, result) =>
-        error === null || error === undefined ? resolve(result) : reject(error),
-      ),
-    );
+    return { bytes: message.subarray(0, bytes), sent: () => buffer.give(message) };
   });
-}
 
 const bytesOf = (column: Column): number => (Buffer.isBuffer(column) ? column.length : arrayBytes(column));
 

@@ -9,9 +9,11 @@ import type { NodeAddress } from '../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { delayedSocketsOf } from '../platform/faults/delays.ts';
 import type { ExpectedNode } from './cluster-node.ts';
-import { sendTogether } from './together.pg.ts';
-import { SerialClient } from './serial-client.pg.ts';
-import { destroySocket } from './session.pg.ts';
+import { destroySocket, useLiveOptions } from './driver/fields.pg.ts';
+import type { Querying } from './driver/statements.pg.ts';
+import { settled } from './settled.ts';
+import { groupStatements, inOneAnswer } from './driver/pipeline.pg.ts';
+import { SerialClient } from './driver/serial-client.pg.ts';
 import { isConnectionError, sqlStateOf } from './sqlstate.ts';
 import { answerTimeoutMs, connectTimeoutMs, noteRoundTrip, type ConnectPatience } from './timeouts.ts';
 
@@ -193,7 +195,9 @@ export function connectionProblem(cause: unknown): string {
  * `node_unreachable` with the reason: the server may also have answered and refused the connection.
  */
 export async function connect(node: Server, options: ConnectOptions): Promise<pg.Client> {
-  const client = new (options.pipeline === true ? pg.Client : SerialClient)(clientConfig(node, options));
+  const config = clientConfig(node, options);
+  const client =
+    options.pipeline === true ? new pg.Client(config) : new SerialClient(config, isConnectionError);
   client.on('error', () => undefined); // the next query rejects
   try {
     await openCounted(node, client);
@@ -206,7 +210,7 @@ export async function connect(node: Server, options: ConnectOptions): Promise<pg
       { cause },
     );
   }
-  if (options.pipeline === true) sendTogether(client);
+  if (options.pipeline === true) groupStatements(client);
   return client;
 }
 
@@ -255,9 +259,24 @@ export function createPool(node: Server, options: ConnectOptions & { readonly ma
     statement_timeout: options.answerWithinMs ?? false,
   });
   // The pool outlives the measurements, so each new connection must get the timeouts of its moment.
-  Object.defineProperties(pool.options, Object.getOwnPropertyDescriptors(timeoutsOf(node, options)));
+  useLiveOptions(pool, timeoutsOf(node, options));
   pool.on('error', () => undefined); // an idle connection was lost: the pool opens a new one
-  if (options.pipeline === true) pool.on('connect', sendTogether);
+  if (options.pipeline === true) pool.on('connect', groupStatements);
   pool.on('connect', (client) => client.on('error', () => undefined)); // lost while in use: the next statement rejects
   return pool;
+}
+
+/** Runs a statement that must read a whole table, on a connection with sequential scans off (`byKey`). */
+export async function readWhole<R extends pg.QueryResultRow>(
+  client: Querying,
+  text: string,
+  values: readonly unknown[],
+): Promise<pg.QueryResult<R>> {
+  const [, found] = await inOneAnswer(client, () =>
+    settled([
+      client.query(`select set_config('enable_seqscan', 'on', true)`),
+      client.query<R>(text, [...values]),
+    ]),
+  );
+  return found;
 }

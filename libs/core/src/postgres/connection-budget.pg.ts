@@ -9,7 +9,8 @@
 import type pg from 'pg';
 import { WaitingRoom } from '../platform/requests/waiting-room.ts';
 import type { ConnectionPlaces } from './connect.pg.ts';
-import { destroySocket, noConnection } from './session.pg.ts';
+import { destroySocket, resizePool, poolMax } from './driver/fields.pg.ts';
+import { noConnection } from './session.pg.ts';
 
 export interface BudgetOptions {
   readonly pool: pg.Pool;
@@ -60,7 +61,7 @@ export class ConnectionBudget implements ConnectionPlaces {
 
   async take(): Promise<() => void> {
     const leave = await this.#others.enter();
-    this.#pool.options.max -= 1;
+    resizePool(this.#pool, -1);
     let left = false;
     const giveBack = (): void => {
       if (left) return;
@@ -69,7 +70,7 @@ export class ConnectionBudget implements ConnectionPlaces {
       this.#grow();
     };
     try {
-      if (this.#pool.totalCount - this.#closing > this.#pool.options.max) await this.#closeOne();
+      if (this.#pool.totalCount - this.#closing > poolMax(this.#pool)) await this.#closeOne();
       return giveBack;
     } catch (cause) {
       giveBack();
@@ -79,7 +80,7 @@ export class ConnectionBudget implements ConnectionPlaces {
 
   /** Call this when a connection of the pool was cut off. */
   cutOff(): void {
-    this.#pool.options.max -= 1;
+    resizePool(this.#pool, -1);
     setTimeout(() => this.#grow(), lingerMs).unref();
   }
 
@@ -106,7 +107,7 @@ export class ConnectionBudget implements ConnectionPlaces {
   }
 
   #grow(): void {
-    this.#pool.options.max += 1;
+    resizePool(this.#pool, 1);
     // The pool serves waiting callers only when a connection is released.
     if (this.#pool.waitingCount > 0 && !this.#pool.ending)
       this.#pool.connect().then(

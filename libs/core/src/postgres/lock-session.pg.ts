@@ -91,10 +91,6 @@ export class LockSession {
     return this.#lost.signal;
   }
 
-  get pid(): number {
-    return (this.#client as unknown as { processID: number }).processID;
-  }
-
   async query<R extends pg.QueryResultRow>(text: string, values: unknown[] = []): Promise<pg.QueryResult<R>> {
     try {
       return await this.#client.query<R>(text, values);

@@ -42,18 +42,24 @@ export interface NodeLockOptions {
   readonly beside?: boolean;
 }
 
+/** The key of a lock, and the process id of the session that holds it. */
+interface Held {
+  readonly key: string;
+  readonly pid: number;
+}
+
 export class NodeLock {
   readonly #holder: LockSession;
   readonly #resource: string;
-  readonly #key: string;
+  readonly #held: Held;
   readonly #lost = new AbortController();
   readonly #onLost = () => this.#lost.abort(this.#error(this.#holder.lost.reason));
   #isReleased = false;
 
-  private constructor(holder: LockSession, resource: string, key: string) {
+  private constructor(holder: LockSession, resource: string, held: Held) {
     this.#holder = holder;
     this.#resource = resource;
-    this.#key = key;
+    this.#held = held;
     if (holder.lost.aborted) this.#onLost();
     else holder.lost.addEventListener('abort', this.#onLost, { once: true });
   }
@@ -100,7 +106,7 @@ export class NodeLock {
   /** Takes the lock on a connection of the caller if it is free. It ends with that connection. */
   static async tryOn(client: pg.Client, resource: NodeLockName): Promise<boolean> {
     const key = await keyOf(client, resource);
-    return (await lock(client, key, true)) && counts(client, resource, key);
+    return (await lock(client, key, true)) && (await validate(client, resource, key)) !== null;
   }
 
   /** Returns null if another process has the lock. */
@@ -111,7 +117,8 @@ export class NodeLock {
       const key = await keyOf(holder, resource);
       if (await holder.tryLock(key)) {
         taken = key;
-        if (await counts(holder, resource, key)) return new NodeLock(holder, resource, key);
+        const held = await validate(holder, resource, key);
+        if (held !== null) return new NodeLock(holder, resource, held);
       }
     } catch (cause) {
       // The session stays open for other locks, so it must not keep this one.
@@ -134,10 +141,10 @@ export class NodeLock {
     signal.addEventListener('abort', hurry, { once: true });
     try {
       await client.query(`${keepAliveSql}; set lock_timeout = ${lookMs}`);
-      const key = await waitForLock(client, resource, signal, options);
+      const held = await waitForLock(client, resource, signal, options);
       await endMembers(client, resource, signal);
       signal.throwIfAborted();
-      return new NodeLock(new LockSession(client), resource, key);
+      return new NodeLock(new LockSession(client), resource, held);
     } catch (cause) {
       await closeClient(client);
       if (signal.aborted) return null;
@@ -185,7 +192,7 @@ export class NodeLock {
     // The order matters: the session first becomes visible as a member, then checks the lock. So the next holder sees
     // every session that passes the check.
     await client.query(markMemberSql, [this.#resource]);
-    const { rowCount: held } = await client.query(holdsSql, [this.#key, this.#holder.pid]);
+    const { rowCount: held } = await client.query(holdsSql, [this.#held.key, this.#held.pid]);
     if (this.#holder.lost.aborted || held === 0) throw this.#error();
   }
 
@@ -209,7 +216,7 @@ export class NodeLock {
     if (this.#isReleased) return;
     this.#isReleased = true;
     this.#holder.lost.removeEventListener('abort', this.#onLost);
-    await this.#holder.leave(this.#key);
+    await this.#holder.leave(this.#held.key);
   }
 }
 
@@ -274,14 +281,15 @@ async function keyOf(client: Querying, resource: string): Promise<string> {
 }
 
 /**
- * Whether the key is still valid. Called by a session that has the lock. Waits if another session is drawing a new key.
+ * Returns null if the key is no longer valid. Called by a session that has the lock. Waits if another session is
+ * drawing a new key.
  */
-async function counts(client: Querying, resource: string, key: string): Promise<boolean> {
-  const { rowCount } = await client.query(
-    'select from pgquorum.lock where resource = $1 and key = $2 for share',
+async function validate(client: Querying, resource: string, key: string): Promise<Held | null> {
+  const { rows } = await client.query<{ pid: number }>(
+    'select pg_backend_pid() as pid from pgquorum.lock where resource = $1 and key = $2 for share',
     [resource, key],
   );
-  return rowCount === 1;
+  return rows[0] === undefined ? null : { key, pid: rows[0].pid };
 }
 
 const strangerSql = `select from pg_locks l join pg_stat_activity a on a.pid = l.pid and a.usename <> current_user
@@ -301,19 +309,19 @@ async function passStranger(client: pg.Client, resource: string, key: string): P
   });
 }
 
-/** Returns the key of the lock that it took. */
 async function waitForLock(
   client: pg.Client,
   resource: string,
   signal: AbortSignal,
   { onStandby }: NodeLockOptions,
-): Promise<string> {
+): Promise<Held> {
   const holder = new SilentHolder(silentLooksMax);
   for (let looks = 0; ; looks += 1) {
     signal.throwIfAborted();
     const key = await keyOf(client, resource);
     if (await lock(client, key, looks === 0)) {
-      if (await counts(client, resource, key)) return key;
+      const held = await validate(client, resource, key);
+      if (held !== null) return held;
       await client.query('select pg_advisory_unlock($1)', [key]);
       continue;
     }

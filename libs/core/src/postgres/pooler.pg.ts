@@ -1,6 +1,7 @@
 /** Finds out whether a connection pooler stands before a server, and in which mode. */
 import type pg from 'pg';
 import { withConnection, type Server } from './connect.pg.ts';
+import { announcedPid } from './driver/fields.pg.ts';
 import { dryRun } from './transaction.pg.ts';
 
 export type Pooler = 'none' | 'session' | 'transaction';
@@ -40,4 +41,4 @@ const pidOf = async (client: pg.Client): Promise<number> =>
 
 /** False behind a connection pooler. */
 export const hasOwnProcess = async (client: pg.Client): Promise<boolean> =>
-  (client as unknown as { processID: number | null }).processID === (await pidOf(client));
+  announcedPid(client) === (await pidOf(client));

@@ -20,10 +20,20 @@ interface DatabaseError {
   readonly routine?: string;
 }
 
-const unstorable = 'a string contains a character that the database cannot store';
+/** Halves of surrogate pairs, and NUL. JavaScript and JSON allow them, jsonb and text do not. */
+const unstorable = [
+  'invalid_request',
+  'a string contains a character that the database cannot store',
+] as const;
+const otherDimension = [
+  'dimension_mismatch',
+  'embedding: must have the dimension of the collection',
+] as const;
 
-/** Errors that functions and triggers of pgquorum raise. */
-const raised: Partial<Record<Condition, readonly [code: ErrorCode, detail: string]>> = {
+/** Errors that always get the same answer. Functions and triggers of pgquorum raise most of them. */
+const fixedAnswers: Partial<Record<Condition, readonly [code: ErrorCode, detail: string]>> = {
+  character_not_in_repertoire: unstorable,
+  untranslatable_character: unstorable,
   row_not_found: ['vector_not_found', 'there is no such row on this node'],
   version_missing: ['version_missing', 'the row has no version'],
   stale_shard_map: ['stale_shard_map', 'the node does not hold the shard in the epoch of the request'],
@@ -46,7 +56,7 @@ const raised: Partial<Record<Condition, readonly [code: ErrorCode, detail: strin
 };
 
 const keptChanging = ['overloaded', 'other transactions changed the rows during every attempt'] as const;
-const waitFailed: typeof raised = {
+const waitFailed: typeof fixedAnswers = {
   query_canceled: ['timeout', 'the database did not finish the statement in time'],
   lock_not_available: ['timeout', 'another transaction did not release its lock in time'],
   deadlock_detected: keptChanging,
@@ -87,7 +97,7 @@ export function requestError(cause: unknown, collection?: string): unknown {
   const { message } = cause as DatabaseError;
   const make = (...[code, detail]: readonly [code: ErrorCode, detail: string]) =>
     new PgquorumError(code, detail, { cause });
-  const known = byCondition(waitFailed, sqlstate) ?? byCondition(raised, sqlstate);
+  const known = byCondition(waitFailed, sqlstate) ?? byCondition(fixedAnswers, sqlstate);
   if (known !== undefined) return make(...known);
   const condition = conditionOf(sqlstate);
   switch (condition) {
@@ -95,12 +105,12 @@ export function requestError(cause: unknown, collection?: string): unknown {
       return collection === undefined ? cause : make('collection_not_found', `collection ${collection}`);
     case 'undefined_column':
       return collection === undefined ? cause : make('table_changed', missingColumn(message, collection));
-    case 'data_exception':
+    // Postgres checks bits, and pgvector the other types. The collection was just recreated with another dimension.
     case 'string_data_length_mismatch':
-      // pgvector's own check, or that of Postgres for bits: the collection was just recreated with another dimension.
-      return condition === 'string_data_length_mismatch' ||
-        /^(expected|different) .*(dimensions|bit lengths)/.test(message)
-        ? make('dimension_mismatch', 'embedding: must have the dimension of the collection')
+      return make(...otherDimension);
+    case 'data_exception':
+      return /^(expected|different) .*(dimensions|bit lengths)/.test(message)
+        ? make(...otherDimension)
         : cause;
     case 'program_limit_exceeded':
       // Numbers may be much longer as text in Postgres than in the request.
@@ -109,14 +119,8 @@ export function requestError(cause: unknown, collection?: string): unknown {
       return /non-zero elements/.test(message)
         ? make('invalid_vector', 'embedding: has more nonzero elements than an index of the table can store')
         : cause;
-    // Halves of surrogate pairs, and NUL. JavaScript and JSON allow them, jsonb and text do not.
-    case 'character_not_in_repertoire':
-    case 'untranslatable_character':
-      return make('invalid_request', unstorable);
     case 'invalid_text_representation':
-      return message.startsWith('invalid input syntax for type json')
-        ? make('invalid_request', unstorable)
-        : cause;
+      return message.startsWith('invalid input syntax for type json') ? make(...unstorable) : cause;
     // For example a key that is widened on other nodes, but not yet on this one.
     case 'string_data_right_truncation':
     case 'numeric_value_out_of_range':

@@ -2,12 +2,12 @@
  * A connection of a pool for one piece of work, with a deadline. If the work is still running at the deadline, its
  * connection is cut, so that the server rolls it back. But a commit that was already sent may still take effect.
  */
-import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { timeOver, type Deadline } from './deadline.ts';
+import { destroySocket, socketOf } from './driver/fields.pg.ts';
 import { isConnectionError, isStalePlan } from './sqlstate.ts';
 import { isReadOnly } from './unwritable.pg.ts';
 
@@ -149,7 +149,7 @@ const answerLimits = new WeakMap<pg.PoolClient, AnswerLimit>();
 
 /** Cuts off the work on this connection when its answers have more bytes than this. Infinity: no limit. */
 function limitAnswers(client: pg.PoolClient, bytes: number, cut: (reason: PgquorumError) => void): void {
-  const { stream } = connectionOf(client);
+  const stream = socketOf(client);
   let limit = answerLimits.get(client);
   if (limit === undefined) {
     const made: AnswerLimit = { until: Infinity, cut: () => undefined };
@@ -206,16 +206,5 @@ function checkOutAny({ pool, isSilent }: SessionOptions, onWait: OnWait): Promis
   });
 }
 
-/**
- * Closes the connection at once. `end()` would wait for the answers to all statements that were sent, which may never
- * come.
- */
-export function destroySocket(client: pg.ClientBase): void {
-  connectionOf(client).stream.destroy();
-}
-
 /** Bytes received since the connection was opened. */
-export const bytesReadBy = (client: pg.ClientBase): number => connectionOf(client).stream.bytesRead;
-
-const connectionOf = (client: pg.ClientBase): { readonly stream: Socket } =>
-  (client as unknown as { readonly connection: { readonly stream: Socket } }).connection;
+export const bytesReadBy = (client: pg.ClientBase): number => socketOf(client).bytesRead;

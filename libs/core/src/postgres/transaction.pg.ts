@@ -7,9 +7,10 @@
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { quoteText } from './identifier.ts';
+import { runPrepared } from './driver/statements.pg.ts';
 import { settled } from './settled.ts';
 import { isConnectionError, sqlStateOf } from './sqlstate.ts';
-import { commit, hold } from './together.pg.ts';
+import { hold, openGroup, closeGroup } from './driver/pipeline.pg.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -113,7 +114,7 @@ export const committing = <T>(
 
 /**
  * Like `committing`, but everything leaves together, and the server answers once. `send` begins the transaction and
- * sends all of its statements in one turn. Whatever must prevent the commit has to make one of them fail.
+ * sends all of its statements in one tick. Whatever must prevent the commit has to make one of them fail.
  */
 export const committingAtOnce = <T>(
   client: pg.ClientBase,
@@ -134,7 +135,7 @@ export const committingAtOnce = <T>(
 async function sendCommit(client: pg.ClientBase, progress: CommitProgress): Promise<void> {
   progress.commitSent = true;
   const answered = progress.onCommit?.();
-  const committed = await commit(client).finally(answered);
+  const committed = await commitPipelined(client).finally(answered);
   if (committed.command === 'COMMIT') return;
   progress.commitSent = false;
   throw new PgquorumError('internal', 'the transaction was rolled back instead of committed');
@@ -167,4 +168,45 @@ export async function attempt(client: Client, work: () => Promise<unknown>): Pro
     await client.query('rollback to savepoint attempt');
     return cause;
   }
+}
+
+const plainBegin = beginSql({});
+
+/** A prepared statement for each set of settings. They are numbered, because the server limits names to 63 bytes. */
+const settingsStatements = new Map<string, { readonly name: string; readonly text: string }>();
+
+function settingsStatement(settings: readonly string[]): { readonly name: string; readonly text: string } {
+  const key = settings.join();
+  let statement = settingsStatements.get(key);
+  if (statement === undefined) {
+    const set = settings.map((setting, at) => `set_config('${setting}', $${at + 1}, true)`);
+    statement = { name: `settings ${settingsStatements.size}`, text: `select ${set.join(', ')}` };
+    settingsStatements.set(key, statement);
+  }
+  return statement;
+}
+
+/**
+ * Like `begin`, for hot paths on a connection with `pipeline`. Its statements are prepared, and the server answers them
+ * together with the others that are sent in the same tick.
+ */
+export function beginPipelined(
+  client: pg.ClientBase,
+  settings: Readonly<Record<string, string>>,
+): Promise<unknown> {
+  openGroup(client);
+  return Promise.all([
+    runPrepared(client, { name: 'begin', text: plainBegin, values: [] }),
+    runPrepared(client, { ...settingsStatement(Object.keys(settings)), values: Object.values(settings) }),
+  ]);
+}
+
+/**
+ * Commits. The server answers it together with the statements that were sent before it in the same tick. If any of them
+ * fails, the commit does not happen, and the transaction must be rolled back.
+ */
+export function commitPipelined(client: pg.ClientBase): Promise<pg.QueryResult> {
+  const committed = runPrepared(client, { name: 'commit', text: 'commit', values: [] });
+  closeGroup(client);
+  return committed;
 }

@@ -11,7 +11,7 @@
  */
 import type pg from 'pg';
 import { pause } from '../platform/turns.ts';
-import { runPrepared } from '../postgres/prepared.pg.ts';
+import { runPrepared } from '../postgres/driver/statements.pg.ts';
 import { settled } from '../postgres/settled.ts';
 import { toCommonMoment } from '../platform/common-moment.ts';
 import type { NodeId } from './core/quorum.ts';

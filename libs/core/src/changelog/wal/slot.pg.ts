@@ -1,36 +1,31 @@
 /**
- * Reads one logical replication slot as a stream of raw pgoutput messages. It uses pg-logical-replication and avoids
- * its traps:
- * - Its standby timer acknowledges what was received, not what is stored durably. The timer is off
- *   (`timeoutSeconds: 0`), and every status is sent from here.
- * - Its `acknowledge(lsn)` confirms lsn + 1. That is one byte into the next record, and a commit that begins there
- *   would be skipped. So lsn - 1 is passed.
- * - Messages are slices of a buffer that the driver uses again. They are copied before they are queued.
- * - Its flow control handles keepalives before messages that wait. Here both wait in one queue.
- * - For every message it converts LSNs to text and creates a promise, which takes longer than reading the message. So
- *   data messages bypass it.
+ * Reads one logical replication slot as a stream of raw pgoutput messages. Data and keepalives wait in one queue, so
+ * that their order is kept. Messages are copied before they are queued, because the driver uses its buffer again.
  *
  * Invariants: a slot has one reader, which holds an advisory lock on the replication connection. The stream never
  * confirms more than its caller did. It buffers about `aheadBytesMax` at most: beyond that it pauses the socket, but
  * still answers the server.
  */
-import type { EventEmitter } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type pg from 'pg';
-import type { LogicalReplicationService } from 'pg-logical-replication';
+import pg from 'pg';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { destroySocket, socketOf } from '../../postgres/driver/fields.pg.ts';
+import {
+  sendStatusUpdate,
+  startReplication,
+  xLogDataHeaderBytes,
+} from '../../postgres/driver/replication.pg.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { requireConfirmedOn } from './confirmed.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { publicationName } from '../../model/names.ts';
-import { withConnection } from '../../postgres/connect.pg.ts';
+import { withConnection, clientConfig, closeClient, openCounted } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { lsnFromText, lsnText } from '../lsn.ts';
 import { maySkipMarked } from './marks.pg.ts';
-import { replicationService } from './replication-service.pg.ts';
 import { undecodable } from './undecodable.ts';
 
 export type SlotMessage =
@@ -72,15 +67,6 @@ const leftReaderWithinMs = 10_000;
  */
 const beginsWithinMsDefault = 30_000;
 
-/** The part of the driver's connection that is used here. */
-interface Connection extends EventEmitter {
-  readonly stream: { pause(): void; resume(): void; destroy(): void };
-}
-
-type CopyData = Readonly<{ chunk: Buffer }>;
-/** https://www.postgresql.org/docs/current/protocol-replication.html#PROTOCOL-REPLICATION-XLOGDATA */
-const xLogData = { kind: 0x77, headerBytes: 25 } as const;
-
 /** How soon a raised speed limit takes effect. */
 const paceCheckMs = 250;
 
@@ -103,36 +89,9 @@ class Arena {
   }
 }
 
-/**
- * Replaces the library's own plugin, which cannot request binary values or an origin filter, and parses more than is
- * needed.
- */
-class BinaryPgoutput {
-  readonly name = 'pgoutput';
-  readonly options: { readonly prepare: (client: pg.Client) => Promise<{ readonly skipsMarked: boolean }> };
-
-  constructor(options: BinaryPgoutput['options']) {
-    this.options = options;
-  }
-
-  async start(client: pg.Client, slot: string, from: string): Promise<unknown> {
-    const { skipsMarked } = await this.options.prepare(client);
-    const options = [`proto_version '1'`, `publication_names '${publicationName}'`, `binary 'true'`];
-    // If appliers may mark their writes, the server need not decode what replication applied. This only saves work: the
-    // versions of such writes have `applied` set anyway.
-    if (skipsMarked) options.push(`origin 'none'`);
-    return client.query(`START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${from} (${options.join(', ')})`);
-  }
-
-  /** Never called. See `listen`. */
-  parse(message: Buffer): Buffer {
-    return message;
-  }
-}
-
 export class SlotStream {
   private readonly options: SlotOptions;
-  private readonly service: LogicalReplicationService;
+  private readonly client: pg.Client;
   private readonly queue: SlotMessage[] = [];
   private head = 0;
   private queuedBytes = 0;
@@ -144,9 +103,9 @@ export class SlotStream {
   private held: NodeJS.Timeout | null = null;
   private failure: unknown = null;
   private readonly failed = Promise.withResolvers<void>();
+  private isStreaming = false;
   private ended = false;
   private wake: (() => void) | null = null;
-  private socket: { pause(): void; resume(): void; destroy(): void } | null = null;
   private confirmed: bigint;
   private statusTimer: NodeJS.Timeout | null = null;
   private readonly aheadBytesMax: number;
@@ -162,7 +121,10 @@ export class SlotStream {
     this.options = options;
     this.confirmed = options.from;
     this.aheadBytesMax = options.aheadBytesMax ?? 8 * 1024 * 1024;
-    this.service = replicationService(options.node, { application: `pgquorum ${options.slot}` });
+    this.client = new pg.Client(
+      clientConfig(options.node, { application: `pgquorum ${options.slot}`, replication: true }),
+    );
+    this.client.on('error', (cause) => this.fail(cause));
   }
 
   /** Bytes queued for `next`. At most `aheadBytesMax`, plus what one read of the socket adds. */
@@ -172,17 +134,9 @@ export class SlotStream {
 
   /** Resolves when the stream has started. Rejects with `slot_in_use` or `position_lost` if it may not start. */
   async open(): Promise<void> {
-    const { slot, from } = this.options;
-    const plugin = new BinaryPgoutput({ prepare: (client) => this.prepare(client) });
-    this.service.on('heartbeat', (lsn, _time, shouldRespond) => {
-      this.enqueue({ kind: 'keepalive', lsn: lsnFromText(lsn) }, 0);
-      if (shouldRespond) this.sendStatus();
-    });
-    this.service.on('error', (cause) => this.fail(cause));
-    const started = new Promise<void>((resolve) => {
-      this.service.on('start', () => resolve());
-    });
-    const subscribed = this.service.subscribe(plugin, slot, lsnText(from)).then(
+    const { slot } = this.options;
+    const started = Promise.withResolvers<void>();
+    this.stream(started.resolve).then(
       () =>
         this.fail(
           new PgquorumError('node_unreachable', `the server closed the replication stream of slot ${slot}`),
@@ -199,7 +153,7 @@ export class SlotStream {
         ),
       this.options.beginsWithinMs ?? beginsWithinMsDefault,
     );
-    await Promise.race([started, subscribed, this.failed.promise]).finally(() => clearTimeout(late));
+    await Promise.race([started.promise, this.failed.promise]).finally(() => clearTimeout(late));
     if (this.failure !== null) {
       await this.close();
       throw this.failure;
@@ -208,18 +162,36 @@ export class SlotStream {
     this.statusTimer = setInterval(() => void this.checkLife(), this.options.statusIntervalMs ?? 5000);
   }
 
-  /** Runs on the replication connection before streaming starts. */
-  private async prepare(client: pg.Client): Promise<this> {
-    const { connection } = client as unknown as { connection: Connection };
-    this.socket = connection.stream;
-    this.pid = (client as unknown as { processID: number }).processID;
-    this.listen(connection);
+  /** Connects, checks the slot, and reads it until the stream ends. */
+  private async stream(started: () => void): Promise<void> {
+    const { node, slot, from } = this.options;
+    const client = await openCounted(node, this.client);
+    // The stream may have been closed while this waited for a free connection.
+    if (this.ended) return destroySocket(client);
     if (this.options.confirmed !== undefined) await requireConfirmedOn(client, this.options.confirmed);
     await this.copySlot(client);
     await this.lock(client);
     await this.checkSlot(client);
     this.skipsMarked = await maySkipMarked(client);
-    return this;
+    const options = [`proto_version '1'`, `publication_names '${publicationName}'`, `binary 'true'`];
+    // If appliers may mark their writes, the server need not decode what replication applied. This only saves work: the
+    // versions of such writes have `applied` set anyway.
+    if (this.skipsMarked) options.push(`origin 'none'`);
+    const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${lsnText(from)} (${options.join(', ')})`;
+    await startReplication(client, command, {
+      started: () => {
+        this.isStreaming = true;
+        started();
+      },
+      data: (chunk) => {
+        const message = this.arena.copy(chunk, xLogDataHeaderBytes);
+        this.enqueue({ kind: 'data', message }, message.length);
+      },
+      keepalive: (lsn, wantsReply) => {
+        this.enqueue({ kind: 'keepalive', lsn }, 0);
+        if (wantsReply) this.sendStatus();
+      },
+    });
   }
 
   /**
@@ -231,8 +203,11 @@ export class SlotStream {
     const key = locks.slot(quoteText(slot));
     const deadline = performance.now() + leftReaderWithinMs;
     for (let strangers = 0; ;) {
-      const locked = await client.query<{ locked: boolean }>(`select pg_try_advisory_lock(${key}) as locked`);
-      if (locked.rows[0]!.locked) return;
+      const { rows } = await client.query<{ locked: boolean; pid: number }>(
+        `select pg_try_advisory_lock(${key}) as locked, pg_backend_pid() as pid`,
+      );
+      this.pid = rows[0]!.pid;
+      if (rows[0]!.locked) return;
       const isReadSql = `select from pg_locks l join pg_stat_activity a on a.pid = l.pid and a.usename = current_user
         where ${holdsLockSql(key)}`;
       const isRead = (await client.query(isReadSql)).rowCount !== 0;
@@ -264,20 +239,6 @@ export class SlotStream {
     await client.query(
       `select pg_copy_logical_replication_slot(${quoteText(source.slot_name)}, ${quoteText(slot)}, true)`,
     );
-  }
-
-  /** Handles data messages here. The library still gets all other messages. */
-  private listen(connection: Connection): void {
-    const others = connection.listeners('copyData') as ((message: CopyData) => void)[];
-    connection.removeAllListeners('copyData');
-    connection.on('copyData', (message: CopyData) => {
-      if (message.chunk[0] !== xLogData.kind) {
-        for (const listener of others) listener(message);
-        return;
-      }
-      const data = this.arena.copy(message.chunk, xLogData.headerBytes);
-      this.enqueue({ kind: 'data', message: data }, data.length);
-    });
   }
 
   /**
@@ -330,7 +291,7 @@ export class SlotStream {
     this.queuedBytes += bytes;
     if (!this.paused && this.queuedBytes > this.aheadBytesMax) {
       this.paused = true;
-      this.socket?.pause();
+      socketOf(this.client).pause();
     }
     if (bytes > 0) this.spend(bytes);
     this.wake?.();
@@ -347,14 +308,14 @@ export class SlotStream {
   private hold(): void {
     const waitMs = this.options.pace?.waitMs() ?? 0;
     if (waitMs > 0 && !this.ended) {
-      this.socket?.pause();
+      socketOf(this.client).pause();
       this.held = setTimeout(() => this.hold(), Math.min(waitMs, paceCheckMs));
       return;
     }
     if (this.held === null) return;
     this.held = null;
     this.lastMessageMs = performance.now();
-    if (!this.paused) this.socket?.resume();
+    if (!this.paused) socketOf(this.client).resume();
   }
 
   /**
@@ -392,7 +353,7 @@ export class SlotStream {
       if (this.paused && this.queuedBytes < this.aheadBytesMax / 2) {
         this.paused = false;
         this.lastMessageMs = performance.now();
-        if (this.held === null) this.socket?.resume();
+        if (this.held === null) socketOf(this.client).resume();
       }
     }
     return message;
@@ -451,8 +412,7 @@ export class SlotStream {
   }
 
   private sendStatus(ping = false): void {
-    if (this.ended || this.service.isStop()) return;
-    this.service.acknowledge(lsnText(this.confirmed - 1n), ping).catch((cause: unknown) => this.fail(cause));
+    if (this.isStreaming && !this.ended) sendStatusUpdate(this.client, this.confirmed, ping);
   }
 
   private fail(cause: unknown): void {
@@ -470,11 +430,8 @@ export class SlotStream {
     this.ended = true;
     if (this.statusTimer !== null) clearInterval(this.statusTimer);
     if (this.held !== null) clearTimeout(this.held);
-    this.socket?.resume();
-    // A server that does not answer any more must not delay the shutdown.
-    const killTimer = setTimeout(() => this.socket?.destroy(), 2000);
-    await this.service.destroy().catch(() => undefined); // the connection is gone either way
-    clearTimeout(killTimer);
+    socketOf(this.client).resume();
+    await closeClient(this.client);
     this.wake?.();
   }
 }

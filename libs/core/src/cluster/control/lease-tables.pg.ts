@@ -3,7 +3,7 @@
  * command in one statement.
  */
 import type pg from 'pg';
-import { runPrepared, type Querying } from '../../postgres/prepared.pg.ts';
+import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { ownPrefix, type LeaseState } from '../topology/lease-state.ts';
 
 /** SQL: the row `l` of pgquorum.lease as a Lease. */

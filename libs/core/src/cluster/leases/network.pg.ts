@@ -6,7 +6,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect, describeOther, type Server } from '../../postgres/connect.pg.ts';
-import { runPrepared } from '../../postgres/prepared.pg.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { sendProposal } from '../control/tables.pg.ts';

@@ -14,7 +14,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import { requestError } from '../../postgres/request-error.ts';
 import { deadlineIn, patiently } from '../../postgres/session.pg.ts';
-import { inOneAnswer } from '../../postgres/together.pg.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { isReached } from '../reads/token-reached.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
 import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';

@@ -9,7 +9,7 @@ import { idSql, keyPartsSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { sameKey } from '../../collections/unversioned-rows.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { readWhole } from '../../postgres/together.pg.ts';
+import { readWhole } from '../../postgres/connect.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
 import type { ExportedRow, ExportWanted } from './line.ts';

@@ -6,7 +6,7 @@ import { versionTable } from '../../collections/trigger.ts';
 import { sameKey } from '../../collections/unversioned-rows.ts';
 import { siblingsSql } from '../conflicts/siblings.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { runPrepared, type Querying } from '../../postgres/prepared.pg.ts';
+import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
 import type { StoredRow } from './stored-vector.ts';
 

@@ -8,7 +8,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isStaleMap, requestError } from '../../postgres/request-error.ts';
-import { inOneAnswer } from '../../postgres/together.pg.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { checkStillHeld } from '../../shards/moves/held.pg.ts';
 import { firstAnswer, type Attempt, type OnSecondRead } from '../../cluster/nodes/first-answer.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';

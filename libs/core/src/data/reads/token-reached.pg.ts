@@ -12,7 +12,7 @@ import { shardOfKeySql } from '../../collections/partition-sql.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { hasIdSql } from '../../collections/row-address.ts';
 import { int8Array, textArray } from '../../postgres/binary-array.ts';
-import { runPrepared, type Querying } from '../../postgres/prepared.pg.ts';
+import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { statement, type NamedStatement } from '../../collections/write-statements.ts';
 import type { Token, TokenWrite } from '../writes/token.ts';
 

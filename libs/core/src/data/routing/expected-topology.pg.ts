@@ -14,9 +14,9 @@ import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import type { ReplicaSets } from '../../model/consistency.ts';
-import { runPrepared, type Querying } from '../../postgres/prepared.pg.ts';
+import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { inOneAnswer } from '../../postgres/together.pg.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 
 export type ExpectedTopology =
   | {

@@ -5,9 +5,9 @@
  */
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
-import { runPrepared } from '../../postgres/prepared.pg.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { settled } from '../../postgres/settled.ts';
-import { inOneAnswer } from '../../postgres/together.pg.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 import type { SearchRequest } from './request.ts';
 import { sampleStatement, tableStatement, type Wanted } from './statement.ts';

@@ -2,11 +2,11 @@
  * The sessions of a gateway that apply changes to one node, or poll it for changes. They are opened on demand, and
  * closed after an idle time.
  */
+import { destroySocket } from '../../postgres/driver/fields.pg.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
-import { destroySocket } from '../../postgres/session.pg.ts';
 import { isStalePlan, isUnreachable } from '../../postgres/sqlstate.ts';
 
 export interface ApplySessionsOptions {

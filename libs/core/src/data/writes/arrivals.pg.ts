@@ -15,7 +15,7 @@ import type { Dot } from '../../model/clocks/dot.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { int2Array, int8Array } from '../../postgres/binary-array.ts';
 import { settled } from '../../postgres/settled.ts';
-import { inOneAnswer } from '../../postgres/together.pg.ts';
+import { inOneAnswer } from '../../postgres/driver/pipeline.pg.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { assertTopology, expectHolders } from '../routing/expected-topology.pg.ts';

@@ -6,6 +6,7 @@
  * run alone, and a quarter for those that wait for locked rows. If the whole table is locked, they fail with
  * `table_busy`, and the router finds another node.
  */
+import { poolMax } from '../../postgres/driver/fields.pg.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { sentAs } from '../../collections/definition.ts';
@@ -102,7 +103,7 @@ export class SharedWrites {
 }
 
 function queueFor(node: Node, { definition }: CollectionRow): Queue {
-  const half = Math.max(1, node.pool.options.max >> 1);
+  const half = Math.max(1, poolMax(node.pool) >> 1);
   return new GroupQueue({
     ...(definition.index.type === 'none' && half > 1 ? cheapGroups : { groupsMax: half, apartMs: 0 }),
     aloneMax: half,

@@ -11,12 +11,16 @@ import type { CollectionTable, VectorType } from '../../collections/definition.t
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { int8Array, jsonbArray, textArray, uuidArray } from '../../postgres/binary-array.ts';
 import { runBulk } from '../../postgres/bulk-statement.pg.ts';
-import { runPrepared } from '../../postgres/prepared.pg.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
 import { SendBuffer } from '../../postgres/send-buffer.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
-import { begin } from '../../postgres/together.pg.ts';
-import { committing, committingAtOnce, type CommitProgress } from '../../postgres/transaction.pg.ts';
+import {
+  committing,
+  committingAtOnce,
+  type CommitProgress,
+  beginPipelined,
+} from '../../postgres/transaction.pg.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
 import { dotText, type Dot } from '../../model/clocks/dot.ts';
 import type { KeyItem, WriteItem } from './item.ts';
@@ -138,7 +142,7 @@ export function beginWrite(
 ): Promise<unknown> {
   const statementMs = Math.max(1, Math.ceil(timeoutMs));
   const begun = settled([
-    begin(client, {
+    beginPipelined(client, {
       'pgquorum.request': request,
       statement_timeout: String(statementMs),
       idle_in_transaction_session_timeout: String(statementMs + 1000),

@@ -4,7 +4,7 @@
  * the read. Writers check before they write (pgquorum.check_shards), and hold a lock on the answer.
  */
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { runPrepared, type Querying } from '../../postgres/prepared.pg.ts';
+import { runPrepared, type Querying } from '../../postgres/driver/statements.pg.ts';
 import { statement } from '../../collections/write-statements.ts';
 
 const heldStatement = statement(

@@ -5,7 +5,7 @@
 import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { quoteName } from '../../postgres/identifier.ts';
-import { readWhole } from '../../postgres/together.pg.ts';
+import { readWhole } from '../../postgres/connect.pg.ts';
 import { hlcFromMs } from '../../model/clocks/hlc.ts';
 
 export interface ShardMeasure {

@@ -12,8 +12,8 @@ import type { NodeAddress } from '../../../platform/config/settings.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { clientConfig, closeClient, openCounted } from '../../../postgres/connect.pg.ts';
 import { quoteText } from '../../../postgres/identifier.ts';
-import { sendTogether } from '../../../postgres/together.pg.ts';
-import { runPrepared } from '../../../postgres/prepared.pg.ts';
+import { groupStatements } from '../../../postgres/driver/pipeline.pg.ts';
+import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
 import { mayRun, originTrials } from '../../../postgres/rights.pg.ts';
 import { sqlStateOf } from '../../../postgres/sqlstate.ts';
 import { becomeReplica } from '../../../postgres/replica-role.pg.ts';
@@ -95,7 +95,7 @@ export class ApplySession {
     client.on('error', () => undefined); // the failing statement rejects as well
     try {
       await openCounted(options.node, client);
-      sendTogether(client);
+      groupStatements(client);
       await options.join?.(client);
       // All statements here look up rows by key. Keep the planner from choosing other plans while a table is still
       // empty: a cached plan must stay good when the table grows.

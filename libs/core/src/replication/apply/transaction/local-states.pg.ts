@@ -15,7 +15,7 @@ import { versionFrom, type VersionFields } from '../../../model/versioning/versi
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { textArray, uuidArray } from '../../../postgres/binary-array.ts';
 import { quoteTable } from '../../../postgres/identifier.ts';
-import { runPrepared } from '../../../postgres/prepared.pg.ts';
+import { runPrepared } from '../../../postgres/driver/statements.pg.ts';
 import { settled } from '../../../postgres/settled.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
 import { ConcurrentLocalWrite, UnversionedRows } from '../target/outcomes.ts';

@@ -15,7 +15,7 @@ import { keyText, type DataChange, type KeyTexts } from '../../../model/changes/
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { flushSql } from '../../../postgres/flush.pg.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
-import { rollBack } from '../../../postgres/transaction.pg.ts';
+import { rollBack, beginPipelined, commitPipelined } from '../../../postgres/transaction.pg.ts';
 import { versionRows } from './prefer-row.pg.ts';
 import { causedRows } from './caused-changes.ts';
 import {
@@ -31,7 +31,7 @@ import type { ProgressMark } from '../reached.ts';
 import { findNamed } from '../target/target.pg.ts';
 import type { TargetTable } from '../target/target-table.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
-import { begin, commit, hold } from '../../../postgres/together.pg.ts';
+import { hold } from '../../../postgres/driver/pipeline.pg.ts';
 import { progressAloneSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 import { CollectionWork } from './collection-work.pg.ts';
@@ -113,7 +113,7 @@ async function applyOnce(
 ): Promise<ApplyCounts> {
   const counts: ApplyCounts = { written: 0, skipped: 0, conflicts: 0, found: [], vanished: 0 };
   const works = await worksOf(session, request, writing);
-  const started = begin(session.client, {
+  const started = beginPipelined(session.client, {
     lock_timeout: String(request.lockTimeoutMs),
     'pgquorum.apply': 'on',
     synchronous_commit: request.flushedLater === true ? 'off' : 'on',
@@ -143,7 +143,7 @@ async function applyOnce(
       // `also` must send all its statements before it awaits any of them: the commit may be sent right after.
       if (request.also) sent.push(request.also(session));
       checked &&= await allLeft(sent);
-      if (checked) sent.push(commit(session.client));
+      if (checked) sent.push(commitPipelined(session.client));
     } catch (cause) {
       letGo();
       await Promise.allSettled(sent); // statements before the failed one were sent already
@@ -154,7 +154,7 @@ async function applyOnce(
     await all(sent);
     if (!checked) {
       await versionCaused(session, works, request.actions ?? 'wait');
-      await commit(session.client);
+      await commitPipelined(session.client);
     }
     return counts;
   } catch (cause) {

@@ -3,7 +3,7 @@
  *
  * The driver writes each statement separately. After each one it sends a Sync message, which makes the server answer at
  * once. For every statement of a transaction, this costs a system call on both sides, a timer and two wake-ups. Here,
- * all statements that are sent in the same turn of the event loop leave in one write. Within a transaction, only the
+ * all statements that are sent in the same tick of the event loop leave in one write. Within a transaction, only the
  * last of them has a Sync message, so the server answers all of them together. The driver does not notice the
  * difference.
  *
@@ -12,50 +12,32 @@
  * statements reject, as in any failed transaction.
  * https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-PIPELINING
  */
-import type { EventEmitter } from 'node:events';
 import pg from 'pg';
-import { runPrepared, type Querying } from './prepared.pg.ts';
-import { settled } from './settled.ts';
-import { sqlState } from './sqlstate.ts';
 
-interface Stream {
-  write(...args: unknown[]): boolean;
-  cork(): void;
-  uncork(): void;
-}
+type Client = Pick<pg.ClientBase, 'query'>;
 
-/** The parts of the driver's connection that are used here. */
-interface Connection extends EventEmitter {
-  readonly stream: Stream;
-  query(text: string): void;
-  sync(): void;
-}
-
-/**
- * The message that ends a statement: `told` for ReadyForQuery, `complete` for the message that the statement is
- * complete.
- */
-type End = 'told' | 'complete';
+/** The message that ends a statement: ReadyForQuery, or CommandComplete if the statement has no Sync of its own. */
+type End = 'ready' | 'complete';
 
 const begins = /^\s*begin\b/i;
 const ends = /\b(commit|rollback(?!\s+to)|abort|prepare\s+transaction)\b/i;
 
-const connections = new WeakMap<object, Together>();
+const connections = new WeakMap<object, StatementGroups>();
 
-class Together {
-  readonly #connection: Connection;
+class StatementGroups {
+  readonly #connection: pg.Connection;
   readonly #sync: () => void;
   /** How each statement that was sent and has not ended will end, in order. */
   readonly #sent: End[] = [];
   #inTransaction = false;
-  /** Whether a statement of this turn still needs a Sync message. */
+  /** Whether a statement of this tick still needs a Sync message. */
   #isOpen = false;
   #isCorked = false;
   #holds = 0;
   #hasFailed = false;
-  #isTelling = false;
+  #isEmitting = false;
 
-  constructor(connection: Connection) {
+  constructor(connection: pg.Connection) {
     this.#connection = connection;
     this.#sync = connection.sync.bind(connection);
     const query = connection.query.bind(connection);
@@ -66,26 +48,26 @@ class Together {
     };
     connection.sync = () => this.#end();
     const { stream } = connection;
-    const write = stream.write.bind(stream);
-    stream.write = (...args) => {
-      this.#cork(stream);
+    const write = stream.write.bind(stream) as (...args: unknown[]) => boolean;
+    stream.write = (...args: unknown[]) => {
+      this.#cork();
       return write(...args);
     };
     // These listeners run after the driver's own ones, so the driver has already handled the message.
     for (const event of ['commandComplete', 'emptyQuery', 'closeComplete'])
       connection.on(event, () => this.#sent[0] === 'complete' && this.#ended('T'));
     connection.on('errorMessage', () => {
-      if (!this.#isTelling && this.#sent[0] === 'complete') this.#hasFailed = true;
+      if (!this.#isEmitting && this.#sent[0] === 'complete') this.#hasFailed = true;
     });
     connection.on('readyForQuery', ({ status }: { readonly status?: string }) => {
-      if (!this.#isTelling) this.#told(status);
+      if (!this.#isEmitting) this.#onReady(status);
     });
   }
 
   /** Call this before a statement that has its own Sync message. */
   sendAlone(): void {
     this.#close();
-    this.#sent.push('told');
+    this.#sent.push('ready');
   }
 
   begin(): void {
@@ -93,7 +75,6 @@ class Together {
     this.#inTransaction = true;
   }
 
-  /** Call this after the statement that ends a transaction was sent. */
   end(): void {
     this.#close();
     this.#inTransaction = false;
@@ -106,19 +87,19 @@ class Together {
     this.#holds += 1;
     return () => {
       this.#holds -= 1;
-      this.#leave();
+      this.#flush();
     };
   }
 
-  /** Collects what is written in one turn, and sends it at the end of the turn. */
-  #cork(stream: Stream): void {
+  /** Collects what is written in one tick, and sends it at the end of the tick. */
+  #cork(): void {
     if (this.#isCorked) return;
     this.#isCorked = true;
-    stream.cork();
-    process.nextTick(() => this.#leave());
+    this.#connection.stream.cork();
+    process.nextTick(() => this.#flush());
   }
 
-  #leave(): void {
+  #flush(): void {
     if (!this.#isCorked || this.#holds > 0) return;
     this.#close();
     this.#isCorked = false;
@@ -127,7 +108,7 @@ class Together {
 
   #end(): void {
     if (this.#isOpen) this.#sent[this.#sent.length - 1] = 'complete';
-    this.#sent.push('told');
+    this.#sent.push('ready');
     this.#isOpen = true;
     if (!this.#inTransaction) this.#close();
   }
@@ -139,12 +120,12 @@ class Together {
   }
 
   /** Handles ReadyForQuery. It ends one statement or, after a failure, all statements of the group. */
-  #told(status: string | undefined): void {
+  #onReady(status: string | undefined): void {
     let end = this.#sent.shift();
     if (this.#hasFailed) {
       this.#hasFailed = false;
       while (end === 'complete') {
-        this.#tell('errorMessage', notRun());
+        this.#emit('errorMessage', notRun());
         end = this.#ended('E');
       }
     }
@@ -153,16 +134,16 @@ class Together {
 
   #ended(status: string): End | undefined {
     const end = this.#sent.shift();
-    this.#tell('readyForQuery', { status });
+    this.#emit('readyForQuery', { status });
     return end;
   }
 
-  #tell(event: string, message: object): void {
-    this.#isTelling = true;
+  #emit(event: string, message: object): void {
+    this.#isEmitting = true;
     try {
       this.#connection.emit(event, message);
     } finally {
-      this.#isTelling = false;
+      this.#isEmitting = false;
     }
   }
 }
@@ -175,85 +156,38 @@ function notRun(): Error {
     'error',
   );
   error.severity = 'ERROR';
-  error.code = sqlState('in_failed_sql_transaction');
+  error.code = '25P02';
   return error;
 }
 
 /** Call this for an open connection that was made with `pipeline` and has no running statement. */
-export function sendTogether(client: pg.ClientBase): void {
-  const { connection } = client as unknown as { connection: Connection };
-  connections.set(connection, new Together(connection));
+export function groupStatements(client: pg.ClientBase): void {
+  const { connection } = client as pg.Client;
+  connections.set(connection, new StatementGroups(connection));
 }
 
 /** For classes that write the messages of their statement themselves. */
 export const sendAlone = (connection: object): void => connections.get(connection)?.sendAlone();
 
-const of = (client: Querying): Together | undefined =>
-  connections.get((client as unknown as { connection: Connection }).connection);
+const of = (client: Client): StatementGroups | undefined => connections.get((client as pg.Client).connection);
 
-/** A prepared statement for each set of settings. They are numbered, because the server limits names to 63 bytes. */
-const settingsStatements = new Map<string, { readonly name: string; readonly text: string }>();
+/** Call this before a transaction begins. Its statements then share Sync messages. */
+export const openGroup = (client: Client): void => of(client)?.begin();
 
-function settingsStatement(settings: readonly string[]): { readonly name: string; readonly text: string } {
-  const key = settings.join();
-  let statement = settingsStatements.get(key);
-  if (statement === undefined) {
-    const set = settings.map((setting, at) => `set_config('${setting}', $${at + 1}, true)`);
-    statement = { name: `settings ${settingsStatements.size}`, text: `select ${set.join(', ')}` };
-    settingsStatements.set(key, statement);
-  }
-  return statement;
-}
-
-/**
- * Begins a READ COMMITTED transaction, with these settings. The server answers it together with the other statements
- * that are sent in the same turn.
- */
-export function begin(client: pg.ClientBase, settings: Readonly<Record<string, string>>): Promise<unknown> {
-  of(client)?.begin();
-  return Promise.all([
-    runPrepared(client, { name: 'begin', text: 'begin isolation level read committed', values: [] }),
-    runPrepared(client, { ...settingsStatement(Object.keys(settings)), values: Object.values(settings) }),
-  ]);
-}
-
-/**
- * Commits. The server answers it together with the statements that were sent before it in the same turn. If any of them
- * fails, the commit does not happen, and the transaction must be rolled back.
- */
-export function commit(client: pg.ClientBase): Promise<pg.QueryResult> {
-  const committed = runPrepared(client, { name: 'commit', text: 'commit', values: [] });
-  of(client)?.end();
-  return committed;
-}
+/** Call this after the last statement of the transaction was sent. */
+export const closeGroup = (client: Client): void => of(client)?.end();
 
 /**
  * Runs everything that `send` sends as one transaction with one answer, without `begin` and `commit`. For reads, and
  * for settings that only these statements need. After a failure there is nothing to roll back.
  */
-export function inOneAnswer<T>(client: Querying, send: () => T): T {
-  const together = of(client);
-  together?.begin();
+export function inOneAnswer<T>(client: Client, send: () => T): T {
+  openGroup(client);
   try {
     return send();
   } finally {
-    together?.end();
+    closeGroup(client);
   }
-}
-
-/** Runs a statement that must read a whole table, on a connection with sequential scans off (`byKey`). */
-export async function readWhole<R extends pg.QueryResultRow>(
-  client: Querying,
-  text: string,
-  values: readonly unknown[],
-): Promise<pg.QueryResult<R>> {
-  const [, found] = await inOneAnswer(client, () =>
-    settled([
-      client.query(`select set_config('enable_seqscan', 'on', true)`),
-      client.query<R>(text, [...values]),
-    ]),
-  );
-  return found;
 }
 
 /** Delays everything that is sent on the connection, until the returned function is called. */

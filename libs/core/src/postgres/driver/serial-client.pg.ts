@@ -6,17 +6,23 @@
  * later one before it. So the connection is closed, as the driver does in pipeline mode.
  */
 import pg from 'pg';
-import { destroySocket } from './session.pg.ts';
-import { isConnectionError } from './sqlstate.ts';
+import { destroySocket } from './fields.pg.ts';
 
 type Callback = (error: Error | null | undefined, result: unknown) => void;
 
-/** Callers pass either what makes the driver return a promise, or a query object with a callback (prepared.pg.ts). */
+/** For a text or a configuration, `query` returns a promise. A query object has a callback (statements.pg.ts). */
 type Statement = string | pg.QueryConfig | (pg.Submittable & { callback: Callback });
 
 export class SerialClient extends pg.Client {
   /** Each entry sends one statement. The first one is running. */
   readonly #statements: (() => void)[] = [];
+  readonly #isLost: (error: unknown) => boolean;
+
+  /** `isLost` recognizes the errors after which the connection must be closed. */
+  constructor(config: pg.ClientConfig, isLost: (error: unknown) => boolean) {
+    super(config);
+    this.#isLost = isLost;
+  }
 
   override query = ((statement: Statement, values?: unknown[]): unknown => {
     if (typeof statement === 'object' && 'submit' in statement) {
@@ -40,7 +46,7 @@ export class SerialClient extends pg.Client {
     return (error, result) => {
       if (hasEnded) return;
       hasEnded = true;
-      if (isConnectionError(error)) destroySocket(this);
+      if (this.#isLost(error)) destroySocket(this);
       this.#statements.shift();
       this.#statements[0]?.();
       callback(error, result);

@@ -1,10 +1,12 @@
 /**
- * Prepared statements that run repeatedly on one connection. For each call, the driver copies the properties of the
- * statement one by one, and asks the server to describe the columns of the result. But the columns of a prepared
- * statement never change: the server would refuse to run it. Both together took a quarter of the processor time of a
- * small transaction. This class avoids them.
+ * Subclasses of the driver's Query, for hot paths.
+ * - `runPrepared`: for each call, the driver copies the properties of a statement one by one, and asks the server to
+ *   describe the columns of the result. But the columns of a prepared statement never change: the server would refuse
+ *   to run it. This avoids both.
+ * - `runBound`, `runRaw`: the caller writes the bytes of a large message itself, which the driver would copy.
  */
 import pg from 'pg';
+import { sendAlone } from './pipeline.pg.ts';
 
 export interface Prepared {
   readonly name: string;
@@ -27,7 +29,7 @@ interface Result extends Fields {
   readonly _parseRowAsArray: unknown;
 }
 
-export interface PreparingConnection {
+interface PreparingConnection {
   readonly stream: { write(bytes: Buffer, sent: () => void): boolean };
   bind?: unknown;
   describe?: unknown;
@@ -52,7 +54,7 @@ const described = new WeakMap<PreparingConnection, Map<string, Fields>>();
 
 const nothing = (): void => undefined;
 
-export class PreparedStatement extends pg.Query {
+class PreparedStatement extends pg.Query {
   constructor({ name, text, values, rowMode }: Prepared, answer: Answer) {
     // If the text is a plain string, the driver has no properties to copy.
     super(text, values, answer as () => void);
@@ -92,14 +94,66 @@ export class PreparedStatement extends pg.Query {
   }
 }
 
+/** Writes protocol messages. `sent` is called when the socket no longer needs the bytes. */
+export type Encode = () => { readonly bytes: Buffer; readonly sent: () => void };
+
+function send({ stream }: PreparingConnection, encode: Encode): void {
+  const { bytes, sent } = encode();
+  stream.write(bytes, sent);
+}
+
+class BoundStatement extends PreparedStatement {
+  readonly #bind: Encode;
+
+  constructor(statement: Prepared, bind: Encode, answer: Answer) {
+    super(statement, answer);
+    this.#bind = bind;
+  }
+
+  override prepare(connection: PreparingConnection): void {
+    connection.bind = () => send(connection, this.#bind);
+    try {
+      super.prepare(connection);
+    } finally {
+      delete connection.bind; // restores the method of the class
+    }
+  }
+}
+
+class RawStatement extends pg.Query {
+  constructor(text: string, encode: Encode, answer: Answer) {
+    super(text, answer as () => void);
+    this.submit = (connection) => {
+      sendAlone(connection);
+      send(connection, encode);
+    };
+  }
+
+  /** The server asks for the rows of a `copy`, which were sent already. */
+  handleCopyInResponse(): void {}
+}
+
+const run = <R extends pg.QueryResultRow>(
+  client: Querying,
+  make: (answer: Answer) => pg.Query,
+): Promise<pg.QueryResult<R>> =>
+  new Promise((resolve, reject) => {
+    client.query(make((error, result) => (error ? reject(error) : resolve(result as pg.QueryResult<R>))));
+  });
+
 export const runPrepared = <R extends pg.QueryResultRow>(
   client: Querying,
   statement: Prepared,
-): Promise<pg.QueryResult<R>> =>
-  new Promise((resolve, reject) => {
-    client.query(
-      new PreparedStatement(statement, (error, result) =>
-        error === null || error === undefined ? resolve(result as pg.QueryResult<R>) : reject(error),
-      ),
-    );
-  });
+): Promise<pg.QueryResult<R>> => run(client, (answer) => new PreparedStatement(statement, answer));
+
+/** Runs a prepared statement. `bind` writes its Bind message. */
+export const runBound = (
+  client: Querying,
+  { name, text }: Pick<Prepared, 'name' | 'text'>,
+  bind: Encode,
+): Promise<pg.QueryResult> =>
+  run(client, (answer) => new BoundStatement({ name, text, values: [] }, bind, answer));
+
+/** `encode` writes the Query message for `text`, and all messages that follow it. */
+export const runRaw = (client: Querying, text: string, encode: Encode): Promise<pg.QueryResult> =>
+  run(client, (answer) => new RawStatement(text, encode, answer));
