@@ -3,7 +3,7 @@ import { chmodSync, mkdtempSync, readFileSync, readdirSync, readlinkSync, rmSync
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { until } from '#core/platform/turns.ts';
+import { until } from '#core/platform/loops.ts';
 import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
 import { readClusterFile, type ClusterFile } from '../../apps/cli/src/supervisor/cluster-file.ts';
 import { processCpuMs } from './cpu.ts';

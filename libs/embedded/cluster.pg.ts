@@ -8,7 +8,7 @@ import type { DataFolder } from './data-folder.ts';
 import { findPostgres, machineCacheDir } from './find-postgres.ts';
 import type { Installation } from './installation.ts';
 import { EmbeddedNode, majorOfData } from './node.pg.ts';
-import { pause } from '#core/platform/turns.ts';
+import { pause } from '#core/platform/loops.ts';
 
 const places = [1, 2, 3].map((number) => ({ name: `n${number}`, zone: `z${number}` }));
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };

@@ -5,7 +5,7 @@
  */
 import { execFileSync, spawn, type StdioOptions } from 'node:child_process';
 import { readFileSync, readdirSync, readlinkSync } from 'node:fs';
-import { until } from '#core/platform/turns.ts';
+import { until } from '#core/platform/loops.ts';
 
 export interface ProcessIdentity {
   readonly pid: number;

@@ -24,7 +24,7 @@ import {
 import { basename, dirname, join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { until } from '#core/platform/turns.ts';
+import { until } from '#core/platform/loops.ts';
 import { chownTo, type ServerAccount } from './account.ts';
 import { serverEnvironment, type Installation } from './installation.ts';
 import {

@@ -15,7 +15,7 @@ import type { Operations } from '../../apps/gateway/src/embedded.ts';
 import type { Loops } from '../../apps/replicator/src/embedded.ts';
 import type { LagView } from '../../apps/gateway/src/features/status.ts';
 import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
-import { pause } from '#core/platform/turns.ts';
+import { pause } from '#core/platform/loops.ts';
 
 export interface VectorEntry {
   readonly id: string;

@@ -16,8 +16,8 @@ test('a voter that is down is replaced by the eighth node, and returns as a lear
   const watch = { failureTimeoutMs: 2000, hasCaughtUp: () => true };
   const start = (at: number): (() => Promise<void>) => {
     const stopping = new AbortController();
-    const turns = { everyMs: 0, signal: stopping.signal };
-    const running = runControlMember({ node: listed[at]!, listed, settings, watch }, turns);
+    const schedule = { everyMs: 0, signal: stopping.signal };
+    const running = runControlMember({ node: listed[at]!, listed, settings, watch }, schedule);
     return () => {
       stopping.abort();
       return running;

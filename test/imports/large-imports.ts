@@ -1,6 +1,6 @@
 /** For tests of imports that are large enough to remove the vector index. */
 import { expect } from '@jest/globals';
-import { pause } from '#core/platform/turns.ts';
+import { pause } from '#core/platform/loops.ts';
 import { eventually } from '#testing/wait.ts';
 import { linesOf, openImport, type Report } from './line-client.ts';
 import type { ShardedCluster } from '../shards/cluster.ts';

@@ -1,7 +1,7 @@
 /** The loops that bring changes from node to node, configured by the settings. */
 import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
 import { runWalBudget } from '#core/changelog/wal/wal-budget.pg.ts';
-import type { Turns } from '#core/platform/turns.ts';
+import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { drainParked } from '#core/replication/unparking/parked-drain.pg.ts';
 import { runCopier } from '#core/replication/resync/copier.pg.ts';
@@ -9,7 +9,7 @@ import { runResyncedEdge } from '#core/replication/resync/resynced-edge.pg.ts';
 import { notePosition, openReader, readOwnTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 
-type EdgeLoop = (turns: Turns, origin: ClusterNode, target: ClusterNode) => Promise<void>;
+type EdgeLoop = (schedule: Schedule, origin: ClusterNode, target: ClusterNode) => Promise<void>;
 
 /** How often an idle lane writes its progress. It is below the heartbeat interval, so no heartbeat waits. */
 const idleProgressMs = 900;
@@ -78,7 +78,7 @@ export const copyMissed =
 /** This is a loop of its own, because parked changes can be applied while their origin is down. */
 export const applyParked =
   ({ settings, log, nodes, logger }: Replication) =>
-  ({ signal, healthy }: Turns, target: ClusterNode): Promise<void> =>
+  ({ signal, healthy }: Schedule, target: ClusterNode): Promise<void> =>
     drainParked(
       {
         cluster: settings.cluster,
@@ -93,10 +93,10 @@ export const applyParked =
 
 export const releaseWal =
   ({ settings, nodes, logger }: Replication) =>
-  (turns: Turns, origin: ClusterNode): Promise<void> => {
+  (schedule: Schedule, origin: ClusterNode): Promise<void> => {
     const { cluster, walBudgetBytes: budgetBytes } = settings;
     return runWalBudget(
       { cluster, origin, nodes, budgetBytes, logger: logger.child({ node: origin.name }) },
-      turns,
+      schedule,
     );
   };

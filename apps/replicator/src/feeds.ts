@@ -1,13 +1,13 @@
 /** With Kafka: feeds a node's topic from its WAL, and publishes the topic in another format for other consumers. */
 import { runRepublish } from '#core/changelog/kafka/republish.pg.ts';
 import { requireConfirmed } from '#core/changelog/wal/confirmed.pg.ts';
-import type { Turns } from '#core/platform/turns.ts';
+import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runResyncedFeed } from '#core/replication/resync/resynced-feed.pg.ts';
 import { openFormatWriter, openTopic, openWal, openWriter } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 
-type NodeLoop = (turns: Turns, origin: ClusterNode) => Promise<void>;
+type NodeLoop = (schedule: Schedule, origin: ClusterNode) => Promise<void>;
 
 export const feedTopic =
   (r: Replication): NodeLoop =>

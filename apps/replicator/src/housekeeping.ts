@@ -12,7 +12,7 @@ import { pruneRequests } from '#core/data/writes/prune-requests.pg.ts';
 import { pruneEvents } from '#core/jobs/events/log.pg.ts';
 import { pruneJobs } from '#core/jobs/job-store.pg.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
-import { every, type Turns } from '#core/platform/turns.ts';
+import { every, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { isConnectionError } from '#core/postgres/sqlstate.ts';
@@ -24,12 +24,12 @@ const jobsKept = { keptMs: 7 * 86_400_000, keptMax: 10_000 };
 
 export const runHousekeeping =
   (r: Replication) =>
-  (turns: Turns, { name, address }: ClusterNode): Promise<void> =>
+  (schedule: Schedule, { name, address }: ClusterNode): Promise<void> =>
     withConnection(address, connection, (client) => {
       const logger = r.logger.child({ node: name });
       let forgotAt = -Infinity;
-      turns.healthy?.();
-      return every(turns, async () => {
+      schedule.healthy?.();
+      return every(schedule, async () => {
         if (performance.now() - forgotAt >= forgetEveryMs) {
           await forget(r, client, logger);
           forgotAt = performance.now();

@@ -5,7 +5,7 @@
 import type pg from 'pg';
 import { ownLeases } from '#core/cluster/leases/own.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
-import { every, type Turns } from '#core/platform/turns.ts';
+import { every, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
@@ -27,19 +27,19 @@ const afterFailureMs = 3_600_000;
 /** A rebuild that loses its lease is cancelled, and its work is lost. */
 const rebuildTtlMs = 60_000;
 
-export function checkIndexes(r: Replication): (turns: Turns, node: ClusterNode) => Promise<void> {
+export function checkIndexes(r: Replication): (schedule: Schedule, node: ClusterNode) => Promise<void> {
   /** Node and index -> the time of the next check after a failure. */
   const later = new Map<string, number>();
-  return (turns, node) =>
-    NodeLock.hold(node.address, 'indexes', turns, async (lock) => {
+  return (schedule, node) =>
+    NodeLock.hold(node.address, 'indexes', schedule, async (lock) => {
       await using checks = WorkChecks.on(node.address);
       let isFirst = true;
-      await every(turns, async () => {
+      await every(schedule, async () => {
         if (!isFirst && later.size === 0 && !(await checks.isAny(anyIndexDueSql))) return;
         await lock.check();
         // Opens a connection for each check only: there are no queries in between.
         await withConnection(node.address, connection, (client) =>
-          new IndexCheck(r, { node, client, later }).look(turns.signal),
+          new IndexCheck(r, { node, client, later }).look(schedule.signal),
         );
         isFirst = false;
       });

@@ -4,15 +4,15 @@ import { runSqlHolders } from '#core/cluster/leases/sql-holders.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { runWriter } from '#core/shards/writers/writer.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
-import type { Turns } from '#core/platform/turns.ts';
+import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import type { Replication } from './tokens.ts';
 
 export const endGoneLeases =
   ({ nodes, settings: { cluster } }: Replication) =>
-  async (turns: Turns, node: ClusterNode): Promise<void> => {
+  async (schedule: Schedule, node: ClusterNode): Promise<void> => {
     await using store = ownLeases({ cluster, node, nodes });
-    await runLeaseReaper(node, store, turns);
+    await runLeaseReaper(node, store, schedule);
   };
 
 /** With less than three seconds, a busy machine would lose its leases again and again. */
@@ -21,7 +21,7 @@ const ttlMsOf = ({ failureTimeoutMs }: Settings): number => Math.max(3000, failu
 /** This loop goes on when nodes come or go, because it would lose its leases otherwise. */
 export const serveSqlHolders =
   (r: Replication) =>
-  (turns: Turns, node: ClusterNode): Promise<void> =>
+  (schedule: Schedule, node: ClusterNode): Promise<void> =>
     runSqlHolders(
       {
         cluster: r.settings.cluster,
@@ -31,13 +31,13 @@ export const serveSqlHolders =
         },
         ttlMs: ttlMsOf(r.settings),
       },
-      turns,
+      schedule,
     );
 
 /** This loop also continues when nodes come or go, for the same reason. */
 export const writeShards =
   (r: Replication) =>
-  (turns: Turns, node: ClusterNode): Promise<void> => {
+  (schedule: Schedule, node: ClusterNode): Promise<void> => {
     const { settings } = r;
     let placed = { nodes: r.nodes, placement: new ShardPlacement(r.nodes, settings) };
     return runWriter(
@@ -59,6 +59,6 @@ export const writeShards =
         ttlMs: ttlMsOf(settings),
         logger: r.logger.child({ node: node.name }),
       },
-      turns,
+      schedule,
     );
   };

@@ -3,7 +3,7 @@
  * loop; 0 means that the loop waits for changes instead. After an error a loop is restarted (supervisor.ts).
  */
 import type { Settings } from '#core/platform/config/settings.ts';
-import { until, type Turns } from '#core/platform/turns.ts';
+import { until, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/nodes/clock-drift.pg.ts';
@@ -48,7 +48,7 @@ interface Kind<On extends readonly Numbered[]> {
   readonly alone?: true;
   /** The kind is not started if this returns false. */
   readonly when?: (r: Replication) => boolean;
-  readonly run: (r: Replication) => (turns: Turns, ...on: On) => Promise<void>;
+  readonly run: (r: Replication) => (schedule: Schedule, ...on: On) => Promise<void>;
 }
 
 /** One loop per process. */
@@ -57,7 +57,7 @@ const ofProcess: readonly Kind<[]>[] = [
     name: 'clocks',
     everyMs: ({ heartbeatIntervalMs }) => Math.max(1000, heartbeatIntervalMs),
     does: 'records how far the clocks of the nodes are apart',
-    run: (r) => (turns) => watchClocks({ nodes: r.view.nodes, served: r.served }, turns),
+    run: (r) => (schedule) => watchClocks({ nodes: r.view.nodes, served: r.served }, schedule),
   },
   {
     name: 'throttle',
@@ -131,16 +131,20 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     does: 'writes a heartbeat, by which its peers measure their lag',
     run:
       ({ settings: { heartbeatIntervalMs: everyMs, failureTimeoutMs } }) =>
-      (turns, node) =>
+      (schedule, node) =>
         // The longest pause stays short enough that one late heartbeat does not make the node suspect.
-        runHeartbeat(node.address, Math.max(everyMs, Math.min(2 * everyMs, 0.4 * failureTimeoutMs)), turns),
+        runHeartbeat(
+          node.address,
+          Math.max(everyMs, Math.min(2 * everyMs, 0.4 * failureTimeoutMs)),
+          schedule,
+        ),
   },
   {
     name: 'watch',
     everyMs: (settings) => 2 * settings.heartbeatIntervalMs,
     does: 'writes events when the state of a node or an edge changes',
-    run: (r) => (turns, node) =>
-      watchReplication({ node, board: r.view.board, lagExceededMs: r.settings.lagExceededMs }, turns),
+    run: (r) => (schedule, node) =>
+      watchReplication({ node, board: r.view.board, lagExceededMs: r.settings.lagExceededMs }, schedule),
   },
   {
     name: 'feed',
@@ -190,7 +194,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     name: 'folding',
     everyMs: 1000,
     does: 'compacts the counters of CRDT fields; pauses while a node is away',
-    run: (r) => (turns, node) => runCompactor({ node, nodes: r.nodes }, turns),
+    run: (r) => (schedule, node) => runCompactor({ node, nodes: r.nodes }, schedule),
   },
   {
     name: 'resolvers',
@@ -300,9 +304,9 @@ const loopsOf = <On extends readonly Numbered[]>(
         name: [name, ...on.map((node) => node.name)].join(' '),
         everyMs: typeof everyMs === 'number' ? everyMs : everyMs(r.settings),
         does,
-        run: async (turns) => {
-          await untilCommitting(r, on.at(-1), turns.signal);
-          if (!turns.signal.aborted) await running(turns, ...on);
+        run: async (schedule) => {
+          await untilCommitting(r, on.at(-1), schedule.signal);
+          if (!schedule.signal.aborted) await running(schedule, ...on);
         },
       },
     ]);
@@ -312,7 +316,7 @@ const loopsOf = <On extends readonly Numbered[]>(
 function resolveConflicts({ nodes, view, settings, logger, metrics }: Replication) {
   // Chooses the primary as gateways do: the first live node in the shard's order.
   const placement = new ShardPlacement(nodes, settings);
-  return async (turns: Turns, node: ClusterNode): Promise<void> => {
+  return async (schedule: Schedule, node: ClusterNode): Promise<void> => {
     // Each node has resolver threads of its own. If a resolver hangs, its thread is ended, and this must not affect
     // other nodes.
     await using modules = new ResolverModules({
@@ -333,7 +337,7 @@ function resolveConflicts({ nodes, view, settings, logger, metrics }: Replicatio
         onResolved: (collection, records) => metrics.resolved.inc({ node: node.name, collection }, records),
         onFailed: (collection) => metrics.resolverFailures.inc({ node: node.name, collection }),
       },
-      turns,
+      schedule,
     );
   };
 }
@@ -345,5 +349,5 @@ export interface LoopOptions {
   /** The log message about a failure of the loop contains this text. */
   readonly does: string;
   /** Runs until the signal aborts or something breaks. */
-  readonly run: (turns: Turns) => Promise<void>;
+  readonly run: (schedule: Schedule) => Promise<void>;
 }

@@ -7,7 +7,7 @@ import { runShardUpkeep } from '#core/shards/moves/shard-upkeep.pg.ts';
 import { watchIdentity } from '#core/membership/identity/identity.pg.ts';
 import { admitWaiting } from '#core/membership/founding/waiting.pg.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
-import type { Turns } from '#core/platform/turns.ts';
+import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { jobWorks } from './job-works.ts';
 import type { Replication } from './tokens.ts';
@@ -16,15 +16,15 @@ import { openWitness } from '#core/membership/witness/witness.pg.ts';
 import type { TopologyNode } from '#core/cluster/topology/topology.ts';
 import { runNodeReconciler } from '#core/schema/reconcile-node.pg.ts';
 
-type ProcessLoop = (r: Replication) => (turns: Turns) => Promise<void>;
-type NodeLoop = (r: Replication) => (turns: Turns, node: ClusterNode) => Promise<void>;
+type ProcessLoop = (r: Replication) => (schedule: Schedule) => Promise<void>;
+type NodeLoop = (r: Replication) => (schedule: Schedule, node: ClusterNode) => Promise<void>;
 
 export const fenceReturned: ProcessLoop =
   ({ removed, nodes, view, logger, settings }) =>
-  (turns) => {
+  (schedule) => {
     const members = nodes.map(({ address }) => address);
     const known = () => view.nodes.topology;
-    return watchReturned({ listed: removed, members, known, logger, cluster: settings.cluster }, turns);
+    return watchReturned({ listed: removed, members, known, logger, cluster: settings.cluster }, schedule);
   };
 
 export const admitNodes: ProcessLoop =
@@ -41,7 +41,7 @@ const othersOf = (nodes: readonly ClusterNode[], { name }: ClusterNode): Cluster
 
 export const runRaftMember =
   (r: Replication) =>
-  (turns: Turns, { name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<void> => {
+  (schedule: Schedule, { name, address }: Pick<ClusterNode, 'name' | 'address'>): Promise<void> => {
     const memory = r.memories.get(name) ?? { marks: [] };
     r.memories.set(name, memory);
     return runControlMember(
@@ -58,21 +58,21 @@ export const runRaftMember =
         },
         logger: r.logger.child({ node: name }),
       },
-      turns,
+      schedule,
     );
   };
 
 export const serveWitness =
   (r: Replication) =>
-  async (turns: Turns, witness: TopologyNode): Promise<void> => {
+  async (schedule: Schedule, witness: TopologyNode): Promise<void> => {
     const nodes = r.nodes.map(({ address }) => address);
     const address = await openWitness(witness, { cluster: r.settings.cluster, nodes });
-    await runRaftMember(r)(turns, { name: witness.name, address });
+    await runRaftMember(r)(schedule, { name: witness.name, address });
   };
 
 export const reconcileTopology: NodeLoop =
   ({ nodes, view, logger }) =>
-  (turns, node) =>
+  (schedule, node) =>
     runNodeReconciler(
       {
         node,
@@ -80,12 +80,12 @@ export const reconcileTopology: NodeLoop =
         isBehind: () => view.nodes.missesDecisions(node.name),
         logger: logger.child({ node: node.name }),
       },
-      turns,
+      schedule,
     );
 
 export const checkIdentity: NodeLoop =
   ({ nodes, settings, logger, nodesChanged }) =>
-  (turns, node) =>
+  (schedule, node) =>
     watchIdentity(
       {
         node,
@@ -94,20 +94,20 @@ export const checkIdentity: NodeLoop =
         logger: logger.child({ node: node.name }),
         onRenumbered: nodesChanged,
       },
-      turns,
+      schedule,
     );
 
 export const finishJoin: NodeLoop =
   ({ nodes, logger }) =>
-  (turns, node) =>
+  (schedule, node) =>
     runFinishJoin(
       { node, others: othersOf(nodes, node), logger: logger.child({ joining: node.name }) },
-      turns,
+      schedule,
     );
 
 export const keepShards: NodeLoop =
   ({ nodes, settings, paces, logger }) =>
-  (turns, node) =>
+  (schedule, node) =>
     runShardUpkeep(
       {
         cluster: settings.cluster,
@@ -118,13 +118,13 @@ export const keepShards: NodeLoop =
         paces,
         logger: logger.child({ node: node.name }),
       },
-      turns,
+      schedule,
     );
 
 export const rebalanceShards: NodeLoop =
   ({ nodes, settings, logger }) =>
-  (turns, node) =>
-    runAutomaticRebalance({ node, nodes, settings, logger: logger.child({ node: node.name }) }, turns);
+  (schedule, node) =>
+    runAutomaticRebalance({ node, nodes, settings, logger: logger.child({ node: node.name }) }, schedule);
 
 /** The number of jobs that one process runs at once for one node. */
 const atOnceMax = 2;
@@ -134,5 +134,5 @@ const awaited = [removeReplicaJob.kind];
 export const runNodeJobs: NodeLoop = (r) => {
   const { nodes, logger } = r;
   const works = jobWorks(r);
-  return (turns, home) => runJobs({ home, nodes, works, atOnceMax, awaited, logger }, turns);
+  return (schedule, home) => runJobs({ home, nodes, works, atOnceMax, awaited, logger }, schedule);
 };

@@ -4,7 +4,7 @@
  * other nodes go on.
  */
 import { openCluster, type OpenedCluster } from '#core/membership/founding/open-cluster.pg.ts';
-import { pause } from '#core/platform/turns.ts';
+import { pause } from '#core/platform/loops.ts';
 import type { Replication } from './tokens.ts';
 import { wantedLoops, keyOf, servedOf, type LoopOptions } from './loops.ts';
 import { ClusterView } from './cluster-view.ts';
@@ -96,14 +96,14 @@ class Loop {
 
   async #run({ logger, metrics }: Replication, { name, everyMs, does, run }: LoopOptions): Promise<void> {
     const { signal } = this.#abort;
-    const turns = { everyMs, signal, healthy: () => metrics.running.set({ loop: name }, 1) };
+    const schedule = { everyMs, signal, healthy: () => metrics.running.set({ loop: name }, 1) };
     let pauses = 0;
     let logged = '';
     metrics.running.set({ loop: name }, 0);
     while (!signal.aborted) {
       const started = performance.now();
       try {
-        await run(turns);
+        await run(schedule);
       } catch (error) {
         if (signal.aborted) break;
         metrics.restarts.inc({ loop: name });

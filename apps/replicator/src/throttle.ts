@@ -3,16 +3,16 @@ import type pg from 'pg';
 import { limitsOf, newest } from '#core/platform/bandwidth/limits.ts';
 import type { EdgePace } from '#core/platform/bandwidth/pace.ts';
 import { PaceWatch } from '#core/platform/bandwidth/pace-watch.pg.ts';
-import { every, type Turns } from '#core/platform/turns.ts';
+import { every, type Schedule } from '#core/platform/loops.ts';
 import { isNodeFailure, type Node } from '#core/cluster/nodes/node.pg.ts';
 import type { ClusterStatus } from '#core/health/status.pg.ts';
 import type { Replication } from './tokens.ts';
 
-export function applyLimits(r: Replication): (turns: Turns) => Promise<void> {
+export function applyLimits(r: Replication): (schedule: Schedule) => Promise<void> {
   const measure = measuring(r);
-  return (turns) => {
+  return (schedule) => {
     const watch = new PaceWatch(r.paces);
-    return every(turns, async () => {
+    return every(schedule, async () => {
       follow(r, await r.view.board.read());
       measure();
       for (const node of servedNow(r)) await onNode(node, (client) => watch.tell(client, node.number));

@@ -2,7 +2,7 @@
  * Continuously compares a node's share of all shards, merges differences, and purges tombstones that all nodes have
  * merged.
  */
-import { every, type Turns } from '#core/platform/turns.ts';
+import { every, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { WorkChecks } from '#core/postgres/work-checks.pg.ts';
@@ -12,15 +12,15 @@ import { anyDueSql } from '#core/replication/verify/verified.pg.ts';
 import type { Replication } from './tokens.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 
-export function verifyShards(r: Replication): (turns: Turns, me: ClusterNode) => Promise<void> {
+export function verifyShards(r: Replication): (schedule: Schedule, me: ClusterNode) => Promise<void> {
   const { nodes, settings, paces, logger, metrics } = r;
   const reportPurging = purgingReporter(r);
-  return (turns, me) =>
+  return (schedule, me) =>
     // Holds a lock, because the first full comparison takes hours.
-    NodeLock.hold(me.address, 'verify', turns, async (lock) => {
+    NodeLock.hold(me.address, 'verify', schedule, async (lock) => {
       await using checks = WorkChecks.on(me.address);
       const openedMs = new Map<string, number>();
-      await every(turns, async () => {
+      await every(schedule, async () => {
         if (!(await checks.isAny(anyDueSql(settings.verifyIntervalMs)))) return;
         await lock.check();
         await verifyDue(
@@ -47,7 +47,7 @@ export function verifyShards(r: Replication): (turns: Turns, me: ClusterNode) =>
             },
             onPurged: (collection, tombstones) => metrics.verify.purged.inc({ collection }, tombstones),
           },
-          turns.signal,
+          schedule.signal,
         );
       });
     });

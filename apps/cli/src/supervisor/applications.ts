@@ -13,7 +13,7 @@ import { portOr } from '#embedded/ports.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { settingsAsEnvironment } from '../settings.ts';
 import { SupervisedChild } from './child.ts';
-import { pause } from '#core/platform/turns.ts';
+import { pause } from '#core/platform/loops.ts';
 
 const drainMs = 15_000;
 const probeEveryMs = 50;

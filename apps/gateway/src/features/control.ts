@@ -19,7 +19,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
-import { pause } from '#core/platform/turns.ts';
+import { pause } from '#core/platform/loops.ts';
 import { provide, settingsToken } from '../core.module.ts';
 import { waitMsOf, type Call, type Caller } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

@@ -17,7 +17,7 @@ import type { Rights } from '#core/platform/access/rights.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 import { limitDefault } from '#core/platform/requests/list-query.ts';
-import { until } from '#core/platform/turns.ts';
+import { until } from '#core/platform/loops.ts';
 import { GatewayMetrics } from '../metrics.ts';
 import { waitMsOf, type Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';

@@ -9,7 +9,7 @@ import { isPgquorumError, PgquorumError } from '../platform/errors/error.ts';
 import { failpoint } from '../platform/faults/failpoint.ts';
 import type { Logger } from '../platform/observability/logger.ts';
 import { TimeLeft } from '../platform/time-left.ts';
-import { every } from '../platform/turns.ts';
+import { every } from '../platform/loops.ts';
 import { withConnection } from '../postgres/connect.pg.ts';
 import { locks } from '../postgres/locks.ts';
 import { troubleError } from '../postgres/request-error.ts';

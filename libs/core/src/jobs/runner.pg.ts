@@ -5,7 +5,7 @@
  */
 import type pg from 'pg';
 import type { Logger } from '../platform/observability/logger.ts';
-import { every, type Turns } from '../platform/turns.ts';
+import { every, type Schedule } from '../platform/loops.ts';
 import { closeClient, connect } from '../postgres/connect.pg.ts';
 import { locks } from '../postgres/locks.ts';
 import { SilentHolder } from '../postgres/silent-holder.pg.ts';
@@ -37,7 +37,7 @@ export interface RunnerOptions {
 }
 
 /** Runs until the signal aborts. The next runner continues the jobs from their checkpoints. */
-export async function runJobs(options: RunnerOptions, turns: Turns): Promise<void> {
+export async function runJobs(options: RunnerOptions, schedule: Schedule): Promise<void> {
   const { home, works, atOnceMax, awaited = [], logger } = options;
   const groups = [
     {
@@ -50,11 +50,11 @@ export async function runJobs(options: RunnerOptions, turns: Turns): Promise<voi
   await using checks = WorkChecks.on(home.address);
   const client = await connect(home.address, { application: 'pgquorum jobs', answerWithinMs: 10_000 });
   const stop = new AbortController();
-  const ending = AbortSignal.any([turns.signal, stop.signal]);
+  const ending = AbortSignal.any([schedule.signal, stop.signal]);
   const running = new Map<string, Promise<void>>();
   const others = new OthersJobs(client, options);
   try {
-    await every(turns, async () => {
+    await every(schedule, async () => {
       if (!(await checks.isAny(openJobsSql))) return;
       for (const group of groups)
         for (const id of await findJobs(client, group, [...running.keys()])) {

@@ -17,7 +17,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
-import { until, type Turns } from '../platform/turns.ts';
+import { until, type Schedule } from '../platform/loops.ts';
 import { closeClient, withConnection, type ConnectOptions } from './connect.pg.ts';
 import { keepAliveSql, LockSession } from './lock-session.pg.ts';
 import type { NodeLockName } from './locks.ts';
@@ -75,7 +75,7 @@ export class NodeLock {
       signal,
       healthy,
       onStandby = healthy,
-    }: Pick<Turns, 'signal' | 'healthy'> & Pick<NodeLockOptions, 'onStandby'>,
+    }: Pick<Schedule, 'signal' | 'healthy'> & Pick<NodeLockOptions, 'onStandby'>,
     work: (lock: NodeLock) => Promise<void>,
   ): Promise<void> {
     const lock = await NodeLock.take(node, name, signal, { onStandby, beside: true });

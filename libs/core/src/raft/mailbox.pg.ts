@@ -10,7 +10,7 @@
  * until its transaction ends. Heartbeats do without it.
  */
 import type pg from 'pg';
-import { pause } from '../platform/turns.ts';
+import { pause } from '../platform/loops.ts';
 import { runPrepared } from '../postgres/driver/statements.pg.ts';
 import { settled } from '../postgres/settled.ts';
 import { toCommonMoment } from '../platform/common-moment.ts';

@@ -6,7 +6,7 @@
  */
 import { randomBytes, randomUUID } from 'node:crypto';
 import { PgquorumError } from '../platform/errors/error.ts';
-import { pause } from '../platform/turns.ts';
+import { pause } from '../platform/loops.ts';
 import { membersOf, noMembers, type Membership, type MembershipStep } from './core/membership.ts';
 import { generationOf, placeOf, type Entry, type LogPosition, type Snapshot } from './core/message.ts';
 import type { NodeId } from './core/quorum.ts';

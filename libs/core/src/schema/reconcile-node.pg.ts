@@ -7,7 +7,7 @@
  */
 import type pg from 'pg';
 import type { ClusterNode } from '../postgres/cluster-node.ts';
-import { type Turns, every } from '../platform/turns.ts';
+import { type Schedule, every } from '../platform/loops.ts';
 import { WorkChecks } from '../postgres/work-checks.pg.ts';
 import { withConnection } from '../postgres/connect.pg.ts';
 import { answered } from '../postgres/answered.pg.ts';
@@ -45,19 +45,19 @@ const hasWorkSql = `(exists (select from pgquorum.topology t where t.reconciled 
 const afterProblemMs = 2000;
 
 /** Runs until the signal aborts or an error occurs. */
-export async function runNodeReconciler(options: NodeReconcilerOptions, turns: Turns): Promise<void> {
+export async function runNodeReconciler(options: NodeReconcilerOptions, schedule: Schedule): Promise<void> {
   const { node, isBehind } = options;
   await using checks = WorkChecks.on(node.address);
   const retryAt = new Map<string, number>();
-  await every(turns, async () => {
+  await every(schedule, async () => {
     if (!isBehind() && !(await checks.isAny(hasWorkSql))) return;
     // A statement may have to rewrite a large table.
-    const connection = { application: reconcileConnection.application, signal: turns.signal };
+    const connection = { application: reconcileConnection.application, signal: schedule.signal };
     const isDone = await withConnection(node.address, connection, (client) =>
       answered([{ node: node.address, client }], () => reconcileOnce(client, options, retryAt)),
     );
     if (isDone) retryAt.clear();
-    return isDone ? turns.everyMs : afterProblemMs;
+    return isDone ? schedule.everyMs : afterProblemMs;
   });
 }
 

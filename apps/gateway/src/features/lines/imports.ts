@@ -21,7 +21,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
 import { TimeLeft } from '#core/platform/time-left.ts';
-import { pause } from '#core/platform/turns.ts';
+import { pause } from '#core/platform/loops.ts';
 import { deadlineIn, patiently, remainingMs, within } from '#core/postgres/session.pg.ts';
 import { type GatewayMetrics } from '../../metrics.ts';
 import type { WriteCall } from '../../serving/caller.ts';

@@ -15,7 +15,7 @@ import {
   type OriginPosition,
   type StreamPosition,
 } from './position.ts';
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 
 export interface ChangeStep {
   /** Null if there was nothing new for a while. */

@@ -10,7 +10,7 @@ import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 
 /** How long the confirmation may take after a server start before it is reported as a problem. */
 const confirmedWithinMs = 10_000;

@@ -6,7 +6,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { every, pause } from '../../platform/turns.ts';
+import { every, pause } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 
 export interface SlotWait {

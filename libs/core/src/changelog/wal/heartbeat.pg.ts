@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { isDiskFull } from '../../postgres/unwritable.pg.ts';
@@ -41,16 +41,16 @@ interface Beat {
  * Runs until the signal aborts or the connection to the node is lost. Each heartbeat is sent to all peers, and each
  * peer writes that it has arrived. So the pause is `idleMs` after a heartbeat before which nobody had written anything.
  */
-export async function runHeartbeat(node: NodeAddress, idleMs: number, turns: Turns): Promise<void> {
-  const answerWithinMs = Math.max(5000, 3 * turns.everyMs);
+export async function runHeartbeat(node: NodeAddress, idleMs: number, schedule: Schedule): Promise<void> {
+  const answerWithinMs = Math.max(5000, 3 * schedule.everyMs);
   let before: string | null = null;
   await withConnection(node, { application, answerWithinMs }, (client) => {
     const heart = new HeartbeatWriter(client);
-    return every(turns, async () => {
+    return every(schedule, async () => {
       const dot = await heart.beat();
       const isIdle = dot === before;
       before = dot;
-      return isIdle ? idleMs : turns.everyMs;
+      return isIdle ? idleMs : schedule.everyMs;
     });
   });
 }

@@ -5,7 +5,7 @@
  */
 import type pg from 'pg';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { slotPrefix } from '../../model/names.ts';
@@ -54,11 +54,11 @@ const connection = { application: 'pgquorum wal budget', answerWithinMs: 10_000 
 /** Runs until the signal aborts or the connection to the node is lost. */
 export async function runWalBudget(
   { logger, ...options }: WalBudgetOptions & { readonly logger: Logger },
-  turns: Turns,
+  schedule: Schedule,
 ): Promise<void> {
   const budget = new WalBudget(options);
   await withConnection(options.origin.address, connection, (client) =>
-    every(turns, async () => {
+    every(schedule, async () => {
       for (const released of await budget.release(client))
         logger.warn(
           released,

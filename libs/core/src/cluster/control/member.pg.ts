@@ -10,7 +10,7 @@ import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import type { NodeAddress, Settings } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { pauseTogether, type Turns, pause } from '../../platform/turns.ts';
+import { pauseTogether, type Schedule, pause } from '../../platform/loops.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { settled } from '../../postgres/settled.ts';
@@ -439,16 +439,16 @@ export async function runControlMember(
     /** Contains the member while it runs. */
     readonly running?: Set<ControlMember>;
   },
-  turns: Turns,
+  schedule: Schedule,
 ): Promise<void> {
-  const { signal } = turns;
+  const { signal } = schedule;
   await withConnection(options.node, checking, (client) => requireWritable(client, options.node.name));
   const onStandby = (): void => {
     // Another process runs the member now. Our last mark no longer proves that the database has all its votes.
     if (options.memory !== undefined) options.memory.marks = [];
-    turns.healthy?.();
+    schedule.healthy?.();
   };
-  await NodeLock.hold(options.node, 'control', { ...turns, onStandby }, async (lock) => {
+  await NodeLock.hold(options.node, 'control', { ...schedule, onStandby }, async (lock) => {
     await using connections = new ControlConnections(options.listed);
     const member = await ControlMember.start({ ...options, connections });
     const stop = (): void => void member.stop();

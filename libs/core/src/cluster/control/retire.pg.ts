@@ -15,7 +15,7 @@ import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { isMemberSql, nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
-import { until } from '../../platform/turns.ts';
+import { until } from '../../platform/loops.ts';
 import { beginResyncWithin } from '../../changelog/resync-state.pg.ts';
 import { slotPrefix } from '../../model/names.ts';
 import type { TopologyNode } from '../topology/topology.ts';

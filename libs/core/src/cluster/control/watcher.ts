@@ -3,7 +3,7 @@
  * Raft's heartbeats, and what the probes of its process know anyway.
  */
 import type { Logger } from '../../platform/observability/logger.ts';
-import { pauseTogether } from '../../platform/turns.ts';
+import { pauseTogether } from '../../platform/loops.ts';
 import { membersOf } from '../../raft/core/membership.ts';
 import type { RaftNode } from '../../raft/raft-node.ts';
 import type { StateMachine } from '../../raft/ports.ts';

@@ -2,7 +2,7 @@
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { PostgresLeaseNetwork } from './network.pg.ts';
 import { LeaseStore } from './store.ts';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 
 export interface OwnLeaseOptions {
@@ -27,9 +27,13 @@ const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.
  * The loop `leases` of a replicator. While its node leads, it ends the leases of processes that are gone. A process
  * that waits for a lease does that too, and sooner. This loop is for the leases that nobody waits for.
  */
-export async function runLeaseReaper(node: ClusterNode, store: LeaseStore, turns: Turns): Promise<void> {
+export async function runLeaseReaper(
+  node: ClusterNode,
+  store: LeaseStore,
+  schedule: Schedule,
+): Promise<void> {
   await using checks = WorkChecks.on(node.address);
-  await every(turns, async () => {
+  await every(schedule, async () => {
     if (await checks.isAny(hasWorkSql)) await store.endGone();
   });
 }

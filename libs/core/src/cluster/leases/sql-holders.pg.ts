@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import { isPgquorumError } from '../../platform/errors/error.ts';
-import { every, pause, type Turns } from '../../platform/turns.ts';
+import { every, pause, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -39,20 +39,20 @@ const requestsSql = `select r.id, r.resource, r.holder, r.ttl_ms as "ttlMs", r.w
   from pgquorum.lease_request r`;
 
 /** Runs until the signal aborts or an error occurs. */
-export async function runSqlHolders(options: SqlHoldersOptions, turns: Turns): Promise<void> {
+export async function runSqlHolders(options: SqlHoldersOptions, schedule: Schedule): Promise<void> {
   const { cluster, node, ttlMs } = options;
   const connection = { application: 'pgquorum sql leases', answerWithinMs: ttlMs, pipeline: true };
   await using checks = WorkChecks.on(node.address);
-  await every(turns, async () => {
+  await every(schedule, async () => {
     if (!(await checks.isAny('exists (select from pgquorum.lease_request)'))) return;
     const network = new PostgresLeaseNetwork(cluster, () => options.nodes.map(({ address }) => address));
-    await NodeLock.hold(node.address, 'sql leases', turns, (lock) =>
+    await NodeLock.hold(node.address, 'sql leases', schedule, (lock) =>
       withConnection(node.address, connection, async (client) => {
         await using store = new LeaseStore(network, { holder: node.name, ttlMs });
         const holders = new SqlHolders(client, store);
-        while (!turns.signal.aborted && (await holders.poll())) {
+        while (!schedule.signal.aborted && (await holders.poll())) {
           await lock.check();
-          await pause(pollEveryMs, turns.signal);
+          await pause(pollEveryMs, schedule.signal);
         }
       }),
     );

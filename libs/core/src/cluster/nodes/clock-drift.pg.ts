@@ -4,7 +4,7 @@
  */
 import { performance } from 'node:perf_hooks';
 import type pg from 'pg';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { bestSample, withSample, type ClockSample } from '../../model/clock-drift.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
@@ -26,11 +26,11 @@ export interface ClockWatchOptions {
 }
 
 /** Runs until the signal aborts. */
-export async function watchClocks(options: ClockWatchOptions, turns: Turns): Promise<void> {
+export async function watchClocks(options: ClockWatchOptions, schedule: Schedule): Promise<void> {
   const clocks = new Map<number, WatchedClock>();
   const served = options.served.map((node) => new ServedNode(node));
   try {
-    await every(turns, async () => {
+    await every(schedule, async () => {
       for (const { number, clock } of options.nodes.all) {
         if (clock === null) continue;
         if (!clocks.has(number)) clocks.set(number, new WatchedClock());

@@ -5,7 +5,7 @@
  * it is fast again. The first commit alone proves nothing: it may have been sent together with slow statements.
  */
 import type pg from 'pg';
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import { flushSql } from '../../postgres/flush.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';

@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { describeSession, howToEnd, type HoldingSession } from '../../postgres/lock-holder.ts';
 import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';

@@ -5,7 +5,7 @@
  */
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { jittered } from '../../platform/turns.ts';
+import { jittered } from '../../platform/loops.ts';
 import {
   attachCollection,
   previewAttach,

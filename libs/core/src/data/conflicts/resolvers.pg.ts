@@ -8,7 +8,7 @@ import { listCollections, type CollectionRow } from '../../collections/catalog.p
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -36,15 +36,15 @@ export interface ResolversOptions {
 }
 
 /** Runs until the signal aborts or the node is lost. */
-export async function runResolvers(options: ResolversOptions, turns: Turns): Promise<void> {
+export async function runResolvers(options: ResolversOptions, schedule: Schedule): Promise<void> {
   const { address } = options.node;
-  const { signal } = turns;
+  const { signal } = schedule;
   await using checks = WorkChecks.on(address);
   const connection = { application: 'pgquorum resolvers', answerWithinMs: options.timeoutMs + 30_000 };
-  await NodeLock.hold(address, 'resolvers', turns, (lock) =>
+  await NodeLock.hold(address, 'resolvers', schedule, (lock) =>
     withConnection(address, connection, (client) =>
-      every(turns, async () => {
-        if (!(await checks.isAny(anyResolverSql))) return turns.everyMs;
+      every(schedule, async () => {
+        if (!(await checks.isAny(anyResolverSql))) return schedule.everyMs;
         await lock.check();
         const collections = await collectionsWithResolver(client);
         return (await resolveAll({ ...options, client, signal }, collections)) ? 0 : pollMs;

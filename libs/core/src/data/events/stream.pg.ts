@@ -3,7 +3,7 @@
  * and may repeat some events: delivery is at least once. While its client is slow, a stream holds at most one page and
  * no connection.
  */
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
 import { isNodeFailure, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';

@@ -16,7 +16,7 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { every, until } from '../../platform/turns.ts';
+import { every, until } from '../../platform/loops.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { keepAliveSql, LockSession } from '../../postgres/lock-session.pg.ts';
 import { locks } from '../../postgres/locks.ts';

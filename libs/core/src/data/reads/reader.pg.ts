@@ -2,7 +2,7 @@
  * Reads by id. At ONE, the first live node of the shard that knows the key answers. That is the node which took the
  * write, unless it has failed since. For other levels see level-reader.pg.ts.
  */
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 import type pg from 'pg';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';

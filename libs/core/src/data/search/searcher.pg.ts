@@ -8,7 +8,7 @@
  * Searches of one request are grouped where possible: a node answers a group on one connection, without a pause between
  * them.
  */
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { staleMapTries, type CollectionDirectory } from '../collections/directory.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';

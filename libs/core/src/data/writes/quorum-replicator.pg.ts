@@ -19,7 +19,7 @@ import { dotOf } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { pause, until } from '../../platform/turns.ts';
+import { pause, until } from '../../platform/loops.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { isStaleMap } from '../../postgres/request-error.ts';
 import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';

@@ -6,7 +6,7 @@
  * been confirmed. The reasons are in changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
  */
 import { backoffMs } from '../../platform/backoff.ts';
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 import type pg from 'pg';
 import { isReadOutdated, OriginCatalog, type PublishedCollection } from '../../changelog/wal/catalog.pg.ts';
 import { readStates } from '../../changelog/wal/reread.pg.ts';

@@ -7,7 +7,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { backoffMs } from '../../platform/backoff.ts';
-import { jittered } from '../../platform/turns.ts';
+import { jittered } from '../../platform/loops.ts';
 import { applyInParts } from '../../replication/apply/parking/apply-in-parts.pg.ts';
 import { classifyFailure, type Failure } from '../../replication/apply/parking/failure.ts';
 import type { ApplySession } from '../../replication/apply/target/session.pg.ts';

@@ -5,7 +5,7 @@
  * reported one.
  */
 import type pg from 'pg';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
@@ -23,13 +23,13 @@ export interface WatchOptions {
 }
 
 /** Runs until the signal aborts or the node is lost. */
-export async function watchReplication(options: WatchOptions, turns: Turns): Promise<void> {
+export async function watchReplication(options: WatchOptions, schedule: Schedule): Promise<void> {
   const { address } = options.node;
   const connection = { application: 'pgquorum watch', answerWithinMs: 10_000 };
-  await NodeLock.hold(address, 'watch', turns, (lock) =>
+  await NodeLock.hold(address, 'watch', schedule, (lock) =>
     withConnection(address, connection, (client) => {
       const seen = new Map<string, string>();
-      return every(turns, async () => {
+      return every(schedule, async () => {
         await lock.check();
         await poll(client, options, seen);
       });

@@ -2,7 +2,7 @@
  * Handles listed nodes that could not join when a process started. The process runs without them, and lets them join
  * when the problem is gone.
  */
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { FoundOptions } from './found.pg.ts';
 import { openCluster } from './open-cluster.pg.ts';

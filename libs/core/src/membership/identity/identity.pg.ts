@@ -7,7 +7,7 @@ import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { pauseTogether, type Turns } from '../../platform/turns.ts';
+import { pauseTogether, type Schedule } from '../../platform/loops.ts';
 import { closeReturned } from './returned.pg.ts';
 import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
@@ -118,9 +118,9 @@ export const rememberSql = `insert into pgquorum.remembered as r (name, number, 
  * Runs until the signal aborts or an error occurs that is not a lost connection. Reports itself as healthy whenever the
  * identity of the node is confirmed.
  */
-export async function watchIdentity(options: IdentityOptions, turns: Turns): Promise<void> {
-  const { everyMs, signal } = turns;
-  const watch = new IdentityWatch(options, turns);
+export async function watchIdentity(options: IdentityOptions, schedule: Schedule): Promise<void> {
+  const { everyMs, signal } = schedule;
+  const watch = new IdentityWatch(options, schedule);
   try {
     while (!signal.aborted) {
       let waitMs = everyMs;
@@ -141,7 +141,7 @@ export async function watchIdentity(options: IdentityOptions, turns: Turns): Pro
 
 class IdentityWatch {
   readonly #options: IdentityOptions;
-  readonly #turns: Turns;
+  readonly #schedule: Schedule;
   #own: pg.Client | null = null;
   #lost = new AbortController();
   readonly #peers: Sessions<ClusterNode>;
@@ -150,9 +150,9 @@ class IdentityWatch {
   #problem: string | null = null;
   #forgotMs = -Infinity;
 
-  constructor(options: IdentityOptions, turns: Turns) {
+  constructor(options: IdentityOptions, schedule: Schedule) {
     this.#options = options;
-    this.#turns = turns;
+    this.#schedule = schedule;
     this.#peers = new Sessions(options.peers, peerConnection);
   }
 
@@ -238,7 +238,7 @@ class IdentityWatch {
     } else if (this.#problem !== null) await client.query('update pgquorum.node set identity_problem = null');
     this.#problem = null;
     await this.#tell(client, own);
-    this.#turns.healthy?.();
+    this.#schedule.healthy?.();
     if (!own.confirmed || !own.noted) await noteOwn(client);
     const { node, peers } = this.#options;
     // Restart also if this process knows a peer by a number that is retired.

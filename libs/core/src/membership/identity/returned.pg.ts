@@ -12,7 +12,7 @@ import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { isConnectionError } from '../../postgres/sqlstate.ts';
 import { decideOn } from '../../cluster/control/store.pg.ts';
@@ -37,10 +37,10 @@ export interface ReturnedOptions {
 }
 
 /** Runs until the signal aborts or an error occurs that is not a lost connection. */
-export async function watchReturned(options: ReturnedOptions, turns: Turns): Promise<void> {
+export async function watchReturned(options: ReturnedOptions, schedule: Schedule): Promise<void> {
   const { listed, members, cluster, logger } = options;
   const told = new Set<string>();
-  await every(turns, async () => {
+  await every(schedule, async () => {
     const known = await options.known();
     const lost = lostPlaces(known, members);
     const places = [...listed, ...lost].filter(({ name }) => !told.has(name));

@@ -21,7 +21,7 @@ import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { until, type Turns } from '../../platform/turns.ts';
+import { until, type Schedule } from '../../platform/loops.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { isConnectionError, isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
@@ -48,7 +48,7 @@ export interface FinishJoinOptions {
 /** Runs until the signal aborts or an error occurs. */
 export async function runFinishJoin(
   options: FinishJoinOptions,
-  { everyMs, signal, healthy }: Turns,
+  { everyMs, signal, healthy }: Schedule,
 ): Promise<void> {
   // There is no deadline for answers, because building an index may take hours.
   const connection = { application: 'pgquorum joining', signal };

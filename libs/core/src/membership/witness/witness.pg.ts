@@ -7,7 +7,7 @@ import { randomUUID } from 'node:crypto';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/turns.ts';
+import { until } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { migrate } from '../../postgres/migrate.pg.ts';
 import { mayRun, trials } from '../../postgres/rights.pg.ts';

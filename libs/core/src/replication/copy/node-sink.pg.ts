@@ -3,7 +3,7 @@
  * same locks, compare-and-set and conflict records. It yields to users and lanes, and retries.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { jittered } from '../../platform/turns.ts';
+import { jittered } from '../../platform/loops.ts';
 import { applyInParts, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
 import { storeDeadLetter, park, type ApplyItem } from '../apply/parking/parking.pg.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';

@@ -17,7 +17,7 @@ import type { CrdtFields } from '../../model/crdt/field.ts';
 import { fold, foldable, lowestOrigin } from '../../model/crdt/fold.ts';
 import { livesOf, type CrdtState } from '../../model/crdt/state.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
@@ -118,14 +118,14 @@ const snapshotsMax = 20_000;
 const lockWaitsMax = 20;
 
 /** Runs until the signal aborts or a member cannot be asked. */
-export async function runCompactor(options: CompactorOptions, turns: Turns): Promise<void> {
+export async function runCompactor(options: CompactorOptions, schedule: Schedule): Promise<void> {
   const compactor = new CounterCompactor(options);
   await using checks = WorkChecks.on(options.node.address);
   try {
-    await every(turns, async () => {
+    await every(schedule, async () => {
       if (!(await checks.isAny('exists (select from pgquorum.unfolded)'))) return compactor.forget();
       const { folded, more } = await compactor.pass();
-      return more && folded > 0 ? busyMs : turns.everyMs;
+      return more && folded > 0 ? busyMs : schedule.everyMs;
     });
   } finally {
     await compactor.close();

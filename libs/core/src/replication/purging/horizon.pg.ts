@@ -25,7 +25,7 @@ import type pg from 'pg';
 import type { CollectionTable } from '../../collections/definition.ts';
 import { keyTextSql, versionTable } from '../../collections/trigger.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/turns.ts';
+import { until } from '../../platform/loops.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { emptyClock, join, type Clock } from '../../model/clocks/clock.ts';
 import type { PurgeHorizon } from '../../model/versioning/purge.ts';

@@ -34,7 +34,7 @@ import { versionTable } from '../../collections/trigger.ts';
 import type { Paces } from '../../platform/bandwidth/pace.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { pauseTogether } from '../../platform/turns.ts';
+import { pauseTogether } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteName } from '../../postgres/identifier.ts';

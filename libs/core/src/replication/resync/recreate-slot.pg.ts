@@ -10,7 +10,7 @@ import type pg from 'pg';
 import { publishMissing } from '../../changelog/wal/publication.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/turns.ts';
+import { until } from '../../platform/loops.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';

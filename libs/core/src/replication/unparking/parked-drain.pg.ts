@@ -8,7 +8,7 @@
 import type pg from 'pg';
 import { keyTextSql } from '../../collections/trigger.ts';
 import { keyText, type DataChange } from '../../model/changes/change.ts';
-import { pauseTogether } from '../../platform/turns.ts';
+import { pauseTogether } from '../../platform/loops.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';

@@ -4,7 +4,7 @@
  * as applied is on disk.
  */
 import { backoffMs } from '../../platform/backoff.ts';
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 import type pg from 'pg';
 import { hasReachedSql } from '../apply/reached.ts';
 import { cannotWrite, isReadOnly } from '../../postgres/unwritable.pg.ts';

@@ -13,7 +13,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { until } from '../../platform/turns.ts';
+import { until } from '../../platform/loops.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';

@@ -8,7 +8,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { backoffMs } from '../../platform/backoff.ts';
-import { jittered } from '../../platform/turns.ts';
+import { jittered } from '../../platform/loops.ts';
 import { begin, rollBack } from '../../postgres/transaction.pg.ts';
 import { lockCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';

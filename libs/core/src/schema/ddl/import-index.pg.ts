@@ -19,7 +19,7 @@ import { tableNameOf } from '../../collections/definition.ts';
 import { indexName } from '../../collections/indexes.ts';
 import { defineJob, jobWaits, type JobHandle, type JobNode, type JobWork } from '../../jobs/job.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/turns.ts';
+import { until } from '../../platform/loops.ts';
 import { locks } from '../../postgres/locks.ts';
 import { settled } from '../../postgres/settled.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';

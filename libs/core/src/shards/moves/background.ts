@@ -1,6 +1,6 @@
 /** Runs tasks one after the other in the background of a loop. They end with the loop. */
 import type { Logger } from '../../platform/observability/logger.ts';
-import { pause } from '../../platform/turns.ts';
+import { pause } from '../../platform/loops.ts';
 import type { ShardEntry } from '../../model/shards/entry.ts';
 
 export interface Task {

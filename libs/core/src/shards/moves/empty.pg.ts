@@ -5,7 +5,7 @@
 import type pg from 'pg';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { until } from '../../platform/turns.ts';
+import { until } from '../../platform/loops.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { newestMaps } from './change.pg.ts';

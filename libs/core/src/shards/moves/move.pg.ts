@@ -19,7 +19,7 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { defineJob, type JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { until } from '../../platform/turns.ts';
+import { until } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';

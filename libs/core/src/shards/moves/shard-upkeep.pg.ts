@@ -6,7 +6,7 @@
 import type pg from 'pg';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { Cleaning, type CleaningOptions } from './cleaning.pg.ts';
@@ -18,34 +18,34 @@ export type ShardUpkeepOptions = ReplicaKeeperOptions & CleaningOptions;
 const noMapMs = 2000;
 
 /** Runs until the signal aborts or an error occurs. */
-export async function runShardUpkeep(options: ShardUpkeepOptions, turns: Turns): Promise<void> {
+export async function runShardUpkeep(options: ShardUpkeepOptions, schedule: Schedule): Promise<void> {
   const { address } = options.node;
   const connection = { application: 'pgquorum shards', answerWithinMs: 60_000 };
-  await NodeLock.hold(address, 'shards', turns, (lock) =>
-    withConnection(address, connection, (client) => keepUp(options, { client, lock }, turns)),
+  await NodeLock.hold(address, 'shards', schedule, (lock) =>
+    withConnection(address, connection, (client) => keepUp(options, { client, lock }, schedule)),
   );
 }
 
 async function keepUp(
   options: ShardUpkeepOptions,
   { client, lock }: { readonly client: pg.Client; readonly lock: NodeLock },
-  turns: Turns,
+  schedule: Schedule,
 ): Promise<void> {
-  const { signal } = turns;
+  const { signal } = schedule;
   await using checks = WorkChecks.on(options.node.address);
 
   const healer = new ReplicaKeeper(options, signal);
   const cleaning = new Cleaning(options, signal);
 
   try {
-    await every(turns, async () => {
+    await every(schedule, async () => {
       // Usually no collection has a map.
       if (!(await checks.isAny('exists (select from pgquorum.shard_map)'))) return noMapMs;
       await lock.check();
       const mapped = await mappedCollections(client);
       await cleaning.look(client, mapped);
       await healer.look(client, mapped);
-      return turns.everyMs;
+      return schedule.everyMs;
     });
   } finally {
     await Promise.all([healer.end(), cleaning.end()]);

@@ -7,7 +7,7 @@ import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { every, type Turns } from '../../platform/turns.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 
 import { Sessions } from '../../postgres/sessions.pg.ts';
@@ -39,12 +39,12 @@ const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.
 const toldStepsMax = 100;
 
 /** Runs until the signal aborts or an error occurs. */
-export async function runAutomaticRebalance(options: AutomaticOptions, turns: Turns): Promise<void> {
+export async function runAutomaticRebalance(options: AutomaticOptions, schedule: Schedule): Promise<void> {
   const { node, settings } = options;
   await using checks = WorkChecks.on(node.address);
   await using own = new Sessions([node], peerConnection);
   let topology = noTopology;
-  await every(turns, async () => {
+  await every(schedule, async () => {
     if (!(await checks.isAny(hasWorkSql))) return own.close();
     const client = await own.on(node.name);
     const newer = await client.query('select from pgquorum.topology t where t.index > $1', [topology.index]);

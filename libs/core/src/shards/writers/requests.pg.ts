@@ -3,7 +3,7 @@ import { peerConnection } from '../../collections/shard-map.pg.ts';
 import { shardLease, shardLeasesOf } from '../../collections/writers.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
-import { until } from '../../platform/turns.ts';
+import { until } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';

@@ -9,7 +9,7 @@ import type pg from 'pg';
 import { commitStatement } from '../../postgres/transaction.pg.ts';
 import { shardLease, shardLeasePrefix, shardLeasesOf } from '../../collections/writers.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
-import { every, pause, type Turns } from '../../platform/turns.ts';
+import { every, pause, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -53,22 +53,22 @@ const restMs = { opening: 300, handing: 5000 };
 const anyLeasedSql = `exists (select from pgquorum.collection c where c.definition ->> 'writes' = 'leased')`;
 
 /** Runs until the signal aborts or an error occurs. */
-export async function runWriter(options: WriterOptions, turns: Turns): Promise<void> {
+export async function runWriter(options: WriterOptions, schedule: Schedule): Promise<void> {
   const { address } = options.node;
   await using checks = WorkChecks.on(address);
-  await every(turns, async () => {
+  await every(schedule, async () => {
     if (!(await checks.isAny(anyLeasedSql))) return;
     const connection = { application: 'pgquorum writer', answerWithinMs: options.ttlMs, byKey: true };
     await withConnection(address, connection, async (client) => {
       await requireWritable(client, options.node.name);
-      await NodeLock.hold(address, 'writer', turns, async (lock) => {
+      await NodeLock.hold(address, 'writer', schedule, async (lock) => {
         await using writer = new NodeWriter(options, client);
-        while (!turns.signal.aborted) {
+        while (!schedule.signal.aborted) {
           // A statement for this would wait longer than the TTL if the server is frozen.
           lock.throwIfLost();
           if (!(await writer.look())) return;
-          turns.healthy?.();
-          await writer.rest(turns.signal);
+          schedule.healthy?.();
+          await writer.rest(schedule.signal);
         }
       });
     });

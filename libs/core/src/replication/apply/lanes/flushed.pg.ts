@@ -2,7 +2,7 @@
  * Confirms positions to a log after the target has flushed them to disk, and to its synchronous standby if it has one.
  * Until then a crash may lose the commits.
  */
-import { pauseTogether } from '../../../platform/turns.ts';
+import { pauseTogether } from '../../../platform/loops.ts';
 import type pg from 'pg';
 import { flushSql, waitFlushed } from '../../../postgres/flush.pg.ts';
 

@@ -2,7 +2,7 @@
  * Owns the database session of a lane. It opens the session on demand, replaces it after a failure, and knows which
  * collections are paused. Changes that a lane cannot apply are stored through it, durably, before the lane continues.
  */
-import { pause, jittered } from '../../../platform/turns.ts';
+import { pause, jittered } from '../../../platform/loops.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { transaction } from '../../../postgres/transaction.pg.ts';

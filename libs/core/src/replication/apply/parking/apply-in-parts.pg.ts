@@ -9,7 +9,7 @@ import { backoffMs } from '../../../platform/backoff.ts';
 import type { NodeAddress } from '../../../platform/config/settings.ts';
 import { isPgquorumError } from '../../../platform/errors/error.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
-import { jittered } from '../../../platform/turns.ts';
+import { jittered } from '../../../platform/loops.ts';
 import { isStalePlan, sqlStateOf, isCondition } from '../../../postgres/sqlstate.ts';
 import type { UnversionedRows } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';

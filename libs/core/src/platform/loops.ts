@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { toCommonMoment } from './common-moment.ts';
 
 /** How often a loop runs, and how it is stopped. */
-export interface Turns {
+export interface Schedule {
   /** The time from the start of a round to the start of the next one, if rounds are short (common-moment.ts). */
   readonly everyMs: number;
   readonly signal: AbortSignal;
@@ -29,7 +29,7 @@ export const pauseTogether = (ms: number, signal: AbortSignal | undefined): Prom
  * (apps/replicator/src/supervisor.ts).
  */
 export async function every(
-  { everyMs, signal, healthy }: Turns,
+  { everyMs, signal, healthy }: Schedule,
   round: () => Promise<number | void>,
 ): Promise<void> {
   while (!signal.aborted) {

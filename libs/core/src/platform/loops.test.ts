@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { every, until } from './turns.ts';
+import { every, until } from './loops.ts';
 
 test('rounds follow one another until the signal aborts, and say that the work goes on', async () => {
   const end = new AbortController();
