@@ -2,7 +2,7 @@
 import type pg from 'pg';
 import type { Pace } from '#core/platform/bandwidth/pace.ts';
 import { setGeneration, type EdgeStart } from '#core/changelog/progress.pg.ts';
-import { changeFormats } from '#core/platform/config/replication-settings.ts';
+import { changeFormats } from '#core/platform/config/settings.ts';
 import { kafkaAddress } from '#core/changelog/kafka/address.ts';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';

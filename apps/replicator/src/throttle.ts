@@ -15,7 +15,7 @@ export function applyLimits(r: Replication): (schedule: Schedule) => Promise<voi
     return every(schedule, async () => {
       follow(r, await r.view.board.read());
       measure();
-      for (const node of servedNow(r)) await onNode(node, (client) => watch.tell(client, node.number));
+      for (const node of servedNow(r)) await onNode(node, (client) => watch.emitEvents(client, node.number));
     });
   };
 }

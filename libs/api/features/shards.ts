@@ -1,7 +1,7 @@
 /** Where shards are, moving them, and rebalancing. */
 import { z } from 'zod';
 import { measures, type RebalancePlan } from '#core/shards/plan/plan.ts';
-import { rebalanceModes } from '#core/platform/config/replication-settings.ts';
+import { rebalanceModes } from '#core/platform/config/settings.ts';
 import { operations } from '../operation.ts';
 import {
   accepted,

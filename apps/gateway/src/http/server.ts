@@ -9,7 +9,6 @@ import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
-import { isTooDeep } from '#core/platform/requests/json-depth.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
 import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import type { Access } from '../access/access.ts';
@@ -205,4 +204,34 @@ function endUnusedConnections(instance: FastifyInstance): void {
     for (const socket of unused.values()) socket.destroy();
     done();
   });
+}
+
+const levelsMax = 100;
+/** Smaller bodies are parsed within milliseconds, whatever they contain. */
+const smallBytes = 64 * 1024;
+
+const quote = 0x22;
+const backslash = 0x5c;
+
+/**
+ * Checks how deep a large JSON body is nested, before it is parsed. Parsing takes ten times as long if the whole body
+ * is nested.
+ */
+export function isTooDeep(json: Uint8Array): boolean {
+  if (json.length <= smallBytes) return false;
+  let depth = 0;
+  let inText = false;
+  for (let at = 0; at < json.length; at += 1) {
+    const byte = json[at]!;
+    if (inText) {
+      if (byte === backslash) at += 1;
+      else if (byte === quote) inText = false;
+    } else if (byte === quote) inText = true;
+    // `[` and `{` differ in one bit, and so do `]` and `}`.
+    else if ((byte | 0x20) === 0x7b) {
+      depth += 1;
+      if (depth > levelsMax) return true;
+    } else if ((byte | 0x20) === 0x7d) depth -= 1;
+  }
+  return false;
 }

@@ -104,7 +104,7 @@ class OthersJobs {
       rows.map(({ id }) => [id, this.#holders.get(id) ?? new SilentHolder(silentPollsMax)]),
     );
     for (const { id, key } of rows)
-      if (await this.#holders.get(id)!.look(this.#client, key))
+      if (await this.#holders.get(id)!.poll(this.#client, key))
         logger.warn(
           { job: id },
           'the replicator that runs a job no longer responds: its session is terminated',

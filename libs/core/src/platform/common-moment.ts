@@ -6,7 +6,7 @@
 
 /** Work that is repeated more often is not delayed. */
 const stepMs = 500;
-/** A timer may fire this much too early. Then its moment is not awaited again. */
+/** A timer may fire this much too early. That must not cause a second round at the same moment. */
 const earlyMs = 20;
 
 /**

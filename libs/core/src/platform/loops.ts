@@ -13,7 +13,7 @@ export interface Schedule {
 
 /** Waits for this time, or until the signal aborts. Never rejects. */
 export async function pause(ms: number, signal: AbortSignal | undefined): Promise<void> {
-  await sleep(ms, undefined, { signal }).catch(() => undefined); // the caller looks at the signal
+  await sleep(ms, undefined, { signal }).catch(() => undefined); // the caller checks the signal
 }
 
 /** A random time around `ms`, so that sessions that failed together do not retry together. */

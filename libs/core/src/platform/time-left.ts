@@ -1,7 +1,7 @@
 /** Estimates how long a piece of work will still take, from how fast it went lately. Pure. */
 
-/** The estimate looks back at least so far, so that it does not jump. */
-const lookBackMs = 20_000;
+/** The speed is measured over at least this time, so that the estimate does not jump. */
+const windowMs = 20_000;
 
 interface Mark {
   readonly done: number;
@@ -13,12 +13,12 @@ export class TimeLeft {
   #newer: Mark | null = null;
   #lastDone = 0;
 
-  /** Null while nothing can be said. `done` and `total` have the same unit. */
+  /** Returns null until some progress was measured. `done` and `total` have the same unit. */
   seconds(done: number, total: number, nowMs: number): number | null {
     if (this.#older === null || this.#newer === null || done < this.#lastDone)
       this.#older = this.#newer = { done, atMs: nowMs };
     this.#lastDone = done;
-    if (nowMs - this.#newer.atMs >= lookBackMs) {
+    if (nowMs - this.#newer.atMs >= windowMs) {
       this.#older = this.#newer;
       this.#newer = { done, atMs: nowMs };
     }

@@ -29,7 +29,7 @@ export interface ConnectOptions {
    */
   readonly answerWithinMs?: number;
   /**
-   * Leaves all settings at the server's defaults. Used to look at these defaults, and because poolers refuse to pass
+   * Leaves all settings at the server's defaults. Used to read these defaults, and because poolers refuse to pass
    * settings on. Do not write on such a connection.
    */
   readonly plain?: boolean;
@@ -51,7 +51,7 @@ export interface ConnectionPlaces {
   take(): Promise<() => void>;
 }
 
-/** What is needed to connect: the address, and optionally the counter of connections and the expected node. */
+/** The address of a server, and optionally the counter of its connections and the node that it must be. */
 export type Server = Pick<NodeAddress, 'url'> & {
   readonly name?: string;
   readonly places?: ConnectionPlaces | undefined;
@@ -216,9 +216,9 @@ export async function connect(node: Server, options: ConnectOptions): Promise<pg
 
 /** Closes a connection. If the server does not answer within a second, destroys the socket. */
 export async function closeClient(client: pg.Client): Promise<void> {
-  const hurry = setTimeout(() => destroySocket(client), 1000);
+  const killTimer = setTimeout(() => destroySocket(client), 1000);
   await client.end().catch(() => undefined); // it may be lost already
-  clearTimeout(hurry);
+  clearTimeout(killTimer);
 }
 
 /** Runs `work` on a new connection. Closes the connection afterwards, or when the signal aborts. */
@@ -255,7 +255,7 @@ export function createPool(node: Server, options: ConnectOptions & { readonly ma
     max: options.max,
     idleTimeoutMillis: 30_000,
     maxLifetimeSeconds: sessionSecondsMax,
-    // Otherwise the server would continue.
+    // Without this, the server would continue with a statement that the client has given up.
     statement_timeout: options.answerWithinMs ?? false,
   });
   // The pool outlives the measurements, so each new connection must get the timeouts of its moment.

@@ -19,17 +19,17 @@ export interface BudgetOptions {
 }
 
 /** How soon a server notices that the client of a running statement is gone. */
-const missedWithinMs = 100;
-const lingerMs = 3 * missedWithinMs;
+const clientCheckMs = 100;
+const lingerMs = 3 * clientCheckMs;
 
 /**
  * Makes the server stop working for us soon after we are gone: a statement that waits for a lock, and a connection
  * whose network failed without an error. On some platforms the server cannot detect this and refuses the setting. Then
  * this has no effect.
  */
-export function missUs(client: pg.PoolClient): void {
+export function detectLostClient(client: pg.PoolClient): void {
   for (const settings of [
-    `set client_connection_check_interval = ${missedWithinMs}`,
+    `set client_connection_check_interval = ${clientCheckMs}`,
     'set tcp_keepalives_idle = 10; set tcp_keepalives_interval = 5; set tcp_keepalives_count = 3',
   ])
     client.query(settings).catch(() => undefined); // the server does not support it
@@ -94,12 +94,12 @@ export class ConnectionBudget implements ConnectionPlaces {
       this.#closing -= 1;
     }
     await new Promise<void>((resolve) => {
-      const hurry = setTimeout(() => {
+      const killTimer = setTimeout(() => {
         destroySocket(client);
         resolve();
       }, endWithinMs);
       client.once('end', () => {
-        clearTimeout(hurry);
+        clearTimeout(killTimer);
         resolve();
       });
       client.release(true);

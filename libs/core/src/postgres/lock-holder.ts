@@ -1,4 +1,4 @@
-/** How health and errors name a session whose lock is in the way, and what they advise. Pure. */
+/** Describes a session that holds a blocking lock, and how to end it. Health and errors use these texts. Pure. */
 
 export interface HoldingSession {
   /** 0 for a prepared transaction. */

@@ -16,7 +16,7 @@ import { sqlStateOf } from './sqlstate.ts';
 /** Several times within the period after which others take a silent holder for frozen. */
 const renewEveryMs = 2000;
 /** An answer is valid for this time, because loops may call `check` before each short round. */
-const answerCountsMs = 900;
+const answerValidMs = 900;
 const answerWithinMs = 10_000;
 /**
  * For a machine that disappears without closing its connections: the server then closes them before others would take
@@ -103,7 +103,7 @@ export class LockSession {
   /** Throws if the connection is gone. Callers share the statement, because their rounds begin at the same moment. */
   async check(): Promise<void> {
     this.lost.throwIfAborted();
-    if (performance.now() - this.#answeredMs < answerCountsMs) return;
+    if (performance.now() - this.#answeredMs < answerValidMs) return;
     this.#checking ??= this.#checkNow().finally(() => (this.#checking = null));
     await this.#checking;
   }

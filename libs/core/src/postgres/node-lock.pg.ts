@@ -26,8 +26,8 @@ import { hasCondition } from './sqlstate.ts';
 import { transaction } from './transaction.pg.ts';
 
 /** How long one attempt waits for the lock. If the lock is released meanwhile, the attempt gets it at once. */
-const lookMs = 1000;
-const silentLooksMax = 10;
+const attemptMs = 1000;
+const silentPollsMax = 10;
 const pauseMs = 20;
 /** Also ends a member that stops in the middle of a transaction and keeps users' rows locked. */
 const memberSql = `${keepAliveSql}; set idle_in_transaction_session_timeout = 8000`;
@@ -137,10 +137,10 @@ export class NodeLock {
   ): Promise<NodeLock | null> {
     const client = await LockSession.connect(node, `pgquorum lock ${resource}`);
     // Without this, the statement that waits for the lock would delay the shutdown.
-    const hurry = () => void closeClient(client);
-    signal.addEventListener('abort', hurry, { once: true });
+    const close = () => void closeClient(client);
+    signal.addEventListener('abort', close, { once: true });
     try {
-      await client.query(`${keepAliveSql}; set lock_timeout = ${lookMs}`);
+      await client.query(`${keepAliveSql}; set lock_timeout = ${attemptMs}`);
       const held = await waitForLock(client, resource, signal, options);
       await endMembers(client, resource, signal);
       signal.throwIfAborted();
@@ -150,7 +150,7 @@ export class NodeLock {
       if (signal.aborted) return null;
       throw cause;
     } finally {
-      signal.removeEventListener('abort', hurry);
+      signal.removeEventListener('abort', close);
     }
   }
 
@@ -158,9 +158,9 @@ export class NodeLock {
   whenLost(): Promise<never> {
     const { signal } = this.#lost;
     return new Promise((_, reject) => {
-      const tell = () => reject(signal.reason as Error);
-      if (signal.aborted) tell();
-      else signal.addEventListener('abort', tell, { once: true });
+      const rejectNow = () => reject(signal.reason as Error);
+      if (signal.aborted) rejectNow();
+      else signal.addEventListener('abort', rejectNow, { once: true });
     });
   }
 
@@ -296,7 +296,7 @@ const strangerSql = `select from pg_locks l join pg_stat_activity a on a.pid = l
   where ${holdsLockSql('$1::bigint')}`;
 
 /** Draws a new key if a session of another role has the lock, since we cannot end that session. */
-async function passStranger(client: pg.Client, resource: string, key: string): Promise<void> {
+async function replaceStrangersKey(client: pg.Client, resource: string, key: string): Promise<void> {
   if ((await client.query(strangerSql, [key])).rowCount === 0) return;
   await transaction(client, async () => {
     await client.query('select from pgquorum.lock where resource = $1 for update', [resource]);
@@ -315,19 +315,19 @@ async function waitForLock(
   signal: AbortSignal,
   { onStandby }: NodeLockOptions,
 ): Promise<Held> {
-  const holder = new SilentHolder(silentLooksMax);
-  for (let looks = 0; ; looks += 1) {
+  const holder = new SilentHolder(silentPollsMax);
+  for (let attempts = 0; ; attempts += 1) {
     signal.throwIfAborted();
     const key = await keyOf(client, resource);
-    if (await lock(client, key, looks === 0)) {
+    if (await lock(client, key, attempts === 0)) {
       const held = await validate(client, resource, key);
       if (held !== null) return held;
       await client.query('select pg_advisory_unlock($1)', [key]);
       continue;
     }
-    if (looks === 0) onStandby?.();
-    await passStranger(client, resource, key);
-    if (looks > 0) await holder.look(client, key);
+    if (attempts === 0) onStandby?.();
+    await replaceStrangersKey(client, resource, key);
+    if (attempts > 0) await holder.poll(client, key);
   }
 }
 

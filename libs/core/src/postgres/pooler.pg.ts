@@ -1,4 +1,4 @@
-/** Finds out whether a connection pooler stands before a server, and in which mode. */
+/** Finds out whether a connection pooler runs in front of a server, and in which mode. */
 import type pg from 'pg';
 import { withConnection, type Server } from './connect.pg.ts';
 import { announcedPid } from './driver/fields.pg.ts';

@@ -142,7 +142,7 @@ export function requestError(cause: unknown, collection?: string): unknown {
     default:
   }
   if (isCondition(sqlstate, 'any_integrity_constraint_violation'))
-    return make('constraint_violated', inTheWay(cause as DatabaseError, sqlstate));
+    return make('constraint_violated', violatedConstraint(cause as DatabaseError, sqlstate));
   if (isCondition(sqlstate, 'any_plpgsql_error'))
     return make('constraint_violated', `a trigger of the table refused the row (SQLSTATE ${sqlstate})`);
   return cause;
@@ -153,7 +153,7 @@ const missingColumn = (message: string, collection: string): string =>
   'change the definition';
 
 /** For a null in a `not null` column, Postgres names the column and no constraint. */
-function inTheWay({ constraint, column }: DatabaseError, sqlstate: string): string {
+function violatedConstraint({ constraint, column }: DatabaseError, sqlstate: string): string {
   if (constraint !== undefined) return `constraint ${constraint} (SQLSTATE ${sqlstate})`;
   const nulls = isCondition(sqlstate, 'not_null_violation') && column !== undefined;
   return nulls ? `column ${column} may not be null (SQLSTATE ${sqlstate})` : `SQLSTATE ${sqlstate}`;

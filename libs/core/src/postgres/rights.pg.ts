@@ -53,7 +53,7 @@ export const trials = {
   ownRelation: (quoted: string): string => `alter table ${quoted} reset (fillfactor)`,
 } as const;
 
-/** By the signature of their function. No origin can have this name. The session must not have an origin. */
+/** The keys are the signatures of the functions. No origin can have this name. The session must not have an origin. */
 export const originTrials = {
   'pg_replication_origin_create(text)': `select pg_replication_origin_create('pg_trial')`,
   'pg_replication_origin_oid(text)': `select pg_replication_origin_oid('pg_trial')`,
@@ -62,7 +62,7 @@ export const originTrials = {
 } as const;
 
 export interface ReplicationFailure {
-  /** The role may not replicate. Otherwise the failure has another reason, for example that no WAL sender is free. */
+  /** True if the role may not replicate. False for other reasons, for example if no WAL sender is free. */
   readonly lacksRight: boolean;
   /** The error of the driver. */
   readonly cause: unknown;
@@ -74,7 +74,7 @@ export async function tryReplication(
   options: ConnectOptions,
 ): Promise<ReplicationFailure | null> {
   try {
-    // A WAL sender does not count as a connection. It also needs no check which node it leads to.
+    // A WAL sender does not count as a connection. Its node need not be checked either.
     await withConnection({ url: node.url }, { ...options, replication: true }, (client) =>
       client.query('IDENTIFY_SYSTEM'),
     );
@@ -84,3 +84,7 @@ export async function tryReplication(
     return { lacksRight: hasCondition(cause, 'insufficient_privilege'), cause };
   }
 }
+
+/** The role with which the connection has logged in. `set role` does not change it. */
+export const sessionRole = async (client: pg.Client): Promise<string> =>
+  (await client.query<{ role: string }>('select session_user::text as role')).rows[0]!.role;

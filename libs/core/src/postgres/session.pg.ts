@@ -79,7 +79,7 @@ export interface SessionOptions {
   readonly isSilent?: () => boolean;
   /** Called when the work was cut off. The server may continue with it for a while. */
   readonly onCut?: () => void;
-  /** Most bytes that the server may answer in total. */
+  /** The limit for the total size of the server's answers. */
   readonly bytesMax?: number | undefined;
 }
 
@@ -97,7 +97,7 @@ export async function withSession<T>(
   const { deadline, pool } = options;
   if (remainingMs(deadline) <= 0) throw timeOver(deadline);
   let cutOff: PgquorumError | null = null;
-  /** Ends what is going on: first the waiting for a connection, then the work on it. */
+  /** Aborts the present step: first the wait for a connection, later the work on it. */
   let end: (reason: PgquorumError) => void = () => undefined;
   const cut = (reason: PgquorumError): void => {
     if (cutOff !== null) return;
@@ -200,8 +200,8 @@ function checkOutAny({ pool, isSilent }: SessionOptions, onWait: OnWait): Promis
     pool.connect((cause, client) => {
       if (!isAwaited) return client?.release();
       if (client !== undefined) return resolve(client);
-      const told = noConnection(cause);
-      reject((told !== cause && isSilent?.() === true ? goneSilent() : told) as Error);
+      const error = noConnection(cause);
+      reject((error !== cause && isSilent?.() === true ? goneSilent() : error) as Error);
     });
   });
 }

@@ -23,7 +23,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** The session on this node, which is opened when it is asked for first. Throws `node_unreachable`. */
+  /** Returns the session on this node, and opens it on the first call. Throws `node_unreachable`. */
   async on(name: string): Promise<pg.Client> {
     const opened = this.#opened.get(name);
     if (opened !== undefined) return opened;
@@ -40,7 +40,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
     }
   }
 
-  /** Null when the node cannot be reached now, or is not known here. */
+  /** Returns null if the node cannot be reached now, or is not known here. */
   async onIfUp(name: string): Promise<pg.Client | null> {
     try {
       return await this.on(name);
@@ -51,8 +51,8 @@ export class Sessions<N extends Place> implements AsyncDisposable {
   }
 
   /**
-   * One on each node, in their order. Throws when a node cannot be reached: `replicas_unavailable` when it is said
-   * what needs all of them.
+   * Returns a session on each node, in their order. Throws if a node cannot be reached. If `needsAll` gives the reason
+   * why all nodes are needed, the error is `replicas_unavailable`.
    */
   async onAll(needsAll?: string): Promise<Session<N>[]> {
     try {
@@ -65,7 +65,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
     }
   }
 
-  /** One on each node that can be reached, in their order. */
+  /** Returns a session on each node that can be reached, in their order. */
   async onLive(): Promise<Session<N>[]> {
     const found = await settled(
       this.#nodes.map(async (node) => ({ name: node.name, node, client: await this.onIfUp(node.name) })),
@@ -73,7 +73,7 @@ export class Sessions<N extends Place> implements AsyncDisposable {
     return found.flatMap(({ client, ...session }) => (client === null ? [] : [{ ...session, client }]));
   }
 
-  /** All, or that on one node. Whoever asks for one later gets a new one. */
+  /** Closes all sessions, or only the one on this node. A later call of `on` opens a new one. */
   async close(only?: string): Promise<void> {
     const closed = [...this.#opened].filter(([name]) => only === undefined || name === only);
     for (const [name] of closed) this.#opened.delete(name);

@@ -2,8 +2,8 @@
  * Ends the session of a frozen holder of an advisory lock. A frozen holder keeps its connection, so its lock would
  * never become free.
  *
- * A live holder regularly sends a statement on that connection. A waiting process looks for such signs of life, and
- * ends the session after a number of looks in a row without one. It counts looks instead of time: after a whole machine
+ * A live holder regularly sends a statement on that connection. A waiting process polls for such signs of life, and
+ * ends the session after a number of polls in a row without one. It counts polls instead of time: after a whole machine
  * has slept, no holder is taken for dead. A holder whose session is ended by mistake loses only the lock.
  */
 import type pg from 'pg';
@@ -23,28 +23,28 @@ export const holdsLockSql = (key: string): string =>
   `${holdsKeySql(key)} and l.database = (select d.oid from pg_database d where d.datname = current_database())`;
 /** $1 the key. */
 const holding = holdsLockSql('$1::bigint');
-const holderSql = `select l.pid, a.backend_start::text || a.state_change::text as heard from pg_locks l
+const holderSql = `select l.pid, a.backend_start::text || a.state_change::text as activity from pg_locks l
   left join pg_stat_activity a on a.pid = l.pid where ${holding}`;
 /** Only sessions of our own role, because we may not end others. */
 const endHoldersSql = `select pg_terminate_backend(l.pid) from pg_locks l join pg_stat_activity a on a.pid = l.pid
   and a.usename = current_user where ${holding} and l.pid <> pg_backend_pid()`;
 
 export class SilentHolder {
-  readonly #looksMax: number;
-  #heard: string | null = null;
+  readonly #pollsMax: number;
+  #activity: string | null = null;
   #silent = 0;
 
-  constructor(looksMax: number) {
-    this.#looksMax = looksMax;
+  constructor(pollsMax: number) {
+    this.#pollsMax = pollsMax;
   }
 
-  /** Looks once. Returns true if it ended the holder's session. */
-  async look(client: Pick<pg.Client, 'query'>, key: string): Promise<boolean> {
-    const { rows } = await client.query<{ heard: string | null }>(holderSql, [key]);
-    const now = rows[0]?.heard ?? null;
-    this.#silent = now !== null && now === this.#heard ? this.#silent + 1 : 0;
-    this.#heard = now;
-    if (this.#silent < this.#looksMax) return false;
+  /** Polls once. Returns true if it ended the holder's session. */
+  async poll(client: Pick<pg.Client, 'query'>, key: string): Promise<boolean> {
+    const { rows } = await client.query<{ activity: string | null }>(holderSql, [key]);
+    const now = rows[0]?.activity ?? null;
+    this.#silent = now !== null && now === this.#activity ? this.#silent + 1 : 0;
+    this.#activity = now;
+    if (this.#silent < this.#pollsMax) return false;
     await client.query(endHoldersSql, [key]);
     return true;
   }

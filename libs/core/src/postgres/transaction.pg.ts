@@ -122,12 +122,12 @@ export const committingAtOnce = <T>(
   send: () => Promise<T>,
 ): Promise<T> =>
   rolledBack(client, progress, async () => {
-    const letGo = hold(client);
+    const release = hold(client);
     let answers: Promise<[T, void]>;
     try {
       answers = settled([send(), sendCommit(client, progress)]);
     } finally {
-      letGo();
+      release();
     }
     return (await answers)[0];
   });

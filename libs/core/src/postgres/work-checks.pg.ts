@@ -8,13 +8,13 @@ import type { NodeAddress } from '../platform/config/settings.ts';
 import { closeClient, connect } from './connect.pg.ts';
 
 /** Questions that are asked within this time are sent together. */
-const togetherMs = 10;
+const batchMs = 10;
 const connection = { application: 'pgquorum work', answerWithinMs: 10_000 };
 
 const shared = new WeakMap<NodeAddress, WorkChecks>();
-/** Statement -> its name. A session plans a named statement only once, and keeps it. */
+/** The names of statements, by their text. A session plans a named statement only once, and keeps it. */
 const names = new Map<string, string>();
-/** The usual combinations of questions are fewer. Rare ones are planned each time. */
+/** This is enough for the usual combinations of questions. Further ones are planned each time. */
 const namesMax = 32;
 
 function named(text: string): { readonly text: string; readonly name?: string } {
@@ -27,7 +27,7 @@ export class WorkChecks implements AsyncDisposable {
   readonly #node: NodeAddress;
   #users = 0;
   #client: Promise<pg.Client> | null = null;
-  /** Condition -> its answer. They are sent in a moment. */
+  /** The questions that will be sent next, by their condition. */
   #asked = new Map<string, PromiseWithResolvers<boolean>>();
 
   private constructor(node: NodeAddress) {
@@ -45,7 +45,7 @@ export class WorkChecks implements AsyncDisposable {
   /** Returns whether the condition, an SQL expression, holds. It must be cheap, and must not wait for anything. */
   isAny(condition: string): Promise<boolean> {
     const asked = this.#asked.get(condition) ?? Promise.withResolvers<boolean>();
-    if (this.#asked.size === 0) setTimeout(() => void this.#send(), togetherMs);
+    if (this.#asked.size === 0) setTimeout(() => void this.#send(), batchMs);
     this.#asked.set(condition, asked);
     return asked.promise;
   }

@@ -10,7 +10,7 @@ import type { ClusterNode } from '../postgres/cluster-node.ts';
 import { type Schedule, every } from '../platform/loops.ts';
 import { WorkChecks } from '../postgres/work-checks.pg.ts';
 import { withConnection } from '../postgres/connect.pg.ts';
-import { answered } from '../postgres/answered.pg.ts';
+import { withWatchdog } from '../postgres/watchdog.pg.ts';
 import type { Logger } from '../platform/observability/logger.ts';
 import { hasCondition, isUnreachable } from '../postgres/sqlstate.ts';
 import { reconcileConnection, reconcilePlacement } from '../cluster/control/reconcile.pg.ts';
@@ -54,7 +54,7 @@ export async function runNodeReconciler(options: NodeReconcilerOptions, schedule
     // A statement may have to rewrite a large table.
     const connection = { application: reconcileConnection.application, signal: schedule.signal };
     const isDone = await withConnection(node.address, connection, (client) =>
-      answered([{ node: node.address, client }], () => reconcileOnce(client, options, retryAt)),
+      withWatchdog([{ node: node.address, client }], () => reconcileOnce(client, options, retryAt)),
     );
     if (isDone) retryAt.clear();
     return isDone ? schedule.everyMs : afterProblemMs;

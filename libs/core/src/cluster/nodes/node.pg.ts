@@ -10,7 +10,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { toCommonMoment } from '../../platform/common-moment.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { connectionProblem, createPool, type Server } from '../../postgres/connect.pg.ts';
-import { ConnectionBudget, missUs } from '../../postgres/connection-budget.pg.ts';
+import { ConnectionBudget, detectLostClient } from '../../postgres/connection-budget.pg.ts';
 import { statusConnections } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
@@ -153,7 +153,7 @@ export class Node {
       answerWithinMs: probeTimeoutMs,
     });
     this.commits = new StalledCommits(this.address);
-    this.pool.on('connect', missUs);
+    this.pool.on('connect', detectLostClient);
     this.locks = new TableLocks(node.address, this.statusPool);
     this.#schedule();
   }

@@ -13,7 +13,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { lockBriefly } from '../../collections/catalog.pg.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { answered } from '../../postgres/answered.pg.ts';
+import { withWatchdog } from '../../postgres/watchdog.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { keepAliveSql } from '../../postgres/lock-session.pg.ts';
 import { inLockOrder, locks } from '../../postgres/locks.ts';
@@ -102,7 +102,7 @@ export async function withMembershipLocks<T>(
   await using sessions = new Sessions(nodes, { application: 'pgquorum founding' });
   const open = await sessions.onAll();
   for (const { node, client } of open) await client.query(keepAlive(node));
-  await answered(open, async () => {
+  await withWatchdog(open, async () => {
     for (const { client } of inLockOrder(open))
       await client.query(`select pg_advisory_lock(${locks.membership})`);
   });
@@ -154,14 +154,14 @@ export async function setUp(options: FoundOptions, surveyed: Survey): Promise<Cl
   const addresses = surveyed.looks.map(({ address }) => address);
   await settled(surveyed.looks.flatMap(({ address, isSetUp }) => (isSetUp ? requireCommits(address) : [])));
   return withMembershipLocks(addresses, async (open) => {
-    const found = await answered(open, () =>
+    const found = await withWatchdog(open, () =>
       settled(open.map(({ client, node }) => readLook(client, node, options.cluster))),
     );
     const topology = newestOf(found.map((look) => look.topology));
     if (!sameNames(nodeAddresses(topology, options.nodes, options.adding), addresses)) return null;
     const places = open.map((one, at) => ({ ...one, ...judged(found[at]!, topology, options) }));
     for (const { problem } of places) if (problem !== null) throw problem;
-    await answered(open, () =>
+    await withWatchdog(open, () =>
       settled(places.map(async ({ identity, client, address }) => identity ?? updateSchema(client, address))),
     );
     return topology.index === 0 ? foundFirst(options, places) : admit(options, places, topology);
@@ -190,7 +190,7 @@ async function foundFirst(options: FoundOptions, places: readonly Place[]): Prom
   };
   const voters = wantedVoters(named).toSorted((a, b) => a - b);
   const topology = withVoters(named, voters);
-  return answered(places, async () => {
+  return withWatchdog(places, async () => {
     // An attempt that was interrupted may have had another list.
     for (const { client, identity } of places)
       if (identity !== null)
@@ -217,7 +217,7 @@ async function admit(
   await using store = new TopologyStore(listed.map(({ address }) => address));
   const { topology, refusal } = await register(store, listed, { ...options, known });
   const places = listed.filter(({ name }) => nodeNamed(topology, name) !== undefined);
-  const nodes = await answered(places, async () => {
+  const nodes = await withWatchdog(places, async () => {
     const found: ClusterNode[] = [];
     // New nodes first: the others must not name a node whose database cannot say that it is joining.
     for (const place of places.toSorted((a, b) => Number(a.isSetUp) - Number(b.isSetUp))) {

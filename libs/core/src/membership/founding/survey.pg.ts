@@ -8,7 +8,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { LogKind } from '../../model/names.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
 import { withConnection, describeOther } from '../../postgres/connect.pg.ts';
-import { answered } from '../../postgres/answered.pg.ts';
+import { withWatchdog } from '../../postgres/watchdog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { migrate } from '../../postgres/migrate.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
@@ -76,7 +76,9 @@ export async function survey(options: SurveyOptions): Promise<Survey> {
 }
 
 const reaching = <T>(address: NodeAddress, work: (client: pg.Client) => Promise<T>): Promise<T> =>
-  withConnection(address, connection, (client) => answered([{ node: address, client }], () => work(client)));
+  withConnection(address, connection, (client) =>
+    withWatchdog([{ node: address, client }], () => work(client)),
+  );
 
 const unknown = { identity: null, isSetUp: false, topology: noTopology };
 

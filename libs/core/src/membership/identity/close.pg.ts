@@ -13,7 +13,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { sessionRole } from '../../postgres/session-role.pg.ts';
+import { sessionRole } from '../../postgres/rights.pg.ts';
 
 const lockMs = 1000;
 const triggerName = 'pgquorum_refuse';

@@ -2,6 +2,7 @@
  * Reads the facts that preflight.ts judges from each database, as the role of pgquorum. Changes nothing: what it tries
  * is rolled back. The database may already be a node or not.
  */
+import { statfs } from 'node:fs/promises';
 import { performance } from 'node:perf_hooks';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
@@ -11,7 +12,6 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { defineJob, type JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import { loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
-import { freeDisk } from '../../postgres/free-disk.ts';
 import {
   lookedAtSettings,
   type CollectionFact,
@@ -258,4 +258,27 @@ async function measureClock(client: pg.Client): Promise<ClockSample | null> {
     samples.push(takeSample(rows[0]!.ms, sentMs, performance.now()));
   }
   return bestSample(samples);
+}
+
+const isHere = (url: string): boolean => {
+  const { hostname, searchParams } = new URL(url);
+  const host = searchParams.get('host') ?? hostname;
+  return host === '' || host.startsWith('/') || /^(localhost|127\.\d+\.\d+\.\d+|\[?::1\]?)$/.test(host);
+};
+
+/**
+ * The disk space of a server on this machine. Null if the server runs on another machine or in a container, or if the
+ * role may not see the path of its data directory.
+ */
+async function freeDisk(
+  url: string,
+  dataDirectory: string | undefined,
+): Promise<{ freeBytes: number; totalBytes: number } | null> {
+  if (dataDirectory === undefined || !isHere(url)) return null;
+  try {
+    const { bavail, blocks, bsize } = await statfs(dataDirectory);
+    return { freeBytes: bavail * bsize, totalBytes: blocks * bsize };
+  } catch {
+    return null; // there is no such folder here: the server is behind a forwarded port
+  }
 }

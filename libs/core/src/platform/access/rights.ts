@@ -64,7 +64,7 @@ export class Rights {
     this.#grants = grants.filter(({ collections }) => collections !== null);
   }
 
-  /** `collection` null: the capability is needed for all collections. */
+  /** If `collection` is null, the caller needs the capability for all collections. */
   has(capability: Capability, collection: string | null = null): boolean {
     if (this.#everywhere.has(capability)) return true;
     if (collection === null) return false;

@@ -8,7 +8,7 @@ import type { Paces } from './pace.ts';
 /** An edge counts as slowed down if it waited for more than this part of the time. */
 const heldPart = 0.1;
 /** How many measurements in a row must agree. */
-const looks = 2;
+const samplesToAgree = 2;
 
 interface Seen {
   heldMs: number;
@@ -26,11 +26,11 @@ export class PaceWatch {
   }
 
   /** Publishes events for the edges into this node. The last state is stored on the node, so no event is repeated. */
-  async tell(client: Pick<pg.ClientBase, 'query'>, target: number): Promise<void> {
+  async emitEvents(client: Pick<pg.ClientBase, 'query'>, target: number): Promise<void> {
     const { bytesPerSecond, totalBytesPerSecond } = this.#paces.limits;
     for (const edge of this.#paces.all) {
       if (edge.target !== target) continue;
-      const held = this.#look(`${edge.origin} ${edge.target}`, edge.pace.heldMs);
+      const held = this.#sample(`${edge.origin} ${edge.target}`, edge.pace.heldMs);
       if (held === null) continue;
       await client.query(
         `with changed as (
@@ -49,7 +49,7 @@ export class PaceWatch {
   }
 
   /** Returns null if the state is not clear yet, or was reported before. */
-  #look(key: string, heldMs: number): boolean | null {
+  #sample(key: string, heldMs: number): boolean | null {
     const nowMs = performance.now();
     const before = this.#seen.get(key);
     if (before === undefined) {
@@ -59,6 +59,6 @@ export class PaceWatch {
     const held = heldMs - before.heldMs > heldPart * (nowMs - before.atMs);
     const times = held === before.held ? before.times + 1 : 1;
     this.#seen.set(key, { heldMs, atMs: nowMs, held, times });
-    return times === looks ? held : null;
+    return times === samplesToAgree ? held : null;
   }
 }

@@ -5,7 +5,7 @@
 import type { Limits } from './limits.ts';
 import { TokenBucket } from './token-bucket.ts';
 
-/** What a reader of a change log uses to respect the limit. */
+/** A reader of a change log uses this to respect the limit. */
 export interface Pace {
   /** Counts bytes that were read. */
   spend(bytes: number): void;

@@ -13,7 +13,7 @@ export class TokenBucket {
   #level = 0;
   #atMs: number;
 
-  /** `bytesPerSecond` null: no limit. */
+  /** If `bytesPerSecond` is null, there is no limit. */
   constructor(bytesPerSecond: number | null, nowMs: number) {
     this.#perMs = bytesPerSecond === null ? null : bytesPerSecond / 1000;
     this.#atMs = nowMs;

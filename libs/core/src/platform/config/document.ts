@@ -1,11 +1,13 @@
 /** Generates docs/reference/settings.md from the table. Pure. */
 import { z } from 'zod';
 import { wrapped } from '../wrapped.ts';
-import { accessSettings } from './access-settings.ts';
-import { kafkaSecuritySettings } from './kafka-security-settings.ts';
-import { limitSettings } from './limit-settings.ts';
-import { replicationSettings } from './replication-settings.ts';
-import { settingsTable } from './settings.ts';
+import {
+  accessSettings,
+  kafkaSecuritySettings,
+  settingsTable,
+  limitSettings,
+  replicationSettings,
+} from './settings.ts';
 
 interface Shown {
   readonly env: string;

@@ -3,21 +3,476 @@
  * environment or from `pgquorum.yaml`; the environment wins. All mistakes are reported together. `--help` and
  * docs/reference/settings.md are generated from this table.
  *
- * To add a setting, add it to `settingsTable`, or to the part to which it belongs (`…-settings.ts` beside this file).
+ * To add a setting, add it to `settingsTable`, or to one of its parts, which are the sections of the document.
  * `UnsetKey` must have the keys of all settings without a default, and no others. Then run `npm run generate`, which
  * writes the document.
  */
 import { z } from 'zod';
 import { parse as parseYaml } from 'yaml';
+import { keysMistake } from '../access/api-key.ts';
 import { PgquorumError } from '../errors/error.ts';
 import { placementKinds } from './placement-kinds.ts';
-import { accessSettings, type UnsetAccessKey } from './access-settings.ts';
-import { limitSettings, type UnsetLimitKey } from './limit-settings.ts';
-import { replicationSettings } from './replication-settings.ts';
-import { withoutServiceLinks } from './service-links.ts';
-import { kafkaSecuritySettings } from './kafka-security-settings.ts';
 import { levels } from './levels.ts';
-import { commaList, integer, MIB, setting, text, type Setting } from './setting.ts';
+
+const text = (pattern?: RegExp) =>
+  pattern ? z.string().regex(pattern, `must match ${pattern.source}`) : z.string().min(1);
+const integer = (min: number, max: number) =>
+  z
+    .union(
+      [
+        z.number(),
+        z
+          .string()
+          .regex(/^-?\d+$/, 'must be a whole number')
+          .transform(Number),
+      ],
+      'must be a whole number',
+    )
+    .pipe(z.number().int().min(min).max(max));
+const commaList = z
+  .union([z.array(z.string()), z.string().transform((value) => value.split(',').map((part) => part.trim()))])
+  .pipe(z.array(z.string().min(1)).min(1));
+
+interface Setting<T extends z.ZodType> {
+  readonly env: string;
+  readonly schema: T;
+  readonly fallback: z.infer<T> | undefined;
+  readonly unit?: string;
+  readonly secret?: boolean;
+  readonly about: string;
+}
+const setting = <T extends z.ZodType>(
+  env: string,
+  schema: T,
+  fallback: z.infer<T> | undefined,
+  about: string,
+  extra: { unit?: string; secret?: boolean } = {},
+): Setting<T> => ({ env, schema, fallback, about, ...extra });
+
+const MIB = 1024 * 1024;
+
+export const kafkaSecuritySettings = {
+  kafkaTls: setting(
+    'PGQUORUM_KAFKA_TLS',
+    z.enum(['off', 'on']),
+    'off',
+    'Whether to use TLS for connections to the brokers. Their certificates must be valid for the names in ' +
+      "PGQUORUM_KAFKA_BROKERS and in the brokers' `advertised.listeners`.",
+  ),
+  kafkaTlsCaFile: setting(
+    'PGQUORUM_KAFKA_TLS_CA_FILE',
+    text(),
+    undefined,
+    'PEM file with the authorities that sign the certificates of the brokers. If unset, the authorities that ' +
+      'Node.js knows.',
+  ),
+  kafkaTlsCertFile: setting(
+    'PGQUORUM_KAFKA_TLS_CERT_FILE',
+    text(),
+    undefined,
+    'PEM file with the client certificate, for brokers that ask for one.',
+  ),
+  kafkaTlsKeyFile: setting(
+    'PGQUORUM_KAFKA_TLS_KEY_FILE',
+    text(),
+    undefined,
+    'PEM file with the private key of PGQUORUM_KAFKA_TLS_CERT_FILE.',
+  ),
+  kafkaSaslMechanism: setting(
+    'PGQUORUM_KAFKA_SASL_MECHANISM',
+    z.enum(['plain', 'scram-sha-256', 'scram-sha-512']),
+    undefined,
+    'How to log in to the brokers. If unset, pgquorum does not log in. `plain` sends the password unencrypted ' +
+      'and needs PGQUORUM_KAFKA_TLS.',
+  ),
+  kafkaSaslUsername: setting('PGQUORUM_KAFKA_SASL_USERNAME', text(), undefined, 'User name for the brokers.'),
+  kafkaSaslPassword: setting('PGQUORUM_KAFKA_SASL_PASSWORD', text(), undefined, 'Password of that user.', {
+    secret: true,
+  }),
+} as const;
+
+/** The length of an HMAC-SHA-256 signature. A shorter secret would be easier to guess than the signature. */
+const secretCharactersMin = 32;
+
+const loopback = /^http:\/\/(localhost|127\.\d+\.\d+\.\d+|\[::1\])(:\d+)?(\/|$)/;
+const keySetUrl = z
+  .string()
+  .refine((url) => URL.canParse(url) && (url.startsWith('https://') || loopback.test(url)), {
+    message: 'must begin with https://, or http:// and a loopback address',
+  })
+  .refine((url) => !URL.canParse(url) || new URL(url).username === '', {
+    message: 'must not contain a user or a password',
+  });
+
+export const accessSettings = {
+  apiKeys: setting(
+    'PGQUORUM_API_KEYS',
+    commaList.superRefine((entries, context) => {
+      const mistake = keysMistake(entries);
+      if (mistake !== null) context.addIssue({ code: 'custom', message: mistake });
+    }),
+    undefined,
+    'Comma-separated list of API keys. Write each key in plain text or as `name=sha256:<digest>[:<grants>]` ' +
+      '(docs/operating/security.md). If set, every call except health checks needs a key or a token.',
+    { secret: true },
+  ),
+  jwtSecret: setting(
+    'PGQUORUM_JWT_SECRET',
+    z.string().min(secretCharactersMin),
+    undefined,
+    'Secret of at least 32 characters that verifies tokens signed with HS256. If set, the gateway accepts ' +
+      'tokens as well as API keys.',
+    { secret: true },
+  ),
+  jwtPublicKeyFile: setting(
+    'PGQUORUM_JWT_PUBLIC_KEY_FILE',
+    text(),
+    undefined,
+    'PEM file with the public key that verifies tokens: an RSA key for RS256, a P-256 key for ES256. Needs ' +
+      'PGQUORUM_JWT_AUDIENCE.',
+  ),
+  jwtJwksUrl: setting(
+    'PGQUORUM_JWT_JWKS_URL',
+    keySetUrl,
+    undefined,
+    'Address from which the gateway reads the public keys (JWKS) that verify tokens signed with RS256 or ES256. ' +
+      'Needs PGQUORUM_JWT_AUDIENCE.',
+  ),
+  jwtIssuer: setting(
+    'PGQUORUM_JWT_ISSUER',
+    text(),
+    undefined,
+    'Required value of the claim `iss` of a token. If unset, any value is accepted.',
+  ),
+  jwtAudience: setting(
+    'PGQUORUM_JWT_AUDIENCE',
+    text(),
+    undefined,
+    'Value that the claim `aud` of a token must equal or contain. If unset, any value is accepted.',
+  ),
+  jwtClaim: setting(
+    'PGQUORUM_JWT_CLAIM',
+    text(),
+    'pgquorum',
+    'Claim that lists the capabilities of the caller (docs/operating/security.md).',
+  ),
+  tlsCertFile: setting(
+    'PGQUORUM_TLS_CERT_FILE',
+    text(),
+    undefined,
+    'PEM file with the certificate of the gateway and its intermediate certificates. If set, HTTP and gRPC ' +
+      'accept only TLS.',
+  ),
+  tlsKeyFile: setting(
+    'PGQUORUM_TLS_KEY_FILE',
+    text(),
+    undefined,
+    'PEM file with the private key of PGQUORUM_TLS_CERT_FILE.',
+  ),
+  tlsClientCaFile: setting(
+    'PGQUORUM_TLS_CLIENT_CA_FILE',
+    text(),
+    undefined,
+    'PEM file with the authorities that sign client certificates. If set, every call except health checks needs ' +
+      'such a certificate, as well as a key or token.',
+  ),
+} as const;
+
+export const limitSettings = {
+  rateLimitPerS: setting(
+    'PGQUORUM_RATE_LIMIT_PER_S',
+    integer(1, 1_000_000),
+    undefined,
+    'How many requests per second each caller may send to a gateway. Further requests fail with rate_limited. ' +
+      'If unset, no limit.',
+    { unit: 'requests' },
+  ),
+  rateLimitBurst: setting(
+    'PGQUORUM_RATE_LIMIT_BURST',
+    integer(1, 1_000_000),
+    undefined,
+    'How many requests a caller may send at once after a pause. If unset, the requests of one second.',
+    { unit: 'requests' },
+  ),
+  requestsMax: setting(
+    'PGQUORUM_REQUESTS_MAX',
+    integer(1, 100_000),
+    256,
+    'How many requests a gateway processes at the same time. Streams have their own limit.',
+    { unit: 'requests' },
+  ),
+  requestsWaitingMax: setting(
+    'PGQUORUM_REQUESTS_WAITING_MAX',
+    integer(0, 1_000_000),
+    1024,
+    'How many further requests may wait in the queue. Requests beyond that fail with overloaded.',
+    { unit: 'requests' },
+  ),
+  requestsWaitMs: setting(
+    'PGQUORUM_REQUESTS_WAIT_MS',
+    integer(0, 60_000),
+    5000,
+    'How long a request may wait in the queue. Then it fails with overloaded.',
+    { unit: 'ms' },
+  ),
+} as const;
+
+export const changeFormats = ['protobuf', 'cloudevents', 'debezium', 'debezium-schema'] as const;
+
+export const rebalanceModes = ['off', 'suggest', 'on'] as const;
+export type RebalanceMode = (typeof rebalanceModes)[number];
+
+export const replicationSettings = {
+  syncIntervalMs: setting(
+    'PGQUORUM_SYNC_INTERVAL_MS',
+    integer(0, 60_000),
+    0,
+    'How long a replicator waits for more changes before it applies a small batch.',
+    { unit: 'ms' },
+  ),
+  batchSize: setting(
+    'PGQUORUM_BATCH_SIZE',
+    integer(1, 10_000),
+    1000,
+    'Largest number of changes in one apply transaction.',
+    { unit: 'changes' },
+  ),
+  bandwidthBytesPerS: setting(
+    'PGQUORUM_BANDWIDTH_BYTES_PER_S',
+    integer(0, 1e12),
+    0,
+    'Largest number of bytes per second that an edge reads from a change log and from tables that it copies; 0 ' +
+      '= no limit. PUT /v1/replication/throttle overrides this setting.',
+    { unit: 'bytes' },
+  ),
+  bandwidthTotalBytesPerS: setting(
+    'PGQUORUM_BANDWIDTH_TOTAL_BYTES_PER_S',
+    integer(0, 1e12),
+    0,
+    'The same limit for all edges into one node together; 0 = no limit.',
+    { unit: 'bytes' },
+  ),
+  walBudgetBytes: setting(
+    'PGQUORUM_WAL_BUDGET_BYTES',
+    integer(0, 1e15),
+    0,
+    'How much WAL a node may keep for a peer before the cluster status reports a problem; 0 = no budget.',
+    { unit: 'bytes' },
+  ),
+  walBudgetPolicy: setting(
+    'PGQUORUM_WAL_BUDGET_POLICY',
+    z.enum(['keep', 'release']),
+    'keep',
+    'What a node does when it keeps more WAL than the budget for a peer that is away: `keep` the WAL, or ' +
+      '`release` it. After `release`, the peer is resynced when it returns.',
+  ),
+  compression: setting(
+    'PGQUORUM_COMPRESSION',
+    z.enum(['none', 'gzip', 'zstd', 'lz4', 'snappy']),
+    'none',
+    'Compression of the messages in Kafka.',
+  ),
+  changeFormat: setting(
+    'PGQUORUM_CHANGE_FORMAT',
+    z.enum(changeFormats),
+    'protobuf',
+    'Only with Kafka: with any value except `protobuf`, pgquorum also publishes every change as JSON in this ' +
+      'format, in a second topic for each change topic.',
+  ),
+  replicationFactor: setting(
+    'PGQUORUM_REPLICATION_FACTOR',
+    integer(1, 64).optional(),
+    undefined,
+    'How many nodes hold each shard of a new collection, if its definition has no replicationFactor. If unset, ' +
+      'or not smaller than the number of nodes, all nodes hold every shard.',
+    { unit: 'nodes' },
+  ),
+  rebalance: setting(
+    'PGQUORUM_REBALANCE',
+    z.enum(rebalanceModes),
+    'on',
+    'What happens to shards when a node joins, leaves, or is down for long: they move (`on`), an event has a plan ' +
+      '(`suggest`), or nothing (`off`). PUT /v1/cluster/rebalance/mode overrides this setting.',
+  ),
+  rebalanceAfterMs: setting(
+    'PGQUORUM_REBALANCE_AFTER_MS',
+    integer(0, 2_592_000_000),
+    900_000,
+    'How long a node must be down before a rebalance copies its shards to other nodes.',
+    { unit: 'ms' },
+  ),
+  applyLanes: setting(
+    'PGQUORUM_APPLY_LANES',
+    integer(1, 64),
+    2,
+    'How many appliers each edge runs in parallel. Each applies the changes of its own shards.',
+  ),
+  transactionBytesMax: setting(
+    'PGQUORUM_TRANSACTION_BYTES_MAX',
+    integer(64 * 1024, 4096 * MIB),
+    64 * MIB,
+    'How many rows of one transaction capture holds in memory. For larger transactions it reads the rows again ' +
+      'from the table.',
+    { unit: 'bytes' },
+  ),
+  resyncKeysPerS: setting(
+    'PGQUORUM_RESYNC_KEYS_PER_S',
+    integer(1, 10_000_000),
+    20_000,
+    'Largest number of keys per second that the resync of an edge copies.',
+    { unit: 'keys' },
+  ),
+  requestRetentionMs: setting(
+    'PGQUORUM_REQUEST_RETENTION_MS',
+    integer(60_000, 2_592_000_000),
+    86_400_000,
+    'How long a node remembers the idempotency keys of requests. Repeating a request with its Idempotency-Key ' +
+      'is safe for that long.',
+    { unit: 'ms' },
+  ),
+  conflictsKeptMax: setting(
+    'PGQUORUM_CONFLICTS_KEPT_MAX',
+    integer(0, 100_000_000),
+    1_000_000,
+    'How many closed conflict records a node keeps. It deletes the oldest first. It always keeps open conflicts.',
+    { unit: 'records' },
+  ),
+  conflictsKeptMs: setting(
+    'PGQUORUM_CONFLICTS_KEPT_MS',
+    integer(60_000, 315_360_000_000),
+    7_776_000_000,
+    'How long a node keeps closed conflict records. It always keeps open conflicts.',
+    { unit: 'ms' },
+  ),
+  eventsKeptMs: setting(
+    'PGQUORUM_EVENTS_KEPT_MS',
+    integer(60_000, 2_592_000_000),
+    86_400_000,
+    'How long a node keeps events. A client can resume an event stream for that long.',
+    { unit: 'ms' },
+  ),
+  changesKeptBytes: setting(
+    'PGQUORUM_CHANGES_KEPT_BYTES',
+    integer(MIB, 1024 * 1024 * MIB),
+    1024 * MIB,
+    'How much WAL each node keeps so that clients can resume change streams. A node keeps none before the first ' +
+      'stream. With Kafka, the topics keep the changes instead.',
+    { unit: 'bytes' },
+  ),
+  changesUnusedMs: setting(
+    'PGQUORUM_CHANGES_UNUSED_MS',
+    integer(60_000, 2_592_000_000),
+    86_400_000,
+    'How long a node continues to keep WAL for change streams after the last stream has ended.',
+    { unit: 'ms' },
+  ),
+  heartbeatIntervalMs: setting(
+    'PGQUORUM_HEARTBEAT_INTERVAL_MS',
+    integer(50, 60_000),
+    1000,
+    'How often a node writes its heartbeat row; half as often while nobody writes to the node.',
+    { unit: 'ms' },
+  ),
+  electionTimeoutMinMs: setting(
+    'PGQUORUM_ELECTION_TIMEOUT_MIN_MS',
+    integer(150, 600_000),
+    1500,
+    'How long a node waits for a silent leader, at least, before it asks for votes. Choose ' +
+      'ten round trips between the farthest nodes, or more.',
+    { unit: 'ms' },
+  ),
+  electionTimeoutMaxMs: setting(
+    'PGQUORUM_ELECTION_TIMEOUT_MAX_MS',
+    integer(150, 600_000),
+    2100,
+    'How long it waits at most. Each node chooses a random time between the two.',
+    { unit: 'ms' },
+  ),
+  maxEntriesPerAppend: setting(
+    'PGQUORUM_MAX_ENTRIES_PER_APPEND',
+    integer(1, 100_000),
+    100,
+    'Largest number of Raft entries that the leader sends in one message.',
+    { unit: 'entries' },
+  ),
+  snapshotThreshold: setting(
+    'PGQUORUM_SNAPSHOT_THRESHOLD',
+    integer(1, 1_000_000),
+    1000,
+    'After this many Raft entries a node stores the topology as a whole, and deletes older entries.',
+    { unit: 'entries' },
+  ),
+  resumeAfterMs: setting(
+    'PGQUORUM_RESUME_AFTER_MS',
+    integer(0, 86_400_000),
+    30_000,
+    'If a server and its replicator have both restarted while other voters are down, the node takes part in ' +
+      'decisions again after this time, although nobody can confirm that it has lost nothing. With 0 it waits for ' +
+      'the voters or for an operator.',
+    { unit: 'ms' },
+  ),
+  failureTimeoutMs: setting(
+    'PGQUORUM_FAILURE_TIMEOUT_MS',
+    integer(200, 600_000),
+    5000,
+    'How long a node may be silent, at least, before it is suspect. The leader waits longer for a node that is ' +
+      'often late, and declares it down after twice the time.',
+    { unit: 'ms' },
+  ),
+  lagReadyMaxMs: setting(
+    'PGQUORUM_LAG_READY_MAX_MS',
+    integer(100, 3_600_000),
+    30_000,
+    'If an edge lags more than this, or a change is parked for longer, health reports a problem.',
+    { unit: 'ms' },
+  ),
+  lagExceededMs: setting(
+    'PGQUORUM_LAG_EXCEEDED_MS',
+    integer(100, 86_400_000),
+    10_000,
+    'If an edge lags more than this, an event `lag-exceeded` is recorded, and another event when it lags less ' +
+      'than half of this.',
+    { unit: 'ms' },
+  ),
+  verifyRowsPerS: setting(
+    'PGQUORUM_VERIFY_ROWS_PER_S',
+    integer(0, 10_000_000),
+    2000,
+    'Average number of versions per second that the replicator of each node compares in continuous ' +
+      'verification; 0 = no continuous verification, and tombstones are never purged.',
+    { unit: 'versions/s' },
+  ),
+  verifyIntervalMs: setting(
+    'PGQUORUM_VERIFY_INTERVAL_MS',
+    integer(100, 2_592_000_000),
+    3_600_000,
+    'Shortest time between two verifications of a shard.',
+    { unit: 'ms' },
+  ),
+  tombstoneGraceMs: setting(
+    'PGQUORUM_TOMBSTONE_GRACE_MS',
+    integer(0, 31_536_000_000),
+    604_800_000,
+    'Shortest time that a node keeps tombstones. After that, it removes a tombstone once every node has it.',
+    { unit: 'ms' },
+  ),
+  indexCheckIntervalMs: setting(
+    'PGQUORUM_INDEX_CHECK_INTERVAL_MS',
+    integer(0, 86_400_000),
+    60_000,
+    'How often to look for vector indexes that no longer reach all rows after a vacuum, and to rebuild them; 0 ' +
+      '= never.',
+    { unit: 'ms' },
+  ),
+  clockDriftMaxMs: setting(
+    'PGQUORUM_CLOCK_DRIFT_MAX_MS',
+    integer(1, 86_400_000),
+    500,
+    'If the clock of a node differs by more than this from the median of all nodes, the node is reported ' +
+      'degraded. Its changes are still applied.',
+    { unit: 'ms' },
+  ),
+} as const;
 
 export const nodeNamePattern = /^[a-z][a-z0-9_-]{0,31}$/;
 
@@ -270,8 +725,9 @@ type UnsetKey =
   | 'kafkaBrokers'
   | 'kafkaReplication'
   | Exclude<keyof typeof kafkaSecuritySettings, 'kafkaTls'>
-  | UnsetAccessKey
-  | UnsetLimitKey
+  | Exclude<keyof typeof accessSettings, 'jwtClaim'>
+  | 'rateLimitPerS'
+  | 'rateLimitBurst'
   | 'replicatorNodes'
   | 'resolversDir';
 
@@ -349,4 +805,42 @@ export function describeSettings(): string[] {
     const shown = entry.fallback === undefined ? 'unset' : String(entry.fallback);
     return `${entry.env} (${shown}${'unit' in entry && entry.unit ? ` ${entry.unit}` : ''}): ${entry.about}`;
   });
+}
+
+type Environment = Readonly<Record<string, string | undefined>>;
+
+const portPattern = /^\d+$/;
+const addressPattern = /^[\da-f]*[.:][\da-f.:]+$/i;
+const urlPattern = /^(tcp|udp|sctp):\/\/\S+:\d+$/;
+
+/** Each entry has the end of a variable's name, after the name of the Service, and the form of its value. */
+const serviceLinkForms: readonly (readonly [suffix: RegExp, value: RegExp])[] = [
+  [/^SERVICE_HOST$/, addressPattern],
+  [/^SERVICE_PORT(_\w+)?$/, portPattern],
+  [/^PORT(_\d+_(TCP|UDP|SCTP))?$/, urlPattern],
+  [/^PORT_\d+_(TCP|UDP|SCTP)_PROTO$/, /^(tcp|udp|sctp)$/],
+  [/^PORT_\d+_(TCP|UDP|SCTP)_PORT$/, portPattern],
+  [/^PORT_\d+_(TCP|UDP|SCTP)_ADDR$/, addressPattern],
+];
+
+/**
+ * Kubernetes gives every pod variables for each Service of its namespace. For a Service `pgquorum-http`, their names
+ * begin with PGQUORUM_HTTP_, and one of them is PGQUORUM_HTTP_PORT=tcp://10.0.0.7:8080. They are not settings.
+ *
+ * A variable is left out only if its name and its value have such a form, and if the host and port of its Service are
+ * set too. So a mistyped setting remains an error.
+ */
+function withoutServiceLinks(env: Environment): Environment {
+  const prefixes = Object.keys(env)
+    .flatMap((name) => /^(\w+_)SERVICE_HOST$/.exec(name)?.[1] ?? [])
+    .filter((prefix) => env[`${prefix}SERVICE_PORT`] !== undefined);
+  const isLink = (name: string, given: string): boolean =>
+    prefixes.some(
+      (prefix) =>
+        name.startsWith(prefix) &&
+        serviceLinkForms.some(
+          ([suffix, value]) => suffix.test(name.slice(prefix.length)) && value.test(given),
+        ),
+    );
+  return Object.fromEntries(Object.entries(env).filter(([name, given]) => !isLink(name, given ?? '')));
 }

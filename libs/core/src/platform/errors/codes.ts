@@ -2,12 +2,36 @@
  * The registry of error codes: the HTTP and gRPC status, whether a retry can help, and a hint for the operator. Codes
  * are stable forever; their texts may improve. docs/reference/errors.md is generated from this table.
  */
-import { accessCodes } from './access-codes.ts';
-import { entry, type CodeEntry } from './code-entry.ts';
-import { jobCodes } from './job-codes.ts';
-import { leaseCodes } from './lease-codes.ts';
-import { nodeCodes } from './node-codes.ts';
-import { vectorCodes } from './vector-codes.ts';
+
+export type GrpcStatus =
+  | 'INVALID_ARGUMENT'
+  | 'NOT_FOUND'
+  | 'ALREADY_EXISTS'
+  | 'PERMISSION_DENIED'
+  | 'UNAUTHENTICATED'
+  | 'RESOURCE_EXHAUSTED'
+  | 'FAILED_PRECONDITION'
+  | 'ABORTED'
+  | 'UNIMPLEMENTED'
+  | 'INTERNAL'
+  | 'UNAVAILABLE'
+  | 'DEADLINE_EXCEEDED';
+
+export interface CodeEntry {
+  readonly http: number;
+  readonly grpc: GrpcStatus;
+  readonly retry: boolean;
+  readonly title: string;
+  readonly hint: string;
+}
+
+const entry = (http: number, grpc: GrpcStatus, retry: boolean, title: string, hint: string): CodeEntry => ({
+  http,
+  grpc,
+  retry,
+  title,
+  hint,
+});
 
 export const errorCodes = {
   // requests
@@ -74,7 +98,45 @@ export const errorCodes = {
     'There is no such route',
     'See docs/reference/api.md, or GET /openapi.json.',
   ),
-  ...accessCodes,
+  // callers that may not call, or call too often
+  host_not_allowed: entry(
+    403,
+    'PERMISSION_DENIED',
+    false,
+    'The host name or the origin of the request is not allowed',
+    'Without API keys, a gateway answers only requests that are sent to the loopback host and that come from ' +
+      'its own pages.',
+  ),
+  unauthenticated: entry(
+    401,
+    'UNAUTHENTICATED',
+    false,
+    'The request has no valid API key or token',
+    'Send an API key or a token as "authorization: Bearer …". An API key may also be sent as "x-api-key".',
+  ),
+  permission_denied: entry(
+    403,
+    'PERMISSION_DENIED',
+    false,
+    'The caller lacks a capability',
+    'The detail names the capability. An administrator grants capabilities together with the key; see ' +
+      'docs/operating/security.md.',
+  ),
+  rate_limited: entry(
+    429,
+    'RESOURCE_EXHAUSTED',
+    true,
+    'The caller sends too many requests',
+    'Wait for the time in Retry-After (RetryInfo with gRPC), or ask the administrator to raise ' +
+      'PGQUORUM_RATE_LIMIT_PER_S.',
+  ),
+  identity_unavailable: entry(
+    503,
+    'UNAVAILABLE',
+    true,
+    'The gateway cannot read the public keys that verify tokens',
+    'Check that the address in PGQUORUM_JWT_JWKS_URL is correct and that its server answers. API keys still work.',
+  ),
   // collections
   collection_not_found: entry(
     404,
@@ -199,8 +261,220 @@ export const errorCodes = {
     'The detail says what is supported.',
   ),
   // vectors
-  ...nodeCodes,
-  ...vectorCodes,
+  // requests that name a node
+  node_not_found: entry(
+    404,
+    'NOT_FOUND',
+    false,
+    'There is no such node',
+    'List the nodes with GET /v1/cluster/nodes.',
+  ),
+  node_exists: entry(
+    409,
+    'ALREADY_EXISTS',
+    false,
+    'This name belongs, or belonged, to another node',
+    'Choose another name, or remove the other node first. The name of a node that was declared lost ' +
+      'cannot be used again.',
+  ),
+  node_reachable: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The node to be declared lost is running',
+    'Remove the node without ?lost=true. It then first sends the other nodes the changes that only it has. To ' +
+      'give up those changes, stop the server of the node first.',
+  ),
+  node_answers: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'A server answers at the address of the node to be declared lost',
+    'The detail says what answered. A server that is starting, or that has no free connection, is alive: wait ' +
+      'for it. If the data of the node is gone, repeat the request with ?despite=<answer>.',
+  ),
+  node_removed: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The node was removed from the cluster',
+    'If the database was declared lost and is back, see docs/operating/nodes.md.',
+  ),
+  discovery_failed: entry(
+    503,
+    'UNAVAILABLE',
+    true,
+    'The nodes could not be found in DNS',
+    'The detail says what DNS and the databases answered. Correct the records or PGQUORUM_DISCOVERY, and start ' +
+      'again. See docs/start/your-databases.md.',
+  ),
+  last_node: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The last node cannot be removed',
+    'No node would hold the rows. Add another node first.',
+  ),
+  rebalance_running: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'Another rebalance is running',
+    'The detail names its job. Only one rebalance runs at a time: wait for that job or cancel it, then repeat the ' +
+      'request.',
+  ),
+  membership_busy: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'Another node is joining or leaving',
+    'The detail names the node. Nodes join and leave one at a time: repeat the request when the job of that ' +
+      'node has ended.',
+  ),
+  vector_not_found: entry(
+    404,
+    'NOT_FOUND',
+    false,
+    'There is no such vector',
+    'The vector was never written, or it was deleted.',
+  ),
+  invalid_vector: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The vector is not valid',
+    'A vector is an array of finite numbers, or {"base64": little-endian float32}. A sparse vector is ' +
+      '{"indices", "values"}. A bit vector is a string of 0 and 1.',
+  ),
+  dimension_mismatch: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The vector has the wrong dimension',
+    'All vectors of a collection must have the dimension of its definition.',
+  ),
+  invalid_key: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The id is not valid',
+    'An id is a string of 1 to 512 bytes without the character NUL.',
+  ),
+  invalid_metadata: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The metadata is not valid',
+    'Metadata is a JSON object without the character NUL, of at most 1 MiB and 64 levels.',
+  ),
+  duplicate_key: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The batch contains the same id twice',
+    'Send each id only once in a batch.',
+  ),
+  consistency_not_met: entry(
+    504,
+    'DEADLINE_EXCEEDED',
+    true,
+    'Too few replicas confirmed the write in time',
+    'The write is stored on the nodes that the receipt names, and will reach the other nodes. To wait for ' +
+      'the missing confirmations, send the write again with the same Idempotency-Key, to any gateway.',
+  ),
+  invalid_token: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The token is not valid',
+    'Send the token unchanged, as the answer to the write contained it, and for the same collection.',
+  ),
+  not_yet_visible: entry(
+    504,
+    'DEADLINE_EXCEEDED',
+    true,
+    'No node has the write of the token yet',
+    'Try again, with a larger timeoutMs, or read without the token. GET /v1/replication/lag says which ' +
+      'node is behind.',
+  ),
+  constraint_violated: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'A constraint or trigger of the table refuses the row',
+    'The detail names the constraint. Nothing of the batch was written on that node.',
+  ),
+  version_mismatch: entry(
+    412,
+    'ABORTED',
+    false,
+    'The current version of the vector is not the expected one',
+    'Read the vector again, then repeat the request with its version.',
+  ),
+  idempotency_key_reused: entry(
+    409,
+    'ALREADY_EXISTS',
+    false,
+    'The idempotency key was already used with another body',
+    'Use a new key for each new request.',
+  ),
+  model_unknown: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The collection does not list this embedding model',
+    'Append it to conflicts.models of the collection, or correct its spelling.',
+  ),
+  model_outdated: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The stored vector has an embedding of a later model',
+    'This item was not written. Embed with the later model, or use another id.',
+  ),
+  crdt_unknown_field: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The collection declares no such CRDT field',
+    'See conflicts.crdt of the collection for its fields.',
+  ),
+  crdt_wrong_operation: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The type of the CRDT field has no such operation',
+    'A g-counter has the operation increment, a pn-counter increment and decrement, an lww-register set, an ' +
+      'or-set add and remove.',
+  ),
+  crdt_bad_value: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The value cannot be used in this operation',
+    'The detail names the field and the values that it accepts.',
+  ),
+  crdt_overflow: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The CRDT field is full',
+    'The largest value of a counter is 9007199254740991, and a set has at most 10000 elements. Nothing was changed.',
+  ),
+  shard_elsewhere: entry(
+    409,
+    'FAILED_PRECONDITION',
+    true,
+    'This node does not hold the shard',
+    'Write on one of the replicas that the hint names, or through the gateway.',
+  ),
+  version_missing: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The row has no version',
+    'The row was written while the triggers of its table were disabled. Any update of the row gives it a version.',
+  ),
   // dead letters
   dead_letter_not_found: entry(
     404,
@@ -247,8 +521,115 @@ export const errorCodes = {
     'The table no longer has one of the columns of the losing row.',
   ),
   // jobs and statements on all nodes
-  ...jobCodes,
-  ...leaseCodes,
+  // statements on all nodes
+  ddl_refused: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The statement cannot be run on all nodes',
+    'The detail says why. docs/operating/tables.md lists the statements that can be run on all nodes. Run other ' +
+      'schema changes on each node yourself. Run a statement that writes rows on one node only, because its rows are ' +
+      'replicated (docs/guides/migrations.md).',
+  ),
+  ddl_failed: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The statement failed on a node',
+    'The detail names the node that failed, and the nodes on which the statement has succeeded. A failed alter ' +
+      'table is undone on all nodes. Remove the cause and send the statement again.',
+  ),
+  // jobs
+  job_not_found: entry(
+    404,
+    'NOT_FOUND',
+    false,
+    'There is no such job',
+    'List the jobs with GET /v1/jobs. A job is deleted a week after it has ended.',
+  ),
+  job_finished: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The job has ended',
+    'There is nothing left to cancel.',
+  ),
+  job_cancelled: entry(
+    409,
+    'ABORTED',
+    false,
+    'The job was cancelled',
+    'Somebody sent DELETE /v1/jobs/{id}. Start the work again if you still want it.',
+  ),
+  job_irrevocable: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The job can no longer be cancelled',
+    'The job has begun a step that cannot be undone. It continues until it is done.',
+  ),
+  job_abandoned: entry(
+    500,
+    'INTERNAL',
+    false,
+    'The job failed because its replicators stopped repeatedly while they ran it',
+    'The logs of the replicators say why they stopped. Remove the cause, then start the work again.',
+  ),
+  // leases and leased collections
+  lease_held: entry(
+    409,
+    'ABORTED',
+    false,
+    'Somebody else holds the lease',
+    'The answer names the holder. Send waitMs to wait in line for the lease.',
+  ),
+  lease_lost: entry(
+    410,
+    'FAILED_PRECONDITION',
+    false,
+    'The lease is no longer held with this epoch',
+    'It was not renewed in time, was released or handed over, or the process that held it has stopped. Stop the ' +
+      'work that needs the lease. Acquire the lease again to get a new epoch.',
+  ),
+  fenced: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The write names a lease that is not held with this epoch',
+    'Stop the work that needs the lease. The detail says whether anything was written: a lease can end while a ' +
+      'write is on its way to the replicas.',
+  ),
+  lease_holder_unknown: entry(
+    404,
+    'NOT_FOUND',
+    false,
+    'This holder does not wait for the lease',
+    'A lease can be handed only to a holder that waits for it, because somebody must keep it alive. Let the new ' +
+      'holder acquire the lease with waitMs, and then transfer it.',
+  ),
+  lease_ttl_too_short: entry(
+    400,
+    'INVALID_ARGUMENT',
+    false,
+    'The TTL is too short for the distance to the nodes',
+    'A holder must reach a majority of the nodes several times within each TTL. The detail names the measured ' +
+      'round trip, and the shortest TTL that fits it.',
+  ),
+  lease_unsupported: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'Leases cannot work in this cluster',
+    'The detail says why. Leases need direct connections to the servers, and not exactly two voters.',
+  ),
+  writer_elsewhere: entry(
+    503,
+    'UNAVAILABLE',
+    true,
+    'The shard of a leased collection has no writer that can take the write',
+    'Its writer has failed or is changing, and nothing was written. Another node takes over if a majority of the ' +
+      'nodes and of the replicas is up, with their replicators. Repeat the request.',
+  ),
   // availability
   replicas_unavailable: entry(
     503,

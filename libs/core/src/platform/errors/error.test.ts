@@ -1,11 +1,10 @@
 import { describe, expect, test } from '@jest/globals';
-import type { CodeEntry } from './code-entry.ts';
-import { errorCodes, type ErrorCode } from './codes.ts';
+import { type CodeEntry, errorCodes, type ErrorCode } from './codes.ts';
 import { isPgquorumError, PgquorumError, unreachable } from './error.ts';
 
 const entries = Object.entries(errorCodes) as [ErrorCode, CodeEntry][];
 
-/** What a client may assume of an HTTP status from the gRPC status of the same error, and the other way about. */
+/** The HTTP statuses that an error with this gRPC status may have. */
 const httpOf: Readonly<Record<CodeEntry['grpc'], readonly number[]>> = {
   INVALID_ARGUMENT: [400, 415],
   NOT_FOUND: [404],

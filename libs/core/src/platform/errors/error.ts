@@ -1,6 +1,5 @@
 /** The only error class. `detail` can be shown to users: it never contains row data, secrets or connection strings. */
-import type { CodeEntry } from './code-entry.ts';
-import { errorCodes, type ErrorCode } from './codes.ts';
+import { type CodeEntry, errorCodes, type ErrorCode } from './codes.ts';
 
 export class PgquorumError extends Error {
   override readonly name = 'PgquorumError';

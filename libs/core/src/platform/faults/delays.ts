@@ -28,7 +28,7 @@ export function delayedSocketsOf(application: string): (() => net.Socket) | null
   return random === null || setUp.test(application) ? null : () => new DelayedSocket();
 }
 
-/** The same for a driver that makes its own sockets: to be awaited before a request. */
+/** A delay for a driver that makes its own sockets. Await it before each request. */
 export async function randomPause(): Promise<void> {
   if (random !== null) await delay(pauseMs());
 }
@@ -46,13 +46,13 @@ class DelayedSocket extends net.Socket {
   }
 
   override _writev(chunks: readonly Chunk[], done: Done): void {
-    this.#inTurn(statementsOf(chunks), done);
+    this.#writeEach(statementsOf(chunks), done);
   }
 
-  #inTurn([first, ...others]: readonly (readonly Chunk[])[], done: Done): void {
+  #writeEach([first, ...others]: readonly (readonly Chunk[])[], done: Done): void {
     const next: Done = (error) => {
       if (error || others.length === 0) done(error);
-      else this.#inTurn(others, done);
+      else this.#writeEach(others, done);
     };
     setTimeout(() => plain._writev.call(this, first!, next), pauseMs());
   }

@@ -13,7 +13,7 @@ export const failpoints = [
   'apply-rows-written', // in the apply transaction: rows are written, versions are not
   'apply-versions-written', // … versions are written, conflicts and progress are not
   'apply-commit-sent', // … the commit was sent, its answer is unknown
-  'apply-committed', // the transaction is committed, the log was not told yet
+  'apply-committed', // the transaction is committed, but not yet acknowledged to the log
   'apply-kept-aside', // a change was parked or became a dead letter, its batch continues
   'resync-slot-noted', // a slot was recreated, its position is not stored yet
   'resync-position-kept', // its position is stored, nothing is copied yet

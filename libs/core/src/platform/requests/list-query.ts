@@ -1,4 +1,4 @@
-/** What the queries of all lists have in common: a limit and a cursor. Pure. */
+/** Parses the limit and the cursor, which the queries of all lists have. Pure. */
 import { invalid } from './fields.ts';
 import { checkTime } from './time.ts';
 
@@ -12,7 +12,7 @@ export const limitDefault = 100;
 const uuidPattern = /^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$/;
 export const isUuid = (text: string): boolean => uuidPattern.test(text);
 
-/** A cursor holds the last item of a page: the time by which the list is sorted, then what tells items apart. */
+/** A cursor holds the last item of a page: the time by which the list is sorted, and then a unique key. */
 export const makeCursor = (at: string, ...place: readonly string[]): string =>
   Buffer.from(JSON.stringify([at, ...place])).toString('base64url');
 
@@ -30,7 +30,7 @@ export function parseCursor(
         return parts as string[];
     }
   } catch {
-    // A text that no list has returned is refused below.
+    // The cursor is malformed. The code below refuses it.
   }
   throw invalid('cursor: must be a cursor from an earlier answer of this list');
 }

@@ -16,7 +16,7 @@ export type Leave = () => void;
 
 interface Waiting {
   readonly caller: string | null;
-  /** Called when it is this request's turn. */
+  /** Called when the request may run. */
   readonly go: () => void;
 }
 
@@ -47,7 +47,7 @@ export class WaitingRoom {
   async enter(gone?: AbortSignal, caller: string | null = null): Promise<Leave> {
     const leave = this.enterNow(caller);
     if (leave !== null) return leave;
-    await this.#turn(gone, caller);
+    await this.#enqueue(gone, caller);
     return this.#placeOf(caller);
   }
 
@@ -83,7 +83,7 @@ export class WaitingRoom {
     else this.#callers.set(caller, count);
   }
 
-  #turn(gone: AbortSignal | undefined, caller: string | null): Promise<void> {
+  #enqueue(gone: AbortSignal | undefined, caller: string | null): Promise<void> {
     const { waitingMax, waitMs, runningMax } = this.#limits;
     if (this.#waiting.size >= waitingMax)
       throw overloaded(

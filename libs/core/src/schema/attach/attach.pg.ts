@@ -48,7 +48,7 @@ import {
   vectorIndexesIn,
   type SequenceStart,
 } from '../tables/table-ddl.ts';
-import { sessionRole } from '../../postgres/session-role.pg.ts';
+import { sessionRole } from '../../postgres/rights.pg.ts';
 
 export interface AttachOptions extends CollectionRequest {
   readonly request: AttachRequest;

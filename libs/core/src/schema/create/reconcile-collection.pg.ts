@@ -33,7 +33,7 @@ import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
 import { wantedIndexes } from '../indexes/wanted.ts';
 import { runAll, tableLike, additionsOf, createAddition } from '../tables/own-tables.pg.ts';
 import { keepLosers } from '../tables/losers-table.pg.ts';
-import { sessionRole } from '../../postgres/session-role.pg.ts';
+import { sessionRole } from '../../postgres/rights.pg.ts';
 import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { wordsOfTable } from '../../collections/indexes.ts';

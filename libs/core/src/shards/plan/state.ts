@@ -1,5 +1,5 @@
 /** What the topology says about rebalancing. Pure. */
-import type { RebalanceMode } from '../../platform/config/replication-settings.ts';
+import type { RebalanceMode } from '../../platform/config/settings.ts';
 import { livenessOf, downNodes, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
 import type { Command } from '../../cluster/topology/decide.ts';
 import type { Measure, PlanStep } from './plan.ts';

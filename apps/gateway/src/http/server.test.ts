@@ -1,5 +1,5 @@
 import { expect, test } from '@jest/globals';
-import { isTooDeep } from './json-depth.ts';
+import { isTooDeep } from './server.ts';
 
 const filler = '0,'.repeat(40_000);
 const nested = (levels: number, open = '[', close = ']'): Buffer =>

@@ -12,14 +12,14 @@ import { hasCondition } from './sqlstate.ts';
 import { pause } from '../platform/loops.ts';
 import { answerTimeoutMs } from './timeouts.ts';
 
-export interface Line {
+export interface WatchedSession {
   readonly node: NodeAddress;
   readonly client: pg.Client;
 }
 
-const lookEveryMs = 3000;
-/** A single look may come right after this process was stopped for a while. */
-const idleLooksMax = 2;
+const pollEveryMs = 3000;
+/** One idle poll proves nothing: this process may have been paused just before it. */
+const idlePollsMax = 2;
 const askWithinMs = 3000;
 const pidWithinMs = 10_000;
 
@@ -31,9 +31,12 @@ const isAtWorkSql = `select coalesce(a.state = 'active' or a.state_change > cloc
  * While `work` runs, nothing else may use the connections, and `work` must always have a statement running on one of
  * them.
  */
-export async function answered<T>(lines: readonly Line[], work: () => Promise<T>): Promise<T> {
+export async function withWatchdog<T>(
+  sessions: readonly WatchedSession[],
+  work: () => Promise<T>,
+): Promise<T> {
   const pids = await Promise.all(
-    lines.map(async ({ node, client }) => {
+    sessions.map(async ({ node, client }) => {
       const asked = {
         text: 'select pg_backend_pid() as pid',
         query_timeout: answerTimeoutMs(node, pidWithinMs),
@@ -43,9 +46,9 @@ export async function answered<T>(lines: readonly Line[], work: () => Promise<T>
   );
   const done = new AbortController();
   const watching = watch(
-    lines.map((line, at) => () => isAtWork(line.node, pids[at]!)),
+    sessions.map((session, at) => () => isAtWork(session.node, pids[at]!)),
     done.signal,
-  ).then((isLost) => (isLost ? Promise.all(lines.map(({ client }) => closeClient(client))) : undefined));
+  ).then((isLost) => (isLost ? Promise.all(sessions.map(({ client }) => closeClient(client))) : undefined));
   try {
     return await work();
   } finally {
@@ -55,11 +58,11 @@ export async function answered<T>(lines: readonly Line[], work: () => Promise<T>
 }
 
 /** Returns true if no server works for the connections any more. */
-async function watch(looks: readonly (() => Promise<boolean>)[], done: AbortSignal): Promise<boolean> {
-  for (let idle = 0; idle < idleLooksMax;) {
-    await pause(lookEveryMs, done);
+async function watch(polls: readonly (() => Promise<boolean>)[], done: AbortSignal): Promise<boolean> {
+  for (let idle = 0; idle < idlePollsMax;) {
+    await pause(pollEveryMs, done);
     if (done.aborted) return false;
-    const working = await Promise.all(looks.map((look) => look()));
+    const working = await Promise.all(polls.map((poll) => poll()));
     idle = working.includes(true) ? 0 : idle + 1;
   }
   return !done.aborted;
@@ -67,7 +70,7 @@ async function watch(looks: readonly (() => Promise<boolean>)[], done: AbortSign
 
 function isAtWork(node: NodeAddress, pid: number): Promise<boolean> {
   const options = {
-    application: 'pgquorum looking',
+    application: 'pgquorum watchdog',
     patience: 'brief',
     answerWithinMs: askWithinMs,
   } as const;
