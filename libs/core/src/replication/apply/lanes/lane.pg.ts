@@ -72,7 +72,7 @@ export class Lane {
   private ended = false;
   private readonly knownWrites = new KnownWrites();
   private readonly lanePause = new LanePause();
-  private readonly batchSize = new BatchSizer();
+  private readonly sizer = new BatchSizer();
   private readonly lockedTables = new LockedTables();
   /** Changes applied since progress was last written. */
   private uncounted = 0;
@@ -191,7 +191,7 @@ export class Lane {
   }
 
   private get batchMax(): number {
-    return Math.min(this.options.batchSize, this.batchSize.changesMax);
+    return Math.min(this.options.batchSize, this.sizer.changesMax);
   }
 
   private takeBatch(): ApplyItem[] {
@@ -301,7 +301,7 @@ export class Lane {
         await this.lockedTables.refresh(session, collectionsOf(items)).catch(() => undefined);
       throw cause;
     });
-    this.batchSize.record({ changes: items.length, ms: performance.now() - started });
+    this.sizer.record({ changes: items.length, ms: performance.now() - started });
     failpoint('apply-committed');
     this.uncounted = marks.length > 0 ? 0 : this.uncounted + items.length;
     if (marks.length > 0) this.held(marks);
