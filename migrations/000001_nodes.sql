@@ -196,14 +196,14 @@ create function pgquorum.unconfirmed_number(
   language plpgsql volatile security definer set search_path = pg_catalog, pg_temp as $$
 declare
   here constant bigint := pgquorum.server_start_us();
-  settled constant bigint := coalesce((extract(epoch from confirmed) * 1000000)::bigint, 0);
+  last_confirmed constant bigint := coalesce((extract(epoch from confirmed) * 1000000)::bigint, 0);
 begin
-  if (select last_value in (0, settled) from pgquorum.unconfirmed_us) and here <> settled then
+  if (select last_value in (0, last_confirmed) from pgquorum.unconfirmed_us) and here <> last_confirmed then
     -- The block always ends with an error. That releases its lock at once, also when the statement is cancelled. What
     -- was set in the sequences stays.
     begin
       perform pg_advisory_xact_lock(hashtextextended('pgquorum unconfirmed writes', 0));
-      if (select last_value in (0, settled) from pgquorum.unconfirmed_us) then
+      if (select last_value in (0, last_confirmed) from pgquorum.unconfirmed_us) then
         perform setval('pgquorum.unconfirmed_lsn', (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint);
         -- Every write asks for its number before it draws a counter.
         perform setval('pgquorum.unconfirmed_dot', case when d.is_called then d.last_value else 0 end)
