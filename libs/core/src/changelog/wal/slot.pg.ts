@@ -8,9 +8,12 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
+import { publicationName } from '../../model/names.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { withConnection, clientConfig, closeClient, openCounted } from '../../postgres/connect.pg.ts';
 import { destroySocket, socketOf } from '../../postgres/driver/fields.pg.ts';
 import {
   sendStatusUpdate,
@@ -18,15 +21,12 @@ import {
   xLogDataHeaderBytes,
 } from '../../postgres/driver/replication.pg.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
-import { requireConfirmedOn } from './confirmed.pg.ts';
-import type { ClusterNode } from '../../postgres/cluster-node.ts';
-import { publicationName } from '../../model/names.ts';
-import { withConnection, clientConfig, closeClient, openCounted } from '../../postgres/connect.pg.ts';
 import { locks } from '../../postgres/locks.ts';
 import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
+import { hasCondition, type Condition } from '../../postgres/sqlstate.ts';
 import { lsnFromText, lsnText } from '../lsn.ts';
+import { requireConfirmedOn } from './confirmed.pg.ts';
 import { maySkipMarked } from './marks.pg.ts';
-import { undecodable } from './undecodable.ts';
 
 export type SlotMessage =
   { readonly kind: 'data'; readonly message: Buffer } | { readonly kind: 'keepalive'; readonly lsn: bigint };
@@ -434,4 +434,31 @@ export class SlotStream {
     await closeClient(this.client);
     this.wake?.();
   }
+}
+
+/* Recognizes the errors of a server that cannot decode the next change of a slot. */
+
+/**
+ * SQLSTATE classes of errors that do not go away. Examples: a value whose text would be too long, or a type that has no
+ * text form or was dropped with its extension.
+ */
+const lasting: readonly Condition[] = [
+  'any_feature_not_supported',
+  'any_data_exception',
+  'any_syntax_error_or_access_rule_violation',
+  'any_program_limit_exceeded',
+  'any_internal_error',
+];
+
+/**
+ * The slot can never get past this change, so only a new slot reaches what follows. Returns null for any other error.
+ */
+function undecodable(slot: string, cause: unknown): PgquorumError | null {
+  // A missing privilege can be granted again.
+  if (!hasCondition(cause, ...lasting) || hasCondition(cause, 'insufficient_privilege')) return null;
+  return new PgquorumError(
+    'position_lost',
+    `the server cannot decode the next change of slot ${slot} (${(cause as Error).message})`,
+    { cause },
+  );
 }
