@@ -5,6 +5,9 @@
  *
  * Modules in test/ are still loaded again for each test file, so tests share no state through them. Modules in libs/
  * and apps/ and packages are shared. Their only state belongs to the process anyway.
+ *
+ * Jest has no public way to do this. So its version is exact, and test/tidy/jest-runtime.test.ts checks what this class
+ * relies on. docs/internals/decisions.md#tests has the measurements.
  */
 import { createRequire, enableCompileCache, registerHooks } from 'node:module';
 import { join, sep } from 'node:path';

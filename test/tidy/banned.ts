@@ -176,6 +176,13 @@ const banned: readonly Banned[] = [
     broken: inProduct('const { node } = job.arguments as Arguments;'),
   },
   {
+    what: 'plugins of the bundler that read the source of packages',
+    pattern: /\breadFile(Sync)?\(/,
+    instead: "esbuild's `external`, for a package that does not work in a bundle",
+    where: /^scripts\/bundle\.mjs$/,
+    broken: { path: 'scripts/bundle.mjs', text: 'const text = await readFile(path);' },
+  },
+  {
     what: 'console',
     pattern: /\bconsole\.(log|error|warn|info|debug)\(/,
     instead: 'the logger of platform/observability/logger.ts',

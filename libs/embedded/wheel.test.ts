@@ -1,6 +1,9 @@
-import { describe, expect, test } from '@jest/globals';
+import { afterEach, beforeEach, describe, expect, test } from '@jest/globals';
+import { mkdtempSync, readFileSync, readdirSync, rmSync, statSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { crc32, deflateRawSync } from 'node:zlib';
-import { readZip } from './zip.ts';
+import { unpackWheel } from './wheel.ts';
 
 interface File {
   readonly name: string;
@@ -45,17 +48,31 @@ function makeZip(files: readonly File[], comment = ''): Buffer {
   return Buffer.concat([...parts, listed, end, Buffer.from(comment)]);
 }
 
-describe('reading a zip archive', () => {
-  test('gives stored and deflated files with their run bits', () => {
+describe('unpacking a wheel', () => {
+  let folder: string;
+  beforeEach(() => {
+    folder = mkdtempSync(join(tmpdir(), 'pgquorum-wheel-'));
+  });
+  afterEach(() => rmSync(folder, { recursive: true }));
+
+  test('gives stored and deflated files with their run bits', async () => {
     const archive = makeZip(
       [
         { name: 'bin/postgres', content: 'program', mode: 0o755 },
+        { name: 'include/a.h', content: 'header' },
         { name: 'share/empty', content: '' },
         { name: 'share/text', content: 'text '.repeat(1000), deflate: false },
       ],
       'a comment',
     );
-    const found = readZip(archive).map((entry) => [entry.name, entry.executable, entry.content().toString()]);
+    await unpackWheel(archive, folder, /^include/);
+    const found = readdirSync(folder, { recursive: true, encoding: 'utf8' })
+      .toSorted()
+      .flatMap((name) => {
+        const path = join(folder, name);
+        const stat = statSync(path);
+        return stat.isFile() ? [[name, (stat.mode & 0o100) !== 0, readFileSync(path, 'utf8')]] : [];
+      });
     expect(found).toEqual([
       ['bin/postgres', true, 'program'],
       ['share/empty', false, ''],
@@ -63,21 +80,27 @@ describe('reading a zip archive', () => {
     ]);
   });
 
-  test('refuses a file whose content was changed', () => {
+  test('refuses a file whose content was changed', async () => {
     const archive = makeZip([{ name: 'a', content: 'content', deflate: false }]);
     archive[archive.indexOf('content')]! ^= 1;
-    expect(() => readZip(archive)[0]!.content()).toThrow('damaged archive: a');
+    await expect(unpackWheel(archive, folder)).rejects.toThrow('damaged archive: a');
   });
 
-  test('refuses names that lead out of the folder', () => {
+  test('refuses names that lead out of the folder', async () => {
     for (const name of ['/etc/passwd', 'a/../../b']) {
-      expect(() => readZip(makeZip([{ name, content: '' }]))).toThrow('is outside of its folder');
+      await expect(unpackWheel(makeZip([{ name, content: '' }]), folder)).rejects.toThrow(
+        /absolute path|invalid relative path/,
+      );
     }
   });
 
-  test('refuses what is no archive, or half of one', () => {
-    expect(() => readZip(Buffer.from('<html>not found</html>'))).toThrow('not a zip archive');
+  test('refuses what is no archive, or half of one', async () => {
+    await expect(unpackWheel(Buffer.from('<html>not found</html>'), folder)).rejects.toThrow(
+      'not a zip file',
+    );
     const archive = makeZip([{ name: 'a', content: 'content' }]);
-    expect(() => readZip(archive.subarray(0, archive.length - 30))).toThrow('not a zip archive');
+    await expect(unpackWheel(archive.subarray(0, archive.length - 30), folder)).rejects.toThrow(
+      'not a zip file',
+    );
   });
 });
