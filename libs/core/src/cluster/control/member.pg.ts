@@ -24,7 +24,7 @@ import { isLeaseCommand, decideLeases } from '../topology/lease-state.ts';
 import { isCurrent, noteCurrent, leaseCounts } from './lease-tables.pg.ts';
 import { ControlMachine } from './machine.pg.ts';
 import type { Proposal } from '../topology/machine-state.ts';
-import type { WaitsFor } from '../topology/node-state.ts';
+import type { WaitsFor } from '../topology/member-status.ts';
 import {
   type Generation,
   generationSetting,

@@ -33,7 +33,7 @@ import { leaseCounts } from './lease-tables.pg.ts';
 import { reconcileConnection, reconcilePlacement } from './reconcile.pg.ts';
 import { cancelledJoinId } from '../topology/node-commands.ts';
 import { wantedVoters, withVoters } from '../topology/voters.ts';
-import { latestStatus, type MemberStatus } from '../topology/node-state.ts';
+import { latestStatus, type MemberStatus } from '../topology/member-status.ts';
 import { cannotWrite, isWriteRefused } from '../../postgres/unwritable.pg.ts';
 
 export interface ReachedMember extends MemberStatus {

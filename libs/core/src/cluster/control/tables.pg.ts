@@ -23,7 +23,7 @@ import {
   allParts,
   snapshotOf,
 } from '../topology/topology.ts';
-import type { MemberStatus } from '../topology/node-state.ts';
+import type { MemberStatus } from '../topology/member-status.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;

@@ -5,15 +5,30 @@
 import type pg from 'pg';
 import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
-import { changedTablesSql } from '../../collections/changed-table.ts';
+import { changedTablesSql, type ChangedTable } from '../../collections/changed-table.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteText } from '../../postgres/identifier.ts';
 import { msSql } from '../../postgres/time.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
-import type { NodeState } from '../topology/node-state.ts';
-import { topologyOf, type TopologyPart } from '../topology/topology.ts';
+import { topologyOf, type TopologyPart, type NodeTopology } from '../topology/topology.ts';
 import { graceMs, type Followed } from './catching-up.ts';
+import type { Unwritable } from '../../postgres/cluster-node.ts';
+
+/** Who a node is, and whether it can serve. Both the probe and the report begin with this. */
+export interface NodeState {
+  readonly number: number;
+  readonly nowMs: number;
+  /** The node is still copying its data, and serves no requests yet. */
+  readonly joining: boolean;
+  /** The node is being removed from the cluster. */
+  readonly leaving: boolean;
+  /** Null if the node can write. */
+  readonly unwritable: Unwritable | null;
+  /** Collections whose table was dropped, renamed or replaced on this node. */
+  readonly changedTables: readonly ChangedTable[];
+  readonly topology: NodeTopology;
+}
 
 /** SQL: the fields of a NodeState as arguments of json_build_object, with `n` as the row of pgquorum.node. */
 export const nodeStateSql = `'number', n.number, 'nowMs', ${msSql('clock_timestamp()')},

@@ -11,7 +11,7 @@ import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { nodeNamed, noTopology, witnessesOf, type TopologyNode } from '../../cluster/topology/topology.ts';
 import { readReport } from '../status/report.pg.ts';
 import type { ControlState, MemberReport } from './views.ts';
-import type { MemberStatus } from '../../cluster/topology/node-state.ts';
+import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 
 const keptMs = 250;
 

@@ -13,7 +13,7 @@ import {
   type TopologyNode,
 } from '../../cluster/topology/topology.ts';
 import { wantedVoters } from '../../cluster/topology/voters.ts';
-import { latestStatus, type MemberStatus } from '../../cluster/topology/node-state.ts';
+import { latestStatus, type MemberStatus } from '../../cluster/topology/member-status.ts';
 
 /** The part of the report of a node or a witness that these views need. */
 export type MemberReport = Pick<Report, 'jobs'> &

@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import { newNode } from '../../cluster/topology/node-commands.ts';
-import type { MemberStatus } from '../../cluster/topology/node-state.ts';
+import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import { noTopology } from '../../cluster/topology/topology.ts';
 import type { NodeDetails, NodeFacts } from '../status/report.ts';
 import { controlFindings, needsWitnesses } from './control-problems.ts';

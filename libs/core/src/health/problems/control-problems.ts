@@ -2,7 +2,7 @@
  * The problems of the Raft group that decides about nodes, collections and shards. They stop no writes but those
  * under leases. Elections and starts are normal, so most states count only after they have lasted. Pure.
  */
-import type { MemberStatus } from '../../cluster/topology/node-state.ts';
+import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import { livenessNamed, livenessOf, presentNodes, witnessesOf } from '../../cluster/topology/topology.ts';
 import { isSilent, reportedTopology } from '../status/status.ts';
 import { catchingUp, otherwise } from './causes.ts';

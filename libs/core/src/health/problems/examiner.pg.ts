@@ -12,7 +12,7 @@ import { msSql } from '../../postgres/time.ts';
 import { isUnreachable, sqlStateOf, sqlStateInText } from '../../postgres/sqlstate.ts';
 import { ControlConnections } from '../../cluster/control/connections.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
-import type { MemberStatus } from '../../cluster/topology/node-state.ts';
+import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import { witnessesOf } from '../../cluster/topology/topology.ts';
 import { readServer } from '../../membership/preflight/check-server.pg.ts';
 import { readReport } from '../status/report.pg.ts';

@@ -2,7 +2,8 @@
  * The report of a node: all that status and health know about it. report.pg.ts reads it. Times are in ms since 1970 by
  * the clock of the database. Positions are in bytes. Pure.
  */
-import type { MemberStatus, NodeState } from '../../cluster/topology/node-state.ts';
+import type { MemberStatus } from '../../cluster/topology/member-status.ts';
+import type { NodeState } from '../../cluster/nodes/probe.pg.ts';
 import type { BrokenIndex } from '../../collections/broken-index.ts';
 import type { ChildTable } from '../../collections/unversioned-writes.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';

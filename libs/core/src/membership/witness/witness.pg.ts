@@ -25,7 +25,7 @@ import {
   type TopologyNode,
 } from '../../cluster/topology/topology.ts';
 import { wantedVoters } from '../../cluster/topology/voters.ts';
-import { latestStatus, type MemberStatus } from '../../cluster/topology/node-state.ts';
+import { latestStatus, type MemberStatus } from '../../cluster/topology/member-status.ts';
 
 export interface WitnessOptions {
   readonly cluster: string;

@@ -1,24 +1,7 @@
-/** The state that a database reports about itself. Times are in ms since 1970, by its own clock. Pure. */
-import type { ChangedTable } from '../../collections/changed-table.ts';
+/** The state of the Raft member of a node or a witness. Times are in ms since 1970, by its own clock. Pure. */
 import type { Unwritable } from '../../postgres/cluster-node.ts';
-import type { Generation, NodeTopology } from './topology.ts';
+import type { Generation } from './topology.ts';
 
-/** Who a node is, and whether it can serve. Both the probe and the report begin with this. */
-export interface NodeState {
-  readonly number: number;
-  readonly nowMs: number;
-  /** The node is still copying its data, and serves no requests yet. */
-  readonly joining: boolean;
-  /** The node is being removed from the cluster. */
-  readonly leaving: boolean;
-  /** Null if the node can write. */
-  readonly unwritable: Unwritable | null;
-  /** Collections whose table was dropped, renamed or replaced on this node. */
-  readonly changedTables: readonly ChangedTable[];
-  readonly topology: NodeTopology;
-}
-
-/** The state of the Raft member of a node or a witness. */
 export interface MemberStatus {
   readonly cluster: string;
   readonly name: string;
