@@ -89,9 +89,8 @@ export async function finishRenumbering(
   signal: AbortSignal,
   adoptFromPeers: () => Promise<void>,
 ): Promise<void> {
-  // Transactions with an older snapshot still see the former number in the table, and `waitForRunningTransactions` does
-  // not wait for transactions that have not written yet. So fill the cache first: writes read the new number from
-  // there.
+  // Older snapshots still show the former number, and `waitForRunningTransactions` does not wait for transactions that
+  // have not written yet. So fill the cache first: writes read the new number from there.
   await client.query('select pgquorum.fill_number_cache()');
   await waitForTransactions(client, signal);
   const { rows } = await client.query<{
