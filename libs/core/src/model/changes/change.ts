@@ -140,7 +140,18 @@ export const changeBytes = (change: DataChange): number =>
 /** A position in one stream of a log: an LSN in the WAL, an offset in Kafka. It only grows along a stream. */
 export type Position = bigint;
 
-/** The changes of one transaction of the origin, in commit order. A large transaction is split into several batches. */
+/**
+ * Why the rows of a transaction may become visible one by one on a target:
+ * - size: the transaction is larger than a limit.
+ * - partitions: its topic has several partitions, which have no common order.
+ * - fetched: states were read again from the table, and may be newer than the transaction.
+ */
+export type RowByRow = 'size' | 'partitions' | 'fetched';
+
+/**
+ * The changes of one transaction of the origin, in commit order. A transaction is one batch with a position, or several
+ * consecutive batches of which only the last has a position.
+ */
 export interface LogBatch {
   readonly origin: NodeNumber;
   /** A part of the log with its own order: 0 for the WAL, the partition for Kafka. */
@@ -157,4 +168,6 @@ export interface LogBatch {
   readonly commitLsn: bigint;
   /** Size of the rows in memory, for limits. */
   readonly bytes: number;
+  /** If set, the transaction is not guaranteed to arrive whole. It then holds for its later batches too. */
+  readonly rowByRow?: RowByRow;
 }

@@ -74,6 +74,12 @@ export interface ApplyRequest {
    * wrote or found here is durable when the call returns.
    */
   readonly flushedLater?: boolean;
+  /**
+   * Set if other transactions must commit first. It is called when the rows are written, and resolves when this one may
+   * commit. If it rejects, the transaction is rolled back. `progress` is written only after it, because the earlier
+   * transactions write the same row.
+   */
+  readonly turn?: () => Promise<void>;
 }
 
 /** Each attempt starts with the roles that the previous one read. */
@@ -112,6 +118,7 @@ async function applyOnce(
   writing: RowWriting,
 ): Promise<ApplyCounts> {
   const counts: ApplyCounts = { written: 0, skipped: 0, conflicts: 0, found: [], vanished: 0 };
+  const { progress, turn } = request;
   const works = await worksOf(session, request, writing);
   const started = beginPipelined(session.client, {
     lock_timeout: String(request.lockTimeoutMs),
@@ -134,8 +141,8 @@ async function applyOnce(
     const letGo = hold(session.client);
     try {
       const removes = works.map((work) => work.remove(sent)).some(Boolean);
-      checked = works.map((work) => work.send(sent)).every(Boolean) && !removes;
-      if (request.progress !== null) sent.push(writeProgress(session, request.progress));
+      checked = works.map((work) => work.send(sent)).every(Boolean) && !removes && turn === undefined;
+      if (progress !== null && turn === undefined) sent.push(writeProgress(session, progress));
       // A commit without writes does not wait for the disk, and the versions found here may have been committed without
       // waiting either. So flush explicitly.
       if (counts.written === 0 && counts.skipped > 0 && request.flushedLater !== true)
@@ -154,13 +161,20 @@ async function applyOnce(
     await all(sent);
     if (!checked) {
       await versionCaused(session, works, request.actions ?? 'wait');
-      await commitPipelined(session.client);
+      await commitInTurn(session, request);
     }
     return counts;
   } catch (cause) {
     await rollBack(session.client);
     throw cause;
   }
+}
+
+/** Commits a transaction whose writes have succeeded. */
+async function commitInTurn(session: ApplySession, { turn, progress }: ApplyRequest): Promise<void> {
+  await turn?.();
+  if (turn !== undefined && progress !== null) await writeProgress(session, progress);
+  await commitPipelined(session.client);
 }
 
 /** Gives versions to rows that foreign keys changed along with the written rows: see caused-changes.ts. */
