@@ -31,7 +31,7 @@ const banned: readonly Banned[] = [
   {
     what: 'private parts of pg',
     pattern:
-      /\b(processID|secretKey)\b|[cC]lient\.connection\b|\{ connection \} =|\bconnection\.stream\b|[pP]ool\.options\b|\bextends pg\.(Query|Client|Pool|Connection)\b|\bpg\.(Query|Connection)\b|from 'pg(-pool|-protocol|\/)/,
+      /\b(processID|secretKey)\b|[cC]lient\.connection\b|\{ connection \} =|\bconnection\.stream\b|[pP]ool\.options\b|\bextends pg\.(Query|Client|Pool|Connection)\b|\bpg\.(Query|Connection)\b|from 'pg(-logical-replication|-pool|-protocol|\/)/,
     instead: 'a function of postgres/driver/',
     where: product,
     except: /libs\/(testing|core\/src\/postgres\/driver)\//,

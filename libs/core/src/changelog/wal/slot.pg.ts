@@ -16,7 +16,7 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { withConnection, clientConfig, closeClient, openCounted } from '../../postgres/connect.pg.ts';
 import { destroySocket, socketOf } from '../../postgres/driver/fields.pg.ts';
 import {
-  sendStatusUpdate,
+  type SendStatus,
   startReplication,
   xLogDataHeaderBytes,
 } from '../../postgres/driver/replication.pg.ts';
@@ -103,7 +103,8 @@ export class SlotStream {
   private held: NodeJS.Timeout | null = null;
   private failure: unknown = null;
   private readonly failed = Promise.withResolvers<void>();
-  private isStreaming = false;
+  /** Null until the stream has started. */
+  private send: SendStatus | null = null;
   private ended = false;
   private wake: (() => void) | null = null;
   private confirmed: bigint;
@@ -178,20 +179,24 @@ export class SlotStream {
     // versions of such writes have `applied` set anyway.
     if (this.skipsMarked) options.push(`origin 'none'`);
     const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${lsnText(from)} (${options.join(', ')})`;
-    await startReplication(client, command, {
-      started: () => {
-        this.isStreaming = true;
-        started();
+    await startReplication(
+      client,
+      { slot, command },
+      {
+        started: (sendStatus) => {
+          this.send = sendStatus;
+          started();
+        },
+        data: (chunk) => {
+          const message = this.arena.copy(chunk, xLogDataHeaderBytes);
+          this.enqueue({ kind: 'data', message }, message.length);
+        },
+        keepalive: (lsn, wantsReply) => {
+          this.enqueue({ kind: 'keepalive', lsn: lsnFromText(lsn) }, 0);
+          if (wantsReply) this.sendStatus();
+        },
       },
-      data: (chunk) => {
-        const message = this.arena.copy(chunk, xLogDataHeaderBytes);
-        this.enqueue({ kind: 'data', message }, message.length);
-      },
-      keepalive: (lsn, wantsReply) => {
-        this.enqueue({ kind: 'keepalive', lsn }, 0);
-        if (wantsReply) this.sendStatus();
-      },
-    });
+    );
   }
 
   /**
@@ -412,7 +417,8 @@ export class SlotStream {
   }
 
   private sendStatus(ping = false): void {
-    if (this.isStreaming && !this.ended) sendStatusUpdate(this.client, this.confirmed, ping);
+    if (!this.ended)
+      this.send?.(lsnText(this.confirmed - 1n), ping).catch((cause: unknown) => this.fail(cause));
   }
 
   private fail(cause: unknown): void {

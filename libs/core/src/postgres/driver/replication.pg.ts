@@ -1,45 +1,59 @@
 /**
- * The streaming replication protocol, on a connection that was opened with `replication`. The driver splits the stream
- * into messages, but has no public way to receive or to answer them.
- * https://www.postgresql.org/docs/current/protocol-replication.html
+ * The streaming replication protocol, by pg-logical-replication. This file avoids the traps of that library:
+ * - It opens connections itself, and listens for their errors too late. So it is given an open connection.
+ * - Its timer acknowledges what was received, not what is stored durably. The timer is off, and the caller sends every
+ *   status.
+ * - Its `acknowledge(lsn)` confirms lsn + 1, so a commit that begins at lsn would be skipped. See `SendStatus`.
+ * - For every message it converts LSNs to text and creates a promise, which takes longer than reading the message. So
+ *   data messages bypass it.
  */
 import type pg from 'pg';
+import { LogicalReplicationService } from 'pg-logical-replication';
+
+/**
+ * Reports the WAL up to and including the byte at `lastByte` as written, flushed and applied. Does nothing if the
+ * connection is lost.
+ */
+export type SendStatus = (lastByte: string, wantsReply: boolean) => Promise<unknown>;
 
 export interface ReplicationListener {
   /** The server has accepted the command. From now on it accepts status updates. */
-  started(): void;
+  started(sendStatus: SendStatus): void;
   /** `chunk` is valid only during the call. Its first `xLogDataHeaderBytes` are not part of the plugin's message. */
   data(chunk: Buffer): void;
-  keepalive(lsn: bigint, wantsReply: boolean): void;
+  keepalive(lsn: string, wantsReply: boolean): void;
 }
 
+/** https://www.postgresql.org/docs/current/protocol-replication.html#PROTOCOL-REPLICATION-XLOGDATA */
+const xLogData = 0x77;
 export const xLogDataHeaderBytes = 25;
-const kinds = { copyData: 0x64, xLogData: 0x77, keepalive: 0x6b, statusUpdate: 0x72 } as const;
-const postgresEpochMs = Date.UTC(2000, 0, 1);
 
-/** `command` is a START_REPLICATION. Resolves if the server ends the stream, and rejects if the stream fails. */
+type CopyData = Readonly<{ chunk: Buffer }>;
+
+/**
+ * `client` was opened with `replication`, and `command` is a START_REPLICATION. Resolves if the server ends the stream,
+ * and rejects if the stream fails. Closing the client ends the stream.
+ */
 export async function startReplication(
   client: pg.Client,
-  command: string,
+  { slot, command }: { readonly slot: string; readonly command: string },
   listener: ReplicationListener,
 ): Promise<void> {
-  client.connection.once('replicationStart', () => listener.started());
-  client.connection.on('copyData', ({ chunk }: { readonly chunk: Buffer }) => {
-    if (chunk[0] === kinds.xLogData) listener.data(chunk);
-    else if (chunk[0] === kinds.keepalive) listener.keepalive(chunk.readBigUInt64BE(1), chunk[17] !== 0);
-  });
-  await client.query(command);
-}
-
-/** Reports everything before `lsn` as written, flushed and applied. Does nothing if the connection is lost. */
-export function sendStatusUpdate(client: pg.Client, lsn: bigint, wantsReply: boolean): void {
-  const message = Buffer.alloc(39);
-  message[0] = kinds.copyData;
-  let at = message.writeInt32BE(message.length - 1, 1);
-  at = message.writeUInt8(kinds.statusUpdate, at);
-  for (let field = 0; field < 3; field++) at = message.writeBigUInt64BE(lsn, at);
-  at = message.writeBigInt64BE(BigInt(Date.now() - postgresEpochMs) * 1000n, at);
-  message[at] = wantsReply ? 1 : 0;
-  const { stream } = client.connection;
-  if (stream.writable) stream.write(message);
+  const { connection } = client;
+  const service = new LogicalReplicationService({}, { acknowledge: { auto: false, timeoutSeconds: 0 } });
+  Object.assign(service, { client: () => Promise.resolve([client, connection]), _connection: connection });
+  service.on('start', () =>
+    listener.started((lastByte, wantsReply) => service.acknowledge(lastByte, wantsReply)),
+  );
+  service.on('heartbeat', (lsn, _time, wantsReply) => listener.keepalive(lsn, wantsReply));
+  // The library's own plugin cannot ask for binary values or for an origin filter.
+  const start = (): Promise<unknown> => {
+    const library = connection.listeners('copyData').at(-1) as (message: CopyData) => void;
+    connection.off('copyData', library);
+    connection.on('copyData', (message: CopyData) =>
+      message.chunk[0] === xLogData ? listener.data(message.chunk) : library(message),
+    );
+    return client.query(command);
+  };
+  await service.subscribe({ name: 'pgoutput', options: {}, start, parse: (message) => message }, slot);
 }
