@@ -28,6 +28,9 @@ const columns = fc.array(
   { maxLength: 5 },
 );
 const signed64 = fc.bigInt({ min: -(2n ** 63n), max: 2n ** 63n - 1n });
+const dot = fc
+  .tuple(fc.nat({ max: 32_767 }), fc.maxSafeNat())
+  .map(([origin, counter]) => ({ origin: origin as NodeNumber, counter }));
 const clock = fc.dictionary(fc.nat({ max: 32_767 }).map(String), fc.maxSafeNat(), { maxKeys: 4 });
 
 /** Writes of one key, as they come from the WAL. */
@@ -44,6 +47,7 @@ export const writeChanges = fc
     counter: fc.maxSafeNat(),
     clock,
     deleted: fc.boolean(),
+    base: fc.option(fc.option(dot.map((one) => ({ dot: one }))), { nil: undefined }),
     request: fc.option(fc.uuid()),
     crdt: fc.constantFrom(null, { views: { kind: 'counter' } }),
   })
@@ -72,6 +76,7 @@ export const writeChanges = fc
             },
             values: found.map((column) => column.value),
           },
+    ...(one.base === undefined ? {} : { base: one.base }),
     seen: null,
     losers: [],
     requests: [],

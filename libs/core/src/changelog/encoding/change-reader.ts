@@ -10,7 +10,7 @@ import type { Root, Type } from 'protobufjs';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { BackwardBytes } from './backward-bytes.ts';
-import type { RowImage, TableImage } from '../../model/changes/change.ts';
+import type { Base, RowImage, TableImage } from '../../model/changes/change.ts';
 import { toBinary, type ValueForm } from './column-value.ts';
 import type { ChangeMessages, DecodedChange } from './message.ts';
 import { ProtoCursor } from './proto-cursor.ts';
@@ -37,6 +37,7 @@ const change = {
   shard: tagOf(9, varint),
   version: tagOf(10, delimited),
   row: tagOf(11, delimited),
+  base: tagOf(30, delimited),
 } as const;
 const version = {
   rank: tagOf(1, varint),
@@ -102,7 +103,8 @@ export class ChangeReader {
       row = this.#row(from, collection);
       if (row === null) return null;
     }
-    if (written === null || !from.finished) return null;
+    const based = written !== null && from.enter(change.base) ? readBase(from) : {};
+    if (written === null || based === null || !from.finished) return null;
     const write = {
       kind: 'write',
       collection,
@@ -110,6 +112,7 @@ export class ChangeReader {
       shard,
       version: written,
       row,
+      ...based,
       seen: null,
       losers: [],
       requests: [],
@@ -166,6 +169,13 @@ function readVector(from: ProtoCursor): Buffer | undefined {
   bytes.set(elements, 4);
   bytes.subarray(4).swap32();
   return bytes;
+}
+
+/** Reads the base message that the cursor has entered, and leaves it. */
+function readBase(from: ProtoCursor): { readonly base: Base | null } | null {
+  if (!from.enter(first.delimited)) return from.leave() ? { base: null } : null;
+  const dot = { origin: from.uint32(first.varint) as NodeNumber, counter: from.number(second.varint) };
+  return from.leave() && from.leave() ? { base: { dot } } : null;
 }
 
 /** Reads the version message that the cursor has entered, and leaves it. */

@@ -11,7 +11,7 @@ import type { Root, Type } from 'protobufjs';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { Version } from '../../model/versioning/version.ts';
 import { BackwardBytes, SwappedElements } from './backward-bytes.ts';
-import type { ColumnImage, RowImage, TableImage, WriteChange } from '../../model/changes/change.ts';
+import type { Base, ColumnImage, RowImage, TableImage, WriteChange } from '../../model/changes/change.ts';
 import { toForm } from './column-value.ts';
 import { commitMessage, type ChangeMessages, type Commit } from './message.ts';
 import { tagOf, type ProtoWriters, type WriteMessage } from './proto-writer.ts';
@@ -56,8 +56,9 @@ export class ChangeWriter {
     this.#forms = formsOf(schema);
   }
 
-  /** False for whole states, which the generic writer encodes. */
+  /** False for whole states, deltas and operations, which the generic writer encodes. */
   static canWrite(change: WriteChange): boolean {
+    if (change.delta !== undefined || change.base?.seen !== undefined) return false;
     return change.seen === null && change.losers.length === 0 && change.requests.length === 0;
   }
 
@@ -68,6 +69,7 @@ export class ChangeWriter {
     into: BackwardBytes,
   ): void {
     const tags = this.#tags;
+    if (change.base !== undefined) this.#base(change.base, into);
     if (change.row !== null) this.#row(change.row, into);
     this.#version(change.version, into);
     if (change.shard !== 0) {
@@ -136,6 +138,19 @@ export class ChangeWriter {
   #value({ form, type }: ColumnWriter, value: Buffer | null, into: BackwardBytes): void {
     if (value !== null && form?.(value, into) === true) return;
     this.#writeValue(toForm(type, value), into);
+  }
+
+  #base(base: Base | null, into: BackwardBytes): void {
+    const tags = this.#tags;
+    const before = into.length;
+    if (base !== null) {
+      writeNumber(into, base.dot.counter, tags.dot.counter);
+      writeNumber(into, base.dot.origin, tags.dot.origin);
+      into.varint(into.length - before);
+      into.varint(tags.base.dot);
+    }
+    into.varint(into.length - before);
+    into.varint(tags.change.base);
   }
 
   #version(version: Version, into: BackwardBytes): void {
@@ -225,7 +240,10 @@ function tagsOf(schema: Root) {
       shard: tag(change, 'shard', 0),
       version: tag(change, 'version', 2),
       row: tag(change, 'row', 2),
+      base: tag(change, 'base', 2),
     },
+    base: { dot: tag(type('Base'), 'dot', 2) },
+    dot: { origin: tag(type('Dot'), 'origin', 0), counter: tag(type('Dot'), 'counter', 0) },
     version: {
       rank: tag(version, 'rank', 0),
       epoch: tag(version, 'epoch', 0),

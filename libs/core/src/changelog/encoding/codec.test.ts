@@ -389,3 +389,24 @@ describe('what a consumer sees', () => {
     );
   });
 });
+
+describe('changes that leave something out', () => {
+  const whole = write([
+    { name: 'id', type: 'text', isKey: true, value: Buffer.from('a') },
+    { name: 'note', type: 'text', value: null },
+    { name: 'body', type: 'text', value: Buffer.from('long') },
+  ]);
+  const dot = { origin: 2 as NodeNumber, counter: 7 };
+  const delta = { table: whole.row!.table, values: [Buffer.from('a'), null, undefined] };
+
+  test.each<[string, WriteChange]>([
+    ['an unknown base', whole],
+    ['no base', { ...whole, base: null }],
+    ['a base', { ...whole, base: { dot } }],
+    ['a delta, in which a null is not an unchanged value', { ...whole, row: null, delta, base: { dot } }],
+    ['an operation', { ...whole, row: null, seen: { 3: 14 }, base: { dot, seen: { 3: 13 } } }],
+  ])('a message keeps %s', (_, change) => {
+    expect(roundTrip(change)).toStrictEqual(change);
+    expect(roundTrip(change)).toStrictEqual(change); // the reader of common changes knows the table now
+  });
+});

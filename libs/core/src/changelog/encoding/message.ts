@@ -11,12 +11,13 @@ import type { RememberedRequest } from '../../model/versioning/merge.ts';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import type {
+  Base,
   Change,
   ColumnImage,
   ConflictRecord,
   ConflictState,
   LogBatch,
-  RowImage,
+  RowDelta,
   TableImage,
 } from '../../model/changes/change.ts';
 import { toBinary, toForm, type Int64, type ValueForm } from './column-value.ts';
@@ -77,6 +78,10 @@ interface ConflictMessage {
   decidedBy: string;
   reason: string;
 }
+interface BaseMessage {
+  dot?: { origin: number; counter: Integer } | null;
+  seen?: ClockMessage | null;
+}
 export interface ChangeMessage {
   id: string;
   operation: number;
@@ -89,6 +94,8 @@ export interface ChangeMessage {
   shard: number;
   version?: VersionMessage | null;
   row?: { columns?: ColumnMessage[] } | null;
+  delta?: { columns?: ColumnMessage[] } | null;
+  base?: BaseMessage | null;
   seen?: ClockMessage | null;
   losers: ConflictMessage[];
   conflict?: ConflictMessage | null;
@@ -183,6 +190,8 @@ export class ChangeMessages {
           losers: change.losers.map((record) => this.#conflictMessage(record)),
         };
         if (change.row !== null) message.row = { columns: columnMessages(change.row) };
+        if (change.delta !== undefined) message.delta = { columns: columnMessages(change.delta) };
+        if (change.base !== undefined) message.base = baseMessage(change.base);
         if (change.seen !== null) message.seen = { counters: change.seen };
         if (change.requests.length > 0) message.requests = change.requests.map(requestMessage);
         return message;
@@ -216,22 +225,26 @@ export class ChangeMessages {
           record: this.#record(present(message.conflict, 'conflict')),
         };
       case 'upsert':
-      case 'delete':
+      case 'delete': {
+        const { collection, row, delta, base } = message;
         return {
           kind: 'write',
           ...placeOf(message),
           version: versionOf(present(message.version, 'version')),
-          row: message.row ? this.#row(message.collection, message.row.columns ?? []) : null,
+          row: row ? this.#row(collection, row.columns ?? [], valueOf) : null,
+          ...(delta ? { delta: this.#row(collection, delta.columns ?? [], sentValueOf) } : {}),
+          ...(base ? { base: baseOf(base) } : {}),
           seen: message.seen ? clockOf(message.seen) : null,
           losers: message.losers.map((record) => this.#record(record)),
           requests: message.requests.map(requestOf),
         };
+      }
       default:
         return unreachable(operation);
     }
   }
 
-  #row(collection: string, columns: readonly ColumnMessage[]): RowImage {
+  #row<V>(collection: string, columns: readonly ColumnMessage[], read: (column: ColumnMessage) => V) {
     let table = this.#tables.get(collection);
     if (table === undefined || !describes(table, columns)) {
       table = {
@@ -240,7 +253,7 @@ export class ChangeMessages {
       };
       this.#tables.set(collection, table);
     }
-    return { table, values: columns.map(valueOf) };
+    return { table, values: columns.map(read) };
   }
 
   #conflictMessage(record: ConflictRecord): ConflictMessage {
@@ -346,18 +359,31 @@ const requestOf = ({ request, origin, counter, hlc, clock }: RequestMessage): Re
   ...(clock ? { clock: clockOf(clock) } : {}),
 });
 
+const baseMessage = (base: Base | null): BaseMessage =>
+  base === null
+    ? {}
+    : { dot: base.dot, ...(base.seen === undefined ? {} : { seen: { counters: base.seen } }) };
+
+function baseOf({ dot, seen }: BaseMessage): Base | null {
+  if (!dot) return null;
+  return {
+    dot: { origin: dot.origin as NodeNumber, counter: numberOf(dot.counter) },
+    ...(seen ? { seen: clockOf(seen) } : {}),
+  };
+}
+
 function clockOf({ counters }: ClockMessage): Clock {
   const clock: Record<string, number> = {};
   for (const node in counters) clock[node] = numberOf(counters[node]!);
   return clock;
 }
 
-function columnMessages({ table, values }: RowImage): ColumnMessage[] {
+function columnMessages({ table, values }: RowDelta): ColumnMessage[] {
   return table.columns.map(({ name, type, isKey }, at) => ({
     name,
     type,
     key: isKey,
-    value: toForm(type, values[at] ?? null),
+    ...(values[at] === undefined ? {} : { value: toForm(type, values[at]) }),
   }));
 }
 
@@ -368,6 +394,9 @@ function describes(table: TableImage, columns: readonly ColumnMessage[]): boolea
     return column.name === found.name && column.type === found.type && column.isKey === found.key;
   });
 }
+
+const sentValueOf = (column: ColumnMessage): Buffer | null | undefined =>
+  column.value ? valueOf(column) : undefined;
 
 function valueOf({ name, type, value }: ColumnMessage): Buffer | null {
   const binary = value ? toBinary(type, value) : undefined;

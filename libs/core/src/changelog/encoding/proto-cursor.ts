@@ -122,8 +122,16 @@ export class ProtoCursor {
   }
 
   #is(tag: number): boolean {
-    if (this.#at >= this.#end || this.#bytes[this.#at] !== tag) return false;
-    this.#at += 1;
+    const at = this.#at;
+    if (tag < 128) {
+      if (at >= this.#end || this.#bytes[at] !== tag) return false;
+      this.#at += 1;
+      return true;
+    }
+    // The tags of fields from 16 on have two bytes.
+    if (at + 1 >= this.#end || this.#bytes[at] !== ((tag & 127) | 128) || this.#bytes[at + 1] !== tag >> 7)
+      return false;
+    this.#at += 2;
     return true;
   }
 

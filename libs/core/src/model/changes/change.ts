@@ -32,6 +32,22 @@ export interface RowImage {
   readonly values: readonly (Buffer | null)[];
 }
 
+/** A row in which some columns may be left out. Their values are undefined: they are those of the base. */
+export interface RowDelta {
+  readonly table: TableImage;
+  readonly values: readonly (Buffer | null | undefined)[];
+}
+
+/** The winner of a key on the origin, before the transaction of a change. */
+export interface Base {
+  readonly dot: Dot;
+  /**
+   * Set only for an operation on CRDT fields, which keeps the winner and the losers and carries no row. A node that has
+   * seen this clock knows them all.
+   */
+  readonly seen?: Clock;
+}
+
 /** Canonical texts of the key columns, in key order. */
 export type KeyTexts = readonly string[];
 
@@ -85,17 +101,21 @@ export interface WriteChange {
   readonly key: KeyTexts;
   readonly shard: ShardNumber;
   readonly version: Version;
-  /** Null for a tombstone. */
+  /** The whole row. Null for a tombstone, a delta, and an operation on CRDT fields (delta.ts). */
   readonly row: RowImage | null;
-  /** Null if equal to the version's clock, as for every delta. Set for whole states that were read from the tables. */
+  /** Takes the place of `row` if columns are left out. The base is then a live row. */
+  readonly delta?: RowDelta;
+  /** Null if the key had no version on the origin. Absent if it is unknown, as for whole states. */
+  readonly base?: Base | null;
+  /** Null if equal to the version's clock. Operations on CRDT fields and whole states may have seen more. */
   readonly seen: Clock | null;
-  /** The open losers of a whole state. Empty for deltas. */
+  /** The open losers of a whole state. Empty for single writes. */
   readonly losers: readonly ConflictRecord[];
   /**
    * For whole states: the gateway requests of writes that have been overwritten since. A state that capture read again
    * has the request of the write for which it was read. A copied state has all requests that its source remembers.
    * Without them, a node that only received the state would not recognize a repetition of the request on another node,
-   * and would keep an open conflict. Empty for deltas.
+   * and would keep an open conflict. Empty for single writes.
    */
   readonly requests: readonly RememberedRequest[];
 }
@@ -133,8 +153,8 @@ export const isDataChange = (change: Change): change is DataChange =>
 
 /** The approximate memory that a change uses, for memory limits. */
 export const changeBytes = (change: DataChange): number =>
-  change.kind === 'write' && change.row !== null
-    ? change.row.values.reduce((sum, value) => sum + (value?.length ?? 0), 200)
+  change.kind === 'write'
+    ? ((change.delta ?? change.row)?.values ?? []).reduce((sum, value) => sum + (value?.length ?? 0), 200)
     : 200;
 
 /** A position in one stream of a log: an LSN in the WAL, an offset in Kafka. It only grows along a stream. */

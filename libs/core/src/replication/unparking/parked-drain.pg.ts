@@ -299,6 +299,7 @@ class ParkedDrain {
     if (obstacle === null) return true;
     switch (obstacle.kind) {
       case 'retry':
+      case 'needs-row':
         this.restartQuietTime();
         return true;
       case 'operator':

@@ -58,6 +58,7 @@ export async function applyInParts<T>(
   const retriesOf = {
     retry: retries,
     'wait-for-other': Math.min(retries, retriesForMissingRow),
+    'needs-row': 0,
     operator: 0,
     poison: 0,
   };

@@ -9,9 +9,11 @@ import {
 } from '../../../postgres/sqlstate.ts';
 import {
   ConcurrentLocalWrite,
+  RowsNeeded,
   RowsStillReferenced,
   ShardRolesChanged,
   UnversionedRows,
+  type NeededRow,
 } from '../target/outcomes.ts';
 
 /** Fields of a Postgres error, besides its text. */
@@ -31,6 +33,16 @@ export type Failure =
       readonly constraint?: string | null;
       /** Set if a foreign key would change rows that refer to the written ones. */
       readonly acts?: true;
+    }
+  /** The changes must wait for their bases, or be replaced by whole states from another node. */
+  | {
+      readonly kind: 'needs-row';
+      readonly code: string;
+      readonly sqlstate: null;
+      readonly message: string;
+      readonly needed: readonly NeededRow[];
+      readonly constraint?: undefined;
+      readonly acts?: undefined;
     }
   /** Not an error reported by the database: a bug or a broken invariant. The replicator stops and does not guess. */
   | { readonly kind: 'fatal'; readonly error: unknown };
@@ -72,6 +84,14 @@ export function classifyFailure(error: unknown): Failure {
       sqlstate: null,
       message: error.message,
       acts: true,
+    };
+  if (error instanceof RowsNeeded)
+    return {
+      kind: 'needs-row',
+      code: 'row_missing',
+      sqlstate: null,
+      message: error.message,
+      needed: error.needed,
     };
   if (error instanceof UnversionedRows) return { kind: 'unversioned', rows: error };
   if (error instanceof PgquorumError) {

@@ -1,4 +1,6 @@
 /** The possible outcomes of an apply transaction. Pure. */
+import type { WriteChange } from '../../../model/changes/change.ts';
+
 export interface ApplyCounts {
   written: number;
   skipped: number;
@@ -57,5 +59,23 @@ export class UnversionedRows extends Error {
     super(`${keys.length} rows of ${collection} have no version`);
     this.collection = collection;
     this.keys = keys;
+  }
+}
+
+/** A change that cannot be applied without its whole row. */
+export interface NeededRow {
+  /** The same object as in the request. */
+  readonly change: WriteChange;
+  /** If true, the base may still arrive by another edge, and it is worth waiting a moment. */
+  readonly baseUnseen: boolean;
+}
+
+/** This node lacks values that changes have left out (model/changes/delta.ts). The transaction wrote nothing. */
+export class RowsNeeded extends Error {
+  override readonly name = 'RowsNeeded';
+  readonly needed: readonly NeededRow[];
+  constructor(needed: readonly NeededRow[]) {
+    super(`${needed.length} changes have left out values that this node does not have`);
+    this.needed = needed;
   }
 }

@@ -30,6 +30,8 @@ export type RowSource =
 /** An incoming state of a key, and the requests of writes that the state no longer contains. */
 export interface ReceivedState extends KeyState<RowSource> {
   readonly requests?: readonly RememberedRequest[];
+  /** The state comes from an operation on CRDT fields and leaves out its losers. This node has seen all its writes. */
+  readonly isOperation?: boolean;
 }
 
 export interface NewLoser {
@@ -92,7 +94,8 @@ export function planKey(
   let state = local;
   const found: NewLoser[] = [];
   const known = withRequests(requests, [local, ...incoming], received);
-  for (const next of incoming) {
+  for (const one of incoming) {
+    const next = (one as ReceivedState).isOperation === true ? holdingWritesOf(state, one) : one;
     const fast = planFast(state, next);
     const merged = fast ?? mergeStates(state, next, known);
     if (fast === null) addLosers(merged, local.losers, found);
@@ -118,6 +121,15 @@ export function planKey(
     returned,
   };
 }
+
+/** An operation replaces no write. So it is merged as if its origin still had every write that is open here. */
+const holdingWritesOf = (
+  state: KeyState<RowSource>,
+  operation: KeyState<RowSource>,
+): KeyState<RowSource> => ({
+  ...operation,
+  losers: versionsOf(state).filter(({ version }) => !isOperation(version)),
+});
 
 /**
  * Adds the requests of all these states to the known ones. A write that is overwritten by the next one, or was

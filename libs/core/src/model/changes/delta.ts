@@ -1,0 +1,65 @@
+/**
+ * Decides what a node does with a change that came without its whole row. Pure.
+ *
+ * There are two such changes. A delta leaves out the columns that still have the values of its base. An operation on
+ * CRDT fields has no row and no losers, because it changed neither.
+ *
+ * Invariant: a value that was left out is taken only from the row of the base itself. A clock cannot replace the base:
+ * it also covers writes that this node has not received, and one of them may have changed the value.
+ */
+import { covers, includes, join, type Clock } from '../clocks/clock.ts';
+import { sameDot, type Dot } from '../clocks/dot.ts';
+import type { RowDelta, RowImage, WriteChange } from './change.ts';
+
+/** Whether the change is a delta or an operation: its row exists, but did not come with it. */
+export const lacksRow = ({ row, version }: WriteChange): boolean => row === null && !version.deleted;
+
+export const isWholeRow = (row: RowDelta): row is RowImage => !row.values.includes(undefined);
+
+/** The state of a key on the target, as far as the rule needs it. */
+export interface DeltaTarget {
+  /** The dot of the winner. Null if the key is absent or deleted, or if its row has vanished. */
+  readonly live: Dot | null;
+  readonly seen: Clock;
+  /** The clock of the purge horizon. The node has merged everything under it, even if the key is gone. */
+  readonly purged: Clock;
+  /** Whether the shard is being copied to this node. The copy may take hours to reach the key. */
+  readonly copying: boolean;
+}
+
+/**
+ * - `skip`: the node has seen the change.
+ * - `keep`: the node has all that the change left out.
+ * - `wait`: the node has not seen the base, which may still come by another edge.
+ * - `fetch`: only the whole state from another node can help.
+ */
+export type DeltaStep = 'skip' | 'keep' | 'wait' | 'fetch';
+
+export function deltaStep(change: WriteChange, { live, seen, purged, copying }: DeltaTarget): DeltaStep {
+  const { base, version } = change;
+  const merged = join(seen, purged);
+  if (change.seen === null ? covers(merged, version.dot) : includes(merged, change.seen)) return 'skip';
+  if (base === undefined || base === null) return 'fetch';
+  if (base.seen !== undefined) {
+    if (includes(seen, base.seen)) return 'keep';
+    return copying || includes(merged, base.seen) ? 'fetch' : 'wait';
+  }
+  if (change.delta === undefined) return 'fetch';
+  if (live !== null && sameDot(live, base.dot)) return 'keep';
+  return copying || covers(merged, base.dot) ? 'fetch' : 'wait';
+}
+
+/**
+ * Fills a delta with the values of the row of its base, which may be a delta too. Returns null if that row lacks a
+ * column, because the table was altered between the two.
+ */
+export function fillDelta(delta: RowDelta, base: RowDelta): RowDelta | null {
+  const values = [...delta.values];
+  for (const [at, { name, type }] of delta.table.columns.entries()) {
+    if (values[at] !== undefined) continue;
+    const from = base.table.columns.findIndex((column) => column.name === name && column.type === type);
+    if (from < 0) return null;
+    values[at] = base.values[from];
+  }
+  return { table: delta.table, values };
+}

@@ -1,0 +1,100 @@
+/**
+ * Plans the incoming writes of one key, of which some may lack their rows (model/changes/delta.ts), and finds the rows
+ * that the plan needs. The apply transaction and the simulation both run it. Pure.
+ */
+import type { RowDelta, WriteChange } from '../../../model/changes/change.ts';
+import { deltaStep, fillDelta, lacksRow, type DeltaStep } from '../../../model/changes/delta.ts';
+import { join } from '../../../model/clocks/clock.ts';
+import { dotText } from '../../../model/clocks/dot.ts';
+import type { KeyState, KnownRequests } from '../../../model/versioning/merge.ts';
+import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
+import type { NeededRow } from '../target/outcomes.ts';
+import { planKey, type KeyPlan, type ReceivedState, type RowSource } from './plan.ts';
+
+export interface StoredKey {
+  readonly state: KeyState<RowSource>;
+  /** Whether the table has the row. */
+  readonly present: boolean;
+  readonly requests: KnownRequests;
+  readonly horizon: PurgeHorizon;
+  /** Whether the shard is being copied to this node. */
+  readonly copying: boolean;
+}
+
+export interface WritesPlan {
+  readonly plan: KeyPlan;
+  /**
+   * The row of each write, or null if it has none or the row is unknown. A value that is still undefined is that of
+   * the row in the table.
+   */
+  readonly rows: readonly (RowDelta | null)[];
+  /** If this is not empty, the plan must not be executed. */
+  readonly needed: readonly NeededRow[];
+}
+
+export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): WritesPlan {
+  const { state, requests, horizon } = stored;
+  if (!writes.some(lacksRow))
+    return {
+      plan: planKey(state, writes.map(receivedOf), requests, horizon),
+      rows: writes.map(({ row }) => row),
+      needed: [],
+    };
+  const { steps, rows } = followBases(stored, writes);
+  const isOpen = (at: number): boolean => steps[at] === 'wait' || steps[at] === 'fetch';
+  // The `seen` of an operation covers losers that it does not carry. Merged too early, it would hide them for good.
+  const isEarly = (at: number): boolean => writes[at]!.base?.seen !== undefined && isOpen(at);
+  const received = writes.flatMap((write, at) =>
+    steps[at] === 'skip' || isEarly(at) ? [] : [receivedOf(write, at)],
+  );
+  const plan = planKey(state, received, requests, horizon);
+  const unknown = [plan.winner, ...plan.newLosers.map(({ loser }) => loser), ...plan.returned].flatMap(
+    (one) =>
+      one?.row.kind === 'incoming' && !one.version.deleted && rows[one.row.at] === null ? [one.row.at] : [],
+  );
+  if (unknown.length === 0 && !writes.some((_, at) => isEarly(at))) return { plan, rows, needed: [] };
+  const needed = writes.flatMap((change, at) =>
+    isOpen(at) || unknown.includes(at) ? [{ change, baseUnseen: steps[at] === 'wait' }] : [],
+  );
+  return { plan, rows, needed };
+}
+
+/** Takes the writes in order. The base of each may be the local winner, or an earlier one of these writes. */
+function followBases(
+  { state, present, horizon, copying }: StoredKey,
+  writes: readonly WriteChange[],
+): { steps: (DeltaStep | null)[]; rows: (RowDelta | null)[] } {
+  const winner = state.winner?.version;
+  const live = present && winner?.deleted === false ? winner.dot : null;
+  const places = new Map<string, number>();
+  const steps: (DeltaStep | null)[] = [];
+  const rows: (RowDelta | null)[] = [];
+  let { seen } = state;
+  for (const [at, write] of writes.entries()) {
+    const { base, delta, version } = write;
+    let step = lacksRow(write) ? deltaStep(write, { live, seen, purged: horizon.clock, copying }) : null;
+    let row: RowDelta | null = step === 'keep' ? (delta ?? null) : write.row;
+    const before = delta !== undefined && base ? places.get(dotText(base.dot)) : undefined;
+    if (step === 'fetch' && before !== undefined) {
+      const baseRow = rows[before]!;
+      row = baseRow === null ? null : fillDelta(delta!, baseRow);
+      if (row !== null) step = 'keep';
+      else if (steps[before] === 'wait') step = 'wait';
+    }
+    if (step !== 'skip') {
+      if (base?.seen === undefined) places.set(dotText(version.dot), at);
+      if (base?.seen === undefined || step === 'keep') seen = join(seen, write.seen ?? version.clock);
+    }
+    steps.push(step);
+    rows.push(row);
+  }
+  return { steps, rows };
+}
+
+const receivedOf = (write: WriteChange, at: number): ReceivedState => ({
+  winner: { version: write.version, row: { kind: 'incoming', at } },
+  seen: write.seen ?? write.version.clock,
+  losers: write.losers.map(({ loser }) => ({ version: loser, row: { kind: 'record', dot: loser.dot } })),
+  requests: write.requests,
+  isOperation: write.base?.seen !== undefined,
+});
