@@ -86,7 +86,9 @@ test('nobody looks for the holders of locks while nothing is wrong', async () =>
     const { status } = await healthOf(gateway);
     const statements = log().slice(from);
     return (
-      status === 'healthy' && /execute details/.test(statements) && !/execute lock holders/.test(statements)
+      status === 'healthy' &&
+      /execute report member details/.test(statements) &&
+      !/execute lock holders/.test(statements)
     );
   });
   await asSuper('alter system reset log_statement');
