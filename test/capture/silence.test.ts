@@ -8,7 +8,7 @@ import { expect, test } from '@jest/globals';
 import { SlotStream } from '#core/changelog/wal/slot.pg.ts';
 import { foundTestCluster } from '#testing/cluster.pg.ts';
 import { edgeSlot } from '#core/model/names.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 
 test('opening a stream ends when the server answers nothing any more', async () => {
   await using cluster = await foundTestCluster({ count: 2 });

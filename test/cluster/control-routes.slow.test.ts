@@ -7,7 +7,7 @@ import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient } from '../../libs/client/client.ts';
 import { Cluster } from '../../libs/library/cluster.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 

@@ -9,7 +9,7 @@ import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { copyFolder, promote } from '../identity/scene.ts';
 import { mailboxOn } from '#testing/mailbox.pg.ts';
 

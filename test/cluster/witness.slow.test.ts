@@ -9,7 +9,7 @@ import { query } from '#testing/query.pg.ts';
 import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Cluster } from '../../libs/library/cluster.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { followAdvice, untilHealthy } from '../health/health-fixture.ts';
 import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 

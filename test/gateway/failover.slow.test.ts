@@ -6,7 +6,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { createGateway } from '../../apps/gateway/src/gateway.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { eventually } from '#testing/wait.ts';
 import { followAdvice } from '../health/health-fixture.ts';

@@ -1,6 +1,6 @@
 /** A client far away from the gateway. A large message must take only a few round trips, not one for every 64 KiB. */
 import { expect, test } from '@jest/globals';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { freshGateway } from '../support/gateway-fixture.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 

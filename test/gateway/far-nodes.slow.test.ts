@@ -7,7 +7,7 @@ import { listeningLogger } from '#testing/cluster.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { settingsFor, startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 import { untilHealthy } from '../health/health-fixture.ts';
 import { tlsBefore } from '../security/tls-front.ts';

@@ -14,7 +14,7 @@ import { startServers, type Servers } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Prng } from '../simulation/prng.ts';
 import { AppProcess } from './convergence/processes.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { problemsOf, type Event } from './history/check.ts';
 import { runClient } from './history/clients.ts';

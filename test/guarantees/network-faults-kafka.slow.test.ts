@@ -7,7 +7,7 @@ import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { definition } from './failpoints/scene.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { collection, Network, silenceNoticedMs } from './network-faults/network.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 

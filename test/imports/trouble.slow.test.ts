@@ -6,7 +6,7 @@ import { gzipSync } from 'node:zlib';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
 import { allOf, importLines, linesOf, openExport, openImport, type Report } from './line-client.ts';
 

@@ -8,7 +8,7 @@ import type { WriterLease } from '#core/cluster/leases/store.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { granted, leaseScene, type LeaseScene } from './scene.ts';
 
 let scene: LeaseScene;

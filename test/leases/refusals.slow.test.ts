@@ -6,7 +6,7 @@ import { LeaseStore } from '#core/cluster/leases/store.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { Cluster } from '../../libs/library/cluster.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { freshGateway } from '../support/gateway-fixture.ts';
 import { followAdvice } from '../health/health-fixture.ts';
 import { granted, leaseScene } from './scene.ts';

@@ -16,7 +16,7 @@ import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { confirming } from '../identity/confirming.ts';
 import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';

@@ -11,7 +11,7 @@ import { listeningLogger, testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { CollectionPass } from '#core/replication/verify/collection-pass.pg.ts';
 import { emptyReport } from '#core/replication/verify/report.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 import { failure, GrpcClient } from '../support/grpc-client.ts';
 import { shardedCluster, type ShardedCluster } from './cluster.ts';

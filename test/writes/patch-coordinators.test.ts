@@ -3,7 +3,7 @@ import { expect, test } from '@jest/globals';
 import type { ConflictRules } from '#core/collections/conflict-rules.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { FaultProxy } from '../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 
 const conflicts: ConflictRules = {

@@ -93,8 +93,14 @@ const kinds: Readonly<Record<string, { readonly weight: number; readonly fault: 
       const app = pick([...scene.replicators, ...scene.gateways], random);
       const [name, line] = pick([...app.lines], random);
       const kind = random() < 0.5 ? 'refuse' : 'silence';
-      line.cut(kind);
+      if (kind === 'silence') line.blackHole();
+      else {
+        line.refuse = true;
+        line.reset();
+      }
       await pause(500 + random() * 4000);
+      // Silent connections have lost data, so they are closed.
+      line.reset();
       line.heal();
       return `to ${name}: ${kind}`;
     },

@@ -13,7 +13,7 @@ import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { freePorts } from '#embedded/ports.ts';
 import { AppProcess } from '../convergence/processes.ts';
-import { Line } from './cut.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { createCollection } from '#core/schema/create/change.pg.ts';
 
 export const dimension = 64;
@@ -37,7 +37,7 @@ const definition: CollectionDefinition = {
 export interface App {
   process: AppProcess;
   /** The proxies by name of the node. */
-  readonly lines: ReadonlyMap<string, Line>;
+  readonly lines: ReadonlyMap<string, FaultProxy>;
 }
 
 export class Scene implements AsyncDisposable {
@@ -49,7 +49,7 @@ export class Scene implements AsyncDisposable {
   /** Whether a member is leaving or returning. */
   isChanging = false;
   readonly #folder: string;
-  readonly #lines: Line[] = [];
+  readonly #lines: FaultProxy[] = [];
   #gatewayPorts: number[] = [];
   #members = 3;
 
@@ -164,7 +164,10 @@ export class Scene implements AsyncDisposable {
   }
 
   heal(): void {
-    for (const line of this.#lines) line.heal();
+    for (const line of this.#lines) {
+      if (line.toServer.swallow) line.reset();
+      line.heal();
+    }
   }
 
   async stop(): Promise<(number | null)[]> {
@@ -192,13 +195,13 @@ export class Scene implements AsyncDisposable {
   }
 
   async #app(kind: 'replicator' | 'gateway', name: string, env: Record<string, string>): Promise<App> {
-    const lines = new Map<string, Line>();
+    const lines = new Map<string, FaultProxy>();
     const nodes = [];
     for (const { name: node, url, zone } of this.members) {
-      const through = await Line.to(url);
-      this.#lines.push(through.line);
-      lines.set(node, through.line);
-      nodes.push({ name: node, url: through.url, zone });
+      const line = await FaultProxy.beforeUrl(url);
+      this.#lines.push(line);
+      lines.set(node, line);
+      nodes.push({ name: node, url: line.through(url), zone });
     }
     const settings = {
       PGQUORUM_NODES: JSON.stringify(nodes),

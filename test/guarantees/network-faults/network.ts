@@ -19,7 +19,7 @@ import { AppProcess } from '../convergence/processes.ts';
 import { readFinal, withClient } from '../convergence/states.ts';
 import { RandomWriter } from '../convergence/writer.ts';
 import { definition } from '../failpoints/scene.ts';
-import { FaultProxy } from '../../support/fault-proxy.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { metricIn, metricsAt } from '../../support/metric-lines.ts';
 
 export const collection = 'docs';

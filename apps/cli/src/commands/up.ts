@@ -3,11 +3,13 @@
  * user), founds the cluster, and then starts the replicators and the gateway. SIGINT and SIGTERM stop everything: first
  * the gateway, then the replicators, then the nodes.
  */
-import type { Settings } from '#core/platform/config/settings.ts';
+import { roundTripsOf } from '#core/platform/config/round-trips.ts';
+import { settingsTable, type NodeAddress, type Settings } from '#core/platform/config/settings.ts';
 import { serverAccount } from '#embedded/account.ts';
 import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
 import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
+import { Regions } from '#embedded/regions.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
@@ -37,7 +39,7 @@ export const up: RunCommand = async (args) => {
     );
   }
   try {
-    return await runUntilStopped(settings, folder);
+    return await runUntilStopped(withFarElections(settings), folder);
   } finally {
     lock.release();
   }
@@ -45,6 +47,31 @@ export const up: RunCommand = async (args) => {
 
 function print(line: string): void {
   process.stderr.write(`${line}\n`);
+}
+
+/** An election timeout must be ten round trips or more. Timeouts that the user has changed stay as they are. */
+function withFarElections(settings: Settings): Settings {
+  const { electionTimeoutMinMs: minMs, electionTimeoutMaxMs: maxMs } = settings;
+  const { electionTimeoutMinMs: min, electionTimeoutMaxMs: max } = settingsTable;
+  if (settings.roundTripMs === undefined || minMs !== min.fallback || maxMs !== max.fallback) return settings;
+  const farthestMs = Math.max(...roundTripsOf(settings.roundTripMs).map(({ ms }) => ms));
+  const moreMs = Math.max(0, 10 * farthestMs - minMs);
+  return { ...settings, electionTimeoutMinMs: minMs + moreMs, electionTimeoutMaxMs: maxMs + moreMs };
+}
+
+async function openRegions(
+  settings: Settings,
+  nodes: readonly NodeAddress[],
+): Promise<Regions<NodeAddress> | undefined> {
+  if (settings.roundTripMs === undefined) return undefined;
+  const roundTrips = roundTripsOf(settings.roundTripMs);
+  const regions = await Regions.of(nodes);
+  for (const { between, ms } of roundTrips) regions.shape({ roundTripMs: ms }, between);
+  const pairs = roundTrips.map(({ between, ms }) => `${between.join('-')} ${ms} ms`).join(', ');
+  print(
+    `simulated round trips: ${pairs}; each replicator is beside its node, the gateway beside ${nodes[0]!.name}`,
+  );
+  return regions;
 }
 
 async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<number> {
@@ -66,6 +93,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
       })
     : undefined;
   let applications: Applications | undefined;
+  let regions: Regions<NodeAddress> | undefined;
   let clean = true;
   try {
     await servers?.start();
@@ -78,10 +106,13 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
         signal: stop.signal,
         onWaiting: print,
       });
+      // The cluster was opened with the real addresses, because it stores them.
+      regions = await openRegions(settings, listed);
       applications = new Applications({
         settings,
         folder,
         listed,
+        regions,
         nodes: [...nodes, ...witnessesOf(topology)],
         print,
         onChange: (pids) => note({ children: pids }),
@@ -92,6 +123,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
     if (!stop.signal.aborted) throw cause;
   } finally {
     clean = await stopAll(applications, servers);
+    await regions?.[Symbol.asyncDispose]();
     removeClusterFile(folder.clusterFile);
     await record.close();
     stop.dispose();

@@ -9,6 +9,7 @@ import { stuckEdges } from '#core/health/status/status.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import type { DataFolder } from '#embedded/data-folder.ts';
+import type { Regions } from '#embedded/regions.ts';
 import { portOr } from '#embedded/ports.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { settingsAsEnvironment } from '../settings.ts';
@@ -28,6 +29,8 @@ export interface ApplicationsOptions {
   readonly folder: DataFolder;
   /** The nodes from the settings. Other nodes of the cluster are found through them. */
   readonly listed: readonly NodeAddress[];
+  /** If set, each replicator runs beside its node, and the gateway beside the first one. */
+  readonly regions: Regions<NodeAddress> | undefined;
   /** All nodes and witnesses of the cluster. */
   readonly nodes: readonly { readonly name: string }[];
   readonly print: (line: string) => void;
@@ -52,7 +55,7 @@ export class Applications {
 
   #replicator(name: string): SupervisedChild {
     return this.#child(`replicator-${name}`, 'replicator', () =>
-      this.#environment({ PGQUORUM_REPLICATOR_NODES: name }),
+      this.#environment(name, { PGQUORUM_REPLICATOR_NODES: name }),
     );
   }
 
@@ -136,14 +139,16 @@ export class Applications {
     });
   }
 
-  #environment(own: Record<string, string>): NodeJS.ProcessEnv {
-    const { settings, listed, folder } = this.#options;
+  #environment(beside: string, own: Record<string, string>): NodeJS.ProcessEnv {
+    const { settings, listed, regions, folder } = this.#options;
+    // A node that was added later is in no region.
+    const nodes = regions?.has(beside) ? regions.seenFrom(beside) : [...listed];
     return {
       ...process.env,
       // With DNS, each process asks for the addresses again when it starts.
-      ...settingsAsEnvironment(
-        settings.discovery === undefined ? { ...settings, nodes: [...listed] } : settings,
-      ),
+      ...settingsAsEnvironment(settings.discovery === undefined ? { ...settings, nodes } : settings),
+      // The distances are in the addresses of the nodes now.
+      PGQUORUM_ROUND_TRIP_MS: '',
       PGQUORUM_DATA_DIR: folder.root,
       ...own,
     };
@@ -154,8 +159,8 @@ export class Applications {
    * After that, users know the ports, so a restart must use the same ones.
    */
   async #gatewayEnvironment(): Promise<NodeJS.ProcessEnv> {
+    const { settings, listed, regions, print } = this.#options;
     if (!this.#wasReady) {
-      const { settings, print } = this.#options;
       const http = await portOr(settings.httpPort, settings.host);
       let grpc = await portOr(settings.grpcPort, settings.host);
       while (grpc === http) grpc = await portOr(0, settings.host);
@@ -165,7 +170,9 @@ export class Applications {
         print(`port ${settings.grpcPort} is in use: gRPC listens on port ${grpc}`);
       this.#ports = { http, grpc };
     }
-    return this.#environment({
+    const first = listed[0]!;
+    return this.#environment(first.name, {
+      ...(regions === undefined ? {} : { PGQUORUM_ZONE: settings.zone ?? first.zone }),
       PGQUORUM_HTTP_PORT: String(this.#ports.http),
       PGQUORUM_GRPC_PORT: String(this.#ports.grpc),
     });

@@ -45,7 +45,8 @@ function rangeOf(schema: z.ZodType): string {
 function describe(entry: unknown): string {
   const { env, schema, fallback, unit, about } = entry as Shown;
   const value = fallback === undefined ? 'unset' : `\`${String(fallback)}\``;
-  const facts = `${rangeOf(schema)}${unit === undefined ? '' : ` ${unit}`}; default: ${value}`;
+  const range = rangeOf(schema);
+  const facts = `${range}${unit === undefined || range === 'text' ? '' : ` ${unit}`}; default: ${value}`;
   return wrapped(`- **\`${env}\`** (${facts}). ${about}`, '  ');
 }
 

@@ -172,6 +172,11 @@ describe('mistakes', () => {
       'nodes beside a discovery',
       { PGQUORUM_DISCOVERY: 'postgres+dns://h/d', PGQUORUM_NODES: '[{"name":"a","url":"postgres://h/d"}]' },
     ],
+    ['a round trip with a unit', { PGQUORUM_ROUND_TRIP_MS: '150ms' }],
+    [
+      'a round trip between nodes that are not embedded',
+      { PGQUORUM_ROUND_TRIP_MS: '150', PGQUORUM_NODES: '[{"name":"a","url":"postgres://h/d"}]' },
+    ],
     ['no nodes', { PGQUORUM_NODES: '[]' }],
     ['a node without a url', { PGQUORUM_NODES: '[{"name":"a"}]' }],
     ['a node of another kind of database', { PGQUORUM_NODES: '[{"name":"a","url":"mysql://h/d"}]' }],

@@ -13,6 +13,7 @@ import { keysMistake } from '../access/api-key.ts';
 import { PgquorumError } from '../errors/error.ts';
 import { placementKinds } from './placement-kinds.ts';
 import { levels } from './levels.ts';
+import { parseRoundTrips } from './round-trips.ts';
 
 const text = (pattern?: RegExp) =>
   pattern ? z.string().regex(pattern, `must match ${pattern.source}`) : z.string().min(1);
@@ -595,6 +596,20 @@ export const settingsTable = {
     'pgvector/pgvector:pg18',
     'Docker image for the embedded nodes, used when no local Postgres is found.',
   ),
+  roundTripMs: setting(
+    'PGQUORUM_ROUND_TRIP_MS',
+    z
+      .union([z.string(), z.number().transform(String)], 'must be a number or a text')
+      .pipe(z.string())
+      .superRefine((value, context) => {
+        const parsed = parseRoundTrips(value);
+        if (parsed.kind === 'mistake') context.addIssue({ code: 'custom', message: parsed.message });
+      }),
+    undefined,
+    'Simulates regions: `npm start` runs the embedded nodes with this round trip between them, up to ' +
+      '500 ms. Give one time (`150`), or one for each pair (`n1-n2=70,n2-n3=90,n1-n3=150`).',
+    { unit: 'ms' },
+  ),
   kafkaBrokers: setting(
     'PGQUORUM_KAFKA_BROKERS',
     commaList,
@@ -722,6 +737,7 @@ type UnsetKey =
   | 'zone'
   | 'metricsPort'
   | 'pgBin'
+  | 'roundTripMs'
   | 'kafkaBrokers'
   | 'kafkaReplication'
   | Exclude<keyof typeof kafkaSecuritySettings, 'kafkaTls'>
@@ -759,6 +775,11 @@ export function loadSettings(
   }
   if (result['nodes'] !== undefined && result['discovery'] !== undefined)
     mistakes.push('PGQUORUM_DISCOVERY: cannot be set together with PGQUORUM_NODES');
+  if (result['roundTripMs'] !== undefined && (result['nodes'] ?? result['discovery']) !== undefined)
+    mistakes.push(
+      'PGQUORUM_ROUND_TRIP_MS: is only for the embedded nodes, and cannot be set together with PGQUORUM_NODES or ' +
+        'PGQUORUM_DISCOVERY',
+    );
   if (mistakes.length > 0) throw new PgquorumError('settings_invalid', mistakes.join('; '));
   return result as Settings;
 }

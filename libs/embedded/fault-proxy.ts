@@ -1,0 +1,280 @@
+/**
+ * A TCP proxy on the loopback address that simulates distance and network faults in front of a server, and counts the
+ * traffic. `npm start`, the tests and the benchmarks use it. Each direction has its own faults. They apply to all
+ * following bytes, on open and on new connections. The handshake of TCP is not delayed.
+ *
+ * If bytes of a connection were swallowed, it stays silent for good, also after `heal`. TCP would send lost data again,
+ * and no network creates a stream with missing bytes. So the other side has to notice the silence itself.
+ */
+import net from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+export interface DirectionFaults {
+  /** Delays all data by this time, plus a random time of up to `jitterMs`. The order stays the same. */
+  delayMs: number;
+  jitterMs: number;
+  /** All connections of the proxy share this bandwidth. */
+  bytesPerSecond: number;
+  /** Reads data and forwards nothing. */
+  swallow: boolean;
+  /** The same for a single connection, starting with the first piece for which this returns true. */
+  swallowFrom: ((piece: Buffer) => boolean) | null;
+  /**
+   * Resets the connection in the middle of the first piece for which this returns true. The first half is forwarded.
+   */
+  cutWithin: ((piece: Buffer) => boolean) | null;
+}
+
+const healthy = (): DirectionFaults => ({
+  delayMs: 0,
+  jitterMs: 0,
+  bytesPerSecond: Infinity,
+  swallow: false,
+  swallowFrom: null,
+  cutWithin: null,
+});
+
+type Direction = 'toServer' | 'toClient';
+
+/** If more bytes are under way, the socket is not read. Like the window of TCP, this grows with the distance. */
+function windowBytes({ delayMs, bytesPerSecond }: DirectionFaults): number {
+  const inFlight = delayMs === 0 ? 0 : (bytesPerSecond * delayMs) / 1000;
+  return 256 * 1024 + Math.min(inFlight, 4 * 1024 * 1024);
+}
+
+interface Counts {
+  /**
+   * How often a client sent something and then received something. Statements that are sent together count once. A
+   * replication stream counts only until it has started, because nobody waits for an answer to its feedback.
+   */
+  roundTrips: number;
+  /** The bytes do not include the headers of TCP and IP. */
+  bytesToServer: number;
+  bytesToClient: number;
+}
+export type Traffic = Readonly<Counts>;
+
+export function totalTraffic(parts: Iterable<Traffic>): Traffic {
+  const total = { roundTrips: 0, bytesToServer: 0, bytesToClient: 0 };
+  for (const part of parts) {
+    total.roundTrips += part.roundTrips;
+    total.bytesToServer += part.bytesToServer;
+    total.bytesToClient += part.bytesToClient;
+  }
+  return total;
+}
+
+interface Connection {
+  readonly client: net.Socket;
+  readonly server: net.Socket;
+  readonly meter: Meter;
+  silent: boolean;
+}
+
+export class FaultProxy implements AsyncDisposable {
+  readonly toServer = healthy();
+  readonly toClient = healthy();
+  /** Refuses new connections with a reset. */
+  refuse = false;
+  /** A server does not learn that the client has closed a silent connection. `reset` ends such connections. */
+  hidesClose = false;
+  /** The number of connections that were ever opened. */
+  opened = 0;
+  readonly #target: { readonly host: string; readonly port: number };
+  readonly #connections = new Set<Connection>();
+  readonly #server: net.Server;
+  readonly #traffic = new Map<string, Counts>();
+  readonly #busyUntil = { toServer: 0, toClient: 0 };
+
+  static async before(
+    target: { readonly host: string; readonly port: number },
+    port = 0,
+  ): Promise<FaultProxy> {
+    const proxy = new FaultProxy(target);
+    await new Promise<void>((resolve, reject) => {
+      proxy.#server.once('error', reject);
+      proxy.#server.listen(port, '127.0.0.1', resolve);
+    });
+    return proxy;
+  }
+
+  /** Creates a proxy in front of the database with this address. */
+  static beforeUrl(url: string): Promise<FaultProxy> {
+    const { hostname: host, port } = new URL(url);
+    return FaultProxy.before({ host, port: Number(port) });
+  }
+
+  private constructor(target: { readonly host: string; readonly port: number }) {
+    this.#target = target;
+    this.#server = net.createServer((client) => this.#accept(client));
+  }
+
+  get port(): number {
+    return (this.#server.address() as net.AddressInfo).port;
+  }
+
+  get open(): number {
+    return this.#connections.size;
+  }
+
+  /** The traffic since `clearTraffic`, by `application_name`. The name is empty with TLS, and for other protocols. */
+  get traffic(): ReadonlyMap<string, Traffic> {
+    return new Map([...this.#traffic].map(([application, counts]) => [application, { ...counts }]));
+  }
+
+  clearTraffic(): void {
+    this.#traffic.clear();
+  }
+
+  /** The address with the host and port of this proxy. */
+  through(url: string): string {
+    const changed = new URL(url);
+    changed.hostname = '127.0.0.1';
+    changed.port = String(this.port);
+    return changed.href;
+  }
+
+  /** Both directions read everything and forward nothing. */
+  blackHole(): void {
+    this.toServer.swallow = true;
+    this.toClient.swallow = true;
+  }
+
+  /** Resets all open connections, like a machine that does not know them. */
+  reset(): void {
+    for (const connection of this.#connections) end(connection);
+  }
+
+  heal(): void {
+    Object.assign(this.toServer, healthy());
+    Object.assign(this.toClient, healthy());
+    Object.assign(this.#busyUntil, { toServer: 0, toClient: 0 });
+    this.refuse = false;
+  }
+
+  #accept(client: net.Socket): void {
+    client.on('error', () => undefined); // a close event follows
+    if (this.refuse) {
+      client.resetAndDestroy();
+      return;
+    }
+    this.opened += 1;
+    const server = net.connect({ ...this.#target, noDelay: true });
+    client.setNoDelay(true);
+    const connection: Connection = { client, server, meter: new Meter(this.#traffic), silent: false };
+    this.#connections.add(connection);
+    server.on('error', () => undefined); // a close event follows
+    this.#pipe(connection, 'toServer');
+    this.#pipe(connection, 'toClient');
+  }
+
+  /** Returns how long a piece of this size needs if it is sent now. It waits for the pieces of all connections. */
+  #travelMs(direction: Direction, bytes: number): number {
+    const { delayMs, jitterMs, bytesPerSecond } = this[direction];
+    const now = performance.now();
+    this.#busyUntil[direction] = Math.max(this.#busyUntil[direction], now) + (bytes / bytesPerSecond) * 1000;
+    return this.#busyUntil[direction] - now + delayMs + Math.random() * jitterMs;
+  }
+
+  #pipe(connection: Connection, direction: Direction): void {
+    const { client, server, meter } = connection;
+    const [from, to] = direction === 'toServer' ? [client, server] : [server, client];
+    const faults = this[direction];
+    let held = 0;
+    let before = Promise.resolve();
+    const regulate = (): void => {
+      if (!connection.silent && !to.destroyed && held + to.writableLength > windowBytes(faults)) from.pause();
+      else from.resume();
+    };
+    const deliver = (piece: Buffer): void => {
+      held -= piece.length;
+      if (!connection.silent && !to.destroyed) {
+        if (direction === 'toClient') meter.answered(piece);
+        if (faults.cutWithin?.(piece) === true) {
+          to.write(piece.subarray(0, Math.ceil(piece.length / 2)), () => end(connection));
+          connection.silent = true;
+        } else to.write(piece, regulate);
+      }
+      regulate();
+    };
+    from.on('data', (piece) => {
+      if (faults.swallow || faults.swallowFrom?.(piece) === true) connection.silent = true;
+      if (connection.silent) return;
+      if (direction === 'toServer') meter.sent(piece);
+      const isFirst = held === 0;
+      held += piece.length;
+      const travelMs = this.#travelMs(direction, piece.length);
+      if (isFirst && travelMs < 1) return deliver(piece);
+      const dueAt = performance.now() + travelMs;
+      before = before.then(() => (to.destroyed ? undefined : sleepUntil(dueAt))).then(() => deliver(piece));
+      regulate();
+    });
+    // The end of a connection arrives after its data. In a black hole, neither side notices it.
+    from.on('end', () => void before.then(() => (connection.silent ? undefined : to.end())));
+    from.on('close', () => {
+      if (to.destroyed) this.#connections.delete(connection);
+      void before.then(() => {
+        if (!connection.silent) to.destroySoon();
+        else if (from === client && !this.hidesClose) to.destroy();
+      });
+    });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const { client, server } of this.#connections) for (const one of [client, server]) one.destroy();
+    await new Promise((resolve) => this.#server.close(resolve));
+  }
+}
+
+function end({ client, server }: Connection): void {
+  client.resetAndDestroy();
+  server.resetAndDestroy();
+}
+
+async function sleepUntil(dueAt: number): Promise<void> {
+  // A timer takes a millisecond at least, which would limit the number of pieces per second.
+  while (performance.now() < dueAt)
+    await sleep(Math.ceil(dueAt - performance.now()), undefined, { ref: false });
+}
+
+/** The version of the protocol, 3.x, in the first message of a client of Postgres. */
+const protocolMajor = 3;
+
+/** Counts the traffic of one connection under its `application_name`. */
+class Meter {
+  readonly #all: Map<string, Counts>;
+  #application: string | undefined;
+  #pieces = 0;
+  #awaitsAnswer = false;
+  #streams = false;
+
+  constructor(all: Map<string, Counts>) {
+    this.#all = all;
+  }
+
+  sent(piece: Buffer): void {
+    // A request for TLS that the server refuses may come before the first message.
+    if (this.#pieces++ < 2) this.#application ??= applicationOf(piece);
+    this.#counts.bytesToServer += piece.length;
+    if (!this.#streams) this.#awaitsAnswer = true;
+    this.#streams ||= piece.toString('latin1', 5, 22).toUpperCase() === 'START_REPLICATION';
+  }
+
+  answered(piece: Buffer): void {
+    this.#counts.bytesToClient += piece.length;
+    if (this.#awaitsAnswer) this.#counts.roundTrips += 1;
+    this.#awaitsAnswer = false;
+  }
+
+  get #counts(): Counts {
+    const application = this.#application ?? '';
+    if (!this.#all.has(application)) this.#all.set(application, { ...totalTraffic([]) });
+    return this.#all.get(application)!;
+  }
+}
+
+function applicationOf(startup: Buffer): string | undefined {
+  if (startup.length < 8 || startup.readUInt16BE(4) !== protocolMajor) return undefined;
+  const fields = startup.toString('utf8', 8).split('\0');
+  return fields.find((_, at) => at % 2 === 1 && fields[at - 1] === 'application_name');
+}
