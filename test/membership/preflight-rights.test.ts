@@ -1,6 +1,6 @@
 /** The server decides what the role may do. Its catalog does not, because providers give rights in other ways. */
 import { expect, test } from '@jest/globals';
-import type { Finding } from '#core/membership/preflight/preflight-facts.ts';
+import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { readFunction } from '#core/data/conflicts/resolver-function.pg.ts';

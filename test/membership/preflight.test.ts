@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import pg from 'pg';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import type { Finding } from '#core/membership/preflight/preflight-facts.ts';
+import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';

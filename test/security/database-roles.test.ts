@@ -6,7 +6,7 @@ import { randomBytes } from 'node:crypto';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type pg from 'pg';
 import { locks } from '#core/postgres/locks.ts';
-import type { Finding } from '#core/membership/preflight/preflight-facts.ts';
+import type { Finding } from '#core/membership/preflight/facts.ts';
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import { NodeLock } from '#core/postgres/node-lock.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';

@@ -4,7 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
-import { moveJob } from '#core/shards/moves/move.pg.ts';
+import { moveJob } from '#core/shards/moves/jobs.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
 import { withClient } from '../guarantees/convergence/states.ts';

@@ -6,12 +6,12 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { readCollection } from '#core/collections/catalog.pg.ts';
 import { readCommittedCounter, raiseHorizon } from '#core/replication/purging/horizon.pg.ts';
 import { changeEntry, newestEntry } from '#core/shards/moves/change.pg.ts';
-import { moveShard, type MovePhase } from '#core/shards/moves/move.pg.ts';
+import type { MovePhase } from '#core/shards/moves/move.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Clock } from '#core/model/clocks/clock.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { shardedCluster, type ShardedCluster } from './cluster.ts';
-import { moveOnce, movingOptions } from './moving.ts';
+import { moveOnce, moveShard, movingOptions } from './moving.ts';
 import { readMap } from '#core/collections/shard-map.pg.ts';
 
 let cluster: ShardedCluster;
@@ -250,4 +250,34 @@ test('a replica that missed a change of the map learns of it even while it copie
     async () => (await readMap(cluster.clients[at]!, 'small'))[at]!.epoch === epoch,
   );
   expect(await isJoining(at, big)).toBe(true);
+});
+
+test('a requested move interrupts the copy of a missing replica, which then continues', async () => {
+  const { nodes, gateway, clients } = cluster;
+  await cluster.create('interrupted', { shards: 1 });
+  await fill('interrupted', 6000);
+  await gateway.send('DELETE', '/v1/collections/big');
+  await cluster.create('urgent', { shards: 1 });
+  const from = await newestEntry(nodes, first('interrupted'));
+  await changeEntry({ nodes, from, to: { replicas: ['n1'], next: null } });
+  const begun = await eventually('the copy has begun', async () => {
+    const entry = await newestEntry(nodes, from);
+    return entry.next === null ? null : entry;
+  });
+  const asked = await gateway.send('POST', '/v1/cluster/shards/urgent/0/move', {
+    body: { from: 'n1', to: 'n3' },
+  });
+  expect(asked.status).toBe(202);
+  await eventually(
+    'the move is switched',
+    async () => (await newestEntry(nodes, first('urgent'))).replicas[0] === 'n3',
+  );
+  expect(await newestEntry(nodes, from)).toEqual(begun);
+  await eventually(
+    'the shard has two replicas',
+    async () => (await readMap(clients[0]!, 'interrupted'))[0]!.replicas.length === 2,
+  );
+  // The move was not rolled back in between.
+  expect((await newestEntry(nodes, from)).copied).toEqual({ node: begun.next![1], epoch: begun.epoch });
+  await cluster.settled('interrupted');
 });

@@ -160,3 +160,16 @@ test('what a lost node held is filled anew from those that are left', async () =
     );
   });
 });
+
+test('of two nodes one is lost, and the other one takes all shards in a new Raft group', async () => {
+  await withServers({ count: 2 }, async (servers) => {
+    await using scene = await Scene.start({ log: 'wal', databases: 2, members: 2, servers, each: true });
+    for (const replicator of scene.replicators) replicator.start();
+    await scene.call('PUT', '/v1/collections/docs', { ...definition, replicationFactor: 1 });
+    expect((await replicasOf(scene)).flat()).toContain('n2');
+    await servers.nodes[1]!.kill9();
+    await scene.replicators[1]!.kill('SIGKILL');
+    expect(await ended(scene, await removing(scene, 'n2?lost=true'))).toMatchObject({ state: 'done' });
+    expect(await replicasOf(scene)).toEqual(Array.from({ length: definition.shards }, () => ['n1']));
+  });
+});

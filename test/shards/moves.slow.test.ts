@@ -7,13 +7,13 @@ import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import { changeEntry, newestEntry } from '#core/shards/moves/change.pg.ts';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
-import type { MoveArguments } from '#core/shards/moves/move-request.ts';
-import { cancelMove, moveShard, type MovePhase } from '#core/shards/moves/move.pg.ts';
+import type { MoveArguments } from '#core/shards/moves/jobs.pg.ts';
+import { cancelMove, type MovePhase } from '#core/shards/moves/move.pg.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
 import { shardedCluster, type ShardedCluster } from './cluster.ts';
-import { movingOptions } from './moving.ts';
+import { moveShard, movingOptions } from './moving.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
 import { entryOf } from '#core/cluster/topology/collection-commands.ts';
 

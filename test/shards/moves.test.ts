@@ -4,9 +4,13 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import type { ShardEntry } from '#core/model/shards/entry.ts';
+import type { JobView } from '#core/jobs/job.ts';
+import { Paces } from '#core/platform/bandwidth/pace.ts';
+import { Mover, type MoverOptions } from '#core/shards/moves/mover.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { GrpcClient } from '../support/grpc-client.ts';
 import { shardedCluster, type ShardedCluster } from './cluster.ts';
+import { movingOptions } from './moving.ts';
 
 let cluster: ShardedCluster;
 beforeAll(async () => {
@@ -89,4 +93,45 @@ test('a gateway makes such collections and moves their shards, and refuses what 
       body: { conflicts: { strategy: 'crdt', crdt: { seen: 'g-counter' } } },
     }),
   ).toMatchObject({ status: 400, body: { code: 'not_supported' } });
+});
+
+test('a move waits for a more urgent task, and takes the lease away from a less urgent one', async () => {
+  const { gateway } = cluster;
+  const [entry] = await cluster.create('ranked', { shards: 1 });
+  const move = { collection: 'ranked', shard: 0, from: 'n1', to: 'n3' };
+  const moverFor = (task: MoverOptions['task']) =>
+    new Mover({
+      ...movingOptions(cluster, move),
+      task,
+      owner: 'test',
+      placement: { placement: 'rendezvous', virtualNodes: 150 },
+      keysPerSecond: 0,
+      paces: new Paces({ bytesPerSecond: null, totalBytesPerSecond: null }, () => performance.now()),
+    });
+  const start = async (from: string, to: string) => {
+    const { body } = await gateway.send('POST', '/v1/cluster/shards/ranked/0/move', { body: { from, to } });
+    const { id } = (body as { job: JobView }).job;
+    return (holds: (job: JobView) => boolean) =>
+      eventually('the job is that far', async () => {
+        const job = (await gateway.send('GET', `/v1/jobs/${id}`)).body as JobView;
+        return holds(job) || ['done', 'failed'].includes(job.state) ? job : null;
+      });
+  };
+
+  await using urgent = moverFor('leaving-node');
+  await urgent.acquire();
+  const waiting = await start('n1', 'n3');
+  expect(await waiting(({ error }) => error?.detail.includes('leaving-node test') === true)).toMatchObject({
+    error: { code: 'not_ready' },
+  });
+  expect(await cluster.map('ranked')).toEqual([entry]);
+  await urgent.release();
+  expect(await waiting(() => false)).toMatchObject({ state: 'done' });
+
+  await using rebalance = moverFor('rebalance');
+  await rebalance.acquire();
+  expect(await (await start('n3', 'n1'))(() => false)).toMatchObject({ state: 'done' });
+  const moved = await cluster.map('ranked');
+  await expect(rebalance.run({ kind: 'move', move })).rejects.toMatchObject({ extra: { waits: true } });
+  expect(await cluster.map('ranked')).toEqual(moved);
 });

@@ -106,6 +106,14 @@ const banned: readonly Banned[] = [
     broken: inProduct(`const level = process.env['LEVEL'];`),
   },
   {
+    what: 'a move of a shard beside the mover',
+    pattern: /\bswitchShard\(/,
+    instead: 'a goal for the Mover of shards/moves/mover.pg.ts, which holds the lease',
+    where: product,
+    except: /shards\/moves\/(move|mover)\.pg\.ts$/,
+    broken: inProduct('await switchShard(options);'),
+  },
+  {
     what: 'process.exit',
     pattern: /\bprocess\.exit\(/,
     instead: 'process.exitCode, an AbortSignal, and loops that end',

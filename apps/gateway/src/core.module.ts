@@ -8,7 +8,7 @@ import {
 } from '@nestjs/common';
 import { PostgresLeaseNetwork } from '#core/cluster/leases/network.pg.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
-import { ReadRates } from '#core/shards/moves/read-rates.ts';
+import { ReadRates } from '#core/shards/plan/load.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';

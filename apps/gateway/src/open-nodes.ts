@@ -4,8 +4,7 @@ import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares } from '#core/postgres/connection-shares.ts';
 import { listedNodes } from '#core/membership/discovery/discover.pg.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
-import { admitWaiting } from '#core/membership/founding/waiting.pg.ts';
+import { admitWaiting, openCluster } from '#core/membership/founding/open-cluster.pg.ts';
 
 export interface OpenNodes {
   readonly nodes: Nodes;

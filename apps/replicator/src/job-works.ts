@@ -10,21 +10,31 @@ import { ddlWork } from '#core/schema/ddl/ddl-job.pg.ts';
 import { addReplicaWork } from '#core/membership/joining/add-work.pg.ts';
 import { addReplicaJob, removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
 import { removeReplicaWork } from '#core/membership/leaving/remove-work.pg.ts';
-import { takeShardsJob } from '#core/shards/moves/move-request.ts';
-import { moveJob, moveWork } from '#core/shards/moves/move.pg.ts';
-import { takeShardsWork } from '#core/shards/moves/spread.pg.ts';
-import { rebalanceJob } from '#core/shards/moves/rebalance-job.ts';
-import { rebalanceWork } from '#core/shards/rebalance/work.pg.ts';
+import {
+  moveJob,
+  moveWork,
+  rebalanceJob,
+  rebalanceWork,
+  takeShardsJob,
+  takeShardsWork,
+  type ShardJobSettings,
+} from '#core/shards/moves/jobs.pg.ts';
 import { preflightJob, preflightWork } from '#core/membership/preflight/preflight.pg.ts';
 import { syncJob, syncWork } from '#core/replication/resync/sync-job.pg.ts';
 import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
 import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 
-export function jobWorks({ settings, log, paces, logger }: Replication): JobWorks {
-  const { cluster, clockDriftMaxMs, connectionsPerNode, rebalance, rebalanceAfterMs } = settings;
+export function shardSettings({ settings, paces, logger }: Replication): ShardJobSettings {
+  const { cluster, rebalance, rebalanceAfterMs, resyncKeysPerS: keysPerSecond } = settings;
+  return { cluster, logger, placement: settings, keysPerSecond, paces, rebalance, rebalanceAfterMs };
+}
+
+export function jobWorks(r: Replication): JobWorks {
+  const { settings, log, paces, logger } = r;
+  const { cluster, clockDriftMaxMs, connectionsPerNode } = settings;
   const needs = { cluster, log, clockDriftMaxMs, connectionsPerNode };
-  const shards = { cluster, logger, placement: settings, keysPerSecond: settings.resyncKeysPerS, paces };
+  const shards = shardSettings(r);
   return {
     ...addReplicaJob.runBy(addReplicaWork(needs)),
     ...attachJob.runBy(attachWork({ cluster, logger, paces })),
@@ -44,8 +54,8 @@ export function jobWorks({ settings, log, paces, logger }: Replication): JobWork
           : {}),
       }),
     ),
-    ...rebalanceJob.runBy(rebalanceWork({ ...shards, rebalance, rebalanceAfterMs })),
-    ...takeShardsJob.runBy(takeShardsWork({ ...shards, rebalance, rebalanceAfterMs })),
+    ...rebalanceJob.runBy(rebalanceWork(shards)),
+    ...takeShardsJob.runBy(takeShardsWork(shards)),
     ...bulkDecisionJob.runBy(bulkDecisionWork(settings)),
     ...syncJob.runBy(syncWork()),
     ...verifyJob.runBy(verifyWork({ cluster, logger, paces })),

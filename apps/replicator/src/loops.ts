@@ -175,13 +175,13 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   {
     name: 'shards',
     everyMs: 500,
-    does: 'deletes shards that it does not hold, and keeps enough replicas',
+    does: 'deletes shards that it does not hold, and gives up shards that it has never copied',
     run: keepShards,
   },
   {
     name: 'rebalance',
     everyMs: 2000,
-    does: 'while the node leads: plans a rebalance when a node has joined, left, failed or come back',
+    does: 'while the node leads: adds missing replicas, and plans a rebalance when the nodes have changed',
     run: rebalanceShards,
   },
   {

@@ -3,13 +3,13 @@ import { runFinishJoin } from '#core/membership/joining/finish-join.pg.ts';
 import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
 import { watchReturned } from '#core/membership/identity/returned.pg.ts';
 import { runAutomaticRebalance } from '#core/shards/rebalance/automatic.pg.ts';
-import { runShardUpkeep } from '#core/shards/moves/shard-upkeep.pg.ts';
+import { runShardUpkeep } from '#core/shards/moves/upkeep.pg.ts';
 import { watchIdentity } from '#core/membership/identity/identity.pg.ts';
-import { admitWaiting } from '#core/membership/founding/waiting.pg.ts';
+import { admitWaiting } from '#core/membership/founding/open-cluster.pg.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
-import { jobWorks } from './job-works.ts';
+import { jobWorks, shardSettings } from './job-works.ts';
 import type { Replication } from './tokens.ts';
 import { runControlMember, controlSettings } from '#core/cluster/control/member.pg.ts';
 import { openWitness } from '#core/membership/witness/witness.pg.ts';
@@ -105,26 +105,17 @@ export const finishJoin: NodeLoop =
       schedule,
     );
 
-export const keepShards: NodeLoop =
-  ({ nodes, settings, paces, logger }) =>
-  (schedule, node) =>
-    runShardUpkeep(
-      {
-        cluster: settings.cluster,
-        node,
-        nodes,
-        placement: settings,
-        keysPerSecond: settings.resyncKeysPerS,
-        paces,
-        logger: logger.child({ node: node.name }),
-      },
-      schedule,
-    );
+export const keepShards: NodeLoop = (r) => (schedule, node) =>
+  runShardUpkeep(
+    { ...shardSettings(r), node, nodes: r.nodes, logger: r.logger.child({ node: node.name }) },
+    schedule,
+  );
 
-export const rebalanceShards: NodeLoop =
-  ({ nodes, settings, logger }) =>
-  (schedule, node) =>
-    runAutomaticRebalance({ node, nodes, settings, logger: logger.child({ node: node.name }) }, schedule);
+export const rebalanceShards: NodeLoop = (r) => (schedule, node) =>
+  runAutomaticRebalance(
+    { ...shardSettings(r), node, nodes: r.nodes, logger: r.logger.child({ node: node.name }) },
+    schedule,
+  );
 
 /** The number of jobs that one process runs at once for one node. */
 const atOnceMax = 2;

@@ -1,5 +1,5 @@
 import { Module } from '@nestjs/common';
-import { ReadRates } from '#core/shards/moves/read-rates.ts';
+import { ReadRates } from '#core/shards/plan/load.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { LevelReader } from '#core/data/reads/level-reader.pg.ts';

@@ -1,5 +1,5 @@
 /** The operations on vectors. Each checks the options and the body, and returns the results. */
-import type { ReadRates } from '#core/shards/moves/read-rates.ts';
+import type { ReadRates } from '#core/shards/plan/load.ts';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { parseIfMatch } from '#core/data/writes/if-match.ts';

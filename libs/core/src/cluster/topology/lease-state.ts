@@ -21,7 +21,7 @@ export interface Claim {
   readonly request?: string | undefined;
 }
 
-/** The holders of a shard's lease that have handed it to each other, with all their writes (writers/changing.pg.ts). */
+/** The holders of a shard's lease that have handed it to each other, with all their writes (writers/handover.pg.ts). */
 export interface Line {
   /** The epoch of the first of them. */
   readonly epoch: number;

@@ -14,9 +14,7 @@ import { quoteText } from '../../postgres/identifier.ts';
 import { msSql } from '../../postgres/time.ts';
 import { reachedSql } from '../../replication/apply/reached.ts';
 import { addReplicaJob, removeReplicaJob } from '../../cluster/topology/replica-request.ts';
-import { moveJob } from '../../shards/moves/move.pg.ts';
-import { takeShardsJob } from '../../shards/moves/move-request.ts';
-import { rebalanceJob } from '../../shards/moves/rebalance-job.ts';
+import { moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.pg.ts';
 import type { NodeFacts, Report } from './report.ts';
 
 const countedMax = 10_000;

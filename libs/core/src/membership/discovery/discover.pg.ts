@@ -30,12 +30,12 @@ export async function listedNodes(
   if (discovery === undefined)
     throw new PgquorumError('settings_invalid', 'PGQUORUM_NODES or PGQUORUM_DISCOVERY: one is required');
   const records = await findRecords(discovery, dnsServers);
-  const found = namedNodes(await Promise.all(records.map(lookAt)), { cluster, founders });
+  const found = namedNodes(await Promise.all(records.map(identify)), { cluster, founders });
   for (const one of found.ignored) say(`DNS names ${placeOf(one)}, which is left out: ${one.problem}`);
   return found.nodes;
 }
 
-const lookAt = (record: DnsRecord): Promise<Database | Unusable> =>
+const identify = (record: DnsRecord): Promise<Database | Unusable> =>
   withConnection({ url: record.url }, connection, (client) => read(client, record)).catch((cause: Error) => ({
     ...record,
     problem: connectionProblem(cause.cause ?? cause),

@@ -127,7 +127,7 @@ function founders(
   }));
 }
 
-/** The shortest of these that tells all founders apart: the first labels of the host, or they and the port. */
+/** Returns the shortest names that differ for all founders: the first labels of the host, with the port if needed. */
 function foundersNames(databases: readonly Database[]): string[] {
   const nameOf = ({ host, port }: Database, labels: number, withPort: boolean): string => {
     const isAddress = /^[\d.]+$|:/.test(host);

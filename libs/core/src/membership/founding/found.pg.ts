@@ -48,10 +48,10 @@ import {
   type SurveyOptions,
   survey,
   type Survey,
-  readLook,
+  readSurveyEntry,
   judged,
   updateSchema,
-  type Look,
+  type SurveyEntry,
 } from './survey.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { cannotWrite, requireWritable } from '../../postgres/unwritable.pg.ts';
@@ -61,7 +61,7 @@ import { isConnectionError } from '../../postgres/sqlstate.ts';
 
 export interface FoundOptions extends SurveyOptions {
   readonly signal?: AbortSignal;
-  /** About the node that `adding` names. */
+  /** Options for the node that `adding` names. */
   readonly added?: AddedBy & {
     /** Names the attempt, so that it can be cancelled (`cancel-join`). */
     readonly attempt?: string;
@@ -150,14 +150,14 @@ const sameNames = (a: readonly NodeAddress[], b: readonly NodeAddress[]): boolea
 
 /** Returns null if the nodes of the cluster have changed since the survey. */
 export async function setUp(options: FoundOptions, surveyed: Survey): Promise<ClusterNode[] | null> {
-  for (const { problem } of surveyed.looks) if (problem !== null) throw problem;
-  const addresses = surveyed.looks.map(({ address }) => address);
-  await settled(surveyed.looks.flatMap(({ address, isSetUp }) => (isSetUp ? requireCommits(address) : [])));
+  for (const { problem } of surveyed.entries) if (problem !== null) throw problem;
+  const addresses = surveyed.entries.map(({ address }) => address);
+  await settled(surveyed.entries.flatMap(({ address, isSetUp }) => (isSetUp ? requireCommits(address) : [])));
   return withMembershipLocks(addresses, async (open) => {
     const found = await withWatchdog(open, () =>
-      settled(open.map(({ client, node }) => readLook(client, node, options.cluster))),
+      settled(open.map(({ client, node }) => readSurveyEntry(client, node, options.cluster))),
     );
-    const topology = newestOf(found.map((look) => look.topology));
+    const topology = newestOf(found.map((entry) => entry.topology));
     if (!sameNames(nodeAddresses(topology, options.nodes, options.adding), addresses)) return null;
     const places = open.map((one, at) => ({ ...one, ...judged(found[at]!, topology, options) }));
     for (const { problem } of places) if (problem !== null) throw problem;
@@ -168,7 +168,7 @@ export async function setUp(options: FoundOptions, surveyed: Survey): Promise<Cl
   });
 }
 
-type Place = Open & Look;
+type Place = Open & SurveyEntry;
 
 const describe = ({ address }: Place, all: readonly Place[]) => ({
   ...address,

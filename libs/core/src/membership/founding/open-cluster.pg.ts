@@ -10,13 +10,14 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { pause } from '../../platform/loops.ts';
 import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode, UnreachableNode, WaitingNode } from '../../postgres/cluster-node.ts';
 import { type Topology, nodeNamed, nodesEverNamed, numbersOf } from '../../cluster/topology/topology.ts';
 import { type FoundOptions, setUp } from './found.pg.ts';
 import { type FoundNode } from '../../model/node-numbers.ts';
-import { survey, type Survey, type Look } from './survey.pg.ts';
+import { survey, type Survey, type SurveyEntry } from './survey.pg.ts';
 import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 
 export interface OpenedCluster {
@@ -37,7 +38,7 @@ export async function openCluster(options: FoundOptions): Promise<OpenedCluster>
   const until = performance.now() + flappingMaxMs;
   for (let failure: unknown = null; ;) {
     const found = await survey(options);
-    const problem = found.looks.find((look) => look.problem !== null)?.problem ?? failure;
+    const problem = found.entries.find((entry) => entry.problem !== null)?.problem ?? failure;
     if (problem !== null) return openWithout(found, problem, options);
     try {
       const nodes = await setUp(options, found);
@@ -51,36 +52,39 @@ export async function openCluster(options: FoundOptions): Promise<OpenedCluster>
       };
     } catch (cause) {
       if (options.signal?.aborted === true) throw cause;
-      // A node that was lost meanwhile may be back. The next survey tells.
+      // A node that was lost meanwhile may be back. The next survey shows that.
       if (!isUnreachable(cause) || performance.now() > until) failure = cause;
       await sleep(flappingPauseMs);
     }
   }
 }
 
-const removedOf = ({ looks, topology }: Survey, { nodes }: FoundOptions): NodeAddress[] =>
+const removedOf = ({ entries, topology }: Survey, { nodes }: FoundOptions): NodeAddress[] =>
   nodes.filter(
     ({ name }) =>
-      !looks.some(({ address }) => address.name === name) && nodeNamed(topology, name)?.role !== 'witness',
+      !entries.some(({ address }) => address.name === name) && nodeNamed(topology, name)?.role !== 'witness',
   );
 
 function openWithout(found: Survey, failure: unknown, options: FoundOptions): OpenedCluster {
-  const { topology, looks } = found;
-  const problems = looks.flatMap(({ address: { name }, problem }) =>
+  const { topology, entries } = found;
+  const problems = entries.flatMap(({ address: { name }, problem }) =>
     problem === null ? [] : [{ name, problem: connectionProblem(problem) }],
   );
-  if (!looks.some(({ problem, isSetUp }) => problem === null && isSetUp)) throw notFounded(problems, failure);
+  if (!entries.some(({ problem, isSetUp }) => problem === null && isSetUp))
+    throw notFounded(problems, failure);
   // A node that has begun to join and cannot continue is left out too. It must not block the others.
-  const waits = ({ address, problem, isSetUp }: Look): boolean =>
+  const waits = ({ address, problem, isSetUp }: SurveyEntry): boolean =>
     nodeNamed(topology, address.name) === undefined || (problem === null && !isSetUp);
-  const waiting = looks.filter(waits).map(({ address, problem }) => ({
+  const waiting = entries.filter(waits).map(({ address, problem }) => ({
     name: address.name,
     address,
     problem: connectionProblem(problem ?? failure),
   }));
   // A node that cannot write is used like any other. The probes find that out.
   if (problems.length === 0 && waiting.length === 0 && !isWriteRefused(failure)) throw failure;
-  const nodes = looks.filter((look) => !waits(look)).map((look) => nodeOf(look, topology, options.cluster));
+  const nodes = entries
+    .filter((entry) => !waits(entry))
+    .map((entry) => nodeOf(entry, topology, options.cluster));
   const unreachable = problems.filter(({ name }) => nodes.some((node) => node.name === name));
   return { topology, nodes, unreachable, waiting, removed: removedOf(found, options) };
 }
@@ -97,7 +101,11 @@ function notFounded(down: readonly UnreachableNode[], failure: unknown): unknown
   );
 }
 
-function nodeOf({ address, problem, identity }: Look, topology: Topology, cluster: string): ClusterNode {
+function nodeOf(
+  { address, problem, identity }: SurveyEntry,
+  topology: Topology,
+  cluster: string,
+): ClusterNode {
   const { name } = address;
   // The node knows its number first.
   if (problem === null)
@@ -111,4 +119,31 @@ function nodeOf({ address, problem, identity }: Look, topology: Topology, cluste
     address: { ...address, expected: { cluster, name, removed } },
     joining: false,
   };
+}
+
+const admitEveryMs = 5000;
+
+export interface WaitingOptions {
+  readonly opening: FoundOptions;
+  /** Called after each attempt with the nodes that still wait, and why. */
+  readonly onWaiting: (waiting: readonly WaitingNode[]) => void;
+}
+
+/** Lets the waiting nodes join when their problems are gone. Runs until no node waits or the signal aborts. */
+export async function admitWaiting(
+  { opening, onWaiting }: WaitingOptions,
+  signal: AbortSignal,
+): Promise<void> {
+  for (;;) {
+    await pause(admitEveryMs, signal);
+    if (signal.aborted) return;
+    try {
+      const { waiting } = await openCluster({ ...opening, signal });
+      onWaiting(waiting);
+      if (waiting.length === 0) return;
+    } catch (cause) {
+      if (signal.aborted) return;
+      if (!isUnreachable(cause)) throw cause; // otherwise no node answers now, so try again
+    }
+  }
 }

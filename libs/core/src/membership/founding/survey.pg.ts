@@ -38,7 +38,7 @@ export interface Identity extends FoundNode {
   readonly joining: boolean;
 }
 
-export interface Look {
+export interface SurveyEntry {
   readonly address: NodeAddress;
   /** Why the database at the address cannot be the node now. */
   readonly problem: unknown;
@@ -53,23 +53,23 @@ export interface Survey {
   /** The newest one. It has no nodes if the cluster is not founded yet. */
   readonly topology: Topology;
   /** The listed nodes without those that were removed, and the other nodes of the topology. */
-  readonly looks: readonly Look[];
+  readonly entries: readonly SurveyEntry[];
 }
 
 const connection = { application: 'pgquorum opening', patience: 'brief' } as const;
 
 export async function survey(options: SurveyOptions): Promise<Survey> {
-  const found = new Map<string, Look>();
+  const found = new Map<string, SurveyEntry>();
   let topology = noTopology;
   for (let addresses = options.nodes; ;) {
     const fresh = addresses.filter(({ name }) => !found.has(name));
     if (fresh.length === 0) {
-      const looks = addresses.map(({ name }) => judged(found.get(name)!, topology, options));
-      return { topology, looks: await Promise.all(looks.map(migrated)) };
+      const entries = addresses.map(({ name }) => judged(found.get(name)!, topology, options));
+      return { topology, entries: await Promise.all(entries.map(migrated)) };
     }
-    for (const look of await Promise.all(fresh.map((address) => lookAt(address, options)))) {
-      found.set(look.address.name, look);
-      if (look.topology.index > topology.index) topology = look.topology;
+    for (const entry of await Promise.all(fresh.map((address) => surveyNode(address, options)))) {
+      found.set(entry.address.name, entry);
+      if (entry.topology.index > topology.index) topology = entry.topology;
     }
     addresses = nodeAddresses(topology, options.nodes, options.adding);
   }
@@ -82,8 +82,8 @@ const reaching = <T>(address: NodeAddress, work: (client: pg.Client) => Promise<
 
 const unknown = { identity: null, isSetUp: false, topology: noTopology };
 
-const lookAt = (address: NodeAddress, { cluster }: SurveyOptions): Promise<Look> =>
-  reaching(address, (client) => readLook(client, address, cluster)).catch((problem: unknown) => ({
+const surveyNode = (address: NodeAddress, { cluster }: SurveyOptions): Promise<SurveyEntry> =>
+  reaching(address, (client) => readSurveyEntry(client, address, cluster)).catch((problem: unknown) => ({
     ...unknown,
     address,
     problem,
@@ -105,7 +105,11 @@ const isWitness = async (client: pg.Client): Promise<boolean> =>
     .rowCount === 1;
 
 /** Throws `node_misfit` if the database belongs to another node. */
-export async function readLook(client: pg.Client, address: NodeAddress, cluster: string): Promise<Look> {
+export async function readSurveyEntry(
+  client: pg.Client,
+  address: NodeAddress,
+  cluster: string,
+): Promise<SurveyEntry> {
   const { name } = address;
   const identity = await readIdentity(client);
   if (identity === null && (await isWitness(client)))
@@ -123,11 +127,11 @@ export async function readLook(client: pg.Client, address: NodeAddress, cluster:
   };
 }
 
-/** Adds what only the topology shows. Throws if the settings do not fit the cluster. */
-export function judged(look: Look, topology: Topology, { cluster, log }: SurveyOptions): Look {
-  const { address, identity } = look;
+/** Adds the problems that only the topology shows. Throws if the settings do not fit the cluster. */
+export function judged(entry: SurveyEntry, topology: Topology, { cluster, log }: SurveyOptions): SurveyEntry {
+  const { address, identity } = entry;
   const { name } = address;
-  if (look.problem !== null) return look;
+  if (entry.problem !== null) return entry;
   if (identity !== null && identity.log !== log)
     throw new PgquorumError(
       'node_misfit',
@@ -137,18 +141,18 @@ export function judged(look: Look, topology: Topology, { cluster, log }: SurveyO
   const isReplaced =
     identity === null && nodeNamed(topology, name)?.joining === null && topology.collections.size > 0;
   const isRemoved = identity !== null && isRemovedNumber(topology, identity.number);
-  if (!isReplaced && !isRemoved) return look;
+  if (!isReplaced && !isRemoved) return entry;
   const problem = `node ${name}: ${describeOther(identity, { cluster, name })}`;
-  return { ...look, problem: new PgquorumError(isRemoved ? 'node_removed' : 'node_misfit', problem) };
+  return { ...entry, problem: new PgquorumError(isRemoved ? 'node_removed' : 'node_misfit', problem) };
 }
 
-async function migrated(look: Look): Promise<Look> {
-  if (look.problem !== null || look.identity === null) return look;
+async function migrated(entry: SurveyEntry): Promise<SurveyEntry> {
+  if (entry.problem !== null || entry.identity === null) return entry;
   try {
-    await reaching(look.address, (client) => updateSchema(client, look.address));
-    return look;
+    await reaching(entry.address, (client) => updateSchema(client, entry.address));
+    return entry;
   } catch (problem) {
-    return { ...look, problem };
+    return { ...entry, problem };
   }
 }
 

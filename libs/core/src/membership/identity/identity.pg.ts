@@ -237,7 +237,7 @@ class IdentityWatch {
       );
     } else if (this.#problem !== null) await client.query('update pgquorum.node set identity_problem = null');
     this.#problem = null;
-    await this.#tell(client, own);
+    await this.#sendToken(client, own);
     this.#schedule.healthy?.();
     if (!own.confirmed || !own.noted) await noteOwn(client);
     const { node, peers } = this.#options;
@@ -262,7 +262,7 @@ class IdentityWatch {
       finishRenumbering(patient, signal, () => this.#adoptFromPeers(signal)),
     );
     this.#options.logger.warn({ number: own.number, former: own.former }, 'the node has a new number');
-    await this.#tell(client, own);
+    await this.#sendToken(client, own);
     this.#options.onRenumbered();
   }
 
@@ -306,17 +306,17 @@ class IdentityWatch {
   /**
    * Sends a new token to the peers. The node stores it first, because it must never lack a token that a peer remembers.
    */
-  async #tell(client: pg.Client, own: PeerIdentity): Promise<void> {
+  async #sendToken(client: pg.Client, own: PeerIdentity): Promise<void> {
     const token = randomUUID();
     const { rows } = await client.query<{ lsn: string }>({
-      name: 'tell',
+      name: 'sendToken',
       // The insert position is the end of a record, and is durable together with the token. The flush position may be
       // in the middle of a record, and a crash would lose that record.
-      text: `with told as (insert into pgquorum.token (token) values ($1))
+      text: `with sent as (insert into pgquorum.token (token) values ($1))
         select (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint::text as lsn`,
       values: [token],
     });
-    let told = 0;
+    let sent = 0;
     for (const [name, peer] of this.#reached) {
       try {
         const remembered = await peer.query({
@@ -324,7 +324,7 @@ class IdentityWatch {
           text: rememberSql,
           values: [own.name, own.number, token, rows[0]!.lsn],
         });
-        told += remembered.rowCount ?? 0;
+        sent += remembered.rowCount ?? 0;
       } catch (cause) {
         // A peer that cannot write, such as a standby, gets a token later. It must not prevent the others from getting
         // theirs. Its session is replaced, because that may stay read-only.
@@ -335,7 +335,7 @@ class IdentityWatch {
     // Delete old tokens only after all peers have received the new one, because a peer that cannot be reached may
     // remember any old token. Keep the tokens of the last minute, because another replicator may be about to send its
     // own.
-    if (told === this.#options.peers.length && performance.now() - this.#forgotMs > forgetEveryMs) {
+    if (sent === this.#options.peers.length && performance.now() - this.#forgotMs > forgetEveryMs) {
       this.#forgotMs = performance.now();
       await client.query(
         `delete from pgquorum.token t using pgquorum.token last where last.token = $1

@@ -13,12 +13,12 @@ const local = (other: Partial<LocalIdentity> = {}): LocalIdentity => ({
 });
 const memory = (other: Partial<Memory> = {}): Memory => ({
   peer: 'n2',
-  remembered: told('t2', 60_000),
+  remembered: sent('t2', 60_000),
   readLsn: 1000n,
   retired: false,
   ...other,
 });
-const told = (token: string, agoMs: number, lsn = 900n, number = 1) => ({ number, token, lsn, agoMs });
+const sent = (token: string, agoMs: number, lsn = 900n, number = 1) => ({ number, token, lsn, agoMs });
 const kindOf = (of: LocalIdentity, memories: readonly Memory[]): string =>
   judge(of, memories, { peers: 2, aliveMs: 5000 }).kind;
 
@@ -28,23 +28,23 @@ describe('a database that was started', () => {
   });
 
   test('was restored when it lacks a token that any of the others remembers', () => {
-    expect(kindOf(local(), [memory(), memory({ remembered: told('t9', 60_000) })])).toBe('changed');
+    expect(kindOf(local(), [memory(), memory({ remembered: sent('t9', 60_000) })])).toBe('changed');
   });
 
   test('is the same when who remembers a token that it has forgotten has gone back', () => {
-    expect(kindOf(local(), [memory({ remembered: told('t0', 200_000) })])).toBe('same');
-    expect(kindOf(local({ confirmed: true }), [memory({ remembered: told('t0', 200_000) })])).toBe('same');
-    expect(kindOf(local(), [memory({ remembered: told('t9', 200_000, 1001n) })])).toBe('changed');
-    expect(kindOf(local({ keptForMs: null }), [memory({ remembered: told('t9', 200_000) })])).toBe('changed');
+    expect(kindOf(local(), [memory({ remembered: sent('t0', 200_000) })])).toBe('same');
+    expect(kindOf(local({ confirmed: true }), [memory({ remembered: sent('t0', 200_000) })])).toBe('same');
+    expect(kindOf(local(), [memory({ remembered: sent('t9', 200_000, 1001n) })])).toBe('changed');
+    expect(kindOf(local({ keptForMs: null }), [memory({ remembered: sent('t9', 200_000) })])).toBe('changed');
   });
 
   test('was restored if others have read more than it had at its first write, even if it has overtaken them', () => {
     expect(kindOf(local(), [memory({ readLsn: 1001n })])).toBe('changed');
-    expect(kindOf(local(), [memory({ remembered: told('t2', 60_000, 1001n) })])).toBe('changed');
+    expect(kindOf(local(), [memory({ remembered: sent('t2', 60_000, 1001n) })])).toBe('changed');
   });
 
   test('is not judged by what others remember of the number that it had before', () => {
-    expect(kindOf(local(), [memory({ remembered: told('t9', 60_000, 5000n, 4) })])).toBe('same');
+    expect(kindOf(local(), [memory({ remembered: sent('t9', 60_000, 5000n, 4) })])).toBe('same');
   });
 
   test('was promoted when its timeline is another one', () => {
@@ -61,7 +61,7 @@ describe('a database that was started', () => {
   });
 
   test('does not take the place of one that is alive under its name', () => {
-    expect(kindOf(local(), [memory({ remembered: told('t9', 100) })])).toBe('other-alive');
+    expect(kindOf(local(), [memory({ remembered: sent('t9', 100) })])).toBe('other-alive');
   });
 });
 
@@ -70,8 +70,8 @@ describe('a database that is confirmed', () => {
     expect(kindOf(local({ confirmed: true }), [memory({ readLsn: 5000n })])).toBe('same');
   });
 
-  test('notices a clone that has told others since, whether it is alive or gone', () => {
-    expect(kindOf(local({ confirmed: true }), [memory({ remembered: told('t9', 100) })])).toBe('other-alive');
-    expect(kindOf(local({ confirmed: true }), [memory({ remembered: told('t9', 60_000) })])).toBe('changed');
+  test('notices a clone that has sent tokens since, whether it is alive or gone', () => {
+    expect(kindOf(local({ confirmed: true }), [memory({ remembered: sent('t9', 100) })])).toBe('other-alive');
+    expect(kindOf(local({ confirmed: true }), [memory({ remembered: sent('t9', 60_000) })])).toBe('changed');
   });
 });

@@ -24,7 +24,7 @@ export interface LocalIdentity {
   readonly timelineNow: string;
   /** The WAL position where unconfirmed writes began. The end of the WAL if there are none. */
   readonly sinceLsn: bigint;
-  /** Those of the remembered tokens that the database has. */
+  /** The database has these of the tokens that its peers remember. */
   readonly tokens: ReadonlySet<string>;
   /**
    * The age of the oldest token that the database still has; null if it has none. It deletes old tokens after all peers
@@ -33,7 +33,7 @@ export interface LocalIdentity {
   readonly keptForMs: number | null;
 }
 
-/** What a peer knows about the node. */
+/** The memory that a peer has of the node. */
 export interface Memory {
   readonly peer: string;
   /** Null if the peer has never received a token. */

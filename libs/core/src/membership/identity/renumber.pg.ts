@@ -108,7 +108,7 @@ export async function finishRenumbering(
   const { log, problem, since_ms: sinceMs, dot, numbers } = rows[0]!;
   for (const { table } of await listCollections(client))
     await client.query(restampSql(table), [numbers, sinceMs, dot]);
-  // Only now, because the unconfirmed writes have new dots, which no purge horizon covers.
+  // This is safe only now: the unconfirmed writes have new dots, which no purge horizon covers.
   await adoptFromPeers();
   const reason = problem ?? 'the node has a new number';
   const sources = await client.query<{ origin: number; log: string }>(

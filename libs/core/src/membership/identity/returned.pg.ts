@@ -39,14 +39,14 @@ export interface ReturnedOptions {
 /** Runs until the signal aborts or an error occurs that is not a lost connection. */
 export async function watchReturned(options: ReturnedOptions, schedule: Schedule): Promise<void> {
   const { listed, members, cluster, logger } = options;
-  const told = new Set<string>();
+  const notified = new Set<string>();
   await every(schedule, async () => {
     const known = await options.known();
     const lost = lostPlaces(known, members);
-    const places = [...listed, ...lost].filter(({ name }) => !told.has(name));
+    const places = [...listed, ...lost].filter(({ name }) => !notified.has(name));
     for (const place of places)
-      if (!told.has(place.name) && (await tellReturned(place, cluster, known))) {
-        told.add(place.name);
+      if (!notified.has(place.name) && (await notifyRemoved(place, cluster, known))) {
+        notified.add(place.name);
 
         logger.error(
           { node: place.name },
@@ -56,7 +56,7 @@ export async function watchReturned(options: ReturnedOptions, schedule: Schedule
       }
     // Only for lost nodes. The removal of a leaving node still needs the address.
     for (const { name } of lost)
-      if (told.has(name)) await decideOn(members, { kind: 'forget-address', name });
+      if (notified.has(name)) await decideOn(members, { kind: 'forget-address', name });
   });
 }
 
@@ -81,7 +81,7 @@ export async function closeReturned(client: pg.Client, name: string): Promise<vo
 }
 
 /** Returns false if the node does not answer, or if the database is not that of the removed node. */
-async function tellReturned(node: Place, cluster: string, known: NodeTopology): Promise<boolean> {
+async function notifyRemoved(node: Place, cluster: string, known: NodeTopology): Promise<boolean> {
   try {
     return await withConnection(node, connection, async (client) => {
       const { rows } = await client.query<{ can: boolean }>(

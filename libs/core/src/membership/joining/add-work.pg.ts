@@ -14,7 +14,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { readJob } from '../../jobs/job-store.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
-import type { PreflightNeeds } from '../preflight/preflight-facts.ts';
+import type { PreflightNeeds } from '../preflight/facts.ts';
 import { foundCluster } from '../founding/found.pg.ts';
 import { nodeNamed } from '../../cluster/topology/topology.ts';
 import { newestTopology, TopologyStore } from '../../cluster/control/store.pg.ts';
@@ -23,7 +23,7 @@ import type { AddReplicaJob } from '../../cluster/topology/replica-request.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
 
 const connection = { application: 'pgquorum joining', answerWithinMs: 30_000 };
-const lookEveryMs = 500;
+const pollEveryMs = 500;
 /** Processes look for new members about once a second. After that, a replicator begins to serve the node. */
 const servedWithinMs = 30_000;
 
@@ -44,7 +44,7 @@ export const addReplicaWork =
     let checkpoint = job.checkpoint;
     if (checkpoint === null) {
       const there = nodeNamed(await newestTopology(known), name);
-      // Unless this job has already registered the node, and was interrupted.
+      // The check is skipped if an earlier run of this job has already registered the node.
       if (there !== undefined && (there.role === 'witness' || openAddress(there.url!, others) !== url))
         throw new PgquorumError('node_exists', `node ${name}`);
       await checkJoinable({ joiner, nodes: known, needs, allow });
@@ -62,7 +62,7 @@ export const addReplicaWork =
     return { node: name, number };
   };
 
-/** The signal of the job tells of a cancellation only a moment later. */
+/** Reads the row of the job, because its signal aborts only a moment after a cancellation. */
 async function refuseCancelled({ address }: JobNode, { id }: JobHandle<AddReplicaJob>): Promise<void> {
   const found = await withConnection(address, connection, (client) => readJob(client, id));
   if (found?.cancelRequested !== false) throw new PgquorumError('job_cancelled', `job ${id}`);
@@ -100,6 +100,6 @@ async function joined(
     most.done = Math.max(most.done, done);
     most.total = Math.max(most.total, total, most.done);
     await job.report({ ...most, unit: 'keys' });
-    await sleep(lookEveryMs, undefined, { signal: job.signal });
+    await sleep(pollEveryMs, undefined, { signal: job.signal });
   }
 }

@@ -27,7 +27,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { isConnectionError, isUnreachable, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
-import { takeShardsJob } from '../../shards/moves/move-request.ts';
+import { takeShardsJob } from '../../shards/moves/jobs.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { storeTopology } from '../../cluster/control/tables.pg.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
@@ -192,12 +192,12 @@ async function vectorIndexes(
       fromAny([other], (peer) => transaction(peer, () => vectorIndexesOf(peer, attached))),
     ),
   );
-  const told = asked.flatMap((one) =>
+  const answers = asked.flatMap((one) =>
     one.status === 'fulfilled' ? [Map.groupBy(one.value, ({ table }) => quoteTable(table))] : [],
   );
-  if (told.length === 0) throw asked.find((one) => one.status === 'rejected')!.reason;
-  const tables = new Set(told.flatMap((one) => [...one.keys()]));
-  return [...tables].flatMap((table) => told.find((one) => one.has(table))!.get(table)!);
+  if (answers.length === 0) throw asked.find((one) => one.status === 'rejected')!.reason;
+  const tables = new Set(answers.flatMap((one) => [...one.keys()]));
+  return [...tables].flatMap((table) => answers.find((one) => one.has(table))!.get(table)!);
 }
 
 /**

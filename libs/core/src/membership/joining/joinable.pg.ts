@@ -13,7 +13,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import type { PreflightNeeds } from '../preflight/preflight-facts.ts';
+import type { PreflightNeeds } from '../preflight/facts.ts';
 import { preflight } from '../preflight/preflight.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { tryTables } from '../../schema/tables/own-tables.pg.ts';

@@ -32,18 +32,15 @@
  * of a lost node stays until that node was told of its removal.
  */
 import type pg from 'pg';
-import type { Paces } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { JobHandle, JobWork } from '../../jobs/job.ts';
-import type { Logger } from '../../platform/observability/logger.ts';
 import { withConnection, type Server } from '../../postgres/connect.pg.ts';
 import { isUnreachable, hasCondition } from '../../postgres/sqlstate.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emptyNode } from '../../shards/moves/empty.pg.ts';
-import { giveShards, takeBackMoves, type SpreadOptions } from '../../shards/moves/spread.pg.ts';
-import type { PlacementSettings } from '../../cluster/topology/shard-placement.ts';
+import { Mover, type MoverSettings } from '../../shards/moves/mover.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { TopologyStore, newestTopology, decideOn, isUndecided } from '../../cluster/control/store.pg.ts';
 import { proposeOwnState } from '../../schema/reconcile-node.pg.ts';
@@ -55,6 +52,7 @@ import {
   noTopology,
   type Topology,
   nodeNamed,
+  shardMaps,
   type TopologyNode,
 } from '../../cluster/topology/topology.ts';
 import { reconcilePlacement } from '../../cluster/control/reconcile.pg.ts';
@@ -79,12 +77,7 @@ import {
 import { copyAnew, forgetNode } from '../../cluster/control/retire.pg.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
 
-export interface RemoveWorkOptions {
-  readonly cluster: string;
-  readonly logger: Logger;
-  readonly placement: PlacementSettings;
-  readonly keysPerSecond: number;
-  readonly paces: Paces;
+export interface RemoveWorkOptions extends MoverSettings {
   /**
    * With Kafka: resolves when all of these nodes have applied the topic of the removed node to its end. Rejects with
    * `not_ready` if that takes too long.
@@ -100,29 +93,29 @@ export interface RemoveWorkOptions {
 export const removeReplicaWork =
   (options: RemoveWorkOptions): JobWork<RemoveReplicaJob> =>
   async (job, { nodes }) => {
-    const removal = new Removal(options, job, nodes);
-    if (job.isRollback) return removal.rollBack().then(() => null);
+    await using removal = new Removal(options, job, nodes);
+    if (job.isRollback) return await removal.rollBack().then(() => null);
     let next: RemovalStep = job.checkpoint?.next ?? 'move shards';
     while (next !== 'done') {
       await removal.run(next);
       next = removalSteps[removalSteps.indexOf(next) + 1]!;
-      const progress = {
-        done: removalSteps.indexOf(next),
-        total: removalSteps.length - 1,
-        unit: 'steps',
-      } as const;
+      const progress = progressAt(next);
       const checkpoint = { next };
       await (next === 'retire' ? job.reportLast(progress, checkpoint) : job.report(progress, checkpoint));
     }
     return removal.result;
   };
 
-class Removal {
+const progressAt = (step: RemovalStep) =>
+  ({ done: removalSteps.indexOf(step), total: removalSteps.length - 1, unit: 'steps' }) as const;
+
+class Removal implements AsyncDisposable {
   readonly #options: RemoveWorkOptions;
   readonly #job: JobHandle<RemoveReplicaJob>;
   readonly #given: RemoveArguments;
-
   readonly #nodes: readonly ClusterNode[];
+  /** For a node that leaves. It keeps its lease until the node is marked, so that no shard moves back. */
+  readonly #mover: Mover;
   #topics: readonly string[] = [];
   #step: RemovalStep = 'move shards';
   #moved: number;
@@ -131,9 +124,13 @@ class Removal {
     this.#options = options;
     this.#job = job;
     this.#given = job.arguments;
-
     this.#nodes = nodes;
+    this.#mover = new Mover({ ...options, task: 'leaving-node', owner: job.id, nodes, signal: job.signal });
     this.#moved = job.checkpoint?.moved ?? 0;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#mover[Symbol.asyncDispose]();
   }
 
   get result(): RemoveReplicaJob['result'] {
@@ -192,18 +189,19 @@ class Removal {
 
   async #staying(): Promise<Seen[]> {
     const others = this.#nodes.filter(({ name }) => name !== this.#given.node);
-    const looks = await Promise.all(others.map(lookAt));
-    const seen = looks.filter((look) => look.kind === 'seen');
-    const topology = newestOf([noTopology, ...seen.map((look) => look.topology)]);
+    const answers = await Promise.all(others.map(askPeer));
+    const seen = answers.filter((answer) => answer.kind === 'seen');
+    const topology = newestOf([noTopology, ...seen.map((answer) => answer.topology)]);
+    const removals = seen.flatMap((answer) => answer.removals);
     // This process may still know a node that has just left.
     const isGone = (name: string): boolean =>
       isRemoved(topology, name) || nodeNamed(topology, name)?.change === 'lost';
     const stay: Seen[] = [];
-    for (const look of looks) {
-      const { name } = look.node;
+    for (const answer of answers) {
+      const { name } = answer.node;
       if (isGone(name)) continue;
-      if (look.kind === 'seen') stay.push(look);
-      else if (!seen.some(({ declared }) => declared.includes(name))) throw look.cause;
+      if (answer.kind === 'seen') stay.push(answer);
+      else if (!removals.some(({ node, lost }) => lost && node === name)) throw answer.cause;
     }
     if (stay.length === 0) throw new PgquorumError('last_node', `node ${this.#given.node}`);
     return stay;
@@ -214,23 +212,19 @@ class Removal {
    * writes during the move.
    */
   async #moveShards(): Promise<void> {
-    const leaver = this.#known();
-    await this.#survivors(); // throws if this is the last node
-    await giveShards(this.#spreading(this.#nodes), leaver.name);
+    this.#known(); // throws if it is not a member
+    await this.#giveShards(this.#mover, await this.#staying());
   }
 
-  #spreading(nodes: readonly ClusterNode[]): SpreadOptions {
-    const { signal } = this.#job;
-    const progress = {
-      done: removalSteps.indexOf(this.#step),
-      total: removalSteps.length - 1,
-      unit: 'steps',
-    } as const;
-    const onSwitched = (): Promise<void> => {
-      this.#moved += 1;
-      return this.#job.report(progress, { next: this.#step, moved: this.#moved });
-    };
-    return { ...this.#options, nodes, signal, onSwitched };
+  /** Nodes that join, or are to be removed as well, get no shards. */
+  async #giveShards(mover: Mover, staying: readonly Seen[]): Promise<void> {
+    const leaving = staying.flatMap(({ removals }) => removals.map(({ node }) => node));
+    const successors = staying
+      .filter(({ node, joins }) => !joins && !leaving.includes(node.name))
+      .map(({ node }) => node.name);
+    const onSwitched = (): Promise<void> =>
+      this.#job.report(progressAt(this.#step), { next: this.#step, moved: (this.#moved += 1) });
+    await mover.run({ kind: 'leave', node: this.#given.node, successors }, { onSwitched });
   }
 
   async #mark(): Promise<void> {
@@ -256,6 +250,7 @@ class Removal {
       });
     }
     failpoint('removal-marked');
+    await this.#mover.release();
   }
 
   /** The node may not be marked yet, neither by this job nor by another one. */
@@ -264,7 +259,7 @@ class Removal {
     const leaver = this.#leaver;
     if (leaver === undefined) return; // another job has removed it
     // Shards that have already moved stay where they are.
-    if (!lost) await takeBackMoves(this.#spreading(this.#nodes), name);
+    if (!lost) await this.#mover.rollBack({ kind: 'leave', node: name, successors: [] });
     await using store = new TopologyStore(this.#nodes);
     const known = nodeNamed(await store.read(), name);
     // A lost node is not closed before its numbers are retired. If it was never marked, there may be no majority.
@@ -337,12 +332,16 @@ class Removal {
     const staying = await this.#staying();
     const survivors = staying.map(({ node }) => node);
     if (lost) {
+      const { id: owner, signal } = this.#job;
+      await using mover = new Mover({ ...this.#options, task: 'lost-node', owner, nodes: survivors, signal });
+      // The comparison skips a shard that moves in the meantime.
+      if (shardMaps(await newestTopology(survivors)).size > 0) await mover.acquire();
       if (survivors.length > 1) {
-        await waitForNoParkedChanges(name, survivors, this.#job.signal);
+        await waitForNoParkedChanges(name, survivors, signal);
         await compareAll(this.#handing(survivors));
       }
       // Copy the shards that it held to other nodes, from the remaining replicas.
-      await giveShards(this.#spreading(survivors), name);
+      await this.#giveShards(mover, staying);
       // A joining node was not compared, so it copies again.
       for (const { node, joins } of staying)
         if (joins) await on(node, (client) => transaction(client, () => copyAnew(client, name)));
@@ -392,24 +391,25 @@ interface Seen {
   readonly node: ClusterNode;
   readonly topology: Topology;
   readonly joins: boolean;
-  /** Names of nodes whose removal as lost was requested on this node. */
-  readonly declared: readonly string[];
+  /** The removals that were requested on this node, and have neither ended nor been cancelled. */
+  readonly removals: readonly Pick<RemoveArguments, 'node' | 'lost'>[];
 }
 
-type Look = Seen | { readonly kind: 'unreachable'; readonly node: ClusterNode; readonly cause: unknown };
+type PeerAnswer =
+  Seen | { readonly kind: 'unreachable'; readonly node: ClusterNode; readonly cause: unknown };
 
-async function lookAt(node: ClusterNode): Promise<Look> {
+async function askPeer(node: ClusterNode): Promise<PeerAnswer> {
   try {
     return await on(node, async (client) => {
       const topology = await readTopology(client);
-      const { rows } = await client.query<{ name: string }>(
-        `select j.arguments ->> 'node' as name from pgquorum.job j where j.kind = $1
-          and j.state in ('waiting', 'running') and not j.cancel_requested and (j.arguments ->> 'lost')::boolean`,
+      const { rows } = await client.query<Seen['removals'][number]>(
+        `select j.arguments ->> 'node' as node, (j.arguments ->> 'lost')::boolean as lost from pgquorum.job j
+          where j.kind = $1 and j.state in ('waiting', 'running') and not j.cancel_requested`,
         [removeReplicaJob.kind],
       );
       const joining = await client.query('select from pgquorum.node where joining_since is not null');
       const joins = joining.rows.length > 0;
-      return { kind: 'seen', node, topology, joins, declared: rows.map(({ name }) => name) };
+      return { kind: 'seen', node, topology, joins, removals: rows };
     });
   } catch (cause) {
     if (isUnreachable(cause) || hasLeft(cause)) return { kind: 'unreachable', node, cause };

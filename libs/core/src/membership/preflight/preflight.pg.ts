@@ -7,18 +7,17 @@ import { performance } from 'node:perf_hooks';
 import type pg from 'pg';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
-import { othersSql } from './preflight-rights.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { defineJob, type JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
 import { loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import {
-  lookedAtSettings,
+  inspectedSettings,
   type CollectionFact,
-  type NodeLook,
+  type Inspection,
   type PreflightNeeds,
   type ServerFacts,
-} from './preflight-facts.ts';
+} from './facts.ts';
 import { preflightReport, type PreflightReport } from './preflight.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
@@ -36,14 +35,14 @@ export interface PreflightOptions extends PreflightNeeds {
 
 export async function preflight(options: PreflightOptions): Promise<PreflightReport> {
   let looked = 0;
-  const looks = await Promise.all(
+  const inspections = await Promise.all(
     options.nodes.map(async (node) => {
-      const look = await lookAt(node, options);
+      const inspection = await inspect(node, options);
       options.onLooked?.(++looked);
-      return look;
+      return inspection;
     }),
   );
-  return preflightReport(looks, options);
+  return preflightReport(inspections, options);
 }
 
 /** The job `preflight` checks the nodes of the cluster. */
@@ -67,7 +66,7 @@ export const preflightWork =
 
 const connection: ConnectOptions = { application: 'pgquorum preflight', answerWithinMs, plain: true };
 
-async function lookAt(node: NodeAddress, needs: PreflightNeeds): Promise<NodeLook> {
+async function inspect(node: NodeAddress, needs: PreflightNeeds): Promise<Inspection> {
   try {
     return await withConnection(node, connection, async (client) => {
       const replication = await tryReplication(node, connection);
@@ -180,7 +179,7 @@ const tableOf = ({ schema, table }: CollectionFact): string => quoteTable({ sche
 
 async function readFacts(client: pg.Client, node: NodeAddress, needs: PreflightNeeds): Promise<ServerFacts> {
   const ours = `pgquorum_${needs.cluster.replaceAll('-', '_')}_`;
-  const facts = (await client.query<Catalog>(catalogSql, [ours, lookedAtSettings])).rows[0]!;
+  const facts = (await client.query<Catalog>(catalogSql, [ours, inspectedSettings])).rows[0]!;
   // In a read-only transaction the server would not check the rights.
   const access = facts.inRecovery ? undefined : 'read write';
   const tried = await transactionWith(client, { access }, async () => ({
@@ -282,3 +281,21 @@ async function freeDisk(
     return null; // there is no such folder here: the server is behind a forwarded port
   }
 }
+
+/** Reads the rights and locks of other roles. $1: the names of the tables of the collections. */
+const othersSql = `select
+  (select coalesce(jsonb_agg(
+        jsonb_build_object('role', r.rolname, 'table', c.oid::regclass::text, 'right', x.privilege_type)
+        order by c.oid, r.rolname, x.privilege_type
+      ), '[]')
+    from unnest($1::text[]) t(name) join pg_class c on c.oid = to_regclass(t.name),
+      aclexplode(c.relacl) x left join pg_roles r on r.oid = x.grantee
+    where x.privilege_type in ('TRIGGER', 'REFERENCES')
+      and (x.grantee = 0 or not pg_has_role(x.grantee, c.relowner, 'member'))) as grants,
+  coalesce((
+    select has_schema_privilege('public', n.oid, 'create') from pg_namespace n where n.nspname = 'public'
+  ), false) as "publicMayCreate",
+  (select coalesce(jsonb_agg(distinct jsonb_build_object('pid', h.pid, 'role', h.usename)), '[]')
+    from pg_locks w join pg_stat_activity a on a.pid = w.pid and a.usename = current_user,
+      unnest(pg_blocking_pids(w.pid)) b(pid) join pg_stat_activity h on h.pid = b.pid
+    where w.locktype = 'advisory' and not w.granted and h.usename <> current_user) as lockers`;

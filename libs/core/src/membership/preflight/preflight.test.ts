@@ -1,8 +1,8 @@
 import { expect, test } from '@jest/globals';
-import type { NodeLook, ServerFacts } from './preflight-facts.ts';
+import type { Inspection, ServerFacts } from './facts.ts';
 import { compareVersions, preflightReport } from './preflight.ts';
 
-type Reached = Extract<NodeLook, { reached: true }>;
+type Reached = Extract<Inspection, { reached: true }>;
 
 const facts: ServerFacts = {
   version: 180004,
@@ -43,20 +43,24 @@ const facts: ServerFacts = {
   disk: null,
 };
 
-const node = (at: number, changed: Partial<ServerFacts> = {}, look: Partial<Reached> = {}): Reached => ({
+const node = (
+  at: number,
+  changed: Partial<ServerFacts> = {},
+  inspection: Partial<Reached> = {},
+): Reached => ({
   name: `n${at}`,
   reached: true,
   facts: { ...facts, systemIdentifier: String(at), ...changed },
   pooler: 'none',
   replicationRefused: null,
   clock: null,
-  ...look,
+  ...inspection,
 });
 
-const report = (looks: readonly NodeLook[], log: 'wal' | 'kafka' = 'wal') =>
-  preflightReport(looks, { cluster: 'c', log, clockDriftMaxMs: 500, connectionsPerNode: 16 });
-const said = (looks: readonly NodeLook[], log: 'wal' | 'kafka' = 'wal') =>
-  report(looks, log).findings.map(({ node: name, check, severity }) => `${severity} ${name} ${check}`);
+const report = (inspections: readonly Inspection[], log: 'wal' | 'kafka' = 'wal') =>
+  preflightReport(inspections, { cluster: 'c', log, clockDriftMaxMs: 500, connectionsPerNode: 16 });
+const said = (inspections: readonly Inspection[], log: 'wal' | 'kafka' = 'wal') =>
+  report(inspections, log).findings.map(({ node: name, check, severity }) => `${severity} ${name} ${check}`);
 
 test('good nodes have no findings', () => {
   expect(report([node(1), node(2), node(3)])).toMatchObject({ ok: true, findings: [] });
@@ -64,10 +68,10 @@ test('good nodes have no findings', () => {
 
 test('a clock beyond the bound is found against the median of the others', () => {
   const clock = (offsetMs: number) => ({ clock: { offsetMs, roundTripMs: 1 } });
-  const looks = [node(1, {}, clock(10)), node(2, {}, clock(0)), node(3, {}, clock(2010))];
-  expect(said(looks)).toEqual(['warning n3 clock']);
-  expect(report(looks).findings[0]!.seen).toContain('2000 ms ahead');
-  expect(report(looks).ok).toBe(true);
+  const inspections = [node(1, {}, clock(10)), node(2, {}, clock(0)), node(3, {}, clock(2010))];
+  expect(said(inspections)).toEqual(['warning n3 clock']);
+  expect(report(inspections).findings[0]!.seen).toContain('2000 ms ahead');
+  expect(report(inspections).ok).toBe(true);
 });
 
 test('finds a pgvector that is too old or behind, with the statement if that helps', () => {
@@ -114,14 +118,14 @@ test('servers that can not be nodes are found: old ones, standbys, other encodin
 
 test('with the WAL each other node needs a slot and a sender, with Kafka the feed alone; our own count as free', () => {
   const full = { slots: { used: 9, ours: 0 }, walSenders: { used: 9, ours: 0 } };
-  const looks = [node(1, full), node(2), node(3)];
-  expect(said(looks)).toEqual(['error n1 max_replication_slots', 'error n1 max_wal_senders']);
-  expect(report(looks).findings[0]!.fix).toEqual({
+  const inspections = [node(1, full), node(2), node(3)];
+  expect(said(inspections)).toEqual(['error n1 max_replication_slots', 'error n1 max_wal_senders']);
+  expect(report(inspections).findings[0]!.fix).toEqual({
     statements: [`alter system set max_replication_slots = '16'`],
     as: 'superuser',
     restart: true,
   });
-  expect(said(looks, 'kafka')).toEqual([]);
+  expect(said(inspections, 'kafka')).toEqual([]);
   expect(
     said([node(1, { slots: { used: 9, ours: 2 }, walSenders: { used: 9, ours: 2 } }), node(2), node(3)]),
   ).toEqual([]);

@@ -3,11 +3,9 @@
  * findings. Each finding has a reason, and the statements that fix the problem. Pure.
  */
 import { drifts, offsetsAgainstMedian, type ClockSample } from '../../model/clock-drift.ts';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { byCondition, isCondition } from '../../postgres/sqlstate.ts';
-import type { Finding, Fix, NodeLook, PreflightNeeds, ServerFacts, Severity } from './preflight-facts.ts';
-import { othersRule } from './preflight-rights.ts';
-import { byOwner, bySuperuser, finding, serverRules, type Reached } from './preflight-server.ts';
+import type { Finding, Fix, Inspection, PreflightNeeds, ServerFacts, Severity } from './facts.ts';
 
 export interface PreflightNode {
   readonly name: string;
@@ -28,42 +26,42 @@ export interface PreflightReport {
 
 const order: Readonly<Record<Severity, number>> = { error: 0, warning: 1, advice: 2 };
 
-export function preflightReport(looks: readonly NodeLook[], needs: PreflightNeeds): PreflightReport {
-  const reached = looks.filter((look): look is Reached => look.reached);
+export function preflightReport(inspections: readonly Inspection[], needs: PreflightNeeds): PreflightReport {
+  const reached = inspections.filter((inspection): inspection is Reached => inspection.reached);
   const findings = [
-    ...looks.flatMap((look) => (look.reached ? [] : [unreached(look)])),
-    ...reached.flatMap((look) => [
-      ...serverRules.flatMap((rule) => rule(look, needs, looks.length)),
-      ...between(look),
-      ...rights(look),
-      ...foreignTables(look),
-      ...vectorFaults(look),
-      ...othersRule(look),
-      ...collections(look),
-      ...filters(look),
-      ...identity(look, needs),
+    ...inspections.flatMap((inspection) => (inspection.reached ? [] : [unreached(inspection)])),
+    ...reached.flatMap((inspection) => [
+      ...serverRules.flatMap((rule) => rule(inspection, needs, inspections.length)),
+      ...between(inspection),
+      ...rights(inspection),
+      ...foreignTables(inspection),
+      ...vectorFaults(inspection),
+      ...othersRule(inspection),
+      ...collections(inspection),
+      ...filters(inspection),
+      ...identity(inspection, needs),
     ]),
     ...vectors(reached),
     ...together(reached, needs),
   ];
   return {
     ok: findings.every(({ severity }) => severity !== 'error'),
-    nodes: looks.map((look) => ({
-      name: look.name,
-      reached: look.reached,
-      version: look.reached ? look.facts.version : null,
-      pgvector: look.reached ? look.facts.vector.installed : null,
-      founded: look.reached && look.facts.founded !== null,
+    nodes: inspections.map((inspection) => ({
+      name: inspection.name,
+      reached: inspection.reached,
+      version: inspection.reached ? inspection.facts.version : null,
+      pgvector: inspection.reached ? inspection.facts.vector.installed : null,
+      founded: inspection.reached && inspection.facts.founded !== null,
     })),
     findings: findings.toSorted((a, b) => order[a.severity] - order[b.severity]),
   };
 }
 
-function unreached(look: Extract<NodeLook, { reached: false }>): Finding {
-  const { role, database } = look.login;
-  if (isCondition(look.sqlstate, 'insufficient_privilege'))
-    return finding(look, 'connection', 'error', {
-      seen: look.message,
+function unreached(inspection: Extract<Inspection, { reached: false }>): Finding {
+  const { role, database } = inspection.login;
+  if (isCondition(inspection.sqlstate, 'insufficient_privilege'))
+    return finding(inspection, 'connection', 'error', {
+      seen: inspection.message,
       why: `the owner of the database must allow role ${role} to connect`,
       fix: byOwner(`grant connect on database ${quoteName(database)} to ${quoteName(role)}`),
     });
@@ -74,32 +72,32 @@ function unreached(look: Extract<NodeLook, { reached: false }>): Finding {
     invalid_catalog_name: 'there is no such database: create it as docker/bootstrap.sql does',
     too_many_connections: 'the server has no free connection',
   };
-  return finding(look, 'connection', 'error', {
-    seen: look.message,
+  return finding(inspection, 'connection', 'error', {
+    seen: inspection.message,
     why:
-      byCondition(why, look.sqlstate) ??
+      byCondition(why, inspection.sqlstate) ??
       'gateways and replicators must reach the database: check the address, the firewall and the server',
   });
 }
 
 /** Checks for problems on the way between this process and the server. */
-function between(look: Reached): Finding[] {
+function between(inspection: Reached): Finding[] {
   const found: Finding[] = [];
-  if (look.pooler !== 'none')
+  if (inspection.pooler !== 'none')
     found.push(
-      finding(look, 'pooler', look.pooler === 'transaction' ? 'error' : 'warning', {
-        seen: `a connection pooler in ${look.pooler} mode answers at this address`,
+      finding(inspection, 'pooler', inspection.pooler === 'transaction' ? 'error' : 'warning', {
+        seen: `a connection pooler in ${inspection.pooler} mode answers at this address`,
         why:
-          look.pooler === 'transaction'
+          inspection.pooler === 'transaction'
             ? 'sessions would share locks and settings, so two processes could do the same work at once: use the ' +
               'address of the server'
             : 'replication needs its own connections to the server: use the address of the server',
       }),
     );
-  if (look.replicationRefused !== null)
+  if (inspection.replicationRefused !== null)
     found.push(
-      finding(look, 'replication_connection', 'error', {
-        seen: look.replicationRefused,
+      finding(inspection, 'replication_connection', 'error', {
+        seen: inspection.replicationRefused,
         why:
           'pgquorum reads changes over a replication connection: the role needs REPLICATION, and pg_hba.conf ' +
           'needs a line for this database (a line for "replication" does not count)',
@@ -117,10 +115,10 @@ interface Right {
   readonly fix: Fix;
 }
 
-const rights = (look: Reached): Finding[] =>
-  [...neededRights(look.facts), ...databaseRights(look.facts), ...usefulRights(look.facts)]
+const rights = (inspection: Reached): Finding[] =>
+  [...neededRights(inspection.facts), ...databaseRights(inspection.facts), ...usefulRights(inspection.facts)]
     .filter(({ lacks }) => lacks)
-    .map(({ check, severity, seen, why, fix }) => finding(look, check, severity, { seen, why, fix }));
+    .map(({ check, severity, seen, why, fix }) => finding(inspection, check, severity, { seen, why, fix }));
 
 function neededRights({ role, may, hasRdsReplication, foreignObjects }: ServerFacts): Right[] {
   const name = quoteName(role.name);
@@ -185,11 +183,11 @@ function databaseRights({ role, may, database, databaseOwner, publicOwner }: Ser
 }
 
 /** A role that may act as a superuser could damage the whole server, so the tables of a superuser change owner. */
-function foreignTables(look: Reached): Finding[] {
-  const { role, foreignTables: all } = look.facts;
+function foreignTables(inspection: Reached): Finding[] {
+  const { role, foreignTables: all } = inspection.facts;
   const name = quoteName(role.name);
   return [...Map.groupBy(all, ({ owner }) => owner)].map(([owner, tables]) =>
-    finding(look, 'table_owner', 'advice', {
+    finding(inspection, 'table_owner', 'advice', {
       seen: `role ${owner} owns tables with vectors, such as ${tables[0]!.name}`,
       why: `to attach a table, role ${role.name} needs the rights of its owner`,
       fix: tables[0]!.isOwnerSuperuser
@@ -232,14 +230,14 @@ function usefulRights({ role, may }: ServerFacts): Right[] {
   ];
 }
 
-function collections(look: Reached): Finding[] {
-  const { role } = look.facts;
-  return look.facts.collections.flatMap(({ name, schema, table, identity: kind, owned }) => {
+function collections(inspection: Reached): Finding[] {
+  const { role } = inspection.facts;
+  return inspection.facts.collections.flatMap(({ name, schema, table, identity: kind, owned }) => {
     const quoted = quoteTable({ schema, name: table });
     const found: Finding[] = [];
     if (kind === 'n' || kind === 'f')
       found.push(
-        finding(look, 'replica_identity', kind === 'n' ? 'error' : 'warning', {
+        finding(inspection, 'replica_identity', kind === 'n' ? 'error' : 'warning', {
           seen:
             `table ${schema}.${table} of collection ${name} has the replica identity ` +
             `${kind === 'n' ? 'nothing' : 'full'}`,
@@ -256,7 +254,7 @@ function collections(look: Reached): Finding[] {
       );
     if (!owned)
       found.push(
-        finding(look, 'ownership', 'error', {
+        finding(inspection, 'ownership', 'error', {
           seen: `table ${schema}.${table} of collection ${name} belongs to another role`,
           why: 'only the owner can publish the table and change its triggers',
           fix: bySuperuser(`alter table ${quoted} owner to ${quoteName(role.name)}`),
@@ -273,13 +271,13 @@ const manyScans = 100;
  * A search reads the whole table if few rows pass its filter and no index finds them. Other statements may have read
  * the table too, so this is only advice.
  */
-const filters = (look: Reached): Finding[] =>
-  look.facts.collections.flatMap(
+const filters = (inspection: Reached): Finding[] =>
+  inspection.facts.collections.flatMap(
     ({ name, schema, table, rows, scans, metadata, isAttached, isMetadataIndexed }) => {
       if (metadata === null || isMetadataIndexed || rows < manyRows || scans < manyScans) return [];
       const quoted = quoteTable({ schema, name: table });
       return [
-        finding(look, 'metadata_index', 'advice', {
+        finding(inspection, 'metadata_index', 'advice', {
           seen:
             `table ${schema}.${table} of collection ${name} has about ${rows} rows, and ${scans} sequential ` +
             'scans have read all of it',
@@ -302,16 +300,19 @@ const filters = (look: Reached): Finding[] =>
     },
   );
 
-function identity(look: Reached, { cluster, log }: PreflightNeeds): Finding[] {
-  const { founded } = look.facts;
-  if (founded === null || (founded.cluster === cluster && founded.name === look.name && founded.log === log))
+function identity(inspection: Reached, { cluster, log }: PreflightNeeds): Finding[] {
+  const { founded } = inspection.facts;
+  if (
+    founded === null ||
+    (founded.cluster === cluster && founded.name === inspection.name && founded.log === log)
+  )
     return [];
   return [
-    finding(look, 'identity', 'error', {
+    finding(inspection, 'identity', 'error', {
       seen: `the database is node ${founded.name} of cluster ${founded.cluster}, with the change log ${founded.log}`,
       why:
-        `according to the settings it is ${look.name} of cluster ${cluster}, with the change log ${log}: a node ` +
-        'cannot change its name, cluster or change log',
+        `according to the settings it is ${inspection.name} of cluster ${cluster}, with the change log ${log}: ` +
+        'a node cannot change its name, cluster or change log',
     }),
   ];
 }
@@ -344,13 +345,13 @@ export const isPgvectorTooOld = (installed: string, available: string | null): b
   compareVersions(installed, extensionMin) < 0 || compareVersions(available ?? installed, pgvectorMin) < 0;
 
 /** The version of the library counts, not that of the extension in the database. */
-function vectorFaults(look: Reached): Finding[] {
-  const { installed, available } = look.facts.vector;
+function vectorFaults(inspection: Reached): Finding[] {
+  const { installed, available } = inspection.facts.vector;
   const library = available ?? installed;
   if (library === null || compareVersions(library, pgvectorMin) < 0) return [];
   if (compareVersions(library, pgvectorSafe) >= 0) return [];
   return [
-    finding(look, 'pgvector_faults', 'warning', {
+    finding(inspection, 'pgvector_faults', 'warning', {
       seen: `the server has pgvector ${library}`,
       why:
         `before ${pgvectorSafe}, vacuum can corrupt HNSW indexes, and before 0.8.2 a parallel build of one can ` +
@@ -359,16 +360,16 @@ function vectorFaults(look: Reached): Finding[] {
   ];
 }
 
-function vectors(looks: readonly Reached[]): Finding[] {
-  const newest = looks
+function vectors(inspections: readonly Reached[]): Finding[] {
+  const newest = inspections
     .flatMap(({ facts }) => facts.vector.installed ?? [])
     .toSorted(compareVersions)
     .at(-1);
-  return looks.flatMap((look) => {
-    const { installed, available } = look.facts.vector;
+  return inspections.flatMap((inspection) => {
+    const { installed, available } = inspection.facts.vector;
     if (installed === null)
       return [
-        finding(look, 'pgvector', 'error', {
+        finding(inspection, 'pgvector', 'error', {
           seen:
             available === null
               ? 'the server has no pgvector'
@@ -385,7 +386,7 @@ function vectors(looks: readonly Reached[]): Finding[] {
     const outdated = available !== null && compareVersions(installed, available) < 0;
     if (!tooOld && !behind && !outdated) return [];
     return [
-      finding(look, 'pgvector', tooOld ? 'error' : behind ? 'warning' : 'advice', {
+      finding(inspection, 'pgvector', tooOld ? 'error' : behind ? 'warning' : 'advice', {
         seen:
           `pgvector ${installed}${outdated ? `, ${available} is installed on the server` : ''}` +
           (behind ? `, another node has ${newest}` : ''),
@@ -401,27 +402,27 @@ function vectors(looks: readonly Reached[]): Finding[] {
 }
 
 /** Compares the nodes with each other. */
-function together(looks: readonly Reached[], { clockDriftMaxMs }: PreflightNeeds): Finding[] {
+function together(inspections: readonly Reached[], { clockDriftMaxMs }: PreflightNeeds): Finding[] {
   const seen = new Map<string, string>();
-  const twice = looks.flatMap((look) => {
-    const database = `${look.facts.systemIdentifier} ${look.facts.databaseOid}`;
+  const twice = inspections.flatMap((inspection) => {
+    const database = `${inspection.facts.systemIdentifier} ${inspection.facts.databaseOid}`;
     const first = seen.get(database);
-    seen.set(database, first ?? look.name);
+    seen.set(database, first ?? inspection.name);
     return first === undefined
       ? []
       : [
-          finding(look, 'same_database', 'error', {
+          finding(inspection, 'same_database', 'error', {
             seen: `the database belongs to node ${first}, or is a copy of its files`,
             why: 'each node needs a database of its own',
           }),
         ];
   });
-  const majors = new Set(looks.map(({ facts }) => Math.floor(facts.version / 10_000)));
+  const majors = new Set(inspections.map(({ facts }) => Math.floor(facts.version / 10_000)));
   const oldest = Math.min(...majors);
-  const versions = looks
+  const versions = inspections
     .filter(({ facts }) => majors.size > 1 && Math.floor(facts.version / 10_000) === oldest)
-    .map((look) =>
-      finding(look, 'versions', 'advice', {
+    .map((inspection) =>
+      finding(inspection, 'versions', 'advice', {
         seen: `Postgres ${oldest}, other nodes have ${[...majors].filter((major) => major !== oldest).join(', ')}`,
         why:
           'this is fine during an upgrade. Complete the upgrade soon: statements that only the newer version ' +
@@ -429,12 +430,14 @@ function together(looks: readonly Reached[], { clockDriftMaxMs }: PreflightNeeds
       }),
     );
   const clocks = new Map<number, ClockSample>(
-    looks.flatMap((look, at) => (look.clock === null ? [] : [[at, look.clock] as const])),
+    inspections.flatMap((inspection, at) =>
+      inspection.clock === null ? [] : [[at, inspection.clock] as const],
+    ),
   );
   const drifting = [...offsetsAgainstMedian([clocks])].flatMap(([at, offsetMs]) =>
     drifts(offsetMs, clockDriftMaxMs)
       ? [
-          finding(looks[at]!, 'clock', 'warning', {
+          finding(inspections[at]!, 'clock', 'warning', {
             seen:
               `the clock is ${Math.abs(offsetMs)} ms ${offsetMs > 0 ? 'ahead of' : 'behind'} the median of the ` +
               'nodes',
@@ -444,4 +447,325 @@ function together(looks: readonly Reached[], { clockDriftMaxMs }: PreflightNeeds
       : [],
   );
   return [...twice, ...versions, ...drifting];
+}
+
+// The settings and the free resources of one server
+// -----------------------------------------------------------------------------
+
+type Reached = Extract<Inspection, { reached: true }>;
+type Rule = (inspection: Reached, needs: PreflightNeeds, nodes: number) => Finding[];
+
+const finding = (
+  inspection: Inspection,
+  check: string,
+  severity: Severity,
+  said: { readonly seen: string; readonly why: string; readonly fix?: Fix | null },
+): Finding => ({ node: inspection.name, check, severity, fix: null, ...said });
+
+const bySuperuser = (...statements: string[]): Fix => ({
+  statements,
+  as: 'superuser',
+  restart: false,
+});
+const byOwner = (...statements: string[]): Fix => ({ statements, as: 'owner', restart: false });
+const afterRestart = (statement: string): Fix => ({
+  statements: [statement],
+  as: 'superuser',
+  restart: true,
+});
+const readOnly = 'default_transaction_read_only';
+const reload = 'select pg_reload_conf()';
+
+/** Returns statements that change the setting at the level where it was set: role, database or server. */
+function fixSetting(name: string, value: string, facts: ServerFacts): Fix {
+  const fix = changeSetting(name, value, facts);
+  return name === readOnly ? { ...fix, statements: [`set ${readOnly} = off`, ...fix.statements] } : fix;
+}
+
+function changeSetting(name: string, value: string, { settings, role, database }: ServerFacts): Fix {
+  switch (settings[name]?.source) {
+    case 'user':
+      return bySuperuser(`alter role ${quoteName(role.name)} set ${name} = ${quoteText(value)}`);
+    case 'database':
+      return bySuperuser(`alter database ${quoteName(database)} set ${name} = ${quoteText(value)}`);
+    case 'database user':
+      return bySuperuser(
+        `alter role ${quoteName(role.name)} in database ${quoteName(database)} set ${name} = ${quoteText(value)}`,
+      );
+    default:
+      return bySuperuser(`alter system set ${name} = ${quoteText(value)}`, reload);
+  }
+}
+
+const valueOf = ({ facts }: Reached, name: string): string | undefined => facts.settings[name]?.value;
+const numberOf = (inspection: Reached, name: string): number => Number(valueOf(inspection, name) ?? 0);
+
+/** Makes a rule that reports the setting if its value is bad. */
+const wanted =
+  (
+    name: string,
+    rule: {
+      readonly severity: Severity;
+      readonly bad: (value: string) => boolean;
+      readonly to: string;
+      readonly why: string;
+      readonly restart?: boolean;
+    },
+  ): Rule =>
+  (inspection) => {
+    const value = valueOf(inspection, name);
+    if (value === undefined || !rule.bad(value)) return [];
+    const fix = rule.restart
+      ? afterRestart(`alter system set ${name} = ${quoteText(rule.to)}`)
+      : fixSetting(name, rule.to, inspection.facts);
+    return [finding(inspection, name, rule.severity, { seen: `${name} is ${value}`, why: rule.why, fix })];
+  };
+
+const isOff = (value: string): boolean => value === 'off';
+const isPositive = (value: string): boolean => Number(value) > 0;
+
+const settingRules: readonly Rule[] = [
+  // This rule comes first, because the statements of all others fail while the setting is on.
+  wanted(readOnly, {
+    severity: 'error',
+    bad: (value) => value === 'on',
+    to: 'off',
+    why: 'a node must accept writes',
+  }),
+  wanted('wal_level', {
+    severity: 'error',
+    bad: (value) => value !== 'logical',
+    to: 'logical',
+    why: 'otherwise pgquorum cannot read changes from the WAL',
+    restart: true,
+  }),
+  wanted('fsync', {
+    severity: 'error',
+    bad: isOff,
+    to: 'on',
+    why: 'a crash of the machine loses acknowledged writes, and can damage the database',
+  }),
+  wanted('full_page_writes', {
+    severity: 'error',
+    bad: isOff,
+    to: 'on',
+    why: 'a crash of the machine while it writes a page can damage the database',
+  }),
+  wanted('synchronous_commit', {
+    severity: 'warning',
+    bad: isOff,
+    to: 'on',
+    why: "a crash can lose commits that were already acknowledged to SQL clients; pgquorum's own sessions set it to on",
+  }),
+  wanted('max_slot_wal_keep_size', {
+    severity: 'warning',
+    bad: (value) => value === '-1',
+    to: '16GB',
+    why: 'slots keep WAL for nodes that are down: without a limit this fills the disk and stops the node',
+  }),
+  wanted('idle_replication_slot_timeout', {
+    severity: 'warning',
+    bad: isPositive,
+    to: '0',
+    why: 'a node that is down for longer loses its slot, and must be resynced',
+  }),
+  wanted('max_prepared_transactions', {
+    severity: 'advice',
+    bad: (value) => value === '0',
+    to: '64',
+    why: 'applications with two-phase commit need prepared transactions; pgquorum does not',
+    restart: true,
+  }),
+  wanted('max_parallel_maintenance_workers', {
+    severity: 'advice',
+    bad: (value) => value === '0',
+    to: '2',
+    why: 'only one process builds a vector index',
+  }),
+  wanted('max_worker_processes', {
+    severity: 'advice',
+    bad: (value) => Number(value) < 4,
+    to: '8',
+    why: 'there are no workers to build vector indexes in parallel',
+    restart: true,
+  }),
+  ...['statement_timeout', 'transaction_timeout', 'idle_session_timeout'].map((name) =>
+    wanted(name, {
+      severity: 'warning',
+      bad: isPositive,
+      to: '0',
+      why: "it terminates pgquorum's long statements and idle sessions: set it for the roles of applications instead",
+    }),
+  ),
+];
+
+/** A node needs one slot and one WAL sender for each process that reads from it. */
+const readersOf = (nodes: number, { log }: PreflightNeeds): number => (log === 'kafka' ? 1 : nodes - 1);
+
+const room =
+  (check: 'max_replication_slots' | 'max_wal_senders', of: 'slots' | 'walSenders', what: string): Rule =>
+  (inspection, needs, nodes) => {
+    const { used, ours } = inspection.facts[of];
+    const max = numberOf(inspection, check);
+    const need = readersOf(nodes, needs);
+    const left = max - (used - ours);
+    if (left >= need) return [];
+    return [
+      finding(inspection, check, 'error', {
+        seen: `${max} ${what}: others use ${used - ours}, ${left} are left, and pgquorum needs ${need}`,
+        why:
+          needs.log === 'kafka'
+            ? 'the replicator that fills the topic needs one'
+            : 'each other node needs one to read changes',
+        fix: afterRestart(`alter system set ${check} = '${used - ours + need + 5}'`),
+      }),
+    ];
+  };
+
+/**
+ * Connections that replicators use on a node, measured with two lanes for each edge. `itself` is for the node, and
+ * `eachOther` is for each other node.
+ */
+const ofReplicators = { itself: 17, eachOther: 12 };
+
+const connections: Rule = (inspection, { connectionsPerNode }, nodes) => {
+  const { facts } = inspection;
+  const left =
+    numberOf(inspection, 'max_connections') -
+    numberOf(inspection, 'superuser_reserved_connections') -
+    facts.connections;
+  const forReplicators = ofReplicators.itself + (nodes - 1) * ofReplicators.eachOther;
+  const want = connectionsPerNode + forReplicators;
+  const why =
+    `replicators use up to ${forReplicators}, and each gateway up to ${connectionsPerNode} ` +
+    '(PGQUORUM_CONNECTIONS_PER_NODE)';
+  const found: Finding[] = [];
+  if (left < want)
+    found.push(
+      finding(inspection, 'max_connections', 'warning', {
+        seen: `${left} connections left`,
+        why: `${why}; without a free connection, pgquorum waits or fails`,
+        fix: afterRestart(
+          `alter system set max_connections = '${numberOf(inspection, 'max_connections') + want}'`,
+        ),
+      }),
+    );
+  if (facts.role.connectionLimit >= 0 && facts.role.connectionLimit < want)
+    found.push(
+      finding(inspection, 'connection_limit', 'warning', {
+        seen: `role ${facts.role.name} is limited to ${facts.role.connectionLimit} connections`,
+        why,
+        fix: bySuperuser(`alter role ${quoteName(facts.role.name)} connection limit -1`),
+      }),
+    );
+  return found;
+};
+
+const gib = (bytes: number): string => `${(bytes / 2 ** 30).toFixed(1)} GiB`;
+
+const disk: Rule = (inspection) => {
+  const { disk: found, role, may } = inspection.facts;
+  if (found === null) {
+    if (may.readSettings) return [];
+    return [
+      finding(inspection, 'disk', 'advice', {
+        seen: 'the free disk space is not known',
+        why: 'preflight can check the disk only if the data folder is on this machine and the role may read its path',
+        fix: bySuperuser(`grant pg_read_all_settings to ${quoteName(role.name)}`),
+      }),
+    ];
+  }
+  const keepMib = numberOf(inspection, 'max_slot_wal_keep_size');
+  const keep = keepMib > 0 ? keepMib * 2 ** 20 : 0;
+  const short = found.freeBytes < keep || found.freeBytes < found.totalBytes / 10;
+  if (!short) return [];
+  return [
+    finding(inspection, 'disk', 'warning', {
+      seen: `${gib(found.freeBytes)} of ${gib(found.totalBytes)} are free`,
+      why:
+        `a full disk stops the node, and slots may keep ${keep > 0 ? gib(keep) : 'any amount of'} WAL: ` +
+        'free some space, or lower max_slot_wal_keep_size',
+    }),
+  ];
+};
+
+const server: Rule = (inspection) => {
+  const { version, inRecovery, encoding, database } = inspection.facts;
+  const found: Finding[] = [];
+  if (version < 150000)
+    found.push(
+      finding(inspection, 'version', 'error', {
+        seen: `Postgres ${Math.floor(version / 10000)}`,
+        why: 'Postgres 15 or newer is needed: upgrade the server',
+      }),
+    );
+  if (inRecovery)
+    found.push(
+      finding(inspection, 'standby', 'error', {
+        seen: 'the server is a standby',
+        why: 'a node must accept writes: use the address of the primary',
+      }),
+    );
+  if (encoding !== 'UTF8')
+    found.push(
+      finding(inspection, 'encoding', 'error', {
+        seen: `database ${database} has the encoding ${encoding}`,
+        why:
+          'strings of other nodes could not be stored, and keys would have other hashes. The encoding cannot be ' +
+          "changed: create another database with encoding 'UTF8' template template0",
+      }),
+    );
+  return found;
+};
+
+const serverRules: readonly Rule[] = [
+  server,
+  ...settingRules,
+  room('max_replication_slots', 'slots', 'replication slots'),
+  room('max_wal_senders', 'walSenders', 'WAL senders'),
+  connections,
+  disk,
+];
+
+// Rights and locks with which other roles can harm pgquorum
+// -----------------------------------------------------------------------------
+
+const harm: Readonly<Record<string, string>> = {
+  TRIGGER:
+    'pgquorum refuses to write to a table with a trigger of such a role, because the trigger would run with ' +
+    "pgquorum's privileges",
+  REFERENCES: 'a foreign key of such a role can refuse deletes, and its triggers run in sessions of pgquorum',
+};
+
+function othersRule(inspection: Reached): Finding[] {
+  const { grants, publicMayCreate, lockers } = inspection.facts.others;
+  return [
+    ...grants.map(({ role, table, right }) =>
+      finding(inspection, `grant_${right.toLowerCase()}`, 'warning', {
+        seen: `${role === null ? 'every role' : `role ${role}`} has the privilege ${right} on table ${table}`,
+        why: harm[right]!,
+        fix: bySuperuser(
+          `revoke ${right.toLowerCase()} on ${table} from ${role === null ? 'public' : quoteName(role)}`,
+        ),
+      }),
+    ),
+    ...(publicMayCreate
+      ? [
+          finding(inspection, 'public_schema', 'warning', {
+            seen: 'every role may create objects in schema public',
+            why:
+              'functions that others create there can hide the functions of pgvector, and run with the privileges ' +
+              'of pgquorum',
+            fix: bySuperuser('revoke create on schema public from public'),
+          }),
+        ]
+      : []),
+    ...lockers.map(({ pid, role }) =>
+      finding(inspection, 'foreign_lock', 'warning', {
+        seen: `session ${pid} of role ${role} holds an advisory lock for which pgquorum waits`,
+        why: 'changes of collections and nodes wait for it',
+        fix: bySuperuser(`select pg_terminate_backend(${pid})`),
+      }),
+    ),
+  ];
 }

@@ -77,7 +77,7 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
     if (there !== undefined || !isPrepared || (isPgquorumError(cause) && cause.code === 'node_exists'))
       throw cause;
     await store.release();
-    await takeBack(witness, attempt, options).catch((undoing: unknown) => {
+    await rollBack(witness, attempt, options).catch((undoing: unknown) => {
       if (!isUndecided(undoing)) throw undoing;
       throw new PgquorumError(
         'replicas_unavailable',
@@ -90,7 +90,7 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
   }
 }
 
-async function takeBack(witness: NodeAddress, attempt: string, options: WitnessOptions): Promise<void> {
+async function rollBack(witness: NodeAddress, attempt: string, options: WitnessOptions): Promise<void> {
   const { name } = witness;
   const topology = await decideOn(options.nodes, { kind: 'cancel-join', name, attempt }, options.by);
   if (nodeNamed(topology, name)?.role === 'witness') await removeWitness(name, options);

@@ -44,8 +44,13 @@ export const shardRoles = ['replica', 'joining', 'leaving', 'none'] as const;
 export type ShardRole = (typeof shardRoles)[number];
 
 /** A text that identifies a shard, for use as a map key. */
-export const shardText = ({ collection, shard }: Pick<ShardEntry, 'collection' | 'shard'>): string =>
-  `${collection} ${shard}`;
+export const shardText = ({
+  collection,
+  shard,
+}: {
+  readonly collection: string;
+  readonly shard: number;
+}): string => `${collection} ${shard}`;
 
 /** All nodes that hold the shard now or will hold it after the move. */
 export const holdersOf = ({ replicas, next }: Pick<ShardEntry, 'replicas' | 'next'>): string[] => [

@@ -1,7 +1,7 @@
 /**
  * Changes one entry of the shard map, by a command that names the epoch on which it is based.
  *
- * A node refuses writes of a newer epoch until it has carried out the entry, and it cannot do that while a transaction
+ * A node refuses writes of a newer epoch until it has adopted the entry, and it cannot do that while a transaction
  * holds the shard. So a change is proposed only after the nodes of the shard have shown that none does for long.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -94,10 +94,10 @@ async function isFree({ nodes, from, to, needed = [], newReplica }: ChangeEntryO
 }
 
 /**
- * Makes sure that the future replicas and at least half of the present ones have carried out the entry. A majority of
+ * Makes sure that the future replicas and at least half of the present ones have adopted the entry. A majority of
  * the voters is not enough: until then, a write may reach a majority of the old replicas and none of the new ones.
  */
-export async function requireCarriedOut(nodes: readonly ClusterNode[], entry: ShardEntry): Promise<void> {
+export async function requireAdopted(nodes: readonly ClusterNode[], entry: ShardEntry): Promise<void> {
   const holders = nodes.filter(({ name }) => holdersOf(entry).includes(name));
   await using sessions = new Sessions(holders, peerConnection);
   const having = await settled(

@@ -1,6 +1,6 @@
 /**
  * Moves one shard from a node to another: planned -> copying -> verifying -> switching -> cleaning -> done. Writes
- * continue during the whole move.
+ * continue during the whole move. The mover (mover.pg.ts) decides when a move runs.
  *
  * The state of a move is read from the shard map itself. So any process can continue after a kill at any step, and two
  * processes that do the same do no harm:
@@ -15,17 +15,17 @@
  * deleted there. After the switch there is nothing to cancel.
  */
 import type { Paces } from '../../platform/bandwidth/pace.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
-import { defineJob, type JobWork } from '../../jobs/job.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { until } from '../../platform/loops.ts';
+import { shardConnection } from '../../collections/shard-map.pg.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { TopologyStore } from '../../cluster/control/store.pg.ts';
-import { changeEntry, newestEntry, type ShardPlace, requireCarriedOut } from './change.pg.ts';
-import type { MoveArguments, ShardChange } from './move-request.ts';
+import { changeEntry, newestEntry, type ShardPlace, requireAdopted } from './change.pg.ts';
+import { hasBegun, isSwitched, type ShardChange } from '../plan/planner.ts';
 import { replaced, type ShardEntry, type ShardRole } from '../../model/shards/entry.ts';
 import { copyLeftovers, copyShard, verifyShard, type CopyPlace } from './copy-shard.pg.ts';
 
@@ -37,7 +37,6 @@ export interface MoveOptions {
   readonly nodes: readonly ClusterNode[];
   readonly move: ShardChange;
   readonly by?: string | undefined;
-
   readonly logger: Logger;
   readonly signal: AbortSignal;
   readonly keysPerSecond?: number;
@@ -47,26 +46,17 @@ export interface MoveOptions {
   readonly onPhase: (phase: MovePhase, copied: CopyPlace | null) => Promise<void>;
 }
 
-const lookEveryMs = 200;
-
-/** Resolves when the old replica has nothing of the shard any more. */
-export async function moveShard(options: MoveOptions): Promise<void> {
-  const entry = await switchShard(options);
-  failpoint('shard-switched');
-  await options.onPhase('cleaning', null);
-  await cleaned(options, entry);
-  await options.onPhase('done', null);
-}
+const pollEveryMs = 200;
 
 /** Resolves when the new node is a replica and the old one is not any more. Returns the new entry. */
 export async function switchShard(options: MoveOptions): Promise<ShardEntry> {
   const { move, onPhase, signal } = options;
-  const place = { collection: move.collection, shard: move.shard as ShardNumber };
+  const place = placeOf(move);
   let entry = await newestEntry(options.nodes, place);
   if (isSwitched(entry, move)) return entry;
   await onPhase('planned', options.copied);
   entry = await plan(options, entry);
-  await requireCarriedOut(options.nodes, entry);
+  await requireAdopted(options.nodes, entry);
   if (move.to !== null) await copyTo(options, { place, entry, to: move.to });
   signal.throwIfAborted();
   await onPhase('switching', null);
@@ -79,8 +69,10 @@ export async function switchShard(options: MoveOptions): Promise<ShardEntry> {
   });
 }
 
-const isSwitched = ({ replicas }: ShardEntry, { from, to }: ShardChange): boolean =>
-  (to === null || replicas.includes(to)) && (from === null || !replicas.includes(from));
+const placeOf = ({ collection, shard }: ShardChange): ShardPlace => ({
+  collection,
+  shard: shard as ShardNumber,
+});
 
 const nodeOf = (nodes: readonly ClusterNode[], name: string): ClusterNode => {
   const found = nodes.find((node) => node.name === name);
@@ -102,7 +94,7 @@ async function plan(options: MoveOptions, entry: ShardEntry): Promise<ShardEntry
         'them to a node that does not hold it',
     );
   if (entry.next !== null) {
-    if (entry.next.join() === next.join()) {
+    if (hasBegun(entry, move)) {
       // The run that planned it may have ended before it had told the nodes.
       await using store = new TopologyStore(nodes);
       await store.reconcileNodes();
@@ -144,17 +136,23 @@ async function copyTo(
 }
 
 /**
- * Also waits for a node that was down during the switch and still has the role of a replica. A node that is not a
+ * Call it after the switch. Resolves when the old replica has nothing of the shard any more. A node that is not a
  * member any more has nothing to delete.
  */
-export async function cleaned(
-  { nodes, move, signal }: Pick<MoveOptions, 'nodes' | 'move' | 'signal'>,
-  entry: ShardEntry,
+export async function awaitCleaning(
+  options: Pick<MoveOptions, 'nodes' | 'move' | 'signal' | 'onPhase'>,
 ): Promise<void> {
+  const { nodes, move, signal, onPhase } = options;
+  failpoint('shard-switched');
+  await onPhase('cleaning', null);
   const old = nodes.find((node) => node.name === move.from);
-  if (old === undefined) return;
-  const options = { application: 'pgquorum shards', answerWithinMs: 30_000 };
-  await withConnection(old.address, options, async (client) => {
+  if (old !== undefined) await untilCleaned(old, await newestEntry(nodes, placeOf(move)), signal);
+  await onPhase('done', null);
+}
+
+/** Also waits for a node that was down during the switch and still has the role of a replica. */
+async function untilCleaned(old: ClusterNode, entry: ShardEntry, signal: AbortSignal): Promise<void> {
+  await withConnection(old.address, shardConnection, async (client) => {
     const isCleaned = async (): Promise<boolean> => {
       const { rows } = await client.query<{ role: ShardRole; known: boolean }>(
         'select role, epoch >= $3::bigint as known from pgquorum.shard_role where collection = $1 and shard = $2',
@@ -164,61 +162,15 @@ export async function cleaned(
       const [now] = rows;
       return now === undefined || (now.known && now.role !== 'leaving' && now.role !== 'joining');
     };
-    await until(isCleaned, { everyMs: lookEveryMs, signal });
+    await until(isCleaned, { everyMs: pollEveryMs, signal });
   });
 }
 
 /** Restores the map as it was before the move, unless the shard was already switched. */
 export async function cancelMove(options: Pick<MoveOptions, 'nodes' | 'move'>): Promise<void> {
   const { move, nodes } = options;
-  const place = { collection: move.collection, shard: move.shard as ShardNumber };
+  const place = placeOf(move);
   const entry = await newestEntry(nodes, place);
-  if (entry.next === null || entry.next.join() !== replaced(entry.replicas, move.from, move.to).join())
-    return;
-  await changeEntry({
-    ...options,
-    from: entry,
-    to: { replicas: entry.replicas, next: null },
-  });
+  if (hasBegun(entry, move))
+    await changeEntry({ nodes, from: entry, to: { replicas: entry.replicas, next: null } });
 }
-
-export interface MoveJob {
-  readonly arguments: MoveArguments;
-  readonly unit: 'keys';
-  readonly checkpoint: { readonly phase: MovePhase; readonly copied: CopyPlace | null };
-  readonly result: ShardChange;
-}
-export const moveJob = defineJob<MoveJob>({ kind: 'move-shard', unit: 'keys', rollsBack: true });
-
-export const moveWork =
-  (options: {
-    readonly cluster: string;
-    readonly logger: Logger;
-    readonly keysPerSecond: number;
-    readonly paces: Paces;
-  }): JobWork<MoveJob> =>
-  async (job, { nodes }) => {
-    const { by, ...move } = job.arguments;
-    const before = job.checkpoint;
-    const { signal } = job;
-    const onPhase = (phase: MovePhase, copied: CopyPlace | null): Promise<void> =>
-      job.report({ done: copied?.keys ?? before?.copied?.keys ?? 0, unit: 'keys' }, { phase, copied });
-    // This includes a job that was cancelled while no process ran it.
-    if (job.isRollback) await cancelMove({ nodes, move });
-    else
-      await moveShard({
-        ...options,
-        by,
-        nodes,
-        move,
-
-        signal,
-        copied: before?.copied ?? null,
-        onPhase,
-      }).catch(async (cause: unknown) => {
-        // An error that will not go away ends the job. Undo the move here, because nobody else would.
-        if (isPgquorumError(cause) && !cause.entry.retry) await cancelMove({ nodes, move });
-        throw cause;
-      });
-    return move;
-  };

@@ -1,5 +1,10 @@
-/** What a rebalance is going to do, and why. Users see this as the answer of a dry run. Pure. */
-import type { WeightedNode } from './shares.ts';
+/** The steps of a rebalance, and their reasons. Users see this as the answer of a dry run. Pure. */
+
+export interface WeightedNode {
+  readonly name: string;
+  readonly zone: string;
+  readonly weight: number;
+}
 
 export const measures = ['count', 'bytes', 'load'] as const;
 export type Measure = (typeof measures)[number];
@@ -18,7 +23,7 @@ export interface PlanStep {
   readonly to: string;
   /** The replicas before this step. */
   readonly replicas: readonly string[];
-  /** What this step copies. */
+  /** The rows and bytes that this step copies. */
   readonly rows: number;
   readonly bytes: number;
   readonly cause: 'failure' | 'zones' | 'balance';
@@ -51,6 +56,9 @@ export interface RebalancePlan {
   /** Each note names something that the plan leaves as it is, and says why. */
   readonly notes: readonly string[];
 }
+
+export const sum = <T>(items: Iterable<T>, of: (item: T) => number): number =>
+  [...items].reduce((total, item) => total + of(item), 0);
 
 export const rounded = (amount: number): number => Math.round(amount * 100) / 100;
 

@@ -1,199 +1,154 @@
 import { describe, expect, test } from '@jest/globals';
-import fc from 'fast-check';
-import { measures, type PlanNode, type RebalancePlan } from './plan.ts';
-import { planRebalance, replicasAfter, type PlanShard } from './planner.ts';
-import { partsOf, sum } from './shares.ts';
+import { placementKinds } from '../../platform/config/placement-kinds.ts';
+import { ShardPlacement } from '../../cluster/topology/shard-placement.ts';
+import { newNode } from '../../cluster/topology/node-commands.ts';
+import { noTopology, type LiveCollection, type Topology } from '../../cluster/topology/topology.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { replaced, type ShardMap } from '../../model/shards/entry.ts';
+import { inTheWay, movesFrom, movesTo, planRollback, planRound, type ShardChange } from './planner.ts';
 
-const node = (name: string, more: Partial<PlanNode> = {}): PlanNode => ({
-  name,
-  zone: 'z',
-  weight: 1,
-  state: 'up',
-  ...more,
-});
-/** Each letter of a text is a replica. */
-const shardsOn = (texts: readonly string[], more: readonly Partial<PlanShard>[] = []): PlanShard[] =>
-  texts.map((text, shard) => ({
-    collection: 'docs',
-    shard,
-    replicas: text.split(''),
-    rows: 10,
-    bytes: 1024,
-    writesPerSecond: 0,
-    readsPerSecond: 0,
-    ...more[shard],
+const planMap = (shards: number, replicasOf: (shard: ShardNumber) => readonly string[]): ShardMap =>
+  Array.from({ length: shards }, (_, at) => {
+    const shard = at as ShardNumber;
+    return { collection: 'docs', shard, epoch: 1, replicas: replicasOf(shard), next: null };
+  });
+
+const nodesOf = (count: number, zones: number) =>
+  Array.from({ length: count }, (_, at) => ({
+    name: `n${at + 1}`,
+    number: (at + 1) as NodeNumber,
+    address: { zone: `z${at % zones}`, weight: 1 },
   }));
-const stepsOf = ({ steps }: RebalancePlan): string[] =>
-  steps.map(({ kind, shard, from, to }) => `${kind} ${shard} ${from}>${to}`);
 
-/** Carries out the steps, and checks that each is possible. */
-function after(shards: readonly PlanShard[], { steps }: RebalancePlan): PlanShard[] {
-  const now = [...shards];
-  for (const step of steps) {
-    const shard = now[step.shard]!;
-    expect(step.replicas).toEqual(shard.replicas);
-    expect(shard.replicas).toContain(step.from);
-    expect(shard.replicas.includes(step.to)).toBe(step.kind === 'prefer');
-    now[step.shard] = { ...shard, replicas: replicasAfter(shard.replicas, step) };
-  }
-  return now;
-}
-
-const held = (shards: readonly PlanShard[], name: string): PlanShard[] =>
-  shards.filter(({ replicas }) => replicas.includes(name));
-
-/** Shards at random places. The last nodes are often new, and hold nothing. */
-const clusters = (nodes: fc.Arbitrary<Partial<PlanNode>>) =>
-  fc
-    .tuple(fc.array(nodes, { minLength: 3, maxLength: 9 }), fc.integer({ min: 1, max: 3 }), fc.nat(4))
-    .chain(([given, factor, empty]) => {
-      const all = given.map((one, at) => node(`n${at}`, one));
-      const names = all.slice(0, Math.max(factor, all.length - empty)).map(({ name }) => name);
-      const shard = fc.record({
-        replicas: fc.shuffledSubarray(names, { minLength: factor, maxLength: factor }),
-        bytes: fc.integer({ min: 0, max: 1_000_000 }),
-        writesPerSecond: fc.nat(100),
-        readsPerSecond: fc.nat(1000),
-      });
-      return fc.array(shard, { minLength: 1, maxLength: 60, size: 'max' }).map((some) => ({
-        nodes: all,
-        factor,
-        shards: shardsOn(
-          some.map(() => ''),
-          some,
-        ),
-      }));
-    });
-
-describe('what a plan moves', () => {
-  test('by count, it is the least that brings each node to within one shard of the average', () => {
-    fc.assert(
-      fc.property(clusters(fc.constant({})), ({ nodes, shards, factor }) => {
-        const average = (shards.length * factor) / nodes.length;
-        const counts = nodes.map(({ name }) => held(shards, name).length);
-        const least = Math.max(
-          sum(counts, (count) => Math.max(0, count - Math.ceil(average))),
-          sum(counts, (count) => Math.max(0, Math.floor(average) - count)),
-        );
-        const plan = planRebalance({ by: 'count', nodes, shards });
-        const now = after(shards, plan);
-        expect(plan.steps).toHaveLength(least);
-        for (const { name } of nodes) expect(Math.abs(held(now, name).length - average)).toBeLessThan(1);
-        expect(planRebalance({ by: 'count', nodes, shards: now }).steps).toEqual([]);
-      }),
-      { numRuns: 300 },
-    );
+const after = (map: ShardMap, changes: readonly ShardChange[]): ShardMap =>
+  map.map((entry) => {
+    const change = changes.find(({ shard }) => shard === entry.shard);
+    return change === undefined
+      ? entry
+      : { ...entry, replicas: replaced(entry.replicas, change.from, change.to) };
   });
 
-  test('by bytes, it is at most 1.2 times what the nodes have too much, and the nodes end close to the average', () => {
-    fc.assert(
-      fc.property(clusters(fc.constant({})), ({ nodes, shards, factor }) => {
-        const average = (factor * sum(shards, ({ bytes }) => bytes)) / nodes.length;
-        const over = (some: readonly PlanShard[]): number[] =>
-          nodes.map(({ name }) => sum(held(some, name), ({ bytes }) => bytes) - average);
-        const least = sum(over(shards), (bytes) => Math.max(0, bytes));
-        const plan = planRebalance({ by: 'bytes', nodes, shards });
-        expect(sum(plan.steps, ({ bytes }) => bytes)).toBeLessThanOrEqual(1.2 * least + 1);
-        expect(plan.needed).toBeCloseTo(least, 1);
-        const largest = Math.max(...shards.map(({ bytes }) => bytes));
-        for (const bytes of over(after(shards, plan)))
-          expect(Math.abs(bytes)).toBeLessThanOrEqual(2 * largest + 0.05 * average);
-      }),
-      { numRuns: 300 },
-    );
+const sets = (map: ShardMap) => map.map(({ replicas }) => replicas.toSorted());
+
+describe.each(placementKinds)('%s', (placement) => {
+  const settings = { placement, virtualNodes: 150 };
+  const place = (count: number, zones: number) => {
+    const placed = new ShardPlacement(nodesOf(count, zones), settings);
+    return ({ shard }: Pick<ShardMap[number], 'shard'>) => placed.nodesOf('docs', shard);
+  };
+  const mapOf = (count: number, given: { zones: number; shards: number; factor: number }) => {
+    const preference = place(count, given.zones);
+    return planMap(given.shards, (shard) => preference({ shard }).slice(0, given.factor));
+  };
+
+  test.each([2, 5])('a node that joins %i others takes its share, and nothing else moves', (count) => {
+    const factor = 2;
+    const shards = 1024;
+    const before = mapOf(count, { zones: 1, shards, factor });
+    const moves = movesTo(`n${count + 1}`, { map: before, replicationFactor: factor }, place(count + 1, 1));
+    const now = after(before, moves);
+    const wanted = sets(mapOf(count + 1, { zones: 1, shards, factor }));
+    // The new node gets all that placement assigns to it. With jump hashing, placement may also change for the other
+    // nodes, but nothing moves for that.
+    const name = `n${count + 1}`;
+    const has = (all: readonly (readonly string[])[]) => all.map((replicas) => replicas.includes(name));
+    expect(has(sets(now))).toEqual(has(wanted));
+    if (placement !== 'jump') expect(sets(now)).toEqual(wanted);
+    const least = (shards * factor) / (count + 1);
+    expect(Math.abs(moves.length - least)).toBeLessThan(least / 3);
   });
 
-  const mixed = fc.record({
-    zone: fc.constantFrom('x', 'y', 'z'),
-    weight: fc.constantFrom(0.5, 1, 1, 4),
-    state: fc.constantFrom('up', 'up', 'up', 'up', 'up', 'away', 'failed'),
-  });
-
-  test.each(measures)(
-    'by %s, with zones, weights and failures, it stays within 1.2 and keeps the rules',
-    (by) => {
-      fc.assert(
-        fc.property(clusters(mixed), ({ nodes, shards }) => {
-          const named = (name: string): PlanNode => nodes.find((one) => one.name === name)!;
-          const zones = (names: readonly string[]): number =>
-            new Set(names.map((name) => named(name).zone)).size;
-          const plan = planRebalance({ by, nodes, shards });
-          const now = after(shards, plan);
-          expect(plan.moved).toBeLessThanOrEqual(1.2 * plan.needed + 0.02);
-          for (const step of plan.steps) {
-            expect([named(step.from).state, named(step.to).state]).toEqual([
-              step.cause === 'failure' ? 'failed' : 'up',
-              'up',
-            ]);
-            if (step.cause !== 'failure')
-              expect(zones(replicasAfter(step.replicas, step))).toBeGreaterThanOrEqual(zones(step.replicas));
+  test.each([1, 2, 3])(
+    'no shard loses a replica or has one twice, with %i zones, and a node that has left holds nothing',
+    (zones) => {
+      for (const count of [1, 2, 4])
+        for (const factor of [1, 2, 3]) {
+          const before = mapOf(count, { zones, shards: 32, factor });
+          const name = `n${count + 1}`;
+          const come = movesTo(name, { map: before, replicationFactor: factor }, place(count + 1, zones));
+          const grown = after(before, come);
+          for (const { replicas } of grown) {
+            expect(new Set(replicas).size).toBe(replicas.length);
+            expect(replicas.length).toBeLessThanOrEqual(factor);
           }
-          const upZones = zones(nodes.filter(({ state }) => state === 'up').map(({ name }) => name));
-          for (const { replicas } of now)
-            if (replicas.every((name) => named(name).state === 'up'))
-              expect(zones(replicas)).toBe(Math.min(replicas.length, upZones));
-          for (const { name, after: shown } of plan.nodes) expect(shown.shards).toBe(held(now, name).length);
-        }),
-        { numRuns: 200 },
-      );
+          expect(come.every(({ to }) => to === name)).toBe(true);
+          const gone = movesFrom(name, { map: grown }, place(count, zones));
+          for (const [at, { replicas }] of after(grown, gone).entries()) {
+            expect(replicas).not.toContain(name);
+            expect(new Set(replicas).size).toBe(replicas.length);
+            expect(replicas.length).toBe(Math.min(grown[at]!.replicas.length, count));
+          }
+          // Only the shards that it had were touched.
+          expect(gone).toHaveLength(come.length);
+        }
     },
   );
 });
 
-test('shares follow the weights, but no node holds a shard twice, and a lone node holds all of its zone', () => {
-  const parts = (nodes: PlanNode[], replicas: number): number[] =>
-    [...partsOf(nodes, replicas).values()].map((part) => Number(part.toFixed(3)));
-  expect(parts([node('a'), node('b', { weight: 3 })], 1)).toEqual([0.25, 0.75]);
-  expect(parts([node('a'), node('b'), node('c', { weight: 10 })], 2)).toEqual([0.5, 0.5, 1]);
-  expect(parts([node('a'), node('b'), node('c'), node('d', { zone: 'y' })], 2)).toEqual([
-    0.333, 0.333, 0.333, 1,
-  ]);
+test('a move that has begun continues, and a move for another goal is in the way', () => {
+  const [entry] = planMap(1, () => ['a', 'b']);
+  const moving = (next: string[]): ShardMap => [{ ...entry!, next }];
+  const goes = { collection: 'docs', shard: 0, from: 'a', to: 'c' };
+  expect(movesFrom('a', { map: moving(['c', 'b']) }, () => ['d'])).toEqual([goes]);
+  expect(movesTo('c', { map: moving(['c', 'b']), replicationFactor: 2 }, () => ['a', 'b'])).toEqual([goes]);
+  expect(inTheWay(moving(['c', 'b']), 'a', [goes])).toEqual([]);
+  expect(inTheWay(moving(['a', 'd']), 'a', [goes])).toHaveLength(1);
+  // Nothing is to be done about the node, and somebody gives it the shard.
+  expect(inTheWay(moving(['c', 'b']), 'c', [])).toHaveLength(1);
+  expect(inTheWay(moving(['d', 'b']), 'c', [])).toEqual([]);
 });
 
-test('a plan explains each step, and shows each node before and after', () => {
-  const nodes = [node('a'), node('b', { weight: 3 })];
-  expect(planRebalance({ by: 'count', nodes, shards: shardsOn(['a', 'a', 'b', 'b']) })).toMatchObject({
-    summary: 'move 1 shard (1 KiB)',
-    needed: 1,
-    moved: 1,
-    steps: [
-      { reason: 'a has 2 shards, and its share is 1 shard; b has 2 shards, and its share is 3 shards' },
-    ],
-    nodes: [
-      { name: 'a', share: 1, before: { shards: 2, bytes: 2048 }, after: { shards: 1, bytes: 1024 } },
-      { name: 'b', share: 3, before: { shards: 2, primaryOf: 2 }, after: { shards: 3, primaryOf: 3 } },
-    ],
-    notes: [],
+describe('on the nodes n1 to n3, of which n3 was declared down at time 0', () => {
+  const nodes = nodesOf(3, 1);
+  const topologyWith = (replicas: string[], next: string[] | null): Topology => {
+    const map = [{ ...planMap(1, () => replicas)[0]!, next }];
+    const live = { definition: { replicationFactor: 2 }, map } as unknown as LiveCollection;
+    const known = nodes.map(({ name, number, address }) =>
+      newNode({ name, ...address, url: null, role: 'voter' }, { number, spare: null }),
+    );
+    return {
+      ...noTopology,
+      nodes: new Map(known.map((node) => [String(node.member), node])),
+      liveness: new Map([['3', { state: 'down', since: new Date(0).toISOString(), failures: 1 }]]),
+      collections: new Map([['docs', { name: 'docs', epoch: 0, revision: 1, live }]]),
+    };
+  };
+  const repair = (topology: Topology, { reachable = ['n1', 'n2', 'n3'], nowMs = 0 } = {}) => {
+    const placement = { placement: 'rendezvous', virtualNodes: 150 } as const;
+    const { updates, moves } = planRound(
+      { kind: 'repair' },
+      { topology, nodes, placement, reachable, nowMs },
+    );
+    return [
+      ...updates.map(({ replicas }) => `back to ${replicas.join()}`),
+      ...moves.map(({ from, to }) => `${from} > ${to}`),
+    ];
+  };
+
+  test('a repair adds a missing replica, replaces a node that is gone, and continues its own move only', () => {
+    expect(repair(topologyWith(['n1', 'n2'], null))).toEqual([]);
+    expect(repair(topologyWith(['n1'], null))).toEqual([expect.stringMatching(/^null > n[23]$/)]);
+    expect(repair(topologyWith(['n1', 'n9'], null))).toEqual([expect.stringMatching(/^n9 > n[23]$/)]);
+    for (const to of ['n2', 'n3']) expect(repair(topologyWith(['n1'], ['n1', to]))).toEqual([`null > ${to}`]);
+    expect(repair(topologyWith(['n1'], ['n2']))).toEqual([]);
   });
-});
 
-test('by count, a new node gets shards of every collection', () => {
-  const shards = shardsOn(
-    ['a', 'a', 'a', 'a'],
-    [{}, {}, { collection: 'big', bytes: 9999 }, { collection: 'big', bytes: 9999 }],
-  );
-  const { steps } = planRebalance({ by: 'count', nodes: [node('a'), node('b')], shards });
-  expect(steps.map(({ collection }) => collection).toSorted()).toEqual(['big', 'docs']);
-});
+  test('a repair copies nothing while a node is away, and gives up a move to a node that stays down', () => {
+    const reachable = ['n1', 'n2'];
+    expect(repair(topologyWith(['n1'], null), { reachable })).toEqual([]);
+    const begun = topologyWith(['n1'], ['n1', 'n3']);
+    expect(repair(begun, { reachable, nowMs: 119_000 })).toEqual([]);
+    expect(repair(begun, { reachable, nowMs: 120_000 })).toEqual(['back to n1']);
+  });
 
-test('hot shards get other primaries, and move only if that is not enough', () => {
-  const hot = [{ readsPerSecond: 100 }, { readsPerSecond: 100 }];
-  const nodes = [node('a'), node('b')];
-  const preferred = planRebalance({ by: 'load', nodes, shards: shardsOn(['ab', 'ab'], hot) });
-  expect([stepsOf(preferred), preferred.moved]).toEqual([['prefer 0 a>b'], 0]);
-  expect(stepsOf(planRebalance({ by: 'load', nodes, shards: shardsOn(['a', 'a', 'b'], hot) }))).toEqual([
-    'move 0 a>b',
-  ]);
-});
-
-test('a failed node is replaced where half of the replicas are up, and the plan says what stays', () => {
-  const nodes = [node('a', { state: 'failed' }), node('b'), node('c'), node('d', { state: 'away' })];
-  const shards = shardsOn(['ab', 'ad', 'ab', 'b', 'b', 'b'], [{}, {}, { isMoving: true }]);
-  const plan = planRebalance({ by: 'count', nodes, shards, repairsOnly: true });
-  expect(stepsOf(plan)).toEqual(['move 0 a>c']);
-  expect(plan.notes).toEqual([
-    expect.stringContaining('a is down, but keeps 2 shards'),
-    'd is away: it keeps 1 shard, and gets none',
-    'other jobs are moving 1 shard',
-  ]);
+  test('a rollback leaves the moves of other goals alone', () => {
+    const topology = topologyWith(['n1', 'n2'], ['n3', 'n2']);
+    const count = (goal: Parameters<typeof planRollback>[0]) => planRollback(goal, topology).length;
+    const names = ['n1', 'n2', 'n3'];
+    expect(names.map((node) => count({ kind: 'join', node }))).toEqual([0, 0, 1]);
+    expect(names.map((node) => count({ kind: 'leave', node, successors: [] }))).toEqual([1, 0, 0]);
+    const move = { collection: 'docs', shard: 0, to: 'n3' };
+    expect(names.map((from) => count({ kind: 'move', move: { ...move, from } }))).toEqual([1, 0, 0]);
+  });
 });

@@ -1,319 +1,313 @@
 /**
- * Plans a rebalance. It first replaces the replicas of failed nodes, and spreads replicas that share a zone without
- * need. Then it takes from nodes that have more than their share (shares.ts), and gives to nodes that have less. Pure.
- *
- * Invariants: no step spreads a shard over fewer zones, unless it replaces a failed node. No replica moves twice. The
- * steps move at most 1.2 times what is needed.
+ * The planner says which changes of the shard map lead to a goal. It looks only at the present map, which also shows
+ * the moves that have begun. So any process can continue after an interruption. The mover (moves/mover.pg.ts) calls it
+ * before each round, until nothing is left. Pure.
  */
-import { replaced } from '../../model/shards/entry.ts';
 import {
-  amountText,
-  rounded,
-  type Holdings,
-  type Measure,
-  type PlanNode,
-  type PlanStep,
-  type RebalancePlan,
-} from './plan.ts';
-import { partsOf, sum } from './shares.ts';
+  ShardPlacement,
+  type PlacedNode,
+  type PlacementSettings,
+} from '../../cluster/topology/shard-placement.ts';
+import {
+  collectionNamed,
+  downNodes,
+  nodeNamed,
+  presentNodes,
+  shardMaps,
+  type Topology,
+} from '../../cluster/topology/topology.ts';
+import { entryOf } from '../../cluster/topology/collection-commands.ts';
+import { replaced, shardText, type ShardEntry, type ShardMap } from '../../model/shards/entry.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { replicasAfter } from './balance.ts';
+import type { PlanStep } from './plan.ts';
+import { failedNodes, isUp } from './state.ts';
 
-export interface PlanShard {
+export interface ShardChange {
   readonly collection: string;
   readonly shard: number;
-  /** Names of nodes of the plan, the primary first. */
-  readonly replicas: readonly string[];
-  readonly rows: number;
-  readonly bytes: number;
-  readonly writesPerSecond: number;
-  readonly readsPerSecond: number;
-  /** Another job moves it. It counts, but gets no step. */
-  readonly isMoving?: boolean;
+  /** Null if the shard gets an additional replica. */
+  readonly from: string | null;
+  /** Null if the shard will have one replica less. */
+  readonly to: string | null;
 }
 
-export interface PlanInput {
-  readonly by: Measure;
-  readonly nodes: readonly PlanNode[];
-  readonly shards: readonly PlanShard[];
-  /** Plans only for failed nodes and for zones. */
-  readonly repairsOnly?: boolean;
-}
+export type RebalanceStep = Omit<PlanStep, 'reason'>;
 
-interface Placed extends PlanShard {
-  replicas: readonly string[];
-  /** The nodes that a step has named. They take part in no further step for this shard. */
-  readonly used: Set<string>;
-}
-
-type Pair = Pick<PlanStep, 'kind' | 'from' | 'to'>;
-
-const movedMax = 1.2;
-/** A node that is this close to its share is left alone. Sizes and rates are estimates, and change all the time. */
-const tolerance: Readonly<Record<Measure, number>> = { count: 0, bytes: 0.05, load: 0.1 };
-/** Differences below this come from rounding. */
-const tiny = 1e-6;
-
-/** Every replica applies the writes. The primary also coordinates them, and answers the reads. */
-const ofReplica = (shard: PlanShard, by: Measure): number =>
-  by === 'count' ? 1 : by === 'bytes' ? shard.bytes : shard.writesPerSecond;
-const ofPrimary = (shard: PlanShard, by: Measure): number =>
-  by === 'load' ? shard.writesPerSecond + shard.readsPerSecond : 0;
-const amountOn = (shard: PlanShard, name: string, by: Measure): number =>
-  ofReplica(shard, by) + (shard.replicas[0] === name ? ofPrimary(shard, by) : 0);
-const heldBy = <S extends PlanShard>(shards: readonly S[], name: string): S[] =>
-  shards.filter(({ replicas }) => replicas.includes(name));
-
-export const planRebalance = (input: PlanInput): RebalancePlan => new Planner(input).plan();
-
-class Planner {
-  readonly #input: PlanInput;
-  readonly #nodes: ReadonlyMap<string, PlanNode>;
-  readonly #up: readonly string[];
-  readonly #shards: readonly Placed[];
-  readonly #shares: ReadonlyMap<string, number>;
-  /** Node -> how much more than its share it has after the steps so far. */
-  readonly #over = new Map<string, number>();
-  readonly #steps: PlanStep[] = [];
-  #moved = 0;
-
-  constructor(input: PlanInput) {
-    const { nodes, shards, by } = input;
-    this.#input = input;
-    this.#nodes = new Map(nodes.map((node) => [node.name, node]));
-    this.#up = nodes.filter(({ state }) => state === 'up').map(({ name }) => name);
-    this.#shards = shards.map((shard) => ({ ...shard, used: new Set() }));
-    this.#shares = sharesOf(input);
-    for (const [name, share] of this.#shares)
-      this.#over.set(name, sum(heldBy(shards, name), (shard) => amountOn(shard, name, by)) - share);
-  }
-
-  plan(): RebalancePlan {
-    const { by, nodes, shards, repairsOnly = false } = this.#input;
-    const lacking = repairsOnly ? 0 : sum(this.#up, (name) => Math.max(0, -this.#over.get(name)!));
-    // The large ones first, so that the small ones can fill the gaps.
-    const free = this.#shards
-      .filter(({ isMoving }) => isMoving !== true)
-      .toSorted((a, b) => ofReplica(b, by) - ofReplica(a, by));
-    for (const shard of free) this.#replaceFailed(shard);
-    const whole = free.filter(({ replicas }) => replicas.every((name) => this.#up.includes(name)));
-    for (const shard of whole) this.#spreadOverZones(shard);
-    const needed = Math.max(lacking, this.#moved);
-    if (!repairsOnly && by === 'load') this.#balance('prefer', whole, Infinity);
-    if (!repairsOnly) this.#balance('move', whole, movedMax * needed);
-    return {
-      by,
-      summary: this.#summary(),
-      needed: rounded(needed),
-      moved: rounded(this.#moved),
-      steps: this.#steps,
-      nodes: nodes.map((node) => ({
-        ...node,
-        share: rounded(this.#shares.get(node.name)!),
-        before: holdingsOf(shards, node.name),
-        after: holdingsOf(this.#shards, node.name),
-      })),
-      notes: this.#notes(),
+export type Goal =
+  /** A new node gets the shards that placement assigns to it. No other shards move. */
+  | { readonly kind: 'join'; readonly node: string }
+  /** A node that leaves or is lost gives each of its shards to the most preferred of `successors`. */
+  | { readonly kind: 'leave'; readonly node: string; readonly successors: readonly string[] }
+  /** Each shard has as many replicas as its collection asks for. */
+  | { readonly kind: 'repair' }
+  | { readonly kind: 'move'; readonly move: ShardChange }
+  /** The steps come from balance.ts. They are never planned again, so no more moves than a dry run has shown. */
+  | {
+      readonly kind: 'rebalance';
+      readonly steps: readonly RebalanceStep[];
+      readonly rebalanceAfterMs: number;
     };
-  }
 
-  #replaceFailed(shard: Placed): void {
-    for (const from of shard.replicas.filter((name) => this.#nodes.get(name)!.state === 'failed')) {
-      // Fewer than half of the replicas may lack a write that was acknowledged at QUORUM.
-      if (shard.replicas.filter((name) => this.#up.includes(name)).length * 2 < shard.replicas.length) return;
-      const others = shard.replicas.filter((name) => name !== from);
-      const to = this.#bestTaker(shard, others);
-      if (to === undefined) return;
-      this.#add(shard, { kind: 'move', from, to }, 'failure', `${from} has been down for long`);
+export interface ClusterFacts {
+  readonly topology: Topology;
+  readonly nodes: readonly PlacedNode[];
+  /** The names of the nodes that have just answered. */
+  readonly reachable: readonly string[];
+  readonly placement: PlacementSettings;
+  readonly nowMs: number;
+}
+
+/** A change that copies nothing: the rollback of a move, or another primary. Afterwards the shard does not move. */
+export interface EntryUpdate {
+  readonly entry: ShardEntry;
+  readonly replicas: readonly string[];
+}
+
+/** If there are updates, the mover makes only these, and plans again. Each move is for another shard. */
+export interface Round {
+  readonly updates: readonly EntryUpdate[];
+  readonly moves: readonly ShardChange[];
+}
+
+export function planRound(goal: Goal, facts: ClusterFacts): Round {
+  const { topology } = facts;
+  switch (goal.kind) {
+    case 'join': {
+      const preference = preferenceOf(facts, [...activeNodes(topology), goal.node]);
+      const moves = mappedCollections(topology).flatMap((one) => movesTo(goal.node, one, preference));
+      return { updates: inTheWay(allEntries(topology), goal.node, moves).map(rollbackOf), moves };
     }
-  }
-
-  #spreadOverZones(shard: Placed): void {
-    for (;;) {
-      const { replicas, used } = shard;
-      const to = this.#bestTaker(shard, replicas);
-      const [from] = replicas
-        .filter((name) => !used.has(name))
-        .toSorted(
-          (a, b) =>
-            this.#inZone(replicas, b) - this.#inZone(replicas, a) || this.#over.get(b)! - this.#over.get(a)!,
-        );
-      if (from === undefined || to === undefined) return;
-      const [many, few] = [this.#inZone(replicas, from), this.#inZone(replicas, to)];
-      if (many - few < 2) return;
-      const reason = `zone ${this.#zoneOf(from)} has ${many} of its replicas, and zone ${this.#zoneOf(to)} has ${few}`;
-      this.#add(shard, { kind: 'move', from, to }, 'zones', reason);
+    case 'leave': {
+      const map = allEntries(topology);
+      const successors = goal.successors.filter((name) => nodeNamed(topology, name)?.change === null);
+      const moves = movesFrom(goal.node, { map }, preferenceOf(facts, successors));
+      return { updates: inTheWay(map, goal.node, moves).map(rollbackOf), moves };
     }
-  }
-
-  /** The node that lacks most, in a zone that has the fewest of these replicas. */
-  #bestTaker(shard: Placed, replicas: readonly string[]): string | undefined {
-    return this.#up
-      .filter((name) => !shard.replicas.includes(name) && !shard.used.has(name))
-      .toSorted(
-        (a, b) =>
-          this.#inZone(replicas, a) - this.#inZone(replicas, b) || this.#over.get(a)! - this.#over.get(b)!,
-      )[0];
-  }
-
-  /** Each step is between the two nodes that are farthest apart, and that have a shard which brings them closer. */
-  #balance(kind: PlanStep['kind'], shards: readonly Placed[], budget: number): void {
-    const { by } = this.#input;
-    const pairs = new Set(this.#up.flatMap((from) => this.#up.map((to): Pair => ({ kind, from, to }))));
-    const held = new Map(this.#up.map((name) => [name, heldBy(shards, name)]));
-    const gap = ({ from, to }: Pair): number => this.#over.get(from)! - this.#over.get(to)!;
-    // A shard that is almost idle is not worth its copy.
-    const least =
-      by === 'load' ? (tolerance.load * sum(shards, (one) => ofPrimary(one, by))) / shards.length : 0;
-    for (;;) {
-      const [pair] = [...pairs].filter((one) => this.#isUneven(one)).toSorted((a, b) => gap(b) - gap(a));
-      if (pair === undefined) return;
-      const { from, to } = pair;
-      const shard = this.#bestShard(pair, held, { least, most: budget - this.#moved });
-      if (shard === undefined) {
-        pairs.delete(pair);
-        continue;
-      }
-      this.#add(shard, pair, 'balance', `${this.#standing(from)}; ${this.#standing(to)}`);
-      if (kind === 'move') held.get(to)!.push(...held.get(from)!.splice(held.get(from)!.indexOf(shard), 1));
+    case 'repair':
+      return planRepair(facts);
+    case 'move': {
+      const { move } = goal;
+      const entry = entryOf(topology, { ...move, shard: move.shard as ShardNumber });
+      return { updates: [], moves: isSwitched(entry, move) ? [] : [move] };
     }
-  }
-
-  #isUneven({ from, to }: Pair): boolean {
-    const isOff = (name: string): boolean =>
-      Math.abs(this.#over.get(name)!) > tolerance[this.#input.by] * this.#shares.get(name)!;
-    return this.#over.get(from)! > tiny && this.#over.get(to)! < -tiny && (isOff(from) || isOff(to));
-  }
-
-  /** The shard that fits best. Of equal ones, a small one of the collection that is most uneven between the two. */
-  #bestShard(
-    pair: Pair,
-    held: ReadonlyMap<string, readonly Placed[]>,
-    { least, most }: { readonly least: number; readonly most: number },
-  ): Placed | undefined {
-    const { kind, from, to } = pair;
-    const [excess, lack] = [this.#over.get(from)!, -this.#over.get(to)!];
-    const slack = kind === 'prefer' ? Infinity : this.#input.by === 'count' ? 1 : movedMax;
-    const limit = Math.min(most + tiny, slack * Math.max(excess, lack) + tiny, excess + lack - tiny);
-    const lead = new Map<string, number>();
-    for (const name of [from, to])
-      for (const { collection } of held.get(name)!)
-        lead.set(
-          collection,
-          (lead.get(collection) ?? 0) + (name === from ? 1 : -1) / this.#nodes.get(name)!.weight,
-        );
-    const misfit = (shard: Placed): number => Math.abs(this.#amount(shard, pair) - Math.min(excess, lack));
-    const compare = (a: Placed, b: Placed): number =>
-      misfit(a) - misfit(b) || lead.get(b.collection)! - lead.get(a.collection)! || a.bytes - b.bytes;
-    let best: Placed | undefined;
-    for (const shard of held.get(from)!) {
-      const amount = this.#amount(shard, pair);
-      if (amount <= least || amount > limit || (best !== undefined && compare(shard, best) >= 0)) continue;
-      if (this.#isAllowed(shard, pair)) best = shard;
-    }
-    return best;
-  }
-
-  #isAllowed({ replicas, used }: Placed, { kind, from, to }: Pair): boolean {
-    if (kind === 'prefer') return used.size === 0 && replicas[0] === from && replicas.includes(to);
-    if (used.has(from) || used.has(to) || replicas.includes(to)) return false;
-    return (
-      this.#zoneOf(from) === this.#zoneOf(to) || this.#inZone(replicas, to) < this.#inZone(replicas, from)
-    );
-  }
-
-  #amount(shard: Placed, { kind, from }: Pair): number {
-    return kind === 'prefer' ? ofPrimary(shard, this.#input.by) : amountOn(shard, from, this.#input.by);
-  }
-
-  #add(placed: Placed, pair: Pair, cause: PlanStep['cause'], reason: string): void {
-    const { collection, shard, replicas } = placed;
-    const { kind, from, to } = pair;
-    const amount = this.#amount(placed, pair);
-    const { rows, bytes } = kind === 'move' ? placed : { rows: 0, bytes: 0 };
-    this.#steps.push({ ...pair, collection, shard, replicas, rows, bytes, cause, reason });
-    this.#over.set(from, this.#over.get(from)! - amount).set(to, this.#over.get(to)! + amount);
-    placed.replicas = replicasAfter(replicas, pair);
-    placed.used.add(from).add(to);
-    if (kind === 'move') this.#moved += amount;
-  }
-
-  #zoneOf(name: string): string {
-    return this.#nodes.get(name)!.zone;
-  }
-
-  /** How many of the replicas are in the zone of this node. */
-  #inZone(replicas: readonly string[], name: string): number {
-    return replicas.filter((one) => this.#zoneOf(one) === this.#zoneOf(name)).length;
-  }
-
-  #standing(name: string): string {
-    const { by } = this.#input;
-    const share = this.#shares.get(name)!;
-    return `${name} has ${amountText(share + this.#over.get(name)!, by)}, and its share is ${amountText(share, by)}`;
-  }
-
-  #summary(): string {
-    if (this.#steps.length === 0) return 'nothing to do';
-    const moves = this.#steps.filter(({ kind }) => kind === 'move');
-    const bytes = amountText(
-      sum(moves, (step) => step.bytes),
-      'bytes',
-    );
-    const preferred = this.#steps.length - moves.length;
-    return [
-      ...(moves.length === 0 ? [] : [`move ${amountText(moves.length, 'count')} (${bytes})`]),
-      ...(preferred === 0 ? [] : [`change the primary of ${amountText(preferred, 'count')}`]),
-    ].join(', and ');
-  }
-
-  #notes(): string[] {
-    const { by, nodes, repairsOnly } = this.#input;
-    const moving = this.#shards.filter(({ isMoving }) => isMoving === true).length;
-    const ofNodes = nodes.flatMap(({ name, state }) => {
-      const kept = amountText(heldBy(this.#shards, name).length, 'count');
-      if (state === 'away') return [`${name} is away: it keeps ${kept}, and gets none`];
-      if (state === 'failed')
-        return heldBy(this.#shards, name).length === 0
-          ? []
-          : [
-              `${name} is down, but keeps ${kept}: fewer than half of the replicas are up, or no other node is free`,
-            ];
-      const allowed = by === 'count' ? 1 - tiny : tolerance[by] * this.#shares.get(name)! + tiny;
-      return repairsOnly === true || Math.abs(this.#over.get(name)!) <= allowed
-        ? []
-        : [`afterwards ${this.#standing(name)}: no further shard fits`];
-    });
-    return moving === 0 ? ofNodes : [...ofNodes, `other jobs are moving ${amountText(moving, 'count')}`];
+    case 'rebalance':
+      return planSteps(topology, goal.steps, failedNodes(topology, goal, facts.nowMs));
   }
 }
 
-export const replicasAfter = (replicas: readonly string[], { kind, from, to }: Pair): string[] =>
-  kind === 'move' ? replaced(replicas, from, to) : [to, ...replicas.filter((name) => name !== to)];
-
-function sharesOf({ nodes, shards, by }: PlanInput): Map<string, number> {
-  const staying = nodes.filter(({ state }) => state !== 'failed');
-  const shares = new Map(nodes.map(({ name }) => [name, 0]));
-  const give = (amount: number, replicas: number): void => {
-    for (const [name, part] of partsOf(staying, replicas))
-      shares.set(name, shares.get(name)! + part * amount);
+/** Rolls back the moves towards a goal that have begun. Shards that were switched stay where they are. */
+export function planRollback(goal: Exclude<Goal, { kind: 'repair' }>, topology: Topology): EntryUpdate[] {
+  const isOfGoal = (entry: ShardEntry): boolean => {
+    switch (goal.kind) {
+      case 'join':
+        return addedBy(entry) === goal.node;
+      case 'leave':
+        return entry.replicas.includes(goal.node) && !entry.next!.includes(goal.node);
+      case 'move':
+        return hasBegun(entry, goal.move);
+      case 'rebalance':
+        return goal.steps.some((step) => step.kind === 'move' && hasBegun(entry, step));
+    }
   };
-  for (const [replicas, same] of Map.groupBy(shards, (shard) => shard.replicas.length))
-    give(
-      sum(same, (shard) => ofReplica(shard, by)),
-      replicas,
-    );
-  give(
-    sum(shards, (shard) => ofPrimary(shard, by)),
-    1,
+  return movingEntries(topology).filter(isOfGoal).map(rollbackOf);
+}
+
+export const rollbackOf = (entry: ShardEntry): EntryUpdate => ({ entry, replicas: entry.replicas });
+
+export const isSwitched = ({ replicas }: ShardEntry, { from, to }: ShardChange): boolean =>
+  (to === null || replicas.includes(to)) && (from === null || !replicas.includes(from));
+
+export const hasBegun = (entry: ShardEntry, move: ShardChange): boolean =>
+  entry.collection === move.collection &&
+  entry.shard === move.shard &&
+  entry.next?.join() === replaced(entry.replicas, move.from, move.to).join();
+
+/** The node to which the shard is moving. */
+const addedBy = ({ replicas, next }: ShardEntry): string | undefined =>
+  next?.find((name) => !replicas.includes(name));
+
+const changeOf = (
+  { collection, shard }: ShardEntry,
+  from: string | null,
+  to: string | null,
+): ShardChange => ({
+  collection,
+  shard,
+  from,
+  to,
+});
+
+const allEntries = (topology: Topology): ShardMap => [...shardMaps(topology).values()].flat();
+
+export const movingEntries = (topology: Topology): ShardMap =>
+  allEntries(topology).filter(({ next }) => next !== null);
+
+interface MappedCollection {
+  readonly map: ShardMap;
+  readonly replicationFactor: number;
+}
+
+const mappedCollections = ({ collections }: Topology): MappedCollection[] =>
+  [...collections.values()].flatMap(({ live }) => {
+    const replicationFactor = live?.definition.replicationFactor;
+    return replicationFactor === undefined ? [] : [{ map: live!.map, replicationFactor }];
+  });
+
+/** The names of the nodes with data that neither join nor leave. */
+const activeNodes = (topology: Topology): string[] =>
+  presentNodes(topology)
+    .filter(({ role, joining, change }) => role !== 'witness' && joining === null && change === null)
+    .map(({ name }) => name);
+
+/** Returns the names of the nodes that may hold a shard, the preferred one first. */
+type Preference = (entry: ShardEntry) => readonly string[];
+
+function preferenceOf({ nodes, placement }: ClusterFacts, names: readonly string[]): Preference {
+  const usable = nodes.filter(({ name }) => names.includes(name));
+  if (usable.length === 0) return () => [];
+  const placed = new ShardPlacement(usable, placement);
+  return ({ collection, shard }) => placed.nodesOf(collection, shard);
+}
+
+// A node joins or leaves
+// -----------------------------------------------------------------------------
+
+/**
+ * Returns the moves to a new node. It replaces a replica that placement does not choose any more. Or it becomes an
+ * additional replica, if there were too few nodes before.
+ */
+export function movesTo(
+  node: string,
+  { map, replicationFactor }: MappedCollection,
+  preference: Preference,
+): ShardChange[] {
+  return map.flatMap((entry) => {
+    const { replicas, next } = entry;
+    if (addedBy(entry) === node)
+      return [changeOf(entry, replicas.find((name) => !next!.includes(name)) ?? null, node)];
+    const wanted = preference(entry).slice(0, replicationFactor);
+    if (!wanted.includes(node) || replicas.includes(node)) return [];
+    if (replicas.length < replicationFactor) return [changeOf(entry, null, node)];
+    const from = replicas.findLast((name) => !wanted.includes(name));
+    return from === undefined ? [] : [changeOf(entry, from, node)];
+  });
+}
+
+/**
+ * Returns the moves away from a leaving node. `preference` must not name that node. If there are too few other nodes,
+ * the shard will have fewer replicas.
+ */
+export function movesFrom(
+  node: string,
+  { map }: Pick<MappedCollection, 'map'>,
+  preference: Preference,
+): ShardChange[] {
+  return map.flatMap((entry) => {
+    const { replicas, next } = entry;
+    if (!replicas.includes(node)) return [];
+    if (next !== null && !next.includes(node)) return [changeOf(entry, node, addedBy(entry) ?? null)];
+    return [changeOf(entry, node, preference(entry).find((name) => !replicas.includes(name)) ?? null)];
+  });
+}
+
+/**
+ * Returns the entries whose current move conflicts with `moves`: it is another move of the same shard, or it moves a
+ * shard to `node` that is not in `moves`.
+ */
+export function inTheWay(map: ShardMap, node: string, moves: readonly ShardChange[]): ShardEntry[] {
+  const byShard = new Map(moves.map((move) => [shardText(move), move]));
+  return map.filter((entry) => {
+    const move = byShard.get(shardText(entry));
+    return move === undefined ? addedBy(entry) === node : entry.next !== null && !hasBegun(entry, move);
+  });
+}
+
+// Shards with too few replicas
+// -----------------------------------------------------------------------------
+
+const downForLongMs = 120_000;
+
+/** A replica that is not a node of the cluster any more does not count. */
+export function underReplicated(topology: Topology): ShardEntry[] {
+  const present = presentNodes(topology).map(({ name }) => name);
+  const active = activeNodes(topology).length;
+  return mappedCollections(topology).flatMap(({ map, replicationFactor }) =>
+    map.filter(
+      ({ replicas }) =>
+        replicas.filter((name) => present.includes(name)).length < Math.min(replicationFactor, active),
+    ),
   );
-  return shares;
 }
 
-function holdingsOf(shards: readonly PlanShard[], name: string): Holdings {
-  const held = heldBy(shards, name);
-  return {
-    shards: held.length,
-    primaryOf: held.filter(({ replicas }) => replicas[0] === name).length,
-    bytes: sum(held, ({ bytes }) => bytes),
-    load: rounded(sum(held, (shard) => amountOn(shard, name, 'load'))),
-  };
+/**
+ * A copy costs more while a node is down (moves/copy-shard.pg.ts), so none begins then. A move to a node that stays
+ * down is rolled back, because writes to a moving shard also go to its new replicas.
+ */
+function planRepair(facts: ClusterFacts): Round {
+  const { topology, reachable, nowMs } = facts;
+  const isGone = (name: string): boolean => nodeNamed(topology, name) === undefined;
+  const down = downNodes(topology, nowMs - downForLongMs).filter((name) => !reachable.includes(name));
+  const entries = underReplicated(topology);
+  const stuck = entries.filter(({ replicas, next }) =>
+    next?.some((name) => !replicas.includes(name) && (down.includes(name) || isGone(name))),
+  );
+  const active = activeNodes(topology);
+  const preference = preferenceOf(facts, active);
+  const moves = entries.flatMap((entry) => {
+    const to = addedBy(entry) ?? preference(entry).find((name) => !entry.replicas.includes(name));
+    if (to === undefined) return [];
+    const move = changeOf(entry, entry.replicas.find(isGone) ?? null, to);
+    return entry.next === null || hasBegun(entry, move) ? [move] : [];
+  });
+  const areAllUp = active.every((name) => reachable.includes(name));
+  return { updates: stuck.map(rollbackOf), moves: areAllUp ? moves : [] };
+}
+
+// The steps of a rebalance
+// -----------------------------------------------------------------------------
+
+/** After this many moves, the remaining steps are checked against the cluster again. */
+const stepsPerRound = 16;
+
+const entryOfStep = (topology: Topology, { collection, shard }: RebalanceStep): ShardEntry | undefined =>
+  collectionNamed(topology, collection).live?.map[shard];
+
+export function isStepDone(topology: Topology, step: RebalanceStep): boolean {
+  const entry = entryOfStep(topology, step);
+  if (entry === undefined) return false;
+  return step.kind === 'prefer' ? entry.replicas[0] === step.to : isSwitched(entry, step);
+}
+
+/**
+ * A step is skipped if its shard has other replicas than it expects, or if its nodes have failed or come back. Of the
+ * moves of one shard, only one is due at a time, because each expects the result of the one before.
+ */
+function isDue(topology: Topology, step: RebalanceStep, failed: readonly string[]): boolean {
+  const entry = entryOfStep(topology, step);
+  if (entry?.replicas.toSorted().join() !== step.replicas.toSorted().join()) return false;
+  if (nodeNamed(topology, step.to)?.change !== null || failed.includes(step.to)) return false;
+  if (step.kind === 'prefer') return entry.replicas[0] === step.from && entry.next === null;
+  if (step.cause === 'failure' && isUp(topology, step.from)) return false;
+  return entry.replicas.filter((name) => failed.includes(name)).length * 2 <= entry.replicas.length;
+}
+
+function planSteps(topology: Topology, steps: readonly RebalanceStep[], failed: readonly string[]): Round {
+  const due = new Set(steps.filter((step) => isDue(topology, step, failed)));
+  const moves = [...due].filter(({ kind }) => kind === 'move').slice(0, stepsPerRound);
+  const primaries = [...due]
+    .filter(({ kind }) => kind === 'prefer')
+    .map((step) => {
+      const entry = entryOfStep(topology, step)!;
+      return { entry, replicas: replicasAfter(entry.replicas, step) };
+    });
+  const isSkipped = (entry: ShardEntry): boolean =>
+    steps.some((step) => step.kind === 'move' && !due.has(step) && hasBegun(entry, step));
+  // Another move of the shard may be waiting for the failed node. Its job plans it again.
+  const blocksReplacement = (entry: ShardEntry): boolean =>
+    moves.some(
+      (step) => step.cause === 'failure' && shardText(step) === shardText(entry) && !hasBegun(entry, step),
+    );
+  const unwanted = movingEntries(topology).filter((entry) => isSkipped(entry) || blocksReplacement(entry));
+  return { updates: [...primaries, ...unwanted.map(rollbackOf)], moves };
 }

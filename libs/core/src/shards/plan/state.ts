@@ -1,19 +1,11 @@
-/** What the topology says about rebalancing. Pure. */
+/** The state of rebalancing in the topology, and the occasions for an automatic rebalance. Pure. */
 import type { RebalanceMode } from '../../platform/config/settings.ts';
 import { livenessOf, downNodes, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
 import type { Command } from '../../cluster/topology/decide.ts';
-import type { Measure, PlanStep } from './plan.ts';
 
 export interface RebalanceSettings {
   readonly rebalance: RebalanceMode;
   readonly rebalanceAfterMs: number;
-}
-
-export interface RebalanceArguments {
-  readonly by: Measure;
-  readonly steps: readonly Omit<PlanStep, 'reason'>[];
-  /** The revision of `rebalance-job` when the plan was made. Only one job can raise it. */
-  readonly revision: number;
 }
 
 /** The facts whose change is a reason to plan. */

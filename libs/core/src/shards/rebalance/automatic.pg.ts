@@ -1,73 +1,95 @@
 /**
- * The loop `rebalance` of a replicator. It works only while its node leads. It plans once for each change of the
- * situation: a node has joined or left, has been down for long, or is back. So a job that an operator cancels does not
- * start again. The topology has the last situation, so the next leader continues from there.
+ * The loop `rebalance` of a replicator. It works only while its node leads, and has two duties:
+ * - It lets the mover add replicas to shards that have too few, in every mode.
+ * - It plans a rebalance once for each change of the situation: a node has joined or left, has been down for long, or
+ *   is back. So a job that an operator cancels does not start again. The topology has the last situation, so the next
+ *   leader continues from there.
  */
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import { startJob } from '../../jobs/job-store.pg.ts';
 import { peerConnection } from '../../collections/shard-map.pg.ts';
-import type { Logger } from '../../platform/observability/logger.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
-
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { decideOn } from '../../cluster/control/store.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { noTopology } from '../../cluster/topology/topology.ts';
-import { ownLeases } from '../../cluster/leases/own.pg.ts';
-import {
-  occasionOf,
-  situationOf,
-  stored,
-  storing,
-  type Occasion,
-  type RebalanceSettings,
-} from '../plan/state.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import type { ShardJobSettings } from '../moves/jobs.pg.ts';
+import { isTemporary, Mover, type CopyPlaces } from '../moves/mover.pg.ts';
+import { underReplicated, type ShardChange } from '../plan/planner.ts';
+import { occasionOf, situationOf, stored, storing, type Occasion } from '../plan/state.ts';
 import { RebalanceSurvey } from './survey.pg.ts';
 
-export interface AutomaticOptions {
+export interface AutomaticOptions extends ShardJobSettings {
   readonly node: ClusterNode;
   readonly nodes: readonly ClusterNode[];
-  readonly settings: RebalanceSettings & { readonly cluster: string };
-  readonly logger: Logger;
 }
 
 const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.member)
   and exists (select from pgquorum.shard_map))`;
 /** An event has only the first steps of a large plan. */
-const toldStepsMax = 100;
+const eventStepsMax = 100;
+/** Each attempt interrupts a rebalance, so an error that will not go away by itself gets a longer pause. */
+const repairPauseMs = { usual: 5000, afterRefusal: 60_000 };
 
 /** Runs until the signal aborts or an error occurs. */
 export async function runAutomaticRebalance(options: AutomaticOptions, schedule: Schedule): Promise<void> {
-  const { node, settings } = options;
+  const { node } = options;
+  const { signal } = schedule;
   await using checks = WorkChecks.on(node.address);
   await using own = new Sessions([node], peerConnection);
+  const copies: CopyPlaces = {};
+  let repairAtMs = 0;
   let topology = noTopology;
   await every(schedule, async () => {
     if (!(await checks.isAny(hasWorkSql))) return own.close();
     const client = await own.on(node.name);
     const newer = await client.query('select from pgquorum.topology t where t.index > $1', [topology.index]);
     if (newer.rowCount === 1) topology = await readTopology(client);
+    if (performance.now() >= repairAtMs && underReplicated(topology).length > 0) {
+      const pauseMs = await repair(options, copies, signal);
+      repairAtMs = performance.now() + pauseMs;
+    }
     if (
-      occasionOf(stored(topology, 'rebalance-situation'), situationOf(topology, settings, Date.now())) ===
-      null
+      occasionOf(stored(topology, 'rebalance-situation'), situationOf(topology, options, Date.now())) !== null
     )
-      return;
-    // A former leader may not have noticed yet that it no longer leads.
-    await using leases = ownLeases({ ...options, cluster: settings.cluster });
-    if ((await leases.tryAcquire('pgquorum:rebalance-plan')).kind === 'granted') await react(options);
+      await react(options, signal).catch((cause: unknown) => {
+        if (!waitsForLease(cause)) throw cause;
+      });
   });
 }
 
-async function react(options: AutomaticOptions): Promise<void> {
-  const { nodes, settings } = options;
+const waitsForLease = (cause: unknown): boolean => isPgquorumError(cause) && cause.extra['waits'] === true;
+
+/** Returns the pause before the next attempt, in ms. */
+async function repair(options: AutomaticOptions, copies: CopyPlaces, signal: AbortSignal): Promise<number> {
+  const { node, logger } = options;
+  const onSwitched = async ({ collection, shard, to }: ShardChange): Promise<void> =>
+    logger.info({ collection, shard, to }, 'added a replica to a shard that had too few');
+  try {
+    await using mover = new Mover({ ...options, task: 'repair', owner: node.name, signal });
+    await mover.run({ kind: 'repair' }, { copies, onSwitched });
+  } catch (cause) {
+    if (signal.aborted || waitsForLease(cause)) return repairPauseMs.usual;
+    logger.warn({ err: cause }, 'could not add a replica to a shard, and will retry');
+    if (isPgquorumError(cause) && !isTemporary(cause)) return repairPauseMs.afterRefusal;
+  }
+  return repairPauseMs.usual;
+}
+
+async function react(options: AutomaticOptions, signal: AbortSignal): Promise<void> {
+  const { node, nodes } = options;
+  // The lease keeps this from planning while shards move, or while a former leader plans.
+  await using mover = new Mover({ ...options, task: 'planning', owner: node.name, signal });
+  await mover.acquire();
   const survey = await RebalanceSurvey.of(nodes);
   const { topology } = survey;
-  const situation = situationOf(topology, settings, Date.now());
+  const situation = situationOf(topology, options, Date.now());
   const occasion = occasionOf(stored(topology, 'rebalance-situation'), situation);
   // This process may not know a new node yet. Its loops start again when it does.
-  if (occasion === null || !situation.nodes.every((name) => nodes.some((node) => node.name === name))) return;
+  if (occasion === null || !situation.nodes.every((name) => nodes.some((one) => one.name === name))) return;
   if (situation.mode !== 'off' && occasion.causes.length > 0) {
     if (survey.obstacle !== null) return;
     await plan(options, survey, { ...occasion, starts: situation.mode === 'on' });
@@ -76,15 +98,11 @@ async function react(options: AutomaticOptions): Promise<void> {
 }
 
 async function plan(
-  { node, nodes, settings, logger }: AutomaticOptions,
+  { node, nodes, rebalanceAfterMs, logger }: AutomaticOptions,
   survey: RebalanceSurvey,
   { causes, repairsOnly, starts }: Occasion & { readonly starts: boolean },
 ): Promise<void> {
-  const planned = await survey.plan({
-    by: 'count',
-    repairsOnly,
-    rebalanceAfterMs: settings.rebalanceAfterMs,
-  });
+  const planned = await survey.plan({ by: 'count', repairsOnly, rebalanceAfterMs });
   if (planned.steps.length === 0) return;
   await using sessions = new Sessions(nodes, peerConnection);
   const job = starts
@@ -96,7 +114,7 @@ async function plan(
     happened,
     causes,
     ...job,
-    plan: { ...planned, steps: planned.steps.slice(0, toldStepsMax) },
+    plan: { ...planned, steps: planned.steps.slice(0, eventStepsMax) },
   };
   // A stream has the events of one node.
   for (const { client } of await sessions.onLive()) await emitEvent(client, 'rebalance', body);

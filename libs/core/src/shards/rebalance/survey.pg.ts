@@ -1,26 +1,24 @@
-/** Looks at the nodes, measures the shards, and plans a rebalance from that. Gateways and the leader both use it. */
+/**
+ * Asks the nodes, measures the shards, and plans a rebalance from that. Gateways and the leader both use it. It also
+ * reads the open jobs once, to refuse a rebalance that could not run.
+ */
 import { shardConnection } from '../../collections/shard-map.pg.ts';
 import type { JobRequest } from '../../jobs/job.ts';
 import { holdersOf } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { removeReplicaJob } from '../../cluster/topology/replica-request.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { newestTopology } from '../../cluster/control/store.pg.ts';
 import { nodeNamed, type LiveCollection, type Topology } from '../../cluster/topology/topology.ts';
 import { measureShards, type ShardMeasure } from '../moves/measure.pg.ts';
-import { lookAtMembers, type MembersLook } from '../moves/spread.pg.ts';
+import { rebalanceJob, takeShardsJob } from '../moves/jobs.pg.ts';
 import type { Measure, PlanNode, RebalancePlan } from '../plan/plan.ts';
-import { planRebalance, type PlanShard } from '../plan/planner.ts';
-import { rebalanceJob } from '../moves/rebalance-job.ts';
-import {
-  failedNodes,
-  isUp,
-  revisionOf,
-  stored,
-  type RebalanceArguments,
-  type RebalanceSettings,
-} from '../plan/state.ts';
+import { planRebalance, type PlanShard } from '../plan/balance.ts';
+import { failedNodes, isUp, revisionOf, stored, type RebalanceSettings } from '../plan/state.ts';
 
 export interface PlanRequest extends Pick<RebalanceSettings, 'rebalanceAfterMs'> {
   readonly by: Measure;
@@ -33,32 +31,32 @@ const measuring = { ...shardConnection, answerWithinMs: 300_000 };
 
 export class RebalanceSurvey {
   readonly topology: Topology;
-  readonly #members: MembersLook;
+  readonly #reports: readonly NodeReport[];
 
-  private constructor(topology: Topology, members: MembersLook) {
+  private constructor(topology: Topology, reports: readonly NodeReport[]) {
     this.topology = topology;
-    this.#members = members;
+    this.#reports = reports;
   }
 
   /** The topology comes first. So a job that it names is found among the jobs, if its home can be reached. */
   static async of(nodes: readonly ClusterNode[]): Promise<RebalanceSurvey> {
     const topology = await newestTopology(nodes);
-    return new RebalanceSurvey(topology, await lookAtMembers(nodes));
+    return new RebalanceSurvey(topology, await Promise.all(nodes.map(reportOf)));
   }
 
   /** Why no rebalance can start now. */
   get obstacle(): PgquorumError | null {
-    const { rebalancing, moving } = this.#members;
-    if (rebalancing !== null)
-      return new PgquorumError('rebalance_running', `job ${rebalancing} has not ended`);
-    return moving
+    const [rebalancing] = this.#jobsOf(rebalanceJob);
+    if (rebalancing !== undefined)
+      return new PgquorumError('rebalance_running', `job ${rebalancing.id} has not ended`);
+    return this.#jobsOf(takeShardsJob, removeReplicaJob).length > 0
       ? new PgquorumError('membership_busy', 'shards are moving because a node joins or leaves')
       : null;
   }
 
   async plan(request: PlanRequest): Promise<RebalancePlan> {
     const nodes = this.#nodes(request);
-    const up = this.#members.settled
+    const up = this.#reports
       .map(({ node }) => node)
       .filter(({ name }) => nodes.some((one) => one.name === name && one.state === 'up'));
     await using sessions = new Sessions(up, measuring);
@@ -74,20 +72,27 @@ export class RebalanceSurvey {
   }
 
   jobFor({ by, steps }: RebalancePlan): JobRequest {
-    const given: RebalanceArguments = {
+    return rebalanceJob.request({
       by,
       steps: steps.map(({ reason: _, ...step }) => step),
       revision: revisionOf(this.topology, 'rebalance-job'),
-    };
-    return rebalanceJob.request(given);
+    });
   }
 
+  #jobsOf(...kinds: readonly { readonly kind: string }[]): OpenJob[] {
+    return this.#reports
+      .flatMap(({ jobs }) => jobs)
+      .filter((job) => kinds.some(({ kind }) => kind === job.kind));
+  }
+
+  /** Leaves out the nodes that join or leave, or whose removal was requested. */
   #nodes(request: PlanRequest): PlanNode[] {
     const { topology } = this;
     const failed = failedNodes(topology, request, Date.now());
-    return this.#members.settled.flatMap(({ node: { name }, isUp: answers }) => {
+    const leaving = this.#jobsOf(removeReplicaJob).map(({ node }) => node);
+    return this.#reports.flatMap(({ node: { name }, answers, isJoining }) => {
       const known = nodeNamed(topology, name);
-      if (known?.change !== null) return [];
+      if (known?.change !== null || isJoining || leaving.includes(name)) return [];
       const state =
         answers && isUp(topology, name) ? 'up' : !answers && failed.includes(name) ? 'failed' : 'away';
       return [{ name, zone: known.zone, weight: known.weight, state }];
@@ -103,9 +108,9 @@ export class RebalanceSurvey {
   ): PlanShard[] {
     const states = new Map(nodes.map(({ name, state }) => [name, state]));
     const sizes = new Map(measured.map((one) => [one.shard, one]));
-    // The next job undoes the moves of a job that has not ended properly (work.pg.ts).
+    // The next job rolls back the moves of a job that has not ended properly (moves/jobs.pg.ts).
     const isAbandoned =
-      this.#members.rebalancing === null && stored(this.topology, 'rebalance-job')?.ended === false;
+      this.#jobsOf(rebalanceJob).length === 0 && stored(this.topology, 'rebalance-job')?.ended === false;
     return map.flatMap((entry) => {
       const { collection, shard, replicas, next } = entry;
       if (!holdersOf(entry).every((name) => states.has(name))) return [];
@@ -119,6 +124,38 @@ export class RebalanceSurvey {
         isMoving,
       };
     });
+  }
+}
+
+interface OpenJob {
+  readonly id: string;
+  readonly kind: string;
+  /** The node that the job adds or removes. */
+  readonly node: string | null;
+}
+
+interface NodeReport {
+  readonly node: ClusterNode;
+  readonly answers: boolean;
+  readonly isJoining: boolean;
+  readonly jobs: readonly OpenJob[];
+}
+
+const reportSql = `select n.joining_since is not null as "isJoining",
+    array(select json_build_object('id', j.id, 'kind', j.kind, 'node', j.arguments ->> 'node') from pgquorum.job j
+      where j.state in ('waiting', 'running') and j.kind = any ($1)) as jobs
+  from pgquorum.node n`;
+
+async function reportOf(node: ClusterNode): Promise<NodeReport> {
+  const kinds = [rebalanceJob, takeShardsJob, removeReplicaJob].map(({ kind }) => kind);
+  try {
+    const { rows } = await withConnection(node.address, shardConnection, (client) =>
+      client.query<Pick<NodeReport, 'isJoining' | 'jobs'>>(reportSql, [kinds]),
+    );
+    return { node, answers: true, ...(rows[0] ?? { isJoining: true, jobs: [] }) };
+  } catch (cause) {
+    if (isUnreachable(cause)) return { node, answers: false, isJoining: false, jobs: [] };
+    throw cause;
   }
 }
 

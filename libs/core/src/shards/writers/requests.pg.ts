@@ -41,7 +41,7 @@ export interface WritersView {
   readonly isReached: boolean;
 }
 
-const lookEveryMs = 30;
+const pollEveryMs = 30;
 
 /** Waits until every shard is open on some node. */
 export async function readWriters(request: WriterRequest): Promise<WritersView> {
@@ -50,7 +50,7 @@ export async function readWriters(request: WriterRequest): Promise<WritersView> 
 }
 
 export interface WriterWish extends WriterRequest {
-  /** Without them: all shards that the node holds. Earlier wishes for single shards are forgotten. */
+  /** The default is all shards that the node holds. Then earlier wishes for single shards are forgotten. */
   readonly shards?: readonly number[] | undefined;
   /** Null: the order of placement decides again. */
   readonly to: string | null;
@@ -114,7 +114,7 @@ async function watch(
   const limit = collection.live.definition.shards;
   await using sessions = new Sessions(nodes, { ...peerConnection, answerWithinMs: 2000 });
   let writers: WriterView[] = [];
-  const look = async (): Promise<boolean> => {
+  const poll = async (): Promise<boolean> => {
     const leases = await reader.list({ prefix: shardLeasesOf(collection), after: '', limit });
     const holders = [...new Set(leases.map(({ holder }) => holder))];
     const open = new Set(
@@ -137,8 +137,8 @@ async function watch(
     });
     return writers.every(isRight);
   };
-  const isReached = await until(look, {
-    everyMs: Math.max(lookEveryMs, limit / 4),
+  const isReached = await until(poll, {
+    everyMs: Math.max(pollEveryMs, limit / 4),
     withinMs: waitMs,
     signal,
   });

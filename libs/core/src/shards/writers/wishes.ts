@@ -24,7 +24,7 @@ export const isLeased = (collection: DecidedCollection): collection is LeasedCol
 export interface Wishes {
   /** Wishes for a dropped collection of this name do not count. */
   readonly epoch: number;
-  /** For the shards that `shards` does not name. Null: no wish. */
+  /** The writer of the shards that `shards` does not name. Null if there is no wish. */
   readonly all: string | null;
   readonly shards: Readonly<Record<number, string | null>>;
 }
@@ -78,17 +78,17 @@ const headStartMs = (shards: number): number => Math.max(300, shards);
 
 export interface Standing {
   readonly order: readonly string[];
-  /** As this node has it. */
+  /** The lease as it is stored on this node. */
   readonly lease: Lease | undefined;
   /** How long the shard has had no writer. */
   readonly freeMs: number;
   /** The leader counts this node as up, so it has what it had missed. */
   readonly isUp: boolean;
-  /** Of the collection. Many shards take longer to claim. */
+  /** The number of shards of the collection. Many shards take longer to claim. */
   readonly shards?: number;
 }
 
-/** For a node that does not hold the lease. */
+/** Says whether a node that does not hold the lease should take it, or wait in line for it. */
 export function wantOf(
   node: string,
   { order, lease, freeMs, isUp, shards = 1 }: Standing,
@@ -100,7 +100,7 @@ export function wantOf(
   return lease.holder === node || (isUp && rank < rankOf(order, lease.holder)) ? 'wait' : null;
 }
 
-/** For the holder: the node to which it should hand the shard. */
+/** Returns the node to which the holder should hand the shard. */
 export const successorOf = (node: string, order: readonly string[], { waiting }: Lease): string | undefined =>
   order.find(
     (name) => rankOf(order, name) < rankOf(order, node) && waiting.some(({ holder }) => holder === name),

@@ -1,6 +1,6 @@
 /**
  * The loop `writer` of a replicator. It holds the leases of the shards that its node writes (wishes.ts says which), and
- * opens and hands over these shards (changing.pg.ts).
+ * opens and hands over these shards (handover.pg.ts).
  *
  * The leases last as long as the connection to the node. If that fails, or the node cannot write, the loop ends with an
  * error, and other nodes take over at once.
@@ -21,7 +21,7 @@ import { ownLeases } from '../../cluster/leases/own.pg.ts';
 import type { Lease } from '../../cluster/topology/lease-state.ts';
 import type { LeaseStore, WriterLease } from '../../cluster/leases/store.ts';
 import { leaseJsonSql } from '../../cluster/control/lease-tables.pg.ts';
-import { handOver, openShards, type Changing, type HeldShard } from './changing.pg.ts';
+import { handOver, openShards, type WriterContext, type HeldShard } from './handover.pg.ts';
 import { isLeased, successorOf, wantOf, writerOrder, type LeasedCollection } from './wishes.ts';
 import {
   cannotWrite,
@@ -36,7 +36,7 @@ export interface WriterOptions {
   readonly node: ClusterNode;
   readonly nodes: readonly ClusterNode[];
   readonly placement: ShardPlacement;
-  /** Whether another node can write, and has carried out the last change of the collection. */
+  /** Whether another node can write, and has applied the last change of the collection. */
   readonly canServe: (node: string, collection: string) => boolean;
   /** If the process or its node is frozen for this long, other nodes take over. */
   readonly ttlMs: number;
@@ -44,11 +44,11 @@ export interface WriterOptions {
 }
 
 /**
- * The pause between two looks while nothing changes, while shards change their writers, and at least for each shard.
+ * The pause between two polls while nothing changes, while shards change their writers, and at least for each shard.
  */
-const lookMs = { calm: 250, busy: 20, perShard: 0.1 };
+const pollMs = { idle: 250, busy: 20, perShard: 0.1 };
 /** A hand-over makes writers wait, so one that has failed is not repeated soon. */
-const restMs = { opening: 300, handing: 5000 };
+const retryPauseMs = { opening: 300, handing: 5000 };
 
 const anyLeasedSql = `exists (select from pgquorum.collection c where c.definition ->> 'writes' = 'leased')`;
 
@@ -64,11 +64,11 @@ export async function runWriter(options: WriterOptions, schedule: Schedule): Pro
       await NodeLock.hold(address, 'writer', schedule, async (lock) => {
         await using writer = new NodeWriter(options, client);
         while (!schedule.signal.aborted) {
-          // A statement for this would wait longer than the TTL if the server is frozen.
+          // This sends no statement, which would wait longer than the TTL if the server is frozen.
           lock.throwIfLost();
-          if (!(await writer.look())) return;
+          if (!(await writer.poll())) return;
           schedule.healthy?.();
-          await writer.rest(schedule.signal);
+          await writer.pause(schedule.signal);
         }
       });
     });
@@ -76,7 +76,7 @@ export async function runWriter(options: WriterOptions, schedule: Schedule): Pro
 }
 
 /** $1 is the index of the leases that the caller has. */
-const lookSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", ${unwritableSql} as unwritable,
+const pollSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", ${unwritableSql} as unwritable,
     case when t.lease_index <> $1 then array(select ${leaseJsonSql} from pgquorum.lease l
       where l.resource > '${shardLeasePrefix}' and l.resource < '${shardLeasePrefix}~') end as leases,
     (select json_object_agg(c.name || ' ' || o.epoch, array(
@@ -86,7 +86,7 @@ const lookSql = `select t.index::float8, t.lease_index::float8 as "leaseIndex", 
       where c.definition ->> 'writes' = 'leased') as held
   from pgquorum.topology t`;
 
-interface Look {
+interface PollRow {
   readonly index: number;
   readonly leaseIndex: number;
   readonly unwritable: Unwritable | null;
@@ -102,7 +102,7 @@ interface Claim {
   isOpen?: boolean;
 }
 
-/** Each collection has one at a time. */
+/** The opening or handing over of shards. A collection has one task at a time. */
 interface Task {
   readonly stop: AbortController;
   readonly needs: readonly string[];
@@ -113,13 +113,13 @@ class NodeWriter implements AsyncDisposable {
   readonly #options: WriterOptions;
   readonly #client: pg.Client;
   readonly #store: LeaseStore;
-  /** By resource, as are the next two. */
+  /** The keys of these three maps are the resources of the leases. */
   readonly #claims = new Map<string, Claim>();
   #leases = new Map<string, Lease>();
   #freeSinceMs = new Map<string, number>();
   readonly #tasks = new Map<string, Task>();
   /** A kind of task and its collection -> the time before which it is not tried again. */
-  readonly #resting = new Map<string, number>();
+  readonly #retryAt = new Map<string, number>();
   #topology = noTopology;
   #leaseIndex = -1;
   #wake = new AbortController();
@@ -136,12 +136,12 @@ class NodeWriter implements AsyncDisposable {
   }
 
   /** Returns false when the node has no leased collection any more. */
-  async look(): Promise<boolean> {
+  async poll(): Promise<boolean> {
     if (this.#failure !== undefined) throw this.#failure;
     this.#wake = new AbortController();
-    const { rows } = await this.#client.query<Look>({
+    const { rows } = await this.#client.query<PollRow>({
       name: 'writer',
-      text: lookSql,
+      text: pollSql,
       values: [this.#leaseIndex],
     });
     const { index, leaseIndex, leases, held, unwritable } = rows[0]!;
@@ -165,11 +165,11 @@ class NodeWriter implements AsyncDisposable {
     return held !== null;
   }
 
-  async rest(signal: AbortSignal): Promise<void> {
-    const ms = performance.now() < this.#busyUntilMs ? lookMs.busy : lookMs.calm;
+  async pause(signal: AbortSignal): Promise<void> {
+    const ms = performance.now() < this.#busyUntilMs ? pollMs.busy : pollMs.idle;
     await Promise.all([
       pause(ms, AbortSignal.any([signal, this.#wake.signal])),
-      pause(this.#shards * lookMs.perShard, signal),
+      pause(this.#shards * pollMs.perShard, signal),
     ]);
   }
 
@@ -193,11 +193,11 @@ class NodeWriter implements AsyncDisposable {
   }
 
   #hurry(): void {
-    this.#busyUntilMs = performance.now() + 2 * lookMs.calm;
+    this.#busyUntilMs = performance.now() + 2 * pollMs.idle;
     this.#wake.abort();
   }
 
-  /** Rows of leases that have ended let no write pass. But a gateway would read on this node before it notices that. */
+  /** Deletes the rows of ended leases. They let no write pass, but a gateway would still read on this node. */
   async #forgetEnded(): Promise<void> {
     if (!this.#hasEnded) return;
     this.#hasEnded = false;
@@ -273,10 +273,10 @@ class NodeWriter implements AsyncDisposable {
     const peers = nodes.filter((peer) => peer.name !== node.name && canServe(peer.name, name));
     const closed = held.filter(({ shard, claim }) => claim.isOpen !== true && able.has(shard));
     if (closed.length > 0)
-      return this.#start(collection, { kind: 'opening', peers }, async (changing) => {
-        await openShards(changing, closed, peers);
+      return this.#start(collection, { kind: 'opening', peers }, async (context) => {
+        await openShards(context, closed, peers);
         for (const { claim } of closed) claim.isOpen = true;
-        changing.logger.info({ shards: closed.map(({ shard }) => shard) }, 'this node now writes shards');
+        context.logger.info({ shards: closed.map(({ shard }) => shard) }, 'this node now writes shards');
       });
     const orderOf = writerOrder(this.#topology, collection, placement);
     const open = held.filter(({ claim }) => claim.isOpen === true);
@@ -286,10 +286,10 @@ class NodeWriter implements AsyncDisposable {
     const target = peers.find((peer) => bySuccessor.has(peer.name));
     if (target === undefined) return;
     const handed = bySuccessor.get(target.name)!;
-    this.#start(collection, { kind: 'handing', peers: [target] }, async (changing) => {
+    this.#start(collection, { kind: 'handing', peers: [target] }, async (context) => {
       for (const { claim } of handed) claim.isOpen = false;
-      await handOver(changing, handed, target);
-      changing.logger.info(
+      await handOver(context, handed, target);
+      context.logger.info(
         { shards: handed.map(({ shard }) => shard), to: target.name },
         'handed over shards',
       );
@@ -310,26 +310,26 @@ class NodeWriter implements AsyncDisposable {
 
   #start(
     collection: LeasedCollection,
-    { kind, peers }: { readonly kind: keyof typeof restMs; readonly peers: readonly ClusterNode[] },
-    work: (changing: Changing) => Promise<void>,
+    { kind, peers }: { readonly kind: keyof typeof retryPauseMs; readonly peers: readonly ClusterNode[] },
+    work: (context: WriterContext) => Promise<void>,
   ): void {
     const { name } = collection;
-    const resting = `${kind} ${name}`;
-    if (performance.now() < (this.#resting.get(resting) ?? 0)) return;
+    const key = `${kind} ${name}`;
+    if (performance.now() < (this.#retryAt.get(key) ?? 0)) return;
     const stop = new AbortController();
     const logger = this.#options.logger.child({ collection: name });
     const topology = this.#topology;
     const done = work({ ...this.#options, topology, collection, logger, signal: stop.signal })
       .then(
-        () => void this.#resting.delete(resting),
+        () => void this.#retryAt.delete(key),
         (cause: unknown) => {
           const what =
             kind === 'opening' ? 'shards cannot be opened for writes' : 'shards cannot be handed over';
-          logger[this.#resting.has(resting) ? 'debug' : 'warn'](
+          logger[this.#retryAt.has(key) ? 'debug' : 'warn'](
             { err: cause },
             `${what} yet, and will be retried`,
           );
-          this.#resting.set(resting, performance.now() + restMs[kind]);
+          this.#retryAt.set(key, performance.now() + retryPauseMs[kind]);
         },
       )
       .finally(() => {

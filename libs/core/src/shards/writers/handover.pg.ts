@@ -29,12 +29,12 @@ import { replicasOf, type LeasedCollection } from './wishes.ts';
 
 export interface HeldShard {
   readonly shard: number;
-  /** As the node has it in its table. */
+  /** The lease as it is stored on the node. */
   readonly lease: Lease;
   readonly own: WriterLease;
 }
 
-export interface Changing {
+export interface WriterContext {
   readonly cluster: string;
   readonly node: ClusterNode;
   readonly nodes: readonly ClusterNode[];
@@ -46,29 +46,29 @@ export interface Changing {
 
 /** New writers wait while the running ones end, so this must be short. */
 const drainWithinMs = 700;
-/** Before the shards are closed, and afterwards. Then writes wait. */
+/** How long the target may take to catch up. The time is short while the shards are closed, because writes wait. */
 const catchUpMs = { open: 10_000, closed: 2000 };
 
 const onNode = <T>(
-  { signal }: Changing,
+  { signal }: WriterContext,
   { address }: ClusterNode,
   work: (client: pg.Client) => Promise<T>,
 ): Promise<T> => withConnection(address, { ...peerConnection, application: 'pgquorum writer', signal }, work);
 
 /** Opens shards whose leases this node holds. `sources` are the other nodes that can be reached. */
 export async function openShards(
-  changing: Changing,
+  context: WriterContext,
   held: readonly HeldShard[],
   sources: readonly ClusterNode[],
 ): Promise<void> {
-  const { node, collection, topology } = changing;
+  const { node, collection, topology } = context;
   const taken = held.flatMap(({ shard, lease }) => (lease.line!.epoch === lease.epoch ? shard : []));
   if (taken.length > 0) {
-    const holders = await gather(changing, { target: node, sources, shards: taken });
+    const holders = await gather(context, { target: node, sources, shards: taken });
     for (const shard of taken) {
       const replicas = replicasOf(topology, collection, shard);
       const merged = replicas.filter((name) => holders(shard).includes(name));
-      // Half of the replicas meets every majority.
+      // Half of the replicas overlap with every majority.
       if (merged.length * 2 < replicas.length)
         throw new PgquorumError(
           'replicas_unavailable',
@@ -77,12 +77,12 @@ export async function openShards(
         );
     }
   }
-  await onNode(changing, node, (client) => putOpen(client, collection, held));
+  await onNode(context, node, (client) => putOpen(client, collection, held));
 }
 
-/** Brings the target what the sources have. Returns a function that names the nodes that were compared for a shard. */
+/** Merges the rows of the sources into the target. Returns a function that names the compared nodes of a shard. */
 async function gather(
-  { cluster, collection, logger, signal }: Changing,
+  { cluster, collection, logger, signal }: WriterContext,
   {
     target,
     sources,
@@ -126,20 +126,20 @@ async function putOpen(
  * those again whose leases it still has.
  */
 export async function handOver(
-  changing: Changing,
+  context: WriterContext,
   held: readonly HeldShard[],
   target: ClusterNode,
 ): Promise<void> {
-  const { node, collection } = changing;
+  const { node, collection } = context;
   const shards = held.map(({ shard }) => shard);
   // The change log of this node does not have what it has merged from nodes that are down now.
-  await gather(changing, { target, sources: [node], shards });
-  await onNode(changing, node, (own) =>
-    onNode(changing, target, async (there) => {
+  await gather(context, { target, sources: [node], shards });
+  await onNode(context, node, (own) =>
+    onNode(context, target, async (there) => {
       const edge = { from: { node, client: own }, to: { node: target, client: there } };
-      await catchUp(changing, edge, catchUpMs.open);
+      await catchUp(context, edge, catchUpMs.open);
       await closeShards(own, collection.name, shards);
-      await catchUp(changing, edge, catchUpMs.closed);
+      await catchUp(context, edge, catchUpMs.closed);
     }),
   );
   await settled(
@@ -154,7 +154,7 @@ export async function handOver(
 }
 
 async function catchUp(
-  { collection, nodes, signal }: Changing,
+  { collection, nodes, signal }: WriterContext,
   { from, to }: { readonly from: Reached; readonly to: Reached },
   withinMs: number,
 ): Promise<void> {
@@ -180,7 +180,7 @@ async function closeShards(client: pg.Client, collection: string, shards: readon
       `select pgquorum.take_turn(${locks.writers('$1')}, ${drainWithinMs}) as alone`,
       [collection],
     );
-    if (!rows[0]!.alone) await outlastStrangers(client, collection);
+    if (!rows[0]!.alone) await lockWriterTable(client, collection);
     await client.query('delete from pgquorum.shard_writer o where o.collection = $1 and o.shard = any ($2)', [
       collection,
       shards,
@@ -188,17 +188,17 @@ async function closeShards(client: pg.Client, collection: string, shards: readon
   });
 }
 
-/** The sessions that share the turn, and have asked whether they may write. */
+/** The sessions that hold the writers' advisory lock, and have asked whether they may write. */
 const writingSql = `select l.pid from pg_locks l
   where l.locktype = 'advisory' and l.objsubid = 1 and l.granted
     and ((l.classid::bigint << 32) | l.objid::bigint) = ${locks.writers('$1')}
     and l.pid in (select r.pid from pg_locks r where r.relation = 'pgquorum.shard_writer'::regclass)`;
 
 /**
- * Any role can keep the turn without writing. Then a lock on the table stands in for the turn. That is not the usual
- * way, because it also makes the writers of other collections wait.
+ * Any role can hold the writers' advisory lock without writing. Then a lock on the table replaces it. That is not the
+ * usual way, because it also makes the writers of other collections wait.
  */
-async function outlastStrangers(client: pg.Client, collection: string): Promise<void> {
+async function lockWriterTable(client: pg.Client, collection: string): Promise<void> {
   const { rows } = await client.query<{ pid: number }>(writingSql, [collection]);
   if (rows.length > 0)
     throw new PgquorumError(

@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
-import { ReadRates } from './read-rates.ts';
+import { ReadRates } from './load.ts';
 
-test('a steady rate is told as it is, by shard, and forgotten when it ends', () => {
+test('a steady rate is reported for each shard, and forgotten when it ends', () => {
   const rates = new ReadRates();
   for (let ms = 0; ms < 600_000; ms += 100) rates.note('docs', 1, ms);
   expect(rates.perSecond('docs', 1, 600_000)).toBeCloseTo(10, 0);

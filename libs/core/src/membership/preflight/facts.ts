@@ -1,4 +1,4 @@
-/** What preflight reads from each database, and what it reports. Pure. */
+/** The facts that preflight reads from each database, and its findings. Pure. */
 import type { ClockSample } from '../../model/clock-drift.ts';
 import type { LogKind } from '../../model/names.ts';
 import type { Pooler } from '../../postgres/pooler.pg.ts';
@@ -62,7 +62,7 @@ export interface ServerFacts {
   readonly databaseOid: string;
   readonly database: string;
   readonly databaseOwner: string;
-  /** Whom the schema public belongs to: the owner of the database, or another role. Null if there is no such schema. */
+  /** The owner of the schema public: the owner of the database, or another role. Null if there is no such schema. */
   readonly publicOwner: 'owner' | 'other' | null;
   /** On RDS and Aurora, this role gives the right to replicate. */
   readonly hasRdsReplication: boolean;
@@ -71,7 +71,7 @@ export interface ServerFacts {
     readonly superuser: boolean;
     readonly connectionLimit: number;
   };
-  /** What the role was able to do when it tried. */
+  /** The results of statements that the role has tried. */
   readonly may: {
     readonly replicate: boolean;
     readonly createInDatabase: boolean;
@@ -104,7 +104,7 @@ export interface ServerFacts {
   readonly disk: { readonly freeBytes: number; readonly totalBytes: number } | null;
 }
 
-export type NodeLook =
+export type Inspection =
   | {
       readonly name: string;
       readonly reached: true;
@@ -132,7 +132,7 @@ export interface PreflightNeeds {
 }
 
 /** The settings that preflight reads. */
-export const lookedAtSettings = [
+export const inspectedSettings = [
   'data_directory',
   'default_transaction_read_only',
   'fsync',

@@ -1,4 +1,5 @@
-/** Counts how often each shard is read. Old reads count less and less, so the result shows the current rate. Pure. */
+/** Measures how often shards are read, and finds the shards that get far more requests than the others. Pure. */
+import { rounded, sum } from './plan.ts';
 
 /** A read that was counted this long ago has a third of the weight of a new one. */
 const memoryMs = 60_000;
@@ -9,6 +10,7 @@ interface Counter {
   readonly atMs: number;
 }
 
+/** Old reads count less and less, so the result shows the current rate. */
 export class ReadRates {
   readonly #counters = new Map<string, Counter>();
 
@@ -33,3 +35,26 @@ export class ReadRates {
 }
 
 const keyOf = (collection: string, shard: number | null): string => `${collection}/${shard ?? ''}`;
+
+interface Rates {
+  readonly writesPerSecond: number | null;
+  readonly readsPerSecond: number;
+}
+
+const timesMin = 2;
+/** A shard with fewer requests is no burden, however idle the others are. */
+const perSecondMin = 5;
+
+export const requestsOf = ({ writesPerSecond, readsPerSecond }: Rates): number =>
+  (writesPerSecond ?? 0) + readsPerSecond;
+
+/** `othersPerSecond` is the average of the other shards. */
+export function hotShards<S extends Rates>(shards: readonly S[]): (S & { othersPerSecond: number })[] {
+  if (shards.length < 2) return [];
+  const total = sum(shards, requestsOf);
+  return shards.flatMap((shard) => {
+    const others = (total - requestsOf(shard)) / (shards.length - 1);
+    const isHot = requestsOf(shard) >= Math.max(perSecondMin, timesMin * others);
+    return isHot ? [{ ...shard, othersPerSecond: rounded(others) }] : [];
+  });
+}

@@ -1,0 +1,238 @@
+/**
+ * The jobs that move shards. Each gives a goal to the mover (mover.pg.ts), and reports its progress. The shard map
+ * shows what is done, so a job continues after a kill at any point. The removal of a node uses the mover too.
+ */
+import { decideOn, newestTopology } from '../../cluster/control/store.pg.ts';
+import { shardMaps, type Topology } from '../../cluster/topology/topology.ts';
+import { defineJob, jobWaits, type JobHandle, type JobWork } from '../../jobs/job.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { sum, type Measure } from '../plan/plan.ts';
+import {
+  isStepDone,
+  movingEntries,
+  rollbackOf,
+  type RebalanceStep,
+  type ShardChange,
+} from '../plan/planner.ts';
+import { modeOf, revisionOf, stored, storing, type RebalanceSettings } from '../plan/state.ts';
+import { awaitCleaning } from './move.pg.ts';
+import { copyKey, isNodeDown, Mover, type CopyPlaces, type MoverSettings } from './mover.pg.ts';
+
+export type ShardJobSettings = MoverSettings & RebalanceSettings;
+
+/** Makes a job wait however long a node is down. No other job would continue the shards that have moved halfway. */
+function waitIfNodeDown(cause: unknown): never {
+  if (!isNodeDown(cause)) throw cause;
+  throw jobWaits('a node is away: the job continues when that node is back', cause);
+}
+
+// move-shard
+// -----------------------------------------------------------------------------
+
+export interface MoveArguments extends ShardChange {
+  readonly from: string;
+  readonly to: string;
+  /** Who asked for it, for the history. */
+  readonly by?: string | undefined;
+}
+
+interface MoveJob {
+  readonly arguments: MoveArguments;
+  readonly unit: 'keys';
+  readonly checkpoint: { readonly copies: CopyPlaces; readonly keys: number };
+  readonly result: ShardChange;
+}
+export const moveJob = defineJob<MoveJob>({ kind: 'move-shard', unit: 'keys', rollsBack: true });
+
+export const moveWork =
+  (settings: MoverSettings): JobWork<MoveJob> =>
+  async (job, { nodes }) => {
+    const { by, ...move } = job.arguments;
+    const { signal } = job;
+    const goal = { kind: 'move', move } as const;
+    await using mover = new Mover({ ...settings, task: 'move-shard', owner: job.id, nodes, signal, by });
+    if (job.isRollback) return await mover.rollBack(goal).then(() => move);
+    const copies = job.checkpoint?.copies ?? {};
+    let keys = job.checkpoint?.keys ?? 0;
+    const report = (): Promise<void> => {
+      keys = copies[copyKey(move)]?.keys ?? keys;
+      return job.report({ done: keys, unit: 'keys' }, { copies, keys });
+    };
+    await mover.run(goal, { copies, onCopied: report });
+    // The cleaning waits for every replica, so other shards may move in the meantime.
+    await mover.release();
+    await awaitCleaning({ nodes, move, signal, onPhase: report });
+    return move;
+  };
+
+// take-shards
+// -----------------------------------------------------------------------------
+
+interface TakeShardsJob {
+  readonly arguments: { readonly node: string };
+  readonly unit: 'shards';
+  /** The node had `heldBefore` shards when the job began. */
+  readonly checkpoint: { readonly copies: CopyPlaces; readonly taken: number; readonly heldBefore: number };
+  readonly result: { readonly node: string; readonly shards: number };
+}
+/** A new node gets the shards that placement assigns to it. The job runs on that node. */
+export const takeShardsJob = defineJob<TakeShardsJob>({
+  kind: 'take-shards',
+  unit: 'shards',
+  rollsBack: true,
+});
+
+export const takeShardsWork =
+  (settings: ShardJobSettings): JobWork<TakeShardsJob> =>
+  async (job, { nodes }) => {
+    const { node } = job.arguments;
+    const goal = { kind: 'join', node } as const;
+    const copies = job.checkpoint?.copies ?? {};
+    let taken = job.checkpoint?.taken ?? 0;
+    let heldBefore = job.checkpoint?.heldBefore;
+    let total: number | undefined;
+    const report = (): Promise<void> =>
+      job.report({ done: taken, total, unit: 'shards' }, { copies, taken, heldBefore: heldBefore! });
+    await using mover = new Mover({
+      ...settings,
+      task: 'take-shards',
+      owner: job.id,
+      nodes,
+      signal: job.signal,
+    });
+    if (job.isRollback) await mover.rollBack(goal);
+    // Once it has begun, it finishes in any mode.
+    else if (job.checkpoint !== null || modeOf(await newestTopology(nodes), settings) === 'on') {
+      // The map also shows the switches that were decided after a run had failed or stopped.
+      const onRound = (topology: Topology): Promise<void> => {
+        const held = [...shardMaps(topology).values()]
+          .flat()
+          .filter(({ replicas }) => replicas.includes(node));
+        heldBefore ??= held.length;
+        taken = Math.max(taken, held.length - heldBefore);
+        return report();
+      };
+      const onSwitched = (_: ShardChange, left: number): Promise<void> => {
+        taken += 1;
+        total = taken + left;
+        return report();
+      };
+      await mover.run(goal, { copies, onRound, onCopied: report, onSwitched }).catch(waitIfNodeDown);
+    }
+    return { node, shards: taken };
+  };
+
+// rebalance
+// -----------------------------------------------------------------------------
+
+interface RebalanceJob {
+  readonly arguments: {
+    readonly by: Measure;
+    readonly steps: readonly RebalanceStep[];
+    /** The revision of `rebalance-job` when the plan was made. Only one job can raise it. */
+    readonly revision: number;
+  };
+  readonly unit: 'keys';
+  /** `finished` only shows that the job makes progress. */
+  readonly checkpoint: { readonly copies: CopyPlaces; readonly finished: number };
+  readonly result:
+    ({ readonly by: Measure } & Record<'moved' | 'bytes' | 'preferred' | 'skipped', number>) | null;
+}
+/**
+ * Executes the steps of a plan. The topology names the last rebalance that has begun, and a plan that is older than
+ * that is refused. A job whose home is down cannot be asked, so a later job may take its place.
+ */
+export const rebalanceJob = defineJob<RebalanceJob>({ kind: 'rebalance', unit: 'keys', rollsBack: true });
+
+export const rebalanceWork =
+  (settings: ShardJobSettings): JobWork<RebalanceJob> =>
+  async (job, { nodes }) => {
+    const { by, steps } = job.arguments;
+    const goal = { kind: 'rebalance', steps, rebalanceAfterMs: settings.rebalanceAfterMs } as const;
+    await using mover = new Mover({
+      ...settings,
+      task: 'rebalance',
+      owner: job.id,
+      nodes,
+      signal: job.signal,
+    });
+    const end = async (): Promise<null> => {
+      const topology = await newestTopology(nodes);
+      const last = stored(topology, 'rebalance-job');
+      if (last?.job !== job.id || last.ended) return null;
+      await mover.rollBack(goal);
+      await decideOn(nodes, storing(topology, 'rebalance-job', { ...last, ended: true }));
+      return null;
+    };
+    if (job.isRollback) return await end();
+    const { tracker, finished } = trackSteps(job);
+    try {
+      await beginRebalance(job, mover, nodes)
+        .then(() => mover.run(goal, tracker))
+        .then(end)
+        .catch(waitIfNodeDown);
+    } catch (cause) {
+      // An error that will not go away ends the job. Roll its moves back here, because nobody else would.
+      if (!job.signal.aborted && isPgquorumError(cause) && !cause.entry.retry) await end();
+      throw cause;
+    }
+    const moves = [...finished].filter(({ kind }) => kind === 'move');
+    return {
+      by,
+      moved: moves.length,
+      bytes: sum(moves, ({ bytes }) => bytes),
+      preferred: finished.size - moves.length,
+      skipped: steps.length - finished.size,
+    };
+  };
+
+/** Takes the lease, and makes the topology name this job. Throws `rebalance_running` if another job was first. */
+async function beginRebalance(
+  job: JobHandle<RebalanceJob>,
+  mover: Mover,
+  nodes: readonly ClusterNode[],
+): Promise<void> {
+  const readChecked = async (): Promise<Topology> => {
+    const topology = await newestTopology(nodes);
+    const last = stored(topology, 'rebalance-job')?.job;
+    if (last !== job.id && revisionOf(topology, 'rebalance-job') !== job.arguments.revision)
+      throw new PgquorumError('rebalance_running', `job ${last} has run since this job was planned`);
+    return topology;
+  };
+  await readChecked();
+  await mover.acquire();
+  const topology = await readChecked();
+  const last = stored(topology, 'rebalance-job');
+  if (last?.job === job.id) return;
+  // The job whose place this one takes may have left moves that have begun.
+  if (last?.ended === false) await mover.update(movingEntries(topology).map(rollbackOf));
+  await decideOn(nodes, storing(topology, 'rebalance-job', { job: job.id, ended: false })).catch(
+    (cause: unknown) => {
+      if (isPgquorumError(cause) && cause.code === 'version_mismatch')
+        return beginRebalance(job, mover, nodes);
+      throw cause;
+    },
+  );
+}
+
+/** Reports the progress in keys. The last key of a step is its switch. */
+function trackSteps(job: JobHandle<RebalanceJob>) {
+  const { steps } = job.arguments;
+  const copies = job.checkpoint?.copies ?? {};
+  const finished = new Set<RebalanceStep>();
+  const keysOf = ({ rows }: RebalanceStep): number => Math.max(1, rows);
+  const report = (): Promise<void> => {
+    const done = sum(steps, (step) =>
+      finished.has(step) ? keysOf(step) : Math.min(keysOf(step) - 1, copies[copyKey(step)]?.keys ?? 0),
+    );
+    return job.report({ done, total: sum(steps, keysOf), unit: 'keys' }, { copies, finished: finished.size });
+  };
+  const finish = (isDone: (step: RebalanceStep) => boolean): Promise<void> => {
+    for (const step of steps) if (isDone(step)) finished.add(step);
+    return report();
+  };
+  const onRound = (topology: Topology): Promise<void> => finish((step) => isStepDone(topology, step));
+  const onSwitched = (move: ShardChange): Promise<void> => finish((step) => step === move);
+  return { tracker: { copies, onRound, onCopied: report, onSwitched }, finished };
+}

@@ -1,0 +1,252 @@
+/**
+ * The mover brings the shard map to a goal. In each round it asks the planner (plan/planner.ts), and executes the
+ * answer. Jobs use it, and so does the leader for shards with too few replicas.
+ *
+ * Invariant: only the holder of the lease `pgquorum:shard-mover` begins moves. A more urgent task takes the lease away.
+ * The moves of the former holder then stay in the map, and it continues them when it has the lease again.
+ *
+ * The lease keeps tasks from working against each other. The safety of the data does not depend on it: each change of
+ * the map names the epoch on which it is based (change.pg.ts). So a rollback needs no lease.
+ */
+import { TopologyStore, newestTopology } from '../../cluster/control/store.pg.ts';
+import { ownLeases } from '../../cluster/leases/own.pg.ts';
+import type { LeaseStore, WriterLease } from '../../cluster/leases/store.ts';
+import type { PlacementSettings } from '../../cluster/topology/shard-placement.ts';
+import { shardMaps, type Topology } from '../../cluster/topology/topology.ts';
+import { jobWaits } from '../../jobs/job.ts';
+import type { Paces } from '../../platform/bandwidth/pace.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { settled } from '../../postgres/settled.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import {
+  planRollback,
+  planRound,
+  type ClusterFacts,
+  type EntryUpdate,
+  type Goal,
+  type ShardChange,
+} from '../plan/planner.ts';
+import { changeEntry } from './change.pg.ts';
+import type { CopyPlace } from './copy-shard.pg.ts';
+import { cancelMove, switchShard } from './move.pg.ts';
+
+export const moverLease = 'pgquorum:shard-mover';
+
+/** The most urgent one comes first. The name of a holder of the lease begins with its task. */
+const tasks = [
+  'lost-node',
+  'leaving-node',
+  'move-shard',
+  'take-shards',
+  'repair',
+  'rebalance',
+  'planning',
+] as const;
+
+export interface MoverSettings {
+  readonly cluster: string;
+  readonly placement: PlacementSettings;
+  readonly keysPerSecond: number;
+  readonly paces: Paces;
+  readonly logger: Logger;
+}
+
+export interface MoverOptions extends MoverSettings {
+  readonly task: (typeof tasks)[number];
+  /** The id of the job, or the name of the leader. */
+  readonly owner: string;
+  /** All nodes that are not lost. */
+  readonly nodes: readonly ClusterNode[];
+  readonly signal: AbortSignal;
+  /** Who asked for it, for the history. */
+  readonly by?: string | undefined;
+}
+
+/** The positions of the copies that have begun, by `copyKey`. */
+export type CopyPlaces = Record<string, CopyPlace>;
+
+export const copyKey = ({ collection, shard, to }: ShardChange): string => `${collection} ${shard} ${to}`;
+
+export interface MoveTracker {
+  /** The mover continues the copies from these positions, and keeps them up to date. */
+  readonly copies?: CopyPlaces;
+  readonly onRound?: (topology: Topology) => Promise<void>;
+  readonly onCopied?: () => Promise<void>;
+  /** `left` counts the moves of this round that are not switched yet. */
+  readonly onSwitched?: (move: ShardChange, left: number) => Promise<void>;
+}
+
+/** Several moves run at once, because a move spends most of its time waiting for logs. */
+const atOnceMax = 4;
+const failuresMax = 20;
+const ttlMs = 15_000;
+
+export class Mover implements AsyncDisposable {
+  readonly #options: MoverOptions;
+  readonly #leases: LeaseStore;
+  #held: {
+    readonly lease: WriterLease;
+    readonly lost: AbortController;
+    readonly signal: AbortSignal;
+  } | null = null;
+
+  constructor(options: MoverOptions) {
+    this.#options = options;
+    this.#leases = ownLeases({ ...options, node: { name: `${options.task} ${options.owner}` }, ttlMs });
+  }
+
+  /**
+   * Resolves when the goal is reached. It takes the lease only if there is something to do, and then keeps it until
+   * `release`. Throws `jobWaits` if the lease is held for a task that is at least as urgent, or if it is lost.
+   */
+  async run(goal: Goal, tracker: MoveTracker = {}): Promise<void> {
+    for (;;) {
+      const facts = await this.#readFacts();
+      await tracker.onRound?.(facts.topology);
+      const { updates, moves } = planRound(goal, facts);
+      if (updates.length + moves.length === 0) return;
+      if (this.#held === null) await this.acquire();
+      else if (updates.length > 0) await this.update(updates);
+      else await this.#moveAll(goal, moves, tracker);
+    }
+  }
+
+  /** Returns a signal that also aborts when the lease is lost. */
+  async acquire(): Promise<AbortSignal> {
+    while (this.#held === null) {
+      const outcome = await this.#leases
+        .tryAcquire(moverLease, { signal: this.#options.signal })
+        .catch((cause: unknown) => {
+          if (!isPgquorumError(cause) || !['lease_lost', 'lease_ttl_too_short'].includes(cause.code))
+            throw cause;
+          throw jobWaits('the nodes answer too slowly for the lease that is needed to move shards', cause);
+        });
+      if (outcome.kind === 'granted') {
+        const { lease } = outcome;
+        const lost = new AbortController();
+        lease.signal.addEventListener('abort', () => lost.abort(leaseLost()), { once: true });
+        this.#held = { lease, lost, signal: AbortSignal.any([this.#options.signal, lost.signal]) };
+        break;
+      }
+      const { holder, epoch } = outcome.by;
+      if (tasks.findIndex((task) => holder.startsWith(`${task} `)) <= tasks.indexOf(this.#options.task))
+        throw jobWaits(`other shards are being moved (${holder}): the job continues afterwards`);
+      await this.#leases.release(moverLease, epoch);
+    }
+    return this.#held.signal;
+  }
+
+  /** The caller must have the lease. */
+  async update(updates: readonly EntryUpdate[]): Promise<void> {
+    for (const update of updates) {
+      await this.#checkLease();
+      await this.#updateEntry(update);
+    }
+  }
+
+  async rollBack(goal: Parameters<typeof planRollback>[0]): Promise<void> {
+    for (const update of planRollback(goal, await newestTopology(this.#options.nodes)))
+      await this.#updateEntry(update);
+  }
+
+  async release(): Promise<void> {
+    await this.#held?.lease.release();
+    this.#held = null;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.release();
+    await this.#leases.close();
+  }
+
+  async #readFacts(): Promise<ClusterFacts> {
+    const { nodes, placement } = this.#options;
+    await using store = new TopologyStore(nodes);
+    // A new replica must have heard of its switch before its shard changes again (`roleAfter`).
+    if (this.#held !== null) await store.reconcileNodes();
+    const reachable = (await store.members()).map(({ name }) => name);
+    return { topology: await store.read(), nodes, reachable, placement, nowMs: Date.now() };
+  }
+
+  /** Asks the nodes, because the signal of the lease aborts only some seconds after it was taken away. */
+  async #checkLease(): Promise<void> {
+    const { lease, lost, signal } = this.#held!;
+    if (!signal.aborted && (await lease.check()).kind === 'fenced') lost.abort(leaseLost());
+    signal.throwIfAborted();
+  }
+
+  async #updateEntry({ entry, replicas }: EntryUpdate): Promise<void> {
+    await changeEntry({ nodes: this.#options.nodes, from: entry, to: { replicas, next: null } });
+  }
+
+  async #moveAll(goal: Goal, moves: readonly ShardChange[], tracker: MoveTracker): Promise<void> {
+    const { signal } = this.#held!;
+    const { copies = {} } = tracker;
+    const waiting = [...moves];
+    const failures: unknown[] = [];
+    let left = moves.length;
+    const moveOne = async (move: ShardChange): Promise<void> => {
+      const key = copyKey(move);
+      await this.#checkLease();
+      await switchShard({
+        ...this.#options,
+        signal,
+        move,
+        copied: copies[key] ?? null,
+        onPhase: async (_, place) => {
+          if (place === null) return;
+          copies[key] = place;
+          await tracker.onCopied?.();
+        },
+      });
+      delete copies[key];
+      await tracker.onSwitched?.(move, (left -= 1));
+    };
+    const worker = async (): Promise<void> => {
+      for (let move = waiting.shift(); move !== undefined; move = waiting.shift()) {
+        try {
+          await moveOne(move);
+        } catch (cause) {
+          signal.throwIfAborted();
+          const failure = await this.#failureOf(goal, move, cause);
+          if (failure === null) continue;
+          failures.push(failure);
+          // A problem with one shard does not stop the others. If a node is down, the remaining moves are not tried.
+          if (failures.length > failuresMax || isNodeDown(failure)) waiting.length = 0;
+        }
+      }
+    };
+    await settled(Array.from({ length: atOnceMax }, worker));
+    // Prefer a temporary error. Then the job runs again and does all that is left.
+    if (failures.length > 0) throw failures.find((one) => isNodeDown(one) || isTemporary(one)) ?? failures[0];
+  }
+
+  /**
+   * Returns null if the collection was dropped. If the error will not go away, this rolls the move back, because writes
+   * to a moving shard also go to its new replicas.
+   */
+  async #failureOf(goal: Goal, move: ShardChange, cause: unknown): Promise<unknown> {
+    const { nodes } = this.#options;
+    if (!isPgquorumError(cause) || isTemporary(cause)) return cause;
+    if (cause.code === 'membership_busy' && goal.kind !== 'move')
+      return new PgquorumError('not_ready', `${cause.message}: another node will be chosen`, { cause });
+    if (cause.code === 'collection_not_found')
+      return shardMaps(await newestTopology(nodes)).has(move.collection)
+        ? new PgquorumError('not_ready', `${cause.message}: the collection is being created or dropped`, {
+            cause,
+          })
+        : null;
+    await cancelMove({ nodes, move });
+    return cause;
+  }
+}
+
+const leaseLost = (): PgquorumError =>
+  jobWaits('the lease that is needed to move shards was lost, or taken for a more urgent task');
+
+export const isTemporary = (cause: unknown): boolean => isPgquorumError(cause) && cause.entry.retry;
+
+export const isNodeDown = (cause: unknown): boolean =>
+  isUnreachable(cause) || (isPgquorumError(cause) && cause.code === 'replicas_unavailable');

@@ -1,0 +1,260 @@
+/**
+ * The loop `shards` of a replicator makes one node agree with the shard map. Only one process runs it for a node.
+ * - It deletes the data of shards that the node does not hold.
+ * - The map may name the node as a replica of a shard that it has never copied, because a change of the map was
+ *   interrupted, or because the node was restored to an earlier state. The node then gives up its place at once.
+ *   Otherwise others would ask it for data that it does not have. The other replicas serve the shard, until the leader
+ *   has added another one (rebalance/automatic.pg.ts).
+ */
+import type pg from 'pg';
+import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { peerConnection, shardConnection } from '../../collections/shard-map.pg.ts';
+import { shardText, type ShardEntry } from '../../model/shards/entry.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { every, pause, type Schedule } from '../../platform/loops.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
+import { cleanShard, shardsToClean, type CleanResult } from '../../replication/purging/cleaner.pg.ts';
+import { changeEntry } from './change.pg.ts';
+import { copyLeftovers } from './copy-shard.pg.ts';
+import type { MoverSettings } from './mover.pg.ts';
+
+export interface ShardUpkeepOptions extends MoverSettings {
+  readonly node: ClusterNode;
+  /** All members. */
+  readonly nodes: readonly ClusterNode[];
+}
+
+/** The pause while no collection has a shard map, because every node holds all shards. */
+const noMapMs = 2000;
+
+/** Runs until the signal aborts or an error occurs. */
+export async function runShardUpkeep(options: ShardUpkeepOptions, schedule: Schedule): Promise<void> {
+  const { address } = options.node;
+  const connection = { application: 'pgquorum shards', answerWithinMs: 60_000 };
+  await NodeLock.hold(address, 'shards', schedule, (lock) =>
+    withConnection(address, connection, (client) => keepUp(options, { client, lock }, schedule)),
+  );
+}
+
+async function keepUp(
+  options: ShardUpkeepOptions,
+  { client, lock }: { readonly client: pg.Client; readonly lock: NodeLock },
+  schedule: Schedule,
+): Promise<void> {
+  const { logger } = options;
+  const { signal } = schedule;
+  await using checks = WorkChecks.on(options.node.address);
+  const cleaning = new Cleaning(options, signal);
+  const resigning = new Background({
+    logger,
+    signal,
+    trouble: 'could not remove this node from the replicas of a shard',
+  });
+  const recovering = new Background({
+    logger,
+    signal,
+    trouble: 'could not copy the rest of a shard without replicas',
+  });
+  try {
+    await every(schedule, async () => {
+      // Usually no collection has a map.
+      if (!(await checks.isAny('exists (select from pgquorum.shard_map)'))) return noMapMs;
+      await lock.check();
+      const mapped = (await listCollections(client)).filter(({ map }) => map !== undefined);
+      await cleaning.poll(client, mapped);
+      const { shared, sole } = await uncopiedShards(client, options.node.name, mapped);
+      resigning.begin(shared.map((entry) => ({ entry, work: () => resign(options, entry) })));
+      recovering.begin(sole.map((entry) => ({ entry, work: (stop) => recover(options, entry, stop) })));
+      return schedule.everyMs;
+    });
+  } finally {
+    await Promise.all([resigning.end(), recovering.end(), cleaning.end()]);
+  }
+}
+
+// Shards that the node should have, but has not copied
+// -----------------------------------------------------------------------------
+
+/** `shared` are those that have another replica. */
+async function uncopiedShards(
+  client: pg.Client,
+  me: string,
+  collections: readonly CollectionRow[],
+): Promise<{ shared: ShardEntry[]; sole: ShardEntry[] }> {
+  const { rows } = await client.query<{ joining: ShardEntry[]; members: string[] }>(
+    `select coalesce((select jsonb_agg(jsonb_build_object('collection', r.collection, 'shard', r.shard))
+      from pgquorum.shard_role r where r.role = 'joining'), '[]') as joining,
+       array(select m.name from pgquorum.member m where not m.retired) as members`,
+  );
+  const joining = new Set(rows[0]!.joining.map(shardText));
+  const uncopied = collections
+    .flatMap(({ map = [] }) => map)
+    .filter((entry) => entry.replicas.includes(me) && joining.has(shardText(entry)));
+  const isShared = ({ replicas }: ShardEntry): boolean =>
+    replicas.some((name) => name !== me && rows[0]!.members.includes(name));
+  return { shared: uncopied.filter(isShared), sole: uncopied.filter((entry) => !isShared(entry)) };
+}
+
+async function resign({ node, nodes, logger }: ShardUpkeepOptions, entry: ShardEntry): Promise<void> {
+  logger.info(
+    { collection: entry.collection, shard: entry.shard },
+    'the shard map lists this node as a replica, but it does not have the rows: removing it from the list',
+  );
+  const replicas = entry.replicas.filter((name) => name !== node.name);
+  await changeEntry({ nodes, from: entry, to: { replicas, next: null } });
+}
+
+/** No other node is a replica of the shard. The rows that other nodes still have of it are all that is left. */
+async function recover(options: ShardUpkeepOptions, entry: ShardEntry, signal: AbortSignal): Promise<void> {
+  const { collection, shard, epoch, replicas } = entry;
+  const { node } = options;
+  await copyLeftovers({ ...options, signal, place: entry, epoch, target: node, sources: [] });
+  await withConnection(node.address, shardConnection, (client) =>
+    client.query(
+      `update pgquorum.shard_role r set role = 'replica' from pgquorum.shard_map m
+       where r.collection = $1 and r.shard = $2 and r.role = 'joining' and m.collection = r.collection
+       and m.shard = r.shard and m.replicas = $3`,
+      [collection, shard, replicas],
+    ),
+  );
+}
+
+// Shards that the node does not hold
+// -----------------------------------------------------------------------------
+
+/** How often to try again to delete rows that a foreign key of a user keeps. */
+const keptAgainMs = 60_000;
+
+class Cleaning {
+  readonly #options: ShardUpkeepOptions;
+  readonly #peers: Sessions<ClusterNode>;
+  readonly #work: Background;
+  /** Shards with rows that triggers or foreign keys of users keep here, and when that was found. */
+  readonly #keeping = new Map<string, number>();
+
+  constructor(options: ShardUpkeepOptions, signal: AbortSignal) {
+    const { logger, nodes } = options;
+    this.#options = options;
+    this.#peers = new Sessions(nodes, peerConnection);
+    this.#work = new Background({
+      logger,
+      signal,
+      trouble: 'could not delete the rows of a shard that this node no longer holds',
+    });
+  }
+
+  async poll(client: pg.Client, collections: readonly CollectionRow[]): Promise<void> {
+    if (this.#work.isBusy) return;
+    const tasks: Task[] = [];
+    for (const collection of collections) {
+      const wanted = Math.min(collection.definition.replicationFactor ?? 0, this.#options.nodes.length);
+      for (const shard of await shardsToClean(client, collection.table)) {
+        const entry = collection.map!.find((one) => one.shard === shard);
+        if (entry === undefined || this.#isResting(entry)) continue;
+        // The shard has too few replicas, and may need the copy that is here. It gets another replica first.
+        if (entry.replicas.length < wanted) continue;
+        tasks.push({ entry, work: (signal) => this.#clean(collection, entry, signal) });
+      }
+    }
+    this.#work.begin(tasks);
+  }
+
+  #isResting(entry: ShardEntry): boolean {
+    return performance.now() - (this.#keeping.get(shardText(entry)) ?? -Infinity) < keptAgainMs;
+  }
+
+  async #clean({ name, table }: CollectionRow, entry: ShardEntry, signal: AbortSignal): Promise<void> {
+    const { node, logger } = this.#options;
+    const place = { collection: name, shard: entry.shard };
+    const holder = (holding: string): Promise<pg.Client | null> => this.#peers.onIfUp(holding);
+    try {
+      const client = await holder(node.name);
+      if (client === null) return;
+      const { kept, empty } = await cleanShard({ client, table, entry, holder, signal });
+      if (empty) logger.debug(place, 'deleted the rows of a shard that this node no longer holds');
+      this.#noteKept(entry, kept);
+    } catch (cause) {
+      await this.#peers.close();
+      if (!isUnreachable(cause)) throw cause;
+    }
+  }
+
+  #noteKept(entry: ShardEntry, { rows, reason }: CleanResult['kept']): void {
+    const { collection, shard } = entry;
+    const name = shardText(entry);
+    if (rows === 0) return void this.#keeping.delete(name);
+    if (!this.#keeping.has(name))
+      this.#options.logger.warn(
+        { err: reason, collection, shard, rows },
+        'a foreign key or a trigger prevents the deletion of rows of a shard that this node no longer holds',
+      );
+    this.#keeping.set(name, performance.now());
+  }
+
+  async end(): Promise<void> {
+    await this.#work.end();
+    await this.#peers.close();
+  }
+}
+
+// Work in the background
+// -----------------------------------------------------------------------------
+
+interface Task {
+  readonly entry: ShardEntry;
+  readonly work: (signal: AbortSignal) => Promise<void>;
+}
+
+/** The pause after a failure. */
+const againMs = 5000;
+
+/** Runs tasks one after the other beside the loop, because a large shard takes long. They end with the loop. */
+class Background {
+  readonly #logger: Logger;
+  /** The text for the log when a task fails. */
+  readonly #trouble: string;
+  readonly #stop = new AbortController();
+  readonly #signal: AbortSignal;
+  #busy: Promise<void> | null = null;
+
+  constructor(options: { readonly logger: Logger; readonly trouble: string; readonly signal: AbortSignal }) {
+    this.#logger = options.logger;
+    this.#trouble = options.trouble;
+    this.#signal = AbortSignal.any([options.signal, this.#stop.signal]);
+  }
+
+  get isBusy(): boolean {
+    return this.#busy !== null;
+  }
+
+  /** Does nothing if tasks are still running. A task that fails does not stop the others. */
+  begin(tasks: readonly Task[]): void {
+    if (tasks.length > 0) this.#busy ??= this.#run(tasks).finally(() => (this.#busy = null));
+  }
+
+  async #run(tasks: readonly Task[]): Promise<void> {
+    let failed = false;
+    for (const { entry, work } of tasks) {
+      if (this.#signal.aborted) return;
+      try {
+        await work(this.#signal);
+      } catch (cause) {
+        if (this.#signal.aborted) return;
+        failed = true;
+        const { collection, shard } = entry;
+        this.#logger.warn({ err: cause, collection, shard }, `${this.#trouble}, and will retry`);
+      }
+    }
+    if (failed) await pause(againMs, this.#signal);
+  }
+
+  async end(): Promise<void> {
+    this.#stop.abort();
+    await this.#busy;
+  }
+}

@@ -1,0 +1,198 @@
+import { describe, expect, test } from '@jest/globals';
+import fc from 'fast-check';
+import { measures, sum, type PlanNode, type RebalancePlan } from './plan.ts';
+import { partsOf, planRebalance, replicasAfter, type PlanShard } from './balance.ts';
+
+const node = (name: string, more: Partial<PlanNode> = {}): PlanNode => ({
+  name,
+  zone: 'z',
+  weight: 1,
+  state: 'up',
+  ...more,
+});
+/** Each letter of a text is a replica. */
+const shardsOn = (texts: readonly string[], more: readonly Partial<PlanShard>[] = []): PlanShard[] =>
+  texts.map((text, shard) => ({
+    collection: 'docs',
+    shard,
+    replicas: text.split(''),
+    rows: 10,
+    bytes: 1024,
+    writesPerSecond: 0,
+    readsPerSecond: 0,
+    ...more[shard],
+  }));
+const stepsOf = ({ steps }: RebalancePlan): string[] =>
+  steps.map(({ kind, shard, from, to }) => `${kind} ${shard} ${from}>${to}`);
+
+/** Applies the steps, and checks that each is possible. */
+function after(shards: readonly PlanShard[], { steps }: RebalancePlan): PlanShard[] {
+  const now = [...shards];
+  for (const step of steps) {
+    const shard = now[step.shard]!;
+    expect(step.replicas).toEqual(shard.replicas);
+    expect(shard.replicas).toContain(step.from);
+    expect(shard.replicas.includes(step.to)).toBe(step.kind === 'prefer');
+    now[step.shard] = { ...shard, replicas: replicasAfter(shard.replicas, step) };
+  }
+  return now;
+}
+
+const held = (shards: readonly PlanShard[], name: string): PlanShard[] =>
+  shards.filter(({ replicas }) => replicas.includes(name));
+
+/** Shards at random places. The last nodes are often new, and hold nothing. */
+const clusters = (nodes: fc.Arbitrary<Partial<PlanNode>>) =>
+  fc
+    .tuple(fc.array(nodes, { minLength: 3, maxLength: 9 }), fc.integer({ min: 1, max: 3 }), fc.nat(4))
+    .chain(([given, factor, empty]) => {
+      const all = given.map((one, at) => node(`n${at}`, one));
+      const names = all.slice(0, Math.max(factor, all.length - empty)).map(({ name }) => name);
+      const shard = fc.record({
+        replicas: fc.shuffledSubarray(names, { minLength: factor, maxLength: factor }),
+        bytes: fc.integer({ min: 0, max: 1_000_000 }),
+        writesPerSecond: fc.nat(100),
+        readsPerSecond: fc.nat(1000),
+      });
+      return fc.array(shard, { minLength: 1, maxLength: 60, size: 'max' }).map((some) => ({
+        nodes: all,
+        factor,
+        shards: shardsOn(
+          some.map(() => ''),
+          some,
+        ),
+      }));
+    });
+
+describe('what a plan moves', () => {
+  test('by count, it is the least that brings each node to within one shard of the average', () => {
+    fc.assert(
+      fc.property(clusters(fc.constant({})), ({ nodes, shards, factor }) => {
+        const average = (shards.length * factor) / nodes.length;
+        const counts = nodes.map(({ name }) => held(shards, name).length);
+        const least = Math.max(
+          sum(counts, (count) => Math.max(0, count - Math.ceil(average))),
+          sum(counts, (count) => Math.max(0, Math.floor(average) - count)),
+        );
+        const plan = planRebalance({ by: 'count', nodes, shards });
+        const now = after(shards, plan);
+        expect(plan.steps).toHaveLength(least);
+        for (const { name } of nodes) expect(Math.abs(held(now, name).length - average)).toBeLessThan(1);
+        expect(planRebalance({ by: 'count', nodes, shards: now }).steps).toEqual([]);
+      }),
+      { numRuns: 300 },
+    );
+  });
+
+  test('by bytes, it is at most 1.2 times what the nodes have too much, and the nodes end close to the average', () => {
+    fc.assert(
+      fc.property(clusters(fc.constant({})), ({ nodes, shards, factor }) => {
+        const average = (factor * sum(shards, ({ bytes }) => bytes)) / nodes.length;
+        const over = (some: readonly PlanShard[]): number[] =>
+          nodes.map(({ name }) => sum(held(some, name), ({ bytes }) => bytes) - average);
+        const least = sum(over(shards), (bytes) => Math.max(0, bytes));
+        const plan = planRebalance({ by: 'bytes', nodes, shards });
+        expect(sum(plan.steps, ({ bytes }) => bytes)).toBeLessThanOrEqual(1.2 * least + 1);
+        expect(plan.needed).toBeCloseTo(least, 1);
+        const largest = Math.max(...shards.map(({ bytes }) => bytes));
+        for (const bytes of over(after(shards, plan)))
+          expect(Math.abs(bytes)).toBeLessThanOrEqual(2 * largest + 0.05 * average);
+      }),
+      { numRuns: 300 },
+    );
+  });
+
+  const mixed = fc.record({
+    zone: fc.constantFrom('x', 'y', 'z'),
+    weight: fc.constantFrom(0.5, 1, 1, 4),
+    state: fc.constantFrom('up', 'up', 'up', 'up', 'up', 'away', 'failed'),
+  });
+
+  test.each(measures)(
+    'by %s, with zones, weights and failures, it stays within 1.2 and keeps the rules',
+    (by) => {
+      fc.assert(
+        fc.property(clusters(mixed), ({ nodes, shards }) => {
+          const named = (name: string): PlanNode => nodes.find((one) => one.name === name)!;
+          const zones = (names: readonly string[]): number =>
+            new Set(names.map((name) => named(name).zone)).size;
+          const plan = planRebalance({ by, nodes, shards });
+          const now = after(shards, plan);
+          expect(plan.moved).toBeLessThanOrEqual(1.2 * plan.needed + 0.02);
+          for (const step of plan.steps) {
+            expect([named(step.from).state, named(step.to).state]).toEqual([
+              step.cause === 'failure' ? 'failed' : 'up',
+              'up',
+            ]);
+            if (step.cause !== 'failure')
+              expect(zones(replicasAfter(step.replicas, step))).toBeGreaterThanOrEqual(zones(step.replicas));
+          }
+          const upZones = zones(nodes.filter(({ state }) => state === 'up').map(({ name }) => name));
+          for (const { replicas } of now)
+            if (replicas.every((name) => named(name).state === 'up'))
+              expect(zones(replicas)).toBe(Math.min(replicas.length, upZones));
+          for (const { name, after: shown } of plan.nodes) expect(shown.shards).toBe(held(now, name).length);
+        }),
+        { numRuns: 200 },
+      );
+    },
+  );
+});
+
+test('shares follow the weights, but no node holds a shard twice, and a lone node holds all of its zone', () => {
+  const parts = (nodes: PlanNode[], replicas: number): number[] =>
+    [...partsOf(nodes, replicas).values()].map((part) => Number(part.toFixed(3)));
+  expect(parts([node('a'), node('b', { weight: 3 })], 1)).toEqual([0.25, 0.75]);
+  expect(parts([node('a'), node('b'), node('c', { weight: 10 })], 2)).toEqual([0.5, 0.5, 1]);
+  expect(parts([node('a'), node('b'), node('c'), node('d', { zone: 'y' })], 2)).toEqual([
+    0.333, 0.333, 0.333, 1,
+  ]);
+});
+
+test('a plan explains each step, and shows each node before and after', () => {
+  const nodes = [node('a'), node('b', { weight: 3 })];
+  expect(planRebalance({ by: 'count', nodes, shards: shardsOn(['a', 'a', 'b', 'b']) })).toMatchObject({
+    summary: 'move 1 shard (1 KiB)',
+    needed: 1,
+    moved: 1,
+    steps: [
+      { reason: 'a has 2 shards, and its share is 1 shard; b has 2 shards, and its share is 3 shards' },
+    ],
+    nodes: [
+      { name: 'a', share: 1, before: { shards: 2, bytes: 2048 }, after: { shards: 1, bytes: 1024 } },
+      { name: 'b', share: 3, before: { shards: 2, primaryOf: 2 }, after: { shards: 3, primaryOf: 3 } },
+    ],
+    notes: [],
+  });
+});
+
+test('by count, a new node gets shards of every collection', () => {
+  const shards = shardsOn(
+    ['a', 'a', 'a', 'a'],
+    [{}, {}, { collection: 'big', bytes: 9999 }, { collection: 'big', bytes: 9999 }],
+  );
+  const { steps } = planRebalance({ by: 'count', nodes: [node('a'), node('b')], shards });
+  expect(steps.map(({ collection }) => collection).toSorted()).toEqual(['big', 'docs']);
+});
+
+test('hot shards get other primaries, and move only if that is not enough', () => {
+  const hot = [{ readsPerSecond: 100 }, { readsPerSecond: 100 }];
+  const nodes = [node('a'), node('b')];
+  const preferred = planRebalance({ by: 'load', nodes, shards: shardsOn(['ab', 'ab'], hot) });
+  expect([stepsOf(preferred), preferred.moved]).toEqual([['prefer 0 a>b'], 0]);
+  expect(stepsOf(planRebalance({ by: 'load', nodes, shards: shardsOn(['a', 'a', 'b'], hot) }))).toEqual([
+    'move 0 a>b',
+  ]);
+});
+
+test('a failed node is replaced where half of the replicas are up, and the plan says what stays', () => {
+  const nodes = [node('a', { state: 'failed' }), node('b'), node('c'), node('d', { state: 'away' })];
+  const shards = shardsOn(['ab', 'ad', 'ab', 'b', 'b', 'b'], [{}, {}, { isMoving: true }]);
+  const plan = planRebalance({ by: 'count', nodes, shards, repairsOnly: true });
+  expect(stepsOf(plan)).toEqual(['move 0 a>c']);
+  expect(plan.notes).toEqual([
+    expect.stringContaining('a is down, but keeps 2 shards'),
+    'd is away: it keeps 1 shard, and gets none',
+    'other jobs are moving 1 shard',
+  ]);
+});

@@ -1,0 +1,370 @@
+/**
+ * Computes the steps of a rebalance, which the planner (planner.ts) then follows. It first replaces the replicas of
+ * failed nodes, and spreads replicas that share a zone without need. Then it takes from nodes that have more than their
+ * share, and gives to nodes that have less. Pure.
+ *
+ * Invariants: no step spreads a shard over fewer zones, unless it replaces a failed node. No replica moves twice. The
+ * steps move at most 1.2 times what is needed.
+ */
+import { replaced } from '../../model/shards/entry.ts';
+import {
+  amountText,
+  rounded,
+  sum,
+  type Holdings,
+  type Measure,
+  type PlanNode,
+  type PlanStep,
+  type RebalancePlan,
+  type WeightedNode,
+} from './plan.ts';
+
+export interface PlanShard {
+  readonly collection: string;
+  readonly shard: number;
+  /** Names of nodes of the plan, the primary first. */
+  readonly replicas: readonly string[];
+  readonly rows: number;
+  readonly bytes: number;
+  readonly writesPerSecond: number;
+  readonly readsPerSecond: number;
+  /** Another job moves it. It counts, but gets no step. */
+  readonly isMoving?: boolean;
+}
+
+export interface PlanInput {
+  readonly by: Measure;
+  readonly nodes: readonly PlanNode[];
+  readonly shards: readonly PlanShard[];
+  /** Plans only for failed nodes and for zones. */
+  readonly repairsOnly?: boolean;
+}
+
+interface Placed extends PlanShard {
+  replicas: readonly string[];
+  /** The nodes that a step has named. They take part in no further step for this shard. */
+  readonly used: Set<string>;
+}
+
+type Pair = Pick<PlanStep, 'kind' | 'from' | 'to'>;
+
+const movedMax = 1.2;
+/** A node that is this close to its share is left alone. Sizes and rates are estimates, and change all the time. */
+const tolerance: Readonly<Record<Measure, number>> = { count: 0, bytes: 0.05, load: 0.1 };
+/** Differences below this come from rounding. */
+const tiny = 1e-6;
+
+/** Every replica applies the writes. The primary also coordinates them, and answers the reads. */
+const ofReplica = (shard: PlanShard, by: Measure): number =>
+  by === 'count' ? 1 : by === 'bytes' ? shard.bytes : shard.writesPerSecond;
+const ofPrimary = (shard: PlanShard, by: Measure): number =>
+  by === 'load' ? shard.writesPerSecond + shard.readsPerSecond : 0;
+const amountOn = (shard: PlanShard, name: string, by: Measure): number =>
+  ofReplica(shard, by) + (shard.replicas[0] === name ? ofPrimary(shard, by) : 0);
+const heldBy = <S extends PlanShard>(shards: readonly S[], name: string): S[] =>
+  shards.filter(({ replicas }) => replicas.includes(name));
+
+export const planRebalance = (input: PlanInput): RebalancePlan => new Balancer(input).plan();
+
+class Balancer {
+  readonly #input: PlanInput;
+  readonly #nodes: ReadonlyMap<string, PlanNode>;
+  readonly #up: readonly string[];
+  readonly #shards: readonly Placed[];
+  readonly #shares: ReadonlyMap<string, number>;
+  /** Node -> how much more than its share it has after the steps so far. */
+  readonly #over = new Map<string, number>();
+  readonly #steps: PlanStep[] = [];
+  #moved = 0;
+
+  constructor(input: PlanInput) {
+    const { nodes, shards, by } = input;
+    this.#input = input;
+    this.#nodes = new Map(nodes.map((node) => [node.name, node]));
+    this.#up = nodes.filter(({ state }) => state === 'up').map(({ name }) => name);
+    this.#shards = shards.map((shard) => ({ ...shard, used: new Set() }));
+    this.#shares = sharesOf(input);
+    for (const [name, share] of this.#shares)
+      this.#over.set(name, sum(heldBy(shards, name), (shard) => amountOn(shard, name, by)) - share);
+  }
+
+  plan(): RebalancePlan {
+    const { by, nodes, shards, repairsOnly = false } = this.#input;
+    const lacking = repairsOnly ? 0 : sum(this.#up, (name) => Math.max(0, -this.#over.get(name)!));
+    // The large ones first, so that the small ones can fill the gaps.
+    const free = this.#shards
+      .filter(({ isMoving }) => isMoving !== true)
+      .toSorted((a, b) => ofReplica(b, by) - ofReplica(a, by));
+    for (const shard of free) this.#replaceFailed(shard);
+    const whole = free.filter(({ replicas }) => replicas.every((name) => this.#up.includes(name)));
+    for (const shard of whole) this.#spreadOverZones(shard);
+    const needed = Math.max(lacking, this.#moved);
+    if (!repairsOnly && by === 'load') this.#balance('prefer', whole, Infinity);
+    if (!repairsOnly) this.#balance('move', whole, movedMax * needed);
+    return {
+      by,
+      summary: this.#summary(),
+      needed: rounded(needed),
+      moved: rounded(this.#moved),
+      steps: this.#steps,
+      nodes: nodes.map((node) => ({
+        ...node,
+        share: rounded(this.#shares.get(node.name)!),
+        before: holdingsOf(shards, node.name),
+        after: holdingsOf(this.#shards, node.name),
+      })),
+      notes: this.#notes(),
+    };
+  }
+
+  #replaceFailed(shard: Placed): void {
+    for (const from of shard.replicas.filter((name) => this.#nodes.get(name)!.state === 'failed')) {
+      // Fewer than half of the replicas may lack a write that was acknowledged at QUORUM.
+      if (shard.replicas.filter((name) => this.#up.includes(name)).length * 2 < shard.replicas.length) return;
+      const others = shard.replicas.filter((name) => name !== from);
+      const to = this.#bestTaker(shard, others);
+      if (to === undefined) return;
+      this.#add(shard, { kind: 'move', from, to }, 'failure', `${from} has been down for long`);
+    }
+  }
+
+  #spreadOverZones(shard: Placed): void {
+    for (;;) {
+      const { replicas, used } = shard;
+      const to = this.#bestTaker(shard, replicas);
+      const [from] = replicas
+        .filter((name) => !used.has(name))
+        .toSorted(
+          (a, b) =>
+            this.#inZone(replicas, b) - this.#inZone(replicas, a) || this.#over.get(b)! - this.#over.get(a)!,
+        );
+      if (from === undefined || to === undefined) return;
+      const [many, few] = [this.#inZone(replicas, from), this.#inZone(replicas, to)];
+      if (many - few < 2) return;
+      const reason = `zone ${this.#zoneOf(from)} has ${many} of its replicas, and zone ${this.#zoneOf(to)} has ${few}`;
+      this.#add(shard, { kind: 'move', from, to }, 'zones', reason);
+    }
+  }
+
+  /** The node that lacks most, in a zone that has the fewest of these replicas. */
+  #bestTaker(shard: Placed, replicas: readonly string[]): string | undefined {
+    return this.#up
+      .filter((name) => !shard.replicas.includes(name) && !shard.used.has(name))
+      .toSorted(
+        (a, b) =>
+          this.#inZone(replicas, a) - this.#inZone(replicas, b) || this.#over.get(a)! - this.#over.get(b)!,
+      )[0];
+  }
+
+  /** Each step is between the two nodes that are farthest apart, and that have a shard which brings them closer. */
+  #balance(kind: PlanStep['kind'], shards: readonly Placed[], budget: number): void {
+    const { by } = this.#input;
+    const pairs = new Set(this.#up.flatMap((from) => this.#up.map((to): Pair => ({ kind, from, to }))));
+    const held = new Map(this.#up.map((name) => [name, heldBy(shards, name)]));
+    const gap = ({ from, to }: Pair): number => this.#over.get(from)! - this.#over.get(to)!;
+    // A shard that is almost idle is not worth its copy.
+    const least =
+      by === 'load' ? (tolerance.load * sum(shards, (one) => ofPrimary(one, by))) / shards.length : 0;
+    for (;;) {
+      const [pair] = [...pairs].filter((one) => this.#isUneven(one)).toSorted((a, b) => gap(b) - gap(a));
+      if (pair === undefined) return;
+      const { from, to } = pair;
+      const shard = this.#bestShard(pair, held, { least, most: budget - this.#moved });
+      if (shard === undefined) {
+        pairs.delete(pair);
+        continue;
+      }
+      this.#add(shard, pair, 'balance', `${this.#standing(from)}; ${this.#standing(to)}`);
+      if (kind === 'move') held.get(to)!.push(...held.get(from)!.splice(held.get(from)!.indexOf(shard), 1));
+    }
+  }
+
+  #isUneven({ from, to }: Pair): boolean {
+    const isOff = (name: string): boolean =>
+      Math.abs(this.#over.get(name)!) > tolerance[this.#input.by] * this.#shares.get(name)!;
+    return this.#over.get(from)! > tiny && this.#over.get(to)! < -tiny && (isOff(from) || isOff(to));
+  }
+
+  /** The shard that fits best. Of equal ones, a small one of the collection that is most uneven between the two. */
+  #bestShard(
+    pair: Pair,
+    held: ReadonlyMap<string, readonly Placed[]>,
+    { least, most }: { readonly least: number; readonly most: number },
+  ): Placed | undefined {
+    const { kind, from, to } = pair;
+    const [excess, lack] = [this.#over.get(from)!, -this.#over.get(to)!];
+    const slack = kind === 'prefer' ? Infinity : this.#input.by === 'count' ? 1 : movedMax;
+    const limit = Math.min(most + tiny, slack * Math.max(excess, lack) + tiny, excess + lack - tiny);
+    const lead = new Map<string, number>();
+    for (const name of [from, to])
+      for (const { collection } of held.get(name)!)
+        lead.set(
+          collection,
+          (lead.get(collection) ?? 0) + (name === from ? 1 : -1) / this.#nodes.get(name)!.weight,
+        );
+    const misfit = (shard: Placed): number => Math.abs(this.#amount(shard, pair) - Math.min(excess, lack));
+    const compare = (a: Placed, b: Placed): number =>
+      misfit(a) - misfit(b) || lead.get(b.collection)! - lead.get(a.collection)! || a.bytes - b.bytes;
+    let best: Placed | undefined;
+    for (const shard of held.get(from)!) {
+      const amount = this.#amount(shard, pair);
+      if (amount <= least || amount > limit || (best !== undefined && compare(shard, best) >= 0)) continue;
+      if (this.#isAllowed(shard, pair)) best = shard;
+    }
+    return best;
+  }
+
+  #isAllowed({ replicas, used }: Placed, { kind, from, to }: Pair): boolean {
+    if (kind === 'prefer') return used.size === 0 && replicas[0] === from && replicas.includes(to);
+    if (used.has(from) || used.has(to) || replicas.includes(to)) return false;
+    return (
+      this.#zoneOf(from) === this.#zoneOf(to) || this.#inZone(replicas, to) < this.#inZone(replicas, from)
+    );
+  }
+
+  #amount(shard: Placed, { kind, from }: Pair): number {
+    return kind === 'prefer' ? ofPrimary(shard, this.#input.by) : amountOn(shard, from, this.#input.by);
+  }
+
+  #add(placed: Placed, pair: Pair, cause: PlanStep['cause'], reason: string): void {
+    const { collection, shard, replicas } = placed;
+    const { kind, from, to } = pair;
+    const amount = this.#amount(placed, pair);
+    const { rows, bytes } = kind === 'move' ? placed : { rows: 0, bytes: 0 };
+    this.#steps.push({ ...pair, collection, shard, replicas, rows, bytes, cause, reason });
+    this.#over.set(from, this.#over.get(from)! - amount).set(to, this.#over.get(to)! + amount);
+    placed.replicas = replicasAfter(replicas, pair);
+    placed.used.add(from).add(to);
+    if (kind === 'move') this.#moved += amount;
+  }
+
+  #zoneOf(name: string): string {
+    return this.#nodes.get(name)!.zone;
+  }
+
+  /** How many of the replicas are in the zone of this node. */
+  #inZone(replicas: readonly string[], name: string): number {
+    return replicas.filter((one) => this.#zoneOf(one) === this.#zoneOf(name)).length;
+  }
+
+  #standing(name: string): string {
+    const { by } = this.#input;
+    const share = this.#shares.get(name)!;
+    return `${name} has ${amountText(share + this.#over.get(name)!, by)}, and its share is ${amountText(share, by)}`;
+  }
+
+  #summary(): string {
+    if (this.#steps.length === 0) return 'nothing to do';
+    const moves = this.#steps.filter(({ kind }) => kind === 'move');
+    const bytes = amountText(
+      sum(moves, (step) => step.bytes),
+      'bytes',
+    );
+    const preferred = this.#steps.length - moves.length;
+    return [
+      ...(moves.length === 0 ? [] : [`move ${amountText(moves.length, 'count')} (${bytes})`]),
+      ...(preferred === 0 ? [] : [`change the primary of ${amountText(preferred, 'count')}`]),
+    ].join(', and ');
+  }
+
+  #notes(): string[] {
+    const { by, nodes, repairsOnly } = this.#input;
+    const moving = this.#shards.filter(({ isMoving }) => isMoving === true).length;
+    const ofNodes = nodes.flatMap(({ name, state }) => {
+      const kept = amountText(heldBy(this.#shards, name).length, 'count');
+      if (state === 'away') return [`${name} is away: it keeps ${kept}, and gets none`];
+      if (state === 'failed')
+        return heldBy(this.#shards, name).length === 0
+          ? []
+          : [
+              `${name} is down, but keeps ${kept}: fewer than half of the replicas are up, or no other node is free`,
+            ];
+      const allowed = by === 'count' ? 1 - tiny : tolerance[by] * this.#shares.get(name)! + tiny;
+      return repairsOnly === true || Math.abs(this.#over.get(name)!) <= allowed
+        ? []
+        : [`afterwards ${this.#standing(name)}: no further shard fits`];
+    });
+    return moving === 0 ? ofNodes : [...ofNodes, `other jobs are moving ${amountText(moving, 'count')}`];
+  }
+}
+
+export const replicasAfter = (replicas: readonly string[], { kind, from, to }: Pair): string[] =>
+  kind === 'move' ? replaced(replicas, from, to) : [to, ...replicas.filter((name) => name !== to)];
+
+function sharesOf({ nodes, shards, by }: PlanInput): Map<string, number> {
+  const staying = nodes.filter(({ state }) => state !== 'failed');
+  const shares = new Map(nodes.map(({ name }) => [name, 0]));
+  const give = (amount: number, replicas: number): void => {
+    for (const [name, part] of partsOf(staying, replicas))
+      shares.set(name, shares.get(name)! + part * amount);
+  };
+  for (const [replicas, same] of Map.groupBy(shards, (shard) => shard.replicas.length))
+    give(
+      sum(same, (shard) => ofReplica(shard, by)),
+      replicas,
+    );
+  give(
+    sum(shards, (shard) => ofPrimary(shard, by)),
+    1,
+  );
+  return shares;
+}
+
+function holdingsOf(shards: readonly PlanShard[], name: string): Holdings {
+  const held = heldBy(shards, name);
+  return {
+    shards: held.length,
+    primaryOf: held.filter(({ replicas }) => replicas[0] === name).length,
+    bytes: sum(held, ({ bytes }) => bytes),
+    load: rounded(sum(held, (shard) => amountOn(shard, name, 'load'))),
+  };
+}
+
+// Shares
+// -----------------------------------------------------------------------------
+
+interface Claim {
+  readonly weight: number;
+  readonly min: number;
+  readonly max: number;
+}
+
+/**
+ * Computes which part of the shards each node should hold: a number from 0 to 1. Together they are `replicas`, if there
+ * are that many nodes. The parts follow the weights, as far as two rules allow: a node holds at most one replica of a
+ * shard, and the replicas of a shard are spread evenly over the zones.
+ */
+export function partsOf(nodes: readonly WeightedNode[], replicas: number): Map<string, number> {
+  const zones = [...Map.groupBy(nodes, ({ zone }) => zone).values()];
+  // Every zone has `level` replicas of each shard, or one more.
+  let level = 0;
+  while (level < replicas && sum(zones, ({ length }) => Math.min(level + 1, length)) <= replicas) level += 1;
+  const ofZones = divide(
+    replicas,
+    zones.map((zone) => ({
+      weight: sum(zone, ({ weight }) => weight),
+      min: Math.min(level, zone.length),
+      max: Math.min(level + 1, zone.length),
+    })),
+  );
+  return new Map(
+    zones.flatMap((zone, at) => {
+      const claims = zone.map(({ weight }) => ({ weight, min: 0, max: 1 }));
+      return divide(ofZones[at]!, claims).map((part, place) => [zone[place]!.name, part] as const);
+    }),
+  );
+}
+
+/** Divides by weight, within the limits of each claim. */
+function divide(total: number, claims: readonly Claim[]): number[] {
+  const at = (rate: number): number[] =>
+    claims.map(({ weight, min, max }) => Math.min(max, Math.max(min, rate * weight)));
+  let low = 0;
+  let high = Math.max(0, ...claims.map(({ weight, max }) => max / weight));
+  for (let halved = 0; halved < 100; halved += 1) {
+    const middle = (low + high) / 2;
+    if (sum(at(middle), (part) => part) < total) low = middle;
+    else high = middle;
+  }
+  return at(high);
+}
