@@ -128,7 +128,7 @@ function walOf(shape: RowShape): Buffer[][] {
 }
 
 function joined(messages: readonly Buffer[]): DataChange[] {
-  const join = new TransactionJoin({ bytesMax: 2 ** 26, chunkKeys: 1000 });
+  const join = new TransactionJoin({ bytesMax: 2 ** 26, chunkKeys: 1000, deltas: true });
   for (const bytes of messages) {
     const message = parsePgoutput(bytes);
     if (message.kind === 'row') join.add(roles.get(message.relationId)!, message.tuple);

@@ -133,8 +133,13 @@ begin
     changed := pgquorum.crdt_assigned(version.crdt, target.fields, wanted,
       me, crdt_carry_out.counter, crdt_carry_out.hlc, crdt_carry_out.request);
   end if;
-  execute format('update %s k set crdt = $2, seen = $3, applied = false where %s', target.versions, target.matches)
-    using target.texts, changed, version.seen || jsonb_build_object(me, crdt_carry_out.counter);
+  -- If the key has no open conflicts, other nodes can apply this operation before the earlier ones of other nodes.
+  execute format('update %s k set crdt = $2, seen = $3, unopposed = $4, applied = false where %s',
+    target.versions, target.matches
+  ) using target.texts, changed, version.seen || jsonb_build_object(me, crdt_carry_out.counter),
+    case when not exists (select from pgquorum.conflict c
+      where c.collection = crdt_carry_out.collection and c.key = canonical and c.state = 'open'
+    ) then crdt_carry_out.counter end;
   if crdt_carry_out.request is not null then
     insert into pgquorum.request (collection, key, request, origin, counter, hlc)
       values (crdt_carry_out.collection, canonical, crdt_carry_out.request, me, crdt_carry_out.counter, 0);

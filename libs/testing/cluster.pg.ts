@@ -163,6 +163,7 @@ export function openWal(
     sole: options.sole ?? true,
     publication: start.source.publication,
     transactionBytesMax: options.transactionBytesMax ?? 64 * 1024 * 1024,
+    deltas: options.deltas ?? false,
     ...(options.confirmed ? { confirmed: true } : {}),
     ...(options.onRowless ? { onRowless: options.onRowless } : {}),
     ...(options.pace ? { pace: options.pace } : {}),
@@ -390,7 +391,7 @@ export class TestCluster implements AsyncDisposable {
     return [
       ...(await lines(`select 'row ' || t::text as line from public.${collection} t order by 1`)),
       ...(await lines(
-        `select 'version ' || (to_jsonb(v) - 'applied' ||
+        `select 'version ' || (to_jsonb(v) - 'applied' - 'unopposed' ||
           jsonb_build_object('seen', coalesce(v.seen, v.clock)))::text as line from pgquorum.version_${collection} v
           order by 1`,
       )),

@@ -26,7 +26,9 @@ test('a log that nodes read too goes on without them, and has them again when a 
     nodes: addresses,
     onMissed: (collection, keys) => void missed.push(`${collection} ${keys.join()}`),
   });
-  const read = () => elsewhere.read(client!, { collection: 'docs', wanted }, new AbortController().signal);
+  const read = async () => [
+    ...(await elsewhere.read(client!, { collection: 'docs', wanted }, new AbortController().signal)).values(),
+  ];
   expect(await read()).toEqual([]);
   expect(missed).toEqual(['docs k']);
   const before = performance.now();

@@ -50,7 +50,7 @@ export async function statesOf(node: TestNode, table: Table): Promise<Map<string
     `select ${markerSql.key(table, 't')} as key, 'row ' || concat_ws(', ', ${row.join(', ')}) as line from ${target} t
      union all
      select ${markerSql.key(table, 'v')},
-     'version ' || (to_jsonb(v) - 'applied' - ${table.key.map(({ name }) => `'${name}'`).join(' - ')}
+     'version ' || (to_jsonb(v) - 'applied' - 'unopposed' - ${table.key.map(({ name }) => `'${name}'`).join(' - ')}
        || jsonb_build_object('seen',
      coalesce(v.seen, v.clock)))::text from pgquorum.version_${table.name} v
      union all

@@ -123,10 +123,15 @@ function watchStatements(
   shard integer not null,
   request uuid,
   crdt jsonb,
+  unopposed bigint,
   constraint ${quoteName(`version_${table.collection}_pkey`)} primary key (${keys})${keyLimit(table)}
 ) with (fillfactor = 50)`,
     `comment on table ${version} is
       'Versions and tombstones of collection ${table.collection}. Only pgquorum writes this table.'`,
+    `comment on column ${version}.unopposed is
+      'The counter of the last operation on CRDT fields that found no open conflict of its key.'`,
+    // The WAL then has the version that each write replaced, which is its base (changelog/wal/join.ts).
+    `alter table ${version} replica identity full`,
     `create index ${quoteName(`version_${table.collection}_shard`)} on ${version} (shard, ${keys})`,
     ...versionTriggerStatements(table),
     ...triggerStatements({ ...table, ...definedInTable(definition) }, definition.conflicts, ownRole),

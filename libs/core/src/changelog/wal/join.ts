@@ -2,26 +2,31 @@
  * Joins the last row and the last version of each key that one transaction of the origin wrote. No I/O; it only keeps
  * its own state.
  *
- * Invariant: a change leaves this class only with a row and a version that belong together. Some changes cannot be
- * joined: a TOASTed value did not change and is missing, or rows were dropped because the transaction is too large.
- * Their keys are returned for re-reading, and columns from two reads are never mixed. `bytesMax` limits the memory in
- * use. Beyond it rows are dropped, and keys are returned in chunks while the transaction continues.
+ * Invariant: a change leaves this class only with a row and a version that belong together. The WAL leaves out TOASTed
+ * values that did not change. Such a value is taken from an earlier message of the same row, or the change becomes a
+ * delta (model/changes/delta.ts). If neither is exact, the key is returned for re-reading, and columns from two reads
+ * are never mixed. `bytesMax` limits the memory in use. Beyond it rows are dropped, and keys are returned for
+ * re-reading in chunks while the transaction continues.
+ *
+ * Version tables have replica identity full, so each update of a version comes with the version that it replaced.
  */
 import {
   keyText,
+  type Base,
   type ConflictRecord,
   type ConflictState,
   type DataChange,
   type KeyTexts,
-  type RowImage,
+  type RowDelta,
   type TableImage,
   type WriteChange,
 } from '../../model/changes/change.ts';
 import { conflictChange, recordFromJson, type ConflictJson } from '../../model/changes/conflict-record.ts';
-import type { Clock } from '../../model/clocks/clock.ts';
+import { fillDelta, isWholeRow, lacksRow } from '../../model/changes/delta.ts';
+import { includes, type Clock } from '../../model/clocks/clock.ts';
 import type { CrdtState } from '../../model/crdt/state.ts';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
-import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
+import { sameDot, type Dot, type HlcValue, type NodeNumber } from '../../model/clocks/dot.ts';
 import { unchanged, type Tuple } from './pgoutput.ts';
 import { readClock, readJsonbText, readKeyText, readUuid } from './values.ts';
 
@@ -68,6 +73,8 @@ export interface Joined {
   /** Collections with changes that cannot be read, and the reason. */
   readonly gaps: ReadonlyMap<string, string>;
   readonly bytes: number;
+  /** Whether the transaction is too large for memory, so that all its rows are read again. */
+  readonly tooLarge: boolean;
 }
 
 interface VersionEntry {
@@ -79,12 +86,23 @@ interface VersionEntry {
   readonly incomplete: boolean;
   /**
    * Set if the key has seen more than the clock of its version says. A write never leaves it set. An operation on CRDT
-   * fields does: it changes the state without a new version, so only the whole state includes it.
+   * fields does: it changes the state without a new version.
    */
   readonly seen: Clock | null;
+  /**
+   * The version before the transaction, or null if the key had none. Undefined if the WAL does not have it, or if
+   * replication wrote the key in between.
+   */
+  readonly before:
+    { readonly dot: Dot; readonly deleted: boolean; readonly seen: Clock | null } | null | undefined;
+  /** Whether the transaction left a version that has seen everything. At most operations followed it. */
+  readonly replacesAll: boolean;
+  /** Whether the last operation on CRDT fields found no open conflict of the key. */
+  readonly hasNoLosers: boolean;
+  readonly bytes: number;
 }
 
-type HeldRow = { readonly row: RowImage; readonly bytes: number } | 'reread';
+type HeldRow = { readonly row: RowDelta; readonly bytes: number } | 'reread';
 
 /** Approximate memory of an entry, without its values. */
 const entryBytes = 400;
@@ -100,8 +118,11 @@ export class TransactionJoin {
   private dropped = false;
   private readonly bytesMax: number;
   private readonly chunkKeys: number;
+  private readonly deltas: boolean;
 
-  constructor(options: { readonly bytesMax: number; readonly chunkKeys: number }) {
+  /** Without `deltas`, a change that lacks its row is returned for re-reading. */
+  constructor(options: { readonly bytesMax: number; readonly chunkKeys: number; readonly deltas: boolean }) {
+    this.deltas = options.deltas;
     this.bytesMax = options.bytesMax;
     this.chunkKeys = options.chunkKeys;
   }
@@ -140,14 +161,16 @@ export class TransactionJoin {
     if (this.dropped) return;
     const rows = mapOf(this.rows, role.table.collection);
     const key = keyText(keyOf(role.table, role.keyAt, tuple));
+    const row = rowOf(role, tuple, { key, rows });
     const before = rows.get(key);
     if (before !== undefined && before !== 'reread') this.bytes -= before.bytes;
-    if (tuple.incomplete) {
+    if (row === null) {
       rows.set(key, 'reread');
       return;
     }
-    const bytes = entryBytes + tuple.bytes;
-    rows.set(key, { row: { table: role.table, values: tuple.values() }, bytes });
+    // The values are slices, which keep their whole message in memory.
+    const bytes = entryBytes + tuple.message.length + (tuple.incomplete ? valueBytes(row) - tuple.bytes : 0);
+    rows.set(key, { row, bytes });
     this.bytes += bytes;
     this.checkBudget();
   }
@@ -156,8 +179,10 @@ export class TransactionJoin {
     const key = keyOf(role.table, role.keyAt, tuple);
     const versions = mapOf(this.versions, role.collection);
     const text = keyText(key);
-    if (!versions.has(text)) this.bytes += entryBytes;
-    versions.set(text, readVersionEntry(key, role.at, tuple));
+    const earlier = versions.get(text);
+    const entry = readVersionEntry(key, role.at, { tuple, earlier });
+    this.bytes += entry.bytes - (earlier?.bytes ?? 0);
+    versions.set(text, entry);
     this.checkBudget();
   }
 
@@ -183,6 +208,7 @@ export class TransactionJoin {
   private checkBudget(): void {
     if (this.bytes <= this.bytesMax || this.dropped) return;
     this.dropped = true;
+    this.bytes = 0;
     this.rows.clear();
     for (const record of this.conflicts) this.conflictMarks.set(record.id, record);
     this.conflicts = [];
@@ -210,8 +236,13 @@ export class TransactionJoin {
       const rows = this.rows.get(collection);
       for (const [text, entry] of versions) {
         if (entry.applied) continue;
-        const change = joinOne(collection, entry, rows?.get(text));
-        if (change === null)
+        // An earlier chunk may have had the first version of the key.
+        const change = joinOne(
+          collection,
+          this.dropped ? { ...entry, before: undefined } : entry,
+          rows?.get(text),
+        );
+        if (change === null || (!this.deltas && lacksRow(change)))
           reread.push({ collection, key: entry.key, version: entry.version, seen: entry.seen });
         else changes.push(change);
       }
@@ -225,6 +256,7 @@ export class TransactionJoin {
       unversioned: this.unversioned(),
       gaps: this.gaps,
       bytes: this.bytes,
+      tooLarge: this.dropped,
     };
     this.rows.clear();
     this.versions.clear();
@@ -237,22 +269,68 @@ export class TransactionJoin {
   }
 }
 
+/**
+ * Returns the row of a message, or null if it must be read again. A value that is still left out is that of the row
+ * which had this key before the transaction.
+ */
+function rowOf(
+  { table, keyAt }: RelationRole & { kind: 'rows' },
+  tuple: Tuple,
+  { key, rows }: { readonly key: string; readonly rows: ReadonlyMap<string, HeldRow> },
+): RowDelta | null {
+  const values = tuple.values();
+  if (values === null) return null;
+  if (!tuple.incomplete) return { table, values };
+  // If the replica identity is another index, the WAL does not show whether the row had another key before.
+  if (tuple.before === null || !keyAt.every((at) => table.columns[at]!.isKey)) return null;
+  const formerKey = tuple.before === 'same' ? key : keyText(keyOf(table, keyAt, tuple.before));
+  const former = rows.get(formerKey);
+  if (former === undefined) return formerKey === key ? { table, values } : null;
+  if (former === 'reread' || former.row.table !== table) return null;
+  const row = fillDelta({ table, values }, former.row)!;
+  return formerKey === key || isWholeRow(row) ? row : null;
+}
+
+const valueBytes = ({ values }: RowDelta): number =>
+  values.reduce((sum, value) => sum + (value?.length ?? 0), 0);
+
+/** Returns null if the key must be read again. */
 function joinOne(collection: string, entry: VersionEntry, held: HeldRow | undefined): WriteChange | null {
-  if (entry.incomplete || entry.seen !== null) return null;
-  if (!entry.version.deleted && (held === undefined || held === 'reread')) return null;
-  const row = entry.version.deleted || held === undefined || held === 'reread' ? null : held.row;
-  return {
+  const { key, shard, version, seen, before } = entry;
+  if (entry.incomplete) return null;
+  const change = {
     kind: 'write',
     collection,
-    key: entry.key,
-    shard: entry.shard,
-    version: entry.version,
-    row,
-    seen: null,
+    key,
+    shard,
+    version,
+    row: null,
+    seen,
     losers: [],
     requests: [],
-  };
+  } as const;
+  if (!entry.replacesAll) return isOperation(entry) ? { ...change, base: baseOfOperation(entry) } : null;
+  const based = before === undefined ? change : { ...change, base: before && { dot: before.dot } };
+  if (version.deleted) return based;
+  if (held === undefined || held === 'reread') return null;
+  if (isWholeRow(held.row)) return { ...based, row: held.row };
+  return before?.deleted === false && !sameDot(before.dot, version.dot)
+    ? { ...based, delta: held.row }
+    : null;
 }
+
+/** Operations on CRDT fields keep the version of a live row, and add their dots to `seen`. */
+const isOperation = ({ before, version, seen }: VersionEntry): boolean =>
+  before?.deleted === false &&
+  !version.deleted &&
+  sameDot(before.dot, version.dot) &&
+  !includes(before.seen ?? version.clock, seen!);
+
+/** Without losers, a target needs only the winner. It need not have the earlier operations, which are in the state. */
+const baseOfOperation = ({ before, version, hasNoLosers }: VersionEntry): Base => ({
+  dot: version.dot,
+  seen: (hasNoLosers ? null : before!.seen) ?? version.clock,
+});
 
 function mapOf<V>(maps: Map<string, Map<string, V>>, name: string): Map<string, V> {
   let found = maps.get(name);
@@ -268,27 +346,56 @@ const textOf = (tuple: Tuple, column: number | undefined): string => bytesOf(tup
 const keyOf = (table: TableImage, keyAt: readonly number[], tuple: Tuple): KeyTexts =>
   keyAt.map((at) => readKeyText(table.columns[at]!.type, bytesOf(tuple, at)));
 
-function readVersionEntry(key: KeyTexts, at: Readonly<Record<string, number>>, tuple: Tuple): VersionEntry {
+function readBefore(at: Readonly<Record<string, number>>, { before }: Tuple): VersionEntry['before'] {
+  if (before === null) return null;
+  if (before === 'same' || !before.has(at.origin!) || before.incomplete) return undefined;
+  return {
+    dot: readDot(at, before),
+    deleted: before.message[before.startOf(at.deleted)] === 1,
+    seen: before.has(at.seen!) ? readClock(bytesOf(before, at.seen)) : null,
+  };
+}
+
+const readDot = (at: Readonly<Record<string, number>>, tuple: Tuple): Dot => ({
+  origin: tuple.message.readInt16BE(tuple.startOf(at.origin)) as NodeNumber,
+  counter: Number(tuple.message.readBigInt64BE(tuple.startOf(at.counter))),
+});
+
+/** Whether this very update set the column `unopposed`. A value from an earlier update may be out of date. */
+function isUnopposed(column: number | undefined, tuple: Tuple): boolean {
+  const { before } = tuple;
+  if (column === undefined || !tuple.has(column) || before === null || before === 'same') return false;
+  return !before.has(column) || !bytesOf(before, column).equals(bytesOf(tuple, column));
+}
+
+/** `earlier` is the entry of the same key from earlier in the transaction. */
+function readVersionEntry(
+  key: KeyTexts,
+  at: Readonly<Record<string, number>>,
+  { tuple, earlier }: { readonly tuple: Tuple; readonly earlier: VersionEntry | undefined },
+): VersionEntry {
   const { message } = tuple;
   const optional = (column: number): Buffer | null => (tuple.has(column) ? bytesOf(tuple, column) : null);
   const request = optional(at.request!);
   const crdt = optional(at.crdt!);
   const seen = optional(at.seen!);
   const clockMissing = tuple.at(at.clock!) === unchanged;
+  const applied = message[tuple.startOf(at.applied)] === 1;
   return {
     key,
     shard: message.readInt32BE(tuple.startOf(at.shard)) as ShardNumber,
-    applied: message[tuple.startOf(at.applied)] === 1,
+    applied,
     incomplete: tuple.incomplete,
     seen: seen === null ? null : readClock(seen),
+    before: applied ? undefined : earlier === undefined ? readBefore(at, tuple) : earlier.before,
+    replacesAll: !applied && (seen === null || earlier?.replacesAll === true),
+    hasNoLosers: isUnopposed(at.unopposed, tuple),
+    bytes: entryBytes + (crdt?.length ?? 0),
     version: {
       rank: message.readInt16BE(tuple.startOf(at.rank)),
       epoch: message.readBigInt64BE(tuple.startOf(at.epoch)) as Epoch,
       hlc: message.readBigInt64BE(tuple.startOf(at.hlc)) as HlcValue,
-      dot: {
-        origin: message.readInt16BE(tuple.startOf(at.origin)) as NodeNumber,
-        counter: Number(message.readBigInt64BE(tuple.startOf(at.counter))),
-      },
+      dot: readDot(at, tuple),
       clock: clockMissing ? {} : readClock(bytesOf(tuple, at.clock)),
       deleted: message[tuple.startOf(at.deleted)] === 1,
       request: request === null ? null : readUuid(request),

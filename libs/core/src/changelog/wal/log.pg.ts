@@ -6,31 +6,21 @@
  * monotonic, or the LSNs of keepalives, with which an idle reader advances.
  */
 import type pg from 'pg';
-import { noteUnversionedSql } from '../../collections/unversioned-writes.ts';
-import {
-  keyText,
-  type Change,
-  type LogBatch,
-  type Position,
-  type WriteChange,
-} from '../../model/changes/change.ts';
-import { covers, includes, type Clock } from '../../model/clocks/clock.ts';
+import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
 import { lsnFromText } from '../lsn.ts';
 import type { ChangeLogReader, HeldPositions, Positions } from '../port.ts';
 import { OriginCatalog } from './catalog.pg.ts';
-import { TransactionJoin, type Joined, type RelationRole, type Reread } from './join.ts';
+import { TransactionJoin, type Joined, type RelationRole } from './join.ts';
 import { parsePgoutput, type PgoutputMessage, type Tuple } from './pgoutput.ts';
 import { PublicationCheck } from './publication.pg.ts';
 import { ReplicaFallback, type ReplicaFallbackOptions } from './replica-fallback.pg.ts';
-import { rereadConflicts, rereadWrites } from './reread.pg.ts';
+import { reasonOf, Rereader } from './rereader.pg.ts';
 import { SlotStream } from './slot.pg.ts';
-import { partsBySize } from './state-size.pg.ts';
 
 export interface WalOptions {
   readonly node: NodeAddress;
@@ -39,6 +29,11 @@ export interface WalOptions {
   /** Oid of the publication for which the slot was created. */
   readonly publication: number | null;
   readonly transactionBytesMax: number;
+  /**
+   * Set for a reader that has the earlier rows: it gets deltas and operations on CRDT fields as they are in the WAL
+   * (model/changes/delta.ts). For other readers the whole states of these keys are read from the tables.
+   */
+  readonly deltas?: boolean;
   /** If set, `slot` is the name of a temporary copy of one of these slots. See SlotOptions. */
   readonly copyOf?: readonly string[];
   /** See SlotOptions. */
@@ -70,9 +65,6 @@ interface OpenTransaction {
   readonly commitLsn: bigint;
   readonly commitTimeMs: number;
 }
-
-/** The result of one message. Several batches if rows have to be read again. */
-type Handled = LogBatch | AsyncGenerator<LogBatch> | null;
 
 const lockedMs = 10_000;
 
@@ -168,14 +160,13 @@ class Reading {
   };
   private readonly catalog: OriginCatalog;
   private readonly published: PublicationCheck;
-  private readonly fallback: ReplicaFallback | null;
+  private readonly rereader: Rereader;
   private readonly roles = new Map<number, RelationRole>();
   private readonly types = new Map<number, string>();
-  private readonly sent = new SentStates();
   private transaction: OpenTransaction | null = null;
   /** The newest position that the stream has passed but not yet reported to the consumer. */
   private passed: Position | null = null;
-  /** The newest position that was returned. While the origin is idle, keepalives repeat it or may be behind it. */
+  /** The newest position that was returned, or that waits in the rereader. While the origin is idle, keepalives repeat it or may be behind it. */
   private reached: Position;
 
   constructor(options: Reading['options']) {
@@ -183,7 +174,14 @@ class Reading {
     this.reached = options.from;
     this.catalog = new OriginCatalog(options.sql);
     this.published = new PublicationCheck(options.sql, options);
-    this.fallback = options.fallback === undefined ? null : new ReplicaFallback(options.fallback);
+    this.rereader = new Rereader({
+      ...options,
+      catalog: this.catalog,
+      fallback: options.fallback === undefined ? null : new ReplicaFallback(options.fallback),
+      bytesMax: Math.min(chunkBytes, options.transactionBytesMax),
+      keysMax: chunkKeys,
+      spend: (bytes) => options.stream.spend(bytes),
+    });
   }
 
   async begin(): Promise<void> {
@@ -194,7 +192,12 @@ class Reading {
   async *batches(): AsyncGenerator<LogBatch> {
     const { stream, signal } = this.options;
     for (;;) {
+      if (this.rereader.isFull) yield* this.rereader.drain();
       let message = stream.poll();
+      if (message === null && !this.rereader.isEmpty) {
+        yield* this.rereader.drain(); // the messages that arrive meanwhile share the next read
+        continue;
+      }
       if (message === null) {
         if (this.passed !== null) yield this.passedBatch();
         message = await stream.next(signal);
@@ -209,14 +212,12 @@ class Reading {
       }
       const handled = this.handle(parsePgoutput(message.message));
       const batch = handled instanceof Promise ? await handled : handled;
-      if (batch === null) continue;
-      if (Symbol.asyncIterator in batch) yield* batch;
-      else yield batch;
+      if (batch !== null) yield batch;
     }
   }
 
   /** Returns null if there is nothing to return yet. Waits only if it has to query the origin. */
-  private handle(message: PgoutputMessage): Handled | Promise<null> {
+  private handle(message: PgoutputMessage): LogBatch | null | Promise<null> {
     switch (message.kind) {
       case 'row': {
         const { join } = this.current();
@@ -231,7 +232,11 @@ class Reading {
       }
       case 'begin':
         this.transaction = {
-          join: new TransactionJoin({ bytesMax: this.options.transactionBytesMax, chunkKeys }),
+          join: new TransactionJoin({
+            bytesMax: this.options.transactionBytesMax,
+            chunkKeys,
+            deltas: this.options.deltas === true,
+          }),
           commitLsn: message.commitLsn,
           commitTimeMs: message.commitTimeMs,
         };
@@ -257,122 +262,19 @@ class Reading {
     return this.transaction;
   }
 
-  private commit(endLsn: bigint): Handled {
+  private commit(endLsn: bigint): LogBatch | null {
     const joined = this.current().join.take();
-    return joined.unversioned.length === 0
-      ? this.committed(joined, endLsn)
-      : this.noteUnversioned(joined, endLsn);
+    const batch = isEmpty(joined) ? null : this.finish(joined, endLsn);
+    this.transaction = null;
+    if (isEmpty(joined)) this.passed = endLsn;
+    else this.reached = endLsn;
+    return batch;
   }
 
-  /**
-   * Rows without versions cannot be sent. The origin records them, and health reports them
-   * (collections/unversioned-writes.ts).
-   */
-  private async *noteUnversioned(joined: Joined, endLsn: bigint): AsyncGenerator<LogBatch> {
-    const at = new Date(this.current().commitTimeMs);
-    await this.options.sql.query(noteUnversionedSql, [joined.unversioned, at]);
-    const batch = this.committed(joined, endLsn);
-    if (batch === null) return;
-    if (Symbol.asyncIterator in batch) yield* batch;
-    else yield batch;
-  }
-
-  private committed(joined: Joined, endLsn: bigint): Handled {
-    if (
-      joined.changes.length === 0 &&
-      joined.reread.length === 0 &&
-      joined.rereadConflicts.length === 0 &&
-      !joined.heartbeat &&
-      joined.gaps.size === 0
-    ) {
-      this.transaction = null;
-      this.passed = endLsn;
-      return null;
-    }
-    return this.finish(joined, endLsn);
-  }
-
-  private finish(joined: Joined, position: Position | null): Handled {
-    // Readers outside the cluster get every operation.
-    const reread =
-      this.fallback === null ? joined.reread.filter((one) => !this.sent.hasOperation(one)) : joined.reread;
-    if (reread.length === 0 && joined.rereadConflicts.length === 0)
-      return this.batch(joined, joined.changes, position);
-    return this.reread({ ...joined, reread }, position);
-  }
-
-  /**
-   * Returns the rows in parts, so that a transaction that was too large for memory is never held as a whole. Only the
-   * last part has the position.
-   */
-  private async *reread(joined: Joined, position: Position | null): AsyncGenerator<LogBatch> {
-    const { sql, stream, signal } = this.options;
-    const { heartbeat } = joined;
-    const gaps = new Map(joined.gaps);
-    let part: { bytes: number; changes: Change[] } = joined;
-    for (const [collection, wanted] of Map.groupBy(joined.reread, (one) => one.collection))
-      try {
-        for await (const changes of this.rereadParts(collection, wanted)) {
-          if (part.changes.length > 0)
-            yield this.batch({ heartbeat: false, gaps: noGaps, bytes: part.bytes }, part.changes, null);
-          part = { bytes: rowBytes(changes), changes };
-          stream.spend(part.bytes);
-        }
-      } catch (cause) {
-        if (signal.aborted || isUnreachable(cause)) throw cause;
-        gaps.set(collection, reasonOf(cause));
-      }
-    if (joined.rereadConflicts.length > 0)
-      part.changes.push(...(await rereadConflicts(sql, joined.rereadConflicts, signal)));
-    yield this.batch({ heartbeat, gaps, bytes: part.bytes }, part.changes, position);
-  }
-
-  private async *rereadParts(collection: string, wanted: readonly Reread[]): AsyncGenerator<WriteChange[]> {
-    const { sql, signal, onRowless, transactionBytesMax } = this.options;
-    const bytesMax = Math.min(chunkBytes, transactionBytesMax);
-    for (let at = 0; at < wanted.length; at += chunkKeys) {
-      const chunk = wanted.slice(at, at + chunkKeys);
-      const parts = await this.catalog.reading(collection, (source) =>
-        partsBySize(sql, source, chunk, bytesMax),
-      );
-      for (const part of parts ?? []) {
-        const result = await this.catalog.reading(collection, (source) =>
-          rereadWrites(sql, source, part, signal),
-        );
-        if (result === undefined) break; // the collection was dropped meanwhile, with all its rows
-        if (result.rowless.length > 0) onRowless?.(collection, result.rowless.map(keyText));
-        const { changes, cleaned } = result;
-        for (const change of changes) this.sent.note(change);
-        if (cleaned.length > 0 && this.fallback !== null)
-          changes.push(...(await this.fallback.read(sql, { collection, wanted: cleaned }, signal)));
-        yield changes;
-      }
-    }
-  }
-
-  private batch(
-    { heartbeat, gaps, bytes }: Pick<Joined, 'heartbeat' | 'gaps' | 'bytes'>,
-    changes: readonly Change[],
-    position: Position | null,
-  ): LogBatch {
+  private finish(joined: Joined, position: Position | null): LogBatch | null {
     const { commitLsn, commitTimeMs } = this.current();
-    if (position !== null) {
-      this.transaction = null;
-      this.passed = null;
-      this.reached = position;
-    }
-    const all: Change[] = heartbeat || gaps.size > 0 ? [...changes] : (changes as Change[]);
-    for (const [collection, reason] of gaps) all.push({ kind: 'gap', collection, reason });
-    if (heartbeat) all.push({ kind: 'heartbeat' });
-    return {
-      origin: this.options.origin,
-      stream: 0,
-      changes: all,
-      position,
-      commitTimeMs,
-      commitLsn,
-      bytes,
-    };
+    this.passed = null; // an older position must not come between the parts of a transaction
+    return this.rereader.add({ joined, position, commitLsn, commitTimeMs });
   }
 
   private passedBatch(): LogBatch {
@@ -391,7 +293,12 @@ class Reading {
   }
 }
 
-const noGaps: Joined['gaps'] = new Map();
+/** The end of a large transaction is never empty: its earlier parts wait for a position. */
+const isEmpty = (joined: Joined): boolean =>
+  joined.changes.length + joined.reread.length + joined.rereadConflicts.length === 0 &&
+  joined.gaps.size + joined.unversioned.length === 0 &&
+  !joined.heartbeat &&
+  !joined.tooLarge;
 
 /** If a row cannot be read, its collection gets a gap. The other collections continue. */
 function addRow(join: TransactionJoin, role: RelationRole, tuple: Tuple): void {
@@ -402,50 +309,3 @@ function addRow(join: TransactionJoin, role: RelationRole, tuple: Tuple): void {
     join.miss(role.table.collection, reasonOf(cause));
   }
 }
-
-/** Returns the error message without its details, which may quote row data. */
-const reasonOf = (cause: unknown): string =>
-  (isPgquorumError(cause) ? cause.detail : String((cause as Error).message)).slice(0, 500);
-
-const rowBytes = (changes: readonly WriteChange[]): number =>
-  changes.reduce(
-    (sum, { row }) => (row?.values ?? []).reduce((bytes, value) => bytes + (value?.length ?? 0), sum),
-    0,
-  );
-
-const keysMax = 10_000;
-
-/**
- * Remembers what each key had seen when a reader recently returned its state.
- *
- * An operation on CRDT fields makes no new version. For each operation the whole state is read again and returned. That
- * state includes all operations that were committed before the read, so the next operations in the log may have nothing
- * new. Without this class, each operation on a busy counter would cost a read, and a reader that is behind would stay
- * behind.
- *
- * Invariant: a state is left out only if the same reader returned it earlier. A reader that continues from a later
- * position has already received it.
- */
-class SentStates {
-  readonly #seen = new Map<string, Clock>();
-
-  note({ collection, key, version, seen }: WriteChange): void {
-    if (version.crdt === null) return;
-    const name = nameOf(collection, key);
-    this.#seen.delete(name);
-    this.#seen.set(name, seen ?? version.clock);
-    if (this.#seen.size > keysMax) this.#seen.delete(this.#seen.keys().next().value!);
-  }
-
-  /**
-   * Whether a state that includes this operation was returned. Never true for a write, because each write is returned
-   * separately.
-   */
-  hasOperation({ collection, key, version, seen }: Reread): boolean {
-    if (seen === null) return false;
-    const sent = this.#seen.get(nameOf(collection, key));
-    return sent !== undefined && covers(sent, version.dot) && includes(sent, seen);
-  }
-}
-
-const nameOf = (collection: string, key: Reread['key']): string => `${collection} ${keyText(key)}`;

@@ -25,7 +25,7 @@ export interface Relation {
 export const unchanged: unique symbol = Symbol('unchanged');
 export type TupleValue = Buffer | null | typeof unchanged;
 
-const absentLength = { sqlNull: -1, unchanged: -2 } as const;
+const absentLength = { sqlNull: -1, unchanged: -2, text: -3 } as const;
 
 /**
  * The columns of a row, inside the message that contains them. A slice is made only for columns that are read, because
@@ -35,10 +35,16 @@ export class Tuple {
   readonly message: Buffer;
   /** Start and length of each column, one after the other. */
   private readonly places: readonly number[];
-  /** Whether a value is missing. Then the row has to be read from its table. */
+  /** Whether a value is missing. */
   readonly incomplete: boolean;
+  /**
+   * Null for an insert. For an update, the columns of the replica identity as they were before, or `same` if Postgres
+   * left them out because they did not change.
+   */
+  readonly before: Tuple | 'same' | null;
 
-  constructor(message: Buffer, places: readonly number[], incomplete: boolean) {
+  constructor(message: Buffer, places: readonly number[], incomplete: boolean, before: Tuple['before']) {
+    this.before = before;
     this.message = message;
     this.places = places;
     this.incomplete = incomplete;
@@ -47,7 +53,7 @@ export class Tuple {
   at(column: number): TupleValue {
     const length = this.places[2 * column + 1];
     if (length === undefined || length === absentLength.sqlNull) return null;
-    if (length === absentLength.unchanged) return unchanged;
+    if (length < 0) return unchanged;
     const start = this.places[2 * column]!;
     return this.message.subarray(start, start + length);
   }
@@ -67,11 +73,14 @@ export class Tuple {
     return (this.places[2 * column + 1] ?? -1) >= 0;
   }
 
-  /** Only for a complete tuple. */
-  values(): (Buffer | null)[] {
-    const values: (Buffer | null)[] = [];
-    for (let column = 0; column < this.places.length / 2; column += 1)
-      values.push(this.at(column) as Buffer | null);
+  /** Values that did not change and were left out are undefined. Returns null if a value came as text. */
+  values(): (Buffer | null | undefined)[] | null {
+    const values: (Buffer | null | undefined)[] = [];
+    for (let column = 0; column < this.places.length / 2; column += 1) {
+      if (this.places[2 * column + 1] === absentLength.text) return null;
+      const value = this.at(column);
+      values.push(value === unchanged ? undefined : value);
+    }
     return values;
   }
 
@@ -99,7 +108,7 @@ const ignored: PgoutputMessage = { kind: 'ignored' };
 export function parsePgoutput(message: Buffer): PgoutputMessage {
   switch (message[0]) {
     case 0x49: // I: relation id, 'N', tuple
-      return { kind: 'row', relationId: message.readUInt32BE(1), tuple: readTuple(message, 6).tuple };
+      return { kind: 'row', relationId: message.readUInt32BE(1), tuple: readTuple(message, 6, null).tuple };
     case 0x55: // U: relation id, optionally 'K' or 'O' and the old tuple, then 'N' and the new tuple
       return parseUpdate(message);
     case 0x42: // B
@@ -131,20 +140,20 @@ export function parsePgoutput(message: Buffer): PgoutputMessage {
  */
 function parseUpdate(message: Buffer): PgoutputMessage {
   let at = 5;
-  let old: readonly number[] | undefined;
+  let before: Tuple | 'same' = 'same';
   if (message[at] !== 0x4e) {
-    const read = readTuple(message, at + 1);
+    const read = readTuple(message, at + 1, null);
     at = read.end;
-    old = read.places;
+    before = read.tuple;
   }
-  return { kind: 'row', relationId: message.readUInt32BE(1), tuple: readTuple(message, at + 1, old).tuple };
+  return {
+    kind: 'row',
+    relationId: message.readUInt32BE(1),
+    tuple: readTuple(message, at + 1, before).tuple,
+  };
 }
 
-function readTuple(
-  message: Buffer,
-  start: number,
-  old?: readonly number[],
-): { tuple: Tuple; places: readonly number[]; end: number } {
+function readTuple(message: Buffer, start: number, before: Tuple['before']): { tuple: Tuple; end: number } {
   const count = message.readUInt16BE(start);
   const places: number[] = [];
   let incomplete = false;
@@ -157,10 +166,10 @@ function readTuple(
       places.push(at + 4, length);
       at += 4 + length;
     } else if (kind === 0x6e) places.push(0, absentLength.sqlNull);
-    else if (kind === 0x75 && old !== undefined && old[2 * column + 1]! >= 0)
-      places.push(old[2 * column]!, old[2 * column + 1]!);
+    else if (kind === 0x75 && before instanceof Tuple && before.has(column))
+      places.push(before.startOf(column), before.endOf(column) - before.startOf(column));
     else if (kind === 0x75 || kind === 0x74) {
-      places.push(0, absentLength.unchanged);
+      places.push(0, kind === 0x75 ? absentLength.unchanged : absentLength.text);
       incomplete = true;
       if (kind === 0x74) at += 4 + message.readUInt32BE(at); // text format: the type has no binary output
     } else
@@ -169,7 +178,7 @@ function readTuple(
         `a column has the format ${kind}, which this version of pgquorum does not know in pgoutput`,
       );
   }
-  return { tuple: new Tuple(message, places, incomplete), places, end: at };
+  return { tuple: new Tuple(message, places, incomplete, before), end: at };
 }
 
 function parseRelation(message: Buffer): Relation {

@@ -46,9 +46,9 @@ export class ReplicaFallback {
     origin: pg.Client,
     { collection, wanted }: { readonly collection: string; readonly wanted: readonly Reread[] },
     signal: AbortSignal,
-  ): Promise<WriteChange[]> {
+  ): Promise<Map<Reread, WriteChange>> {
     const { onMissed } = this.#options;
-    const found: WriteChange[] = [];
+    const found = new Map<Reread, WriteChange>();
     const until = performance.now() + (onMissed === undefined ? visibleWithinMs : missedAfterMs);
     for (let missing = wanted; missing.length > 0;) {
       signal.throwIfAborted();
@@ -61,7 +61,7 @@ export class ReplicaFallback {
         const answer = await readAt(node, collection, here);
         if (answer === null) this.#retryAtMs.set(node.name, performance.now() + retryAfterMs);
         else {
-          found.push(...answer.changes);
+          for (const [one, state] of answer.changes) found.set(one, state);
           missing = missing.filter((one) => !answer.known.has(one));
           if (answer.known.size > 0) this.#unresponsive.delete(node.name);
         }
@@ -103,7 +103,7 @@ async function findReplicas(
 }
 
 interface ReplicaAnswer {
-  readonly changes: readonly WriteChange[];
+  readonly changes: readonly (readonly [Reread, WriteChange])[];
   /**
    * Changes whose current state this node knows. If the change is a deletion that was purged, there is no state to
    * return.
@@ -134,7 +134,9 @@ async function readAt(
       });
       const changes = known.flatMap((one) => {
         const state = states.get(keyText(one.key));
-        return state === undefined || isRowless(source, state) ? [] : [withRequest(state, one)];
+        return state === undefined || isRowless(source, state)
+          ? []
+          : [[one, withRequest(state, one)] as const];
       });
       return { changes, known: new Set(known) };
     });

@@ -1,6 +1,6 @@
 /**
- * Reads whole states again with SQL. This is needed for rows with TOASTed values that the WAL left out, and for
- * transactions that are too large for memory.
+ * Reads whole states again with SQL. This is needed if the WAL left out TOASTed values and the change cannot be a delta,
+ * and for transactions that are too large for memory.
  *
  * Row, version and open losers come from the snapshot of one statement, and are never mixed with anything else. Two
  * things could go wrong:
@@ -52,7 +52,7 @@ export const visibleWithinMs = 60_000;
 const deletedAfterMs = 5000;
 
 export interface RereadResult {
-  readonly changes: WriteChange[];
+  readonly states: Map<Reread, WriteChange>;
   /**
    * Keys whose version says that the row exists, but whose row is gone. It was removed without firing the triggers.
    * There is nothing to publish.
@@ -68,7 +68,8 @@ export async function rereadWrites(
   wanted: readonly Reread[],
   signal: AbortSignal,
 ): Promise<RereadResult> {
-  const found: WriteChange[] = [];
+  const found = new Map<Reread, WriteChange>();
+  const rowless: KeyTexts[] = [];
   const cleaned: Reread[] = [];
   let missing = wanted;
   const deadline = performance.now() + visibleWithinMs;
@@ -77,14 +78,15 @@ export async function rereadWrites(
     const states = await readStates(
       client,
       source,
-      missing.map((one) => one.key),
+      [...new Map(missing.map(({ key }) => [keyText(key), key])).values()],
       { requests: 'none' },
     );
     const invisible: Reread[] = [];
     for (const one of missing) {
       const state = states.get(keyText(one.key));
-      if (state !== undefined && isVisible(state, one)) found.push(withRequest(state, one));
-      else invisible.push(one);
+      if (state === undefined || !isVisible(state, one)) invisible.push(one);
+      else if (isRowless(source, state)) rowless.push(one.key);
+      else found.set(one, withRequest(state, one));
     }
     missing = invisible;
     if (missing.length === 0) break;
@@ -105,11 +107,7 @@ export async function rereadWrites(
     await sleep(5);
   }
   await waitFlushed(client);
-  return {
-    changes: found.filter((change) => !isRowless(source, change)),
-    rowless: found.filter((change) => isRowless(source, change)).map((change) => change.key),
-    cleaned,
-  };
+  return { states: found, rowless, cleaned };
 }
 
 /** Whether the version says that the row exists, but the row is gone. */

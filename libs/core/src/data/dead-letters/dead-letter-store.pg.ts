@@ -43,6 +43,10 @@ export class DeadLetterStore {
     this.#nodes = nodes;
   }
 
+  peersOf(node: Node): readonly Node[] {
+    return this.#nodes.all.filter((other) => other !== node);
+  }
+
   /** Newest first. */
   async list(query: DeadLetterQuery, deadline: Deadline): Promise<DeadLetterPage> {
     const asked = query.node === null ? this.#nodes.all : [this.#node(query.node)];

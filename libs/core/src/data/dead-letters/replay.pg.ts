@@ -11,6 +11,7 @@ import { nothingWritten, type ApplyCounts } from '../../replication/apply/target
 import { oneTransactionLimit } from '../../replication/apply/parking/parking.pg.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
+import { StateFetcher } from '../../replication/unparking/state-fetcher.pg.ts';
 import { isDataChange, keyText, type Change, type DataChange } from '../../model/changes/change.ts';
 import { changeCodec } from '../../changelog/encoding/codec.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -79,8 +80,29 @@ export class DeadLetterReplay {
     return 'kind' in together ? this.#refuse(session, letter, alone) : together;
   }
 
-  /** Returns the reason if the dead letters cannot be applied. */
+  /**
+   * Returns the reason if the dead letters cannot be applied. If a letter has left out values that the node does not
+   * have, the whole state of its key from another node takes its place.
+   */
   async #attempt(
+    session: ApplySession,
+    letter: DeadLetter,
+    letters: readonly Pick<DeadLetter, 'number' | 'change'>[],
+  ): Promise<ApplyCounts | Obstacle> {
+    const result = await this.#attemptAsGiven(session, letter, letters);
+    if (!('kind' in result) || result.kind !== 'needs-row') return result;
+    await using fetcher = new StateFetcher({ logger: this.#logger });
+    const wanted = result.needed.map(({ change }) => change);
+    const { states } = await fetcher.fetch(wanted, this.#store.peersOf(letter.node));
+    if (states.size === 0) return result;
+    const fetched = letters.map(({ number, change }) => ({
+      number,
+      change: (change.kind === 'write' ? states.get(change) : undefined) ?? change,
+    }));
+    return this.#attemptAsGiven(session, letter, fetched);
+  }
+
+  async #attemptAsGiven(
     session: ApplySession,
     { by, node }: DeadLetter,
     letters: readonly Pick<DeadLetter, 'number' | 'change'>[],
@@ -104,7 +126,9 @@ export class DeadLetterReplay {
     const why =
       failure.kind === 'retry'
         ? 'another transaction uses the rows that it would change'
-        : 'the node refuses the change';
+        : failure.kind === 'needs-row'
+          ? 'the change has left out unchanged values, and no node that answers has its whole row'
+          : 'the node refuses the change';
     const sqlstate = failure.sqlstate === null ? '' : ` (SQLSTATE ${failure.sqlstate})`;
     throw new PgquorumError('replay_failed', `dead letter ${id}: ${why}${sqlstate}`, {
       extra: {

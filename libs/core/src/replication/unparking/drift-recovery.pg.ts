@@ -4,7 +4,7 @@
  * origin. These have usually seen the parked changes, which are then deleted. If the origin's table was replaced, it
  * may not know some of the writes: those are applied without the dropped columns.
  */
-import { keyText } from '../../model/changes/change.ts';
+import { keyText, type TableImage } from '../../model/changes/change.ts';
 import { baseTypeNameSql } from '../../collections/type-name.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
@@ -12,7 +12,7 @@ import { withConnection } from '../../postgres/connect.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
-import { covers } from '../../model/clocks/clock.ts';
+import { covers, includes } from '../../model/clocks/clock.ts';
 import { NodeCopy } from '../copy/copy.pg.ts';
 import { CollectionStatements } from '../apply/target/collection-statements.pg.ts';
 import { removeParked, type Flow, type ParkedChange } from '../apply/parking/parking.pg.ts';
@@ -93,8 +93,10 @@ export class DriftRecovery {
           'a row that was copied in place of parked changes was refused',
         );
     const seen = await this.#seen(session, collection, [...keys.values()]);
-    const isDone = ({ change }: ParkedChange): boolean =>
-      change.kind === 'write' && covers(seen.get(keyText(change.key)) ?? {}, change.version.dot);
+    const isDone = ({ change }: ParkedChange): boolean => {
+      const here = seen.get(keyText(change.key)) ?? {};
+      return change.kind === 'write' && covers(here, change.version.dot) && includes(here, change.seen ?? {});
+    };
     const done = parked.filter(isDone);
     if (done.length > 0) {
       await removeParked(
@@ -149,14 +151,13 @@ export class DriftRecovery {
 
 function withColumns(parked: ParkedChange, names: ReadonlySet<string>): ParkedChange {
   const { change } = parked;
-  if (change.kind !== 'write' || change.row === null) return parked;
-  const { table, values } = change.row;
-  const has = (at: number): boolean => names.has(table.columns[at]!.name);
-  const row = {
-    table: { ...table, columns: table.columns.filter((_, at) => has(at)) },
-    values: values.filter((_, at) => has(at)),
-  };
-  return { ...parked, change: { ...change, row } };
+  if (change.kind !== 'write') return parked;
+  const cut = <V>({ table, values }: { readonly table: TableImage; readonly values: readonly V[] }) => ({
+    table: { ...table, columns: table.columns.filter(({ name }) => names.has(name)) },
+    values: values.filter((_, at) => names.has(table.columns[at]!.name)),
+  });
+  if (change.delta !== undefined) return { ...parked, change: { ...change, delta: cut(change.delta) } };
+  return change.row === null ? parked : { ...parked, change: { ...change, row: cut(change.row) } };
 }
 
 export interface ParkedDrainOptions {

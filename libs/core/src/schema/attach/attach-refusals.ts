@@ -37,6 +37,7 @@ const versionColumns = new Set([
   'shard',
   'request',
   'crdt',
+  'unopposed',
 ]);
 
 /** The tables in which common tools record the migrations that a database has run. */

@@ -186,7 +186,10 @@ export class TargetCatalog {
 }
 
 /** The values of an incoming row, with type oids replaced by those of the target. */
-export const valuesFor = (columns: readonly TargetColumn[], row: RowImage): (Buffer | null)[] =>
+export const valuesFor = (
+  columns: readonly TargetColumn[],
+  row: Pick<RowImage, 'values'>,
+): (Buffer | null)[] =>
   row.values.map((value, at) => {
     const { shape, named, name } = columns[at]!;
     if (value === null) return null;

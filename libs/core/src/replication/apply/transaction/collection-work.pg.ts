@@ -8,10 +8,12 @@ import {
   type ConflictChange,
   type ConflictRecord,
   type DataChange,
+  type RowDelta,
   type RowImage,
   type TableImage,
 } from '../../../model/changes/change.ts';
 import { recordToJson } from '../../../model/changes/conflict-record.ts';
+import { isWholeRow } from '../../../model/changes/delta.ts';
 import { dotText, sameDot, type Dot } from '../../../model/clocks/dot.ts';
 import {
   absentState,
@@ -28,16 +30,18 @@ import { quoteText } from '../../../postgres/identifier.ts';
 import { settled } from '../../../postgres/settled.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { CollectionStatements } from '../target/collection-statements.pg.ts';
-import { ValuesNotFreed, type ApplyCounts } from '../target/outcomes.ts';
+import { RowsNeeded, ValuesNotFreed, type ApplyCounts, type NeededRow } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { checkHeld, checkSkipped } from '../target/shard-roles.ts';
 import { checkMissing, missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
 import { matchColumns } from '../target/target.pg.ts';
 import type { WatchedStatement, WrittenKeys } from './caused-changes.ts';
+import { completeRows } from './kept-values.pg.ts';
 import { isKeptApart, mostAdvanced, requestsOf, type KeyWork, type Planned } from './key-work.ts';
 import { LocalStates } from './local-states.pg.ts';
 import { LoserRows } from './loser-rows.pg.ts';
-import { isNothing, planKey, type ReceivedState, type RowSource } from './plan.ts';
+import { planWrites } from './plan-writes.ts';
+import { isNothing, type RowSource } from './plan.ts';
 import { freeAssignments, RowWrites, type RowWriting } from './row-writes.pg.ts';
 import * as sql from './statements.ts';
 import { holdingSql, keyOrderSql } from './statements.ts';
@@ -45,6 +49,15 @@ import { writeVersions } from './version-writes.pg.ts';
 
 /** For this many keys or more, `copy` is cheaper than a prepared statement. */
 const copyKeysMin = 16;
+
+/** Decides what to write in all collections of a transaction. Throws RowsNeeded if changes lack their rows. */
+export async function prepareAll(works: readonly CollectionWork[], counts: ApplyCounts): Promise<void> {
+  const needed: NeededRow[] = [];
+  for (const work of works) needed.push(...(await work.decide()));
+  if (needed.length > 0) throw new RowsNeeded(needed);
+  const disturbed = works.some((work) => work.mayChangeOtherRows);
+  for (const work of works) await work.prepare(counts, { disturbed });
+}
 
 export class CollectionWork {
   private readonly statements: CollectionStatements;
@@ -70,6 +83,8 @@ export class CollectionWork {
   hasDropped = false;
   /** Rows of versions that had lost earlier and win now. */
   private readonly returning = new Map<KeyWork, RowImage>();
+  /** Winners of which only the columns that came are written. */
+  private readonly deltas = new Map<KeyWork, RowDelta>();
   /** Assignments that give rows temporary unique values before the rows are written. Null if that is not needed. */
   private freeing: string | null = null;
   private writing: {
@@ -103,7 +118,8 @@ export class CollectionWork {
         this.conflictChanges.push(change);
         continue;
       }
-      if (change.row !== null) this.lacking.note(change.row.table); // finds schema drift before anything is locked
+      const row = change.delta ?? change.row;
+      if (row !== null) this.lacking.note(row.table); // finds schema drift before anything is locked
       const text = keyText(change.key);
       const known = this.keys.get(text);
       if (known === undefined)
@@ -158,25 +174,19 @@ export class CollectionWork {
         local === undefined
           ? absentState // a conflict record may arrive before the first write of its key
           : { winner: { version: local.version, row: { kind: 'local' } }, seen: local.seen, losers };
-      const incoming = work.writes.map((write, at): ReceivedState => ({
-        winner: { version: write.version, row: { kind: 'incoming', at } },
-        seen: write.seen ?? write.version.clock,
-        losers: write.losers.map((record) => ({
-          version: record.loser,
-          row: { kind: 'record', dot: record.loser.dot },
-        })),
-        requests: write.requests,
-      }));
-      const copied = this.copied || (this.whole && this.local.roles.get(work.shard) === 'joining');
+      const copying = this.local.roles.get(work.shard) === 'joining';
+      const copied = this.copied || (this.whole && copying);
       const horizon = copied ? noHorizon : (this.local.horizons.get(work.shard) ?? noHorizon);
-      const plan = planKey(state, incoming, this.local.requests.get(text) ?? noRequests, horizon);
-      if (!isNothing(plan)) planned.push({ work, local, plan, horizon });
+      const requests = this.local.requests.get(text) ?? noRequests;
+      const present = this.local.present.has(text);
+      const { plan, rows, needed } = planWrites({ state, present, requests, horizon, copying }, work.writes);
+      if (!isNothing(plan) || needed.length > 0) planned.push({ work, local, plan, rows, needed, horizon });
     }
     return this.order === null ? planned : inOrder(this.order, planned, ({ work }) => work.key);
   }
 
-  /** Decides what to write, and reads the rows of losers. */
-  async prepare(counts: ApplyCounts): Promise<void> {
+  /** Decides what to write. Returns the changes that cannot be applied without their whole rows. */
+  async decide(): Promise<readonly NeededRow[]> {
     let planned = this.plan();
     // Only a new loser can be a repeat of a request.
     const maybeRepeated = planned.some(({ plan }) =>
@@ -189,7 +199,22 @@ export class CollectionWork {
       (await this.local.readRequestClocks(undone.map(({ work }) => keyText(work.key))))
     )
       planned = this.plan();
-    const winners = planned.filter((one) => one.plan.winner !== null);
+    this.writing = { planned, winners: planned.filter((one) => one.plan.winner !== null), records: [] };
+    const needed = planned.flatMap((one) => one.needed);
+    if (!needed.some(({ baseUnseen }) => baseUnseen) || !(await this.local.isBeingCopied())) return needed;
+    return needed.map(({ change }) => ({ change, baseUnseen: false }));
+  }
+
+  /** Whether a trigger or a foreign key may change or delete rows, in any collection, before they are written. */
+  get mayChangeOtherRows(): boolean {
+    const { userTriggers, acting } = this.local;
+    return userTriggers || (acting && this.writing.winners.some(({ plan }) => plan.winner!.version.deleted));
+  }
+
+  /** Reads the rows that the writes need. `disturbed`: see mayChangeOtherRows. */
+  async prepare(counts: ApplyCounts, { disturbed }: { readonly disturbed: boolean }): Promise<void> {
+    const { planned, winners } = this.writing;
+    await this.fillRows(planned, { keeping: !disturbed && this.writes !== 'replace' && !this.lacking.any });
     counts.vanished += this.local.vanished;
     counts.written += winners.length;
     counts.skipped += this.passedCount + this.keys.size - winners.length;
@@ -201,6 +226,34 @@ export class CollectionWork {
     counts.conflicts += records.length;
     counts.found.push(...records);
     this.writing = { planned, winners, records };
+  }
+
+  /**
+   * Puts whole rows in the place of the deltas that the plans need. With `keeping`, a winner stays a delta: its row
+   * exists until it is updated, and nothing else changes it.
+   */
+  private async fillRows(
+    planned: readonly Planned[],
+    { keeping }: { readonly keeping: boolean },
+  ): Promise<void> {
+    const partial: { work: KeyWork; key: KeyWork['key']; at: number; row: RowDelta }[] = [];
+    for (const { work, plan, rows } of planned) {
+      if (work.writes.every(({ delta }) => delta === undefined)) continue;
+      for (const one of [plan.winner, ...plan.newLosers.map(({ loser }) => loser)]) {
+        if (one?.row.kind !== 'incoming' || one.version.deleted) continue;
+        const { at } = one.row;
+        const row = rows[at]!;
+        if (isWholeRow(row)) work.writes[at] = { ...work.writes[at]!, row };
+        else if (keeping && one === plan.winner) this.deltas.set(work, row);
+        else partial.push({ work, key: work.key, at, row });
+      }
+    }
+    if (partial.length === 0) return;
+    const whole = await completeRows(this.statements, partial);
+    const left = partial.filter((one) => !whole.has(one));
+    if (left.length > 0)
+      throw new RowsNeeded(left.map(({ work, at }) => ({ change: work.writes[at]!, baseUnseen: false })));
+    for (const [{ work, at }, row] of whole) work.writes[at] = { ...work.writes[at]!, row };
   }
 
   private async readReturning(winners: readonly Planned[]): Promise<void> {
@@ -334,12 +387,14 @@ export class CollectionWork {
     const fresh: RowImage[] = [];
     for (const { work, plan } of winners) {
       const { version, row } = plan.winner!;
-      if (version.deleted) continue;
+      if (version.deleted || this.deltas.has(work)) continue;
       const absent = this.order !== null && !this.local.present.has(keyText(work.key));
       (absent ? fresh : images).push(
         row.kind === 'incoming' ? work.writes[row.at]!.row! : this.returning.get(work)!,
       );
     }
+    // An update may give up a unique value that a new row needs.
+    this.rows.updateAll([...this.deltas.values()], sent);
     this.rows.copyAll(fresh, sent);
     this.rows.upsertAll(images, sent);
   }
@@ -427,6 +482,11 @@ class IncompleteRows {
     this.#statements = statements;
   }
 
+  /** Whether any incoming row lacks a column. */
+  get any(): boolean {
+    return this.#known.values().some((missing) => missing.length > 0);
+  }
+
   /** Throws `schema_drift` if rows with these columns cannot be written here. */
   note(image: TableImage): void {
     if (this.#known.has(image)) return;
@@ -440,7 +500,7 @@ class IncompleteRows {
    * Call this while the rows are locked. A row that loses a conflict may be overwritten, because its record keeps it.
    */
   async check(winners: readonly Planned[]): Promise<void> {
-    if ([...this.#known.values()].every((missing) => missing.length === 0)) return;
+    if (!this.any) return;
     const keys = new Map<readonly TargetColumn[], (readonly string[])[]>();
     for (const { work, local, plan } of winners) {
       const { row, version } = plan.winner!;

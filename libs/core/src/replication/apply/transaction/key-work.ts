@@ -7,7 +7,7 @@ import type { RememberedRequest } from '../../../model/versioning/merge.ts';
 import { isKeyedRequest } from '../../../model/versioning/request-id.ts';
 import type { Version } from '../../../model/versioning/version.ts';
 import { sameDot, type Dot } from '../../../model/clocks/dot.ts';
-import type { KeyPlan } from './plan.ts';
+import type { WritesPlan } from './plan-writes.ts';
 
 export interface KeyWork {
   readonly key: readonly string[];
@@ -21,10 +21,9 @@ export interface LocalVersion {
   readonly seenText: string;
 }
 
-export interface Planned {
+export interface Planned extends WritesPlan {
   readonly work: KeyWork;
   readonly local: LocalVersion | undefined;
-  readonly plan: KeyPlan;
   readonly horizon: PurgeHorizon;
 }
 

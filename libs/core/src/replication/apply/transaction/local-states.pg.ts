@@ -150,6 +150,15 @@ export class LocalStates {
     });
   }
 
+  /** Whether this node is copying the collection, because it is new or has missed changes. */
+  async isBeingCopied(): Promise<boolean> {
+    const { session, table } = this.statements;
+    const { rows } = await session.run<{ copying: boolean }>('copying', sql.beingCopiedSql, [
+      table.collection,
+    ]);
+    return rows[0]!.copying;
+  }
+
   /** Reads the stored records of the incoming requests. Returns false if there are none. */
   async readRequests(works: readonly KeyWork[]): Promise<boolean> {
     const { session, table } = this.statements;

@@ -4,7 +4,7 @@
  */
 import type { RowDelta, WriteChange } from '../../../model/changes/change.ts';
 import { deltaStep, fillDelta, lacksRow, type DeltaStep } from '../../../model/changes/delta.ts';
-import { join } from '../../../model/clocks/clock.ts';
+import { join, sameClock } from '../../../model/clocks/clock.ts';
 import { dotText } from '../../../model/clocks/dot.ts';
 import type { KeyState, KnownRequests } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
@@ -96,5 +96,6 @@ const receivedOf = (write: WriteChange, at: number): ReceivedState => ({
   seen: write.seen ?? write.version.clock,
   losers: write.losers.map(({ loser }) => ({ version: loser, row: { kind: 'record', dot: loser.dot } })),
   requests: write.requests,
-  isOperation: write.base?.seen !== undefined,
+  // If the origin had no losers, the operation is a whole state except for its row.
+  isOperation: write.base?.seen !== undefined && !sameClock(write.base.seen, write.version.clock),
 });

@@ -1,13 +1,16 @@
 /** Writes the rows of a batch, and detects whether a user's trigger changed them. */
-import type { RowImage } from '../../../model/changes/change.ts';
+import type { RowDelta, RowImage } from '../../../model/changes/change.ts';
 import { PgquorumError } from '../../../platform/errors/error.ts';
 import { arrayOf, type ColumnArray } from '../../../postgres/binary-array.ts';
 import { quoteName, quoteTable } from '../../../postgres/identifier.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { shortHash, type CollectionStatements } from '../target/collection-statements.pg.ts';
 import { binaryRows } from '../target/copy-format.ts';
+import { ConcurrentLocalWrite } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
 import { matchColumns, valuesFor } from '../target/target.pg.ts';
+import { groupByColumns } from './kept-values.pg.ts';
 import * as sql from './statements.ts';
 
 /** The protocol counts parameters in 16 bits. */
@@ -73,6 +76,41 @@ export class RowWrites {
       this.upsert(matchColumns(this.statements.table, image), rows, sent);
   }
 
+  /** Updates the columns that the deltas contain. Their rows must be locked. Adds the pending answers to `sent`. */
+  updateAll(deltas: readonly RowDelta[], sent: Promise<unknown>[]): void {
+    const { session, table } = this.statements;
+    const checked = (cause: unknown): never => {
+      throw hasCondition(cause, 'division_by_zero')
+        ? new ConcurrentLocalWrite(`a row of ${table.collection} is gone`, { cause })
+        : cause;
+    };
+    for (const rows of groupByColumns(deltas, (row) => row)) {
+      const { table: image, values: first } = rows[0]!;
+      const isSent = (_: unknown, at: number): boolean => first[at] !== undefined;
+      const columns = matchColumns(table, image).filter(isSent);
+      if (columns.length === table.key.length) continue;
+      const given = rows.map(({ values }) =>
+        valuesFor(columns, { values: values.filter(isSent) as (Buffer | null)[] }),
+      );
+      if (columns.some((column) => column.goesAlone)) {
+        for (const some of inStatements(given, columns))
+          sent.push(
+            session.client
+              .query(sql.updateColumnsSql(table, columns, some.length), some.flat())
+              .catch(checked),
+          );
+        continue;
+      }
+      const signature = columns.map(({ name }) => name).join(' ');
+      const name = this.statements.named(`delta ${signature.length} ${shortHash(signature)}`);
+      sent.push(
+        session
+          .runBulk(name, sql.updateColumnsSql(table, columns, null), arraysOf(given, columns))
+          .catch(checked),
+      );
+    }
+  }
+
   private upsert(
     columns: readonly TargetColumn[],
     rows: readonly RowImage[],
@@ -84,10 +122,7 @@ export class RowWrites {
       .join(' ');
     const given = rows.map((row) => valuesFor(columns, row));
     if (!columns.some((column) => column.goesAlone)) {
-      const arrays = columns.map((column, at): ColumnArray => ({
-        elementOid: column.typeOid,
-        values: given.map((values) => values[at]!),
-      }));
+      const arrays = arraysOf(given, columns);
       sent.push(
         session.runBulk(
           this.statements.named(
@@ -107,9 +142,7 @@ export class RowWrites {
         );
       return;
     }
-    const perStatement = Math.max(1, Math.floor(parametersMax / columns.length));
-    for (let at = 0; at < rows.length; at += perStatement) {
-      const some = given.slice(at, at + perStatement);
+    for (const some of inStatements(given, columns)) {
       const values = some.flat();
       sent.push(
         session.client.query(sql.upsertValuesSql(table, columns, some.length, this.replacing), values),
@@ -132,6 +165,17 @@ export class RowWrites {
         `a trigger or rule on ${table.schema}.${table.table} changes the rows that replication writes`,
       );
   }
+}
+
+type Values = readonly (Buffer | null)[];
+
+const arraysOf = (rows: readonly Values[], columns: readonly TargetColumn[]): ColumnArray[] =>
+  columns.map((column, at) => ({ elementOid: column.typeOid, values: rows.map((values) => values[at]!) }));
+
+/** Divides rows that need one parameter per value. */
+function* inStatements(rows: readonly Values[], columns: readonly TargetColumn[]): Generator<Values[]> {
+  const perStatement = Math.max(1, Math.floor(parametersMax / columns.length));
+  for (let at = 0; at < rows.length; at += perStatement) yield rows.slice(at, at + perStatement);
 }
 
 /*

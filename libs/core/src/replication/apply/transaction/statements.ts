@@ -107,6 +107,10 @@ export const tableStateAsOriginSql = tableStateSql(false);
 
 export const checkShardsSql = `select shard, role from pgquorum.hold_shards($1, $2::int[])`;
 
+export const beingCopiedSql = `select exists (select from pgquorum.source s where s.state <> 'ready')
+  or exists (select from pgquorum.pause p where p.collection = $1 and p.missed)
+  or exists (select from pgquorum.collection c where c.name = $1 and c.refill) as copying`;
+
 /** From now on the triggers of collections report which rows are written: see caused-changes.ts. */
 export const watchSql = `select set_config('pgquorum.touched', 'on', true)`;
 /** Reads and clears the report. */
@@ -314,6 +318,44 @@ export const upsertValuesSql = (
   replacing: boolean,
 ): string => writeRowsSql(table, columns, { source: `(values ${valuesList(columns, rows)})`, replacing });
 
+/**
+ * Updates only these columns of rows that exist. The others keep their stored values, so Postgres neither writes a long
+ * value again nor adds it to an index if the update stays on its page. `rows` is null for one array per column.
+ */
+export function updateColumnsSql(
+  table: TargetTable,
+  columns: readonly TargetColumn[],
+  rows: number | null,
+): string {
+  const isKey = ({ name }: TargetColumn): boolean => table.key.some((key) => key.name === name);
+  const pairs = (keys: boolean, alias: string): string[] =>
+    columns.flatMap((column, at) =>
+      isKey(column) === keys ? [`${alias}${quoteName(column.name)} = u.c${at}`] : [],
+    );
+  const source =
+    rows === null
+      ? `unnest(${parameters(columns.map((column) => column.sqlType))})`
+      : `(values ${valuesList(columns, rows)})`;
+  return allWritten(
+    `update ${quoteTable({ schema: table.schema, name: table.table })} t set ${pairs(false, '').join(', ')}
+      from ${source} u(${names(columns.length, 'c').join(', ')}) where ${pairs(true, 't.').join(' and ')}`,
+    rows === null ? undefined : String(rows),
+  );
+}
+
+/** Keys and the binary values of some columns. The last parameter is the number of bytes after which it stops. */
+export function keptValuesSql(table: TargetTable, columns: readonly TargetColumn[]): string {
+  const key = keySource(table);
+  const values = names(columns.length, 'c');
+  const fields = [...names(table.key.length, 'k'), ...values].join(', ');
+  const bytes = values.map((value) => `coalesce(octet_length(${value}), 0)`).join(' + ');
+  return `select ${fields} from (select r.*, sum(${bytes}) over (rows unbounded preceding) - (${bytes}) as before
+    from (select ${key.columns('t')}, ${columns.map(({ name, send }) => `${send}(t.${quoteName(name)})`).join(', ')}
+      from ${quoteTable({ schema: table.schema, name: table.table })} t join ${key.from} on ${key.match('t')}
+      offset 0) r(${fields})) r
+    where before < $${table.key.length + 1}::bigint`;
+}
+
 /** Returns the rows that differ from what was sent, because a user's trigger or rule changed them. */
 export function compareRowsSql(table: TargetTable, columns: readonly TargetColumn[]): string {
   const fields = names(columns.length, 'c');
@@ -385,10 +427,10 @@ const versionFields: readonly (readonly [string, string])[] = [
 
 /**
  * Divides by zero, and so fails, unless one version was written per key. If fewer were written, a local write was
- * committed in between. $1 must be an array of the keys.
+ * committed in between. Without `count`, $1 must be an array with one element per key.
  */
-const allWritten = (writing: string): string =>
-  `with written as (${writing} returning 1) select 1 / (count(*) = cardinality($1))::int from written`;
+const allWritten = (writing: string, count = 'cardinality($1)'): string =>
+  `with written as (${writing} returning 1) select 1 / (count(*) = ${count})::int from written`;
 
 /** Compare-and-set: updates a version only if its dot and `seen` are still as they were read. */
 export const updateVersionsSql = perTable((table) => {

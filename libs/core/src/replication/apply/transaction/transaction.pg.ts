@@ -34,7 +34,7 @@ import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { hold } from '../../../postgres/driver/pipeline.pg.ts';
 import { progressAloneSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
-import { CollectionWork } from './collection-work.pg.ts';
+import { CollectionWork, prepareAll } from './collection-work.pg.ts';
 import { collectionEpochOf } from '../../../collections/epoch.ts';
 import { readEpoch } from './local-states.pg.ts';
 
@@ -134,7 +134,7 @@ async function applyOnce(
         'schema_drift',
         `the write was made in a collection ${dropped.collection} that is dropped`,
       );
-    for (const work of works) await work.prepare(counts);
+    await prepareAll(works, counts);
     const sent: Promise<unknown>[] = [];
     let checked: boolean;
     // Send the commit with the writes, to save a round trip. If a write fails, the commit becomes a rollback.

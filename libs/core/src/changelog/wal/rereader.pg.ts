@@ -1,0 +1,254 @@
+/**
+ * Completes transactions for which the WAL is not enough, by reading from the origin's tables. One read serves many
+ * consecutive transactions, so a reader that is far from its origin does not pay round trips for each of them.
+ *
+ * Invariant: transactions leave in the order in which they came, and about `bytesMax` of states are in memory at most.
+ */
+import type pg from 'pg';
+import { noteUnversionedSql } from '../../collections/unversioned-writes.ts';
+import {
+  keyText,
+  type Change,
+  type ConflictChange,
+  type LogBatch,
+  type Position,
+  type RowByRow,
+  type WriteChange,
+} from '../../model/changes/change.ts';
+import { sameClock } from '../../model/clocks/clock.ts';
+import { sameDot, type NodeNumber } from '../../model/clocks/dot.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import type { OriginCatalog } from './catalog.pg.ts';
+import type { Joined, Reread } from './join.ts';
+import type { ReplicaFallback } from './replica-fallback.pg.ts';
+import { rereadConflicts, rereadWrites } from './reread.pg.ts';
+import { partsBySize } from './state-size.pg.ts';
+
+/** A transaction as the WAL has it, or a part of a large one. Only the last part has a position. */
+export interface JoinedTransaction {
+  readonly joined: Joined;
+  readonly position: Position | null;
+  readonly commitLsn: bigint;
+  readonly commitTimeMs: number;
+}
+
+export interface RereaderOptions {
+  readonly origin: NodeNumber;
+  readonly sql: pg.Client;
+  readonly catalog: OriginCatalog;
+  readonly fallback: ReplicaFallback | null;
+  readonly signal: AbortSignal;
+  readonly bytesMax: number;
+  /** How many keys are read in one statement. */
+  readonly keysMax: number;
+  /** Called with the bytes that were read, for the bandwidth limit. */
+  readonly spend: (bytes: number) => void;
+  readonly onRowless?: ((collection: string, keys: readonly string[]) => void) | undefined;
+}
+
+/** The state of a key that was read again. Null if there is nothing to send. */
+type Found = WriteChange | null;
+
+export class Rereader {
+  readonly #options: RereaderOptions;
+  #held: JoinedTransaction[] = [];
+  #keys = 0;
+  #bytes = 0;
+
+  constructor(options: RereaderOptions) {
+    this.#options = options;
+  }
+
+  get isEmpty(): boolean {
+    return this.#held.length === 0;
+  }
+
+  /** If true, call `drain` before adding more. */
+  get isFull(): boolean {
+    const { keysMax, bytesMax } = this.#options;
+    return this.#keys >= keysMax || this.#bytes >= bytesMax || this.#held.length >= keysMax;
+  }
+
+  /** Returns the batch at once if it needs no query and nothing waits before it. Otherwise `drain` returns it. */
+  add(transaction: JoinedTransaction): LogBatch | null {
+    const { joined, position } = transaction;
+    const keys = joined.reread.length + joined.rereadConflicts.length;
+    if (this.isEmpty && keys === 0 && joined.unversioned.length === 0)
+      return this.#batch(transaction, {
+        changes: withSigns(joined.changes, joined),
+        bytes: joined.bytes,
+        position,
+        rowByRow: joined.tooLarge ? 'size' : undefined,
+      });
+    this.#held.push(transaction);
+    this.#keys += keys;
+    this.#bytes += joined.bytes;
+    return null;
+  }
+
+  async *drain(): AsyncGenerator<LogBatch> {
+    const held = this.#held;
+    [this.#held, this.#keys, this.#bytes] = [[], 0, 0];
+    await this.#noteUnversioned(held);
+    const records = await this.#records(held);
+    const wanted = Map.groupBy(
+      held.flatMap(({ joined }) => joined.reread),
+      ({ collection }) => collection,
+    );
+    const bytesMax = Math.ceil(this.#options.bytesMax / Math.max(1, wanted.size));
+    const queues = new Map(
+      wanted
+        .entries()
+        .map(([collection, keys]) => [collection, new StateQueue(this.#parts(collection, keys, bytesMax))]),
+    );
+    for (const transaction of held) yield* this.#complete(transaction, queues, records);
+  }
+
+  /**
+   * Rows without versions cannot be sent. The origin records them, and health reports them
+   * (collections/unversioned-writes.ts).
+   */
+  async #noteUnversioned(held: readonly JoinedTransaction[]): Promise<void> {
+    const latest = new Map<string, number>();
+    for (const { joined, commitTimeMs } of held)
+      for (const collection of joined.unversioned) latest.set(collection, commitTimeMs);
+    for (const [collection, atMs] of latest)
+      await this.#options.sql.query(noteUnversionedSql, [[collection], new Date(atMs)]);
+  }
+
+  /** Maps ids to conflict records. Each has reached the last state that the transactions name. */
+  async #records(held: readonly JoinedTransaction[]): Promise<ReadonlyMap<string, ConflictChange>> {
+    const marks = new Map(
+      held.flatMap(({ joined }) => joined.rereadConflicts).map((mark) => [mark.id, mark]),
+    );
+    if (marks.size === 0) return new Map();
+    const read = await rereadConflicts(this.#options.sql, [...marks.values()], this.#options.signal);
+    return new Map(read.map((change) => [change.record.id, change]));
+  }
+
+  /** Returns a transaction in several batches if its states do not fit into memory together. */
+  async *#complete(
+    transaction: JoinedTransaction,
+    queues: ReadonlyMap<string, StateQueue>,
+    records: ReadonlyMap<string, ConflictChange>,
+  ): AsyncGenerator<LogBatch> {
+    const { joined, position } = transaction;
+    const gaps = new Map(joined.gaps);
+    let changes: Change[] = [...joined.changes];
+    let bytes = changes.length === 0 ? 0 : joined.bytes;
+    let rowByRow: RowByRow | undefined = joined.tooLarge ? 'size' : undefined;
+    for (const [collection, wanted] of Map.groupBy(joined.reread, (one) => one.collection))
+      try {
+        let at = 0;
+        for await (const found of queues.get(collection)!.take(wanted.length)) {
+          const states = found.filter((state) => state !== null);
+          if (changes.length > 0 && bytes + rowBytes(states) > this.#options.bytesMax) {
+            yield this.#batch(transaction, { changes, bytes, position: null, rowByRow });
+            [changes, bytes] = [[], 0];
+          }
+          if (found.some((state, offset) => isNewer(state, wanted[at + offset]!))) rowByRow ??= 'fetched';
+          at += found.length;
+          changes.push(...states);
+          bytes += rowBytes(states);
+        }
+      } catch (cause) {
+        if (this.#options.signal.aborted || isUnreachable(cause)) throw cause;
+        gaps.set(collection, reasonOf(cause));
+      }
+    changes.push(...joined.rereadConflicts.flatMap(({ id }) => records.get(id) ?? []));
+    changes = withSigns(changes, { gaps, heartbeat: joined.heartbeat });
+    yield this.#batch(transaction, { changes, bytes, position, rowByRow });
+  }
+
+  /** Returns one result for each wanted key, in order. Ends early if the collection was dropped, with all its rows. */
+  async *#parts(collection: string, wanted: readonly Reread[], bytesMax: number): AsyncGenerator<Found[]> {
+    const { sql, catalog, fallback, signal, keysMax, spend, onRowless } = this.#options;
+    for (let at = 0; at < wanted.length; at += keysMax) {
+      const chunk = wanted.slice(at, at + keysMax);
+      const parts = await catalog.reading(collection, (source) => partsBySize(sql, source, chunk, bytesMax));
+      if (parts === undefined) return;
+      for (const part of parts) {
+        const result = await catalog.reading(collection, (source) => rereadWrites(sql, source, part, signal));
+        if (result === undefined) return;
+        const { states, rowless, cleaned } = result;
+        if (rowless.length > 0) onRowless?.(collection, rowless.map(keyText));
+        if (cleaned.length > 0 && fallback !== null)
+          for (const [one, state] of await fallback.read(sql, { collection, wanted: cleaned }, signal))
+            states.set(one, state);
+        spend(rowBytes([...states.values()]));
+        yield part.map((one) => states.get(one) ?? null);
+      }
+    }
+  }
+
+  #batch(
+    { commitLsn, commitTimeMs }: JoinedTransaction,
+    part: Pick<LogBatch, 'changes' | 'bytes' | 'position'> & { readonly rowByRow: RowByRow | undefined },
+  ): LogBatch {
+    const { changes, bytes, position, rowByRow } = part;
+    const batch = {
+      origin: this.#options.origin,
+      stream: 0,
+      changes,
+      position,
+      commitTimeMs,
+      commitLsn,
+      bytes,
+    };
+    return rowByRow === undefined ? batch : { ...batch, rowByRow };
+  }
+}
+
+/** Hands out the states of one collection to one transaction after the other. A failure concerns all that follow. */
+class StateQueue {
+  readonly #parts: AsyncGenerator<Found[]>;
+  #left: Found[] = [];
+  #failure: { readonly cause: unknown } | null = null;
+
+  constructor(parts: AsyncGenerator<Found[]>) {
+    this.#parts = parts;
+  }
+
+  async *take(count: number): AsyncGenerator<Found[]> {
+    while (count > 0) {
+      if (this.#failure !== null) throw this.#failure.cause;
+      if (this.#left.length === 0) {
+        const next = await this.#parts.next().catch((cause: unknown) => {
+          this.#failure = { cause };
+          throw cause;
+        });
+        if (next.done === true) return;
+        this.#left = next.value;
+      }
+      const taken = this.#left.splice(0, count);
+      count -= taken.length;
+      yield taken;
+    }
+  }
+}
+
+/** Whether the key was written again since the transaction for which it was read. */
+const isNewer = (state: Found, { version, seen }: Reread): boolean =>
+  state !== null &&
+  !(
+    sameDot(state.version.dot, version.dot) &&
+    sameClock(state.seen ?? state.version.clock, seen ?? version.clock)
+  );
+
+/** Adds the gaps and the heartbeat of a transaction to its last changes. */
+function withSigns(changes: Change[], { gaps, heartbeat }: Pick<Joined, 'gaps' | 'heartbeat'>): Change[] {
+  for (const [collection, reason] of gaps) changes.push({ kind: 'gap', collection, reason });
+  if (heartbeat) changes.push({ kind: 'heartbeat' });
+  return changes;
+}
+
+/** Returns the error message without its details, which may quote row data. */
+export const reasonOf = (cause: unknown): string =>
+  (isPgquorumError(cause) ? cause.detail : String((cause as Error).message)).slice(0, 500);
+
+const rowBytes = (changes: readonly WriteChange[]): number =>
+  changes.reduce(
+    (sum, { row }) => (row?.values ?? []).reduce((bytes, value) => bytes + (value?.length ?? 0), sum),
+    0,
+  );

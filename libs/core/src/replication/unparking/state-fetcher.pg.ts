@@ -1,0 +1,164 @@
+/**
+ * Fetches whole states for changes that left out values which this node does not have (model/changes/delta.ts). The
+ * origin is asked first, then the other nodes. Any state that has seen a change can take its place: it contains the
+ * write, as the winner or as a loser, or a later write that replaced it.
+ *
+ * A state leaves its node only if it is on disk there, and if the identity of the node is confirmed. The reasons are in
+ * changelog/wal/reread.pg.ts and changelog/wal/confirmed.pg.ts.
+ */
+import type pg from 'pg';
+import { OriginCatalog } from '../../changelog/wal/catalog.pg.ts';
+import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
+import { isRowless, isVisible, readStates, withRequest } from '../../changelog/wal/reread.pg.ts';
+import { partsBySize } from '../../changelog/wal/state-size.pg.ts';
+import { collectionEpochOf } from '../../collections/epoch.ts';
+import { changeBytes, keyText, type WriteChange } from '../../model/changes/change.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import { waitFlushed } from '../../postgres/flush.pg.ts';
+
+export interface Fetched {
+  /** Maps a change to the state that must be applied in its place. */
+  readonly states: ReadonlyMap<WriteChange, WriteChange>;
+  /**
+   * Every node has answered, and none has seen these changes. A node may still get one a moment later, so ask again
+   * before giving it up. The changes that are in neither list must be asked for again.
+   */
+  readonly absent: readonly WriteChange[];
+}
+
+export type Peer = Pick<ClusterNode, 'name' | 'number' | 'address'>;
+
+interface Link {
+  readonly client: pg.Client;
+  readonly catalog: OriginCatalog;
+}
+
+/** The state of one call of `fetch`. */
+interface Search {
+  readonly states: Map<WriteChange, WriteChange>;
+  /** Changes that some node was not asked for, or did not answer for. */
+  readonly undecided: Set<WriteChange>;
+  bytesLeft: number;
+}
+
+const bytesMaxDefault = 32 * 1024 * 1024;
+const answerWithinMs = 30_000;
+const lockTimeoutMs = 1000;
+/** How long a node is left out after it failed. Each attempt may take seconds, and the others would wait for it. */
+const retryAfterMs = 2000;
+
+/** Keeps its connections between calls. Only one call may run at a time. */
+export class StateFetcher implements AsyncDisposable {
+  readonly #logger: Logger;
+  readonly #bytesMax: number;
+  readonly #links = new Map<string, Link>();
+  readonly #retryAtMs = new Map<string, number>();
+
+  /** A call returns about `bytesMax` at most, but at least one state. */
+  constructor({ logger, bytesMax }: { readonly logger: Logger; readonly bytesMax?: number }) {
+    this.#logger = logger;
+    this.#bytesMax = bytesMax ?? bytesMaxDefault;
+  }
+
+  /** `peers` are all other nodes that may still answer. The number of round trips does not depend on the keys. */
+  async fetch(changes: readonly WriteChange[], peers: readonly Peer[]): Promise<Fetched> {
+    const search: Search = { states: new Map(), undecided: new Set(), bytesLeft: this.#bytesMax };
+    const origins = new Set(changes.map(({ version }) => version.dot.origin));
+    const rank = ({ number }: Peer): number => (origins.has(number) ? 0 : 1);
+    let missing = changes;
+    for (const peer of peers.toSorted((a, b) => rank(a) - rank(b))) {
+      for (const [collection, wanted] of Map.groupBy(missing, (change) => change.collection))
+        if (!(await this.#ask(peer, { collection, wanted }, search)))
+          for (const change of wanted) search.undecided.add(change);
+      missing = missing.filter((change) => !search.states.has(change));
+    }
+    return { states: search.states, absent: missing.filter((change) => !search.undecided.has(change)) };
+  }
+
+  /** Returns false if the node was not asked or did not answer. Another node may. */
+  async #ask(peer: Peer, asked: Asked, search: Search): Promise<boolean> {
+    if (search.bytesLeft <= 0 || performance.now() < (this.#retryAtMs.get(peer.name) ?? 0)) return false;
+    try {
+      return await readAt(await this.#linkTo(peer), asked, search);
+    } catch (cause) {
+      this.#logger.warn(
+        { node: peer.name, collection: asked.collection, reason: (cause as Error).message },
+        'the rows of parked changes cannot be fetched from a node',
+      );
+      this.#retryAtMs.set(peer.name, performance.now() + retryAfterMs);
+      await this.#close(peer.name);
+      return false;
+    }
+  }
+
+  async #linkTo(peer: Peer): Promise<Link> {
+    const known = this.#links.get(peer.name);
+    if (known !== undefined) return known;
+    const client = await connect(peer.address, {
+      application: 'pgquorum fetch',
+      patience: 'brief',
+      answerWithinMs,
+    });
+    const link = { client, catalog: new OriginCatalog(client) };
+    this.#links.set(peer.name, link);
+    await client.query(`set lock_timeout = ${lockTimeoutMs}`);
+    await requireConfirmedOn(client, peer, AbortSignal.abort()); // the next call asks again, so this one does not wait
+    await link.catalog.reload();
+    return link;
+  }
+
+  async #close(name: string): Promise<void> {
+    const link = this.#links.get(name);
+    this.#links.delete(name);
+    if (link !== undefined) await closeClient(link.client);
+  }
+
+  /** Closes the connections. A later call opens them again. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([...this.#links.keys()].map((name) => this.#close(name)));
+  }
+}
+
+interface Asked {
+  readonly collection: string;
+  readonly wanted: readonly WriteChange[];
+}
+
+/** Returns false if the limit of memory left some keys unread. */
+async function readAt(
+  { client, catalog }: Link,
+  { collection, wanted }: Asked,
+  search: Search,
+): Promise<boolean> {
+  if (catalog.find(collection) === undefined) await catalog.reload();
+  const byKey = Map.groupBy(wanted, ({ key }) => keyText(key));
+  const keys = [...byKey.values()].map((changes) => changes[0]!);
+  const parts = await catalog.reading(collection, (source) =>
+    partsBySize(client, source, keys, search.bytesLeft),
+  );
+  for (const part of parts ?? []) {
+    if (search.bytesLeft <= 0) return false;
+    const states = await catalog.reading(collection, async (source) => {
+      const read = await readStates(
+        client,
+        source,
+        part.map(({ key }) => key),
+        { requests: 'none' },
+      );
+      return [...read.values()].filter((state) => !isRowless(source, state));
+    });
+    await waitFlushed(client);
+    for (const state of states ?? []) {
+      const covered = byKey.get(keyText(state.key))!.filter((change) => replaces(state, change));
+      for (const change of covered) search.states.set(change, withRequest(state, change));
+      if (covered.length > 0) search.bytesLeft -= changeBytes(state);
+    }
+  }
+  return true;
+}
+
+/** A collection that was created again under the same name has other writes. */
+const replaces = (state: WriteChange, change: WriteChange): boolean =>
+  collectionEpochOf(state.version) === collectionEpochOf(change.version) && isVisible(state, change);
