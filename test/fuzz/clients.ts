@@ -10,7 +10,7 @@ import type { TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Journal, Written } from './journal.ts';
 import type { Scenario } from './scenario.ts';
-import { markerSql } from './states.ts';
+import { versionedRowsSql } from './states.ts';
 import type { Table } from './tables.ts';
 import type { Step, Transaction } from './transactions.ts';
 
@@ -176,11 +176,7 @@ export class Clients {
 
 /** Subtransactions have their own transaction ids, so the status of each id is checked. */
 const writtenSql = (table: Table): string =>
-  `select '${table.name}' as collection, ${markerSql.key(table, 'v')} as key,
-    v.origin || '.' || v.counter as dot, v.deleted, ${markerSql.row(table, 't')} as marker
-   from pgquorum.version_${table.name} v left
-   join public.${table.name} t on ${table.key.map(({ name }) => `t.${name} = v.${name}`).join(' and ')}
-   where pg_xact_status(v.xmin::text::xid8) = 'in progress'`;
+  `${versionedRowsSql(table)} where pg_xact_status(v.xmin::text::xid8) = 'in progress'`;
 
 const isUnreachable = (error: unknown): boolean =>
   isConnectionError(error) ||

@@ -127,6 +127,20 @@ export const columnTypes: Readonly<Record<string, ColumnType>> = {
   },
 };
 
+const seeds = Array.from({ length: 40 }, (_, at) => at + 1);
+
+/**
+ * Columns that Postgres stores out of line, so that the WAL leaves them out if an update does not change them. They
+ * have many values: if a node keeps the wrong one, it is rarely the right one by chance.
+ */
+export const toastedTypes: Readonly<Record<string, ColumnType>> = {
+  'toasted vector': { sql: 'vector(520)', values: seeds.map((seed) => `public.wide_vector(520, ${seed})`) },
+  'toasted text': {
+    sql: 'text storage external',
+    values: seeds.map((seed) => `public.wide(${seed <= 3 ? 30 : 2100}, ${seed})`),
+  },
+};
+
 /** Objects that all nodes need before the tables are created: types, and functions that create long values. */
 export const supportSql: readonly string[] = [
   `create type public.mood as enum ('sad', 'ok', 'very happy')`,

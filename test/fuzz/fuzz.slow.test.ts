@@ -1,7 +1,8 @@
 /**
  * Random application tables are attached on three nodes, and random transactions write to them on all nodes, while
- * nodes and replicators are killed. At the end, all nodes must agree, every acknowledged write must be accounted for,
- * and the control collection must never have waited for other tables.
+ * edges are delayed and nodes and replicators are killed. No node may show a version with another row than its writer
+ * had. At the end, all nodes must agree, every acknowledged write must be accounted for, and the control collection
+ * must never have waited for other tables.
  *
  * Each round has its own seed, new servers and new tables. A failure prints the seed, and the tables and transactions
  * of the keys that it concerns.
@@ -17,11 +18,13 @@ import { withServers, type Servers } from '#testing/servers.pg.ts';
 import { Clients } from './clients.ts';
 import { FuzzCluster } from './cluster.ts';
 import { Control } from './control.ts';
+import { Delays } from './delays.ts';
 import { Faults } from './faults.ts';
 import { Journal } from './journal.ts';
 import { judge, troublesNow } from './judge.ts';
 import { Migrator } from './migrator.ts';
 import { Scenario } from './scenario.ts';
+import { Sightings } from './sightings.ts';
 
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';
 const seconds = Number(process.env['PGQUORUM_TEST_FUZZ_SECONDS'] ?? (long ? 1800 : 0));
@@ -68,8 +71,11 @@ async function round(scenario: Scenario, servers: Servers): Promise<void> {
   const faults = new Faults(cluster, scenario.choice('faults'), without);
   const migrator = new Migrator(scenario, cluster.nodes, attached);
   const control = new Control(cluster.nodes, faults);
+  const delays = new Delays(cluster.nodes, scenario.choice('delays'), without);
+  const sightings = new Sightings(cluster.nodes, attached);
+  const parts = [clients, migrator, faults, control, delays, sightings];
   try {
-    await during(() => journal.entries.length >= transactions, [clients, migrator, faults, control]);
+    await during(() => journal.entries.length >= transactions, parts);
   } catch (cause) {
     throw new Error([(cause as Error).message, ...(await troublesNow(cluster.nodes))].join('\n'), { cause });
   } finally {
@@ -82,7 +88,7 @@ async function round(scenario: Scenario, servers: Servers): Promise<void> {
       table,
       merges.of(['all', 'only:n1', 'only:n2', 'only:n3']),
     );
-  await judge({ cluster, tables: attached, replaced: migrator.replaced, journal, jobs });
+  await judge({ cluster, tables: attached, replaced: migrator.replaced, journal, sightings: sightings.all, jobs });
   say(
     `seed ${scenario.seed}: ${attached.length} tables attached, ${refused.length} refused; ` +
       JSON.stringify({
@@ -90,6 +96,8 @@ async function round(scenario: Scenario, servers: Servers): Promise<void> {
         migrations: migrator.counts,
         faults: faults.counts,
         control: control.counts,
+        delays: delays.count,
+        sightings: sightings.all.length,
       }),
   );
   for (const { table, reason } of refused) say(`  ${table.name} refused: ${reason}`);

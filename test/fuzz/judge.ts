@@ -6,7 +6,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { query } from '#testing/query.pg.ts';
 import { Ledger } from '../guarantees/convergence/ledger.ts';
 import type { FuzzCluster } from './cluster.ts';
-import type { Journal } from './journal.ts';
+import type { Journal, Written } from './journal.ts';
+import type { Sighting } from './sightings.ts';
 import { finalState, statesOf, troublesOf } from './states.ts';
 import type { Table } from './tables.ts';
 
@@ -18,6 +19,7 @@ export interface Judged {
    */
   readonly replaced: ReadonlySet<Table>;
   readonly journal: Journal;
+  readonly sightings: readonly Sighting[];
   /** The ids of the attach jobs. */
   readonly jobs: readonly string[];
 }
@@ -36,9 +38,28 @@ interface Difference {
 }
 
 export async function judge(judged: Judged): Promise<void> {
+  sightedAsWritten(judged);
   await settled(judged);
   await accountedFor(judged);
   await nothingMended(judged);
+}
+
+/** Whenever a node showed a version, its row must have been the one that the writer of that version had. */
+function sightedAsWritten(judged: Judged): void {
+  const nameOf = ({ collection, key, dot }: Written): string => `${collection} ${dot} ${key}`;
+  const committed = judged.journal.entries.filter(({ outcome }) => outcome === 'committed');
+  const markers = new Map(committed.flatMap(({ written }) => written).map((one) => [nameOf(one), one.marker]));
+  const differences = judged.sightings.flatMap((one): Difference[] => {
+    const table = judged.tables.find(({ name }) => name === one.collection)!;
+    const marker = markers.get(nameOf(one));
+    if (marker === undefined || marker === one.marker || judged.replaced.has(table)) return [];
+    const text = `    ${one.node} had row ${one.marker} under version ${one.dot}, written was ${marker}`;
+    return [{ table, key: one.key, text }];
+  });
+  if (differences.length > 0)
+    throw new Error(
+      [`${differences.length} rows were not the ones that were written`, ...described(judged, differences)].join('\n'),
+    );
 }
 
 /**

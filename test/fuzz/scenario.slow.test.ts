@@ -45,6 +45,8 @@ describe('a scenario', () => {
       'trigger that writes elsewhere',
       'missing on other nodes',
       'partitioned',
+      'toasted vector',
+      'toasted text',
     ])
       expect(features).toContain(feature);
   });

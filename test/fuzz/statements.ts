@@ -19,7 +19,19 @@ export type StatementKind =
   | 'move'
   | 'swap slots'
   | 'shift slots'
-  | 'lock';
+  | 'lock'
+  | ToastKind;
+
+/** Statements after which the last message of a key in the WAL calls a value unchanged, rightly or not. */
+const toastWeights = {
+  'change toasted': 10,
+  'change and touch': 5,
+  'replace and touch': 3,
+  'move onto': 5,
+  'exchange keys': 2,
+} as const;
+type ToastKind = keyof typeof toastWeights;
+const isToastKind = (kind: StatementKind): kind is ToastKind => kind in toastWeights;
 
 export interface Statement {
   readonly kind: StatementKind;
@@ -28,7 +40,7 @@ export interface Statement {
   readonly data?: string;
 }
 
-const weights: Readonly<Record<StatementKind, number>> = {
+const weights: Readonly<Record<Exclude<StatementKind, ToastKind>, number>> = {
   insert: 4,
   'insert new': 10,
   upsert: 16,
@@ -126,15 +138,57 @@ const excludedOf = (choice: Choice, table: Table): string =>
     .join(', ');
 
 export function chooseStatement(choice: Choice, table: Table, mark: string): Statement {
-  const kind = choice.weighted({
+  const kind = choice.weighted<StatementKind>({
     ...weights,
     ...(table.slot === null ? {} : { 'swap slots': 12, 'shift slots': table.slot === 'later' ? 6 : 0 }),
+    ...(table.toasted.length === 0 ? {} : { ...toastWeights, touch: 35 }),
   });
+  if (isToastKind(kind)) return { kind, sql: toastStatementsOf(kind, choice, table, mark).join('; ') };
   return { kind, ...statementOf(kind, choice, table, mark) };
 }
 
+function toastStatementsOf(kind: ToastKind, choice: Choice, table: Table, mark: string): string[] {
+  type Key = readonly string[];
+  const target = `public.${table.name}`;
+  const key = keyOf(choice, table);
+  const [other, spare] = choice.some(
+    table.keys.filter((one) => one !== key),
+    2,
+  ) as [Key, Key];
+  const column = choice.of(table.toasted);
+  const update = (of: Key, set: string): string => `update ${target} set ${set} where ${isKey(table, of)}`;
+  const remove = (of: Key): string => `delete from ${target} where ${isKey(table, of)}`;
+  const move = (from: Key, to: Key): string =>
+    update(from, setOf({ columns: table.key.map(({ name }) => name), values: to }));
+  const change = update(key, `${column.name} = ${choice.of(column.values)}`);
+  const touch = update(key, `mark = '${mark}'`);
+  switch (kind) {
+    case 'change toasted':
+      return [change];
+    case 'change and touch':
+      return choice.of([
+        [change, touch],
+        [touch, change, touch],
+        [touch, touch],
+      ]);
+    case 'replace and touch': {
+      const { columns, values } = rowOf(choice, table, mark, key);
+      return [remove(key), `insert into ${target} (${columns.join(', ')}) values (${values.join(', ')})`, touch];
+    }
+    case 'move onto':
+      return choice.of([
+        [remove(key), move(other, key)],
+        [touch, remove(key), move(other, key), touch],
+        // The triggers run once, after both changes, so the key never has a tombstone.
+        [`with gone as (${remove(key)} returning 1) ${move(other, key)} and exists (select from gone)`],
+      ]);
+    case 'exchange keys':
+      return [remove(spare), move(key, spare), move(other, key), move(spare, other)];
+  }
+}
+
 function statementOf(
-  kind: StatementKind,
+  kind: Exclude<StatementKind, ToastKind>,
   choice: Choice,
   table: Table,
   mark: string,

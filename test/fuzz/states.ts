@@ -15,7 +15,7 @@ const writtenColumns = (table: Table): string[] => [
   ...(table.slot === null ? [] : ['slot']),
 ];
 
-export const markerSql = {
+const markerSql = {
   /** The key in the same form as in versions and conflict records. */
   key: ({ key }: Table, alias: string): string => {
     const texts = key.map(({ name }) => `${alias}.${name}::text`);
@@ -34,6 +34,13 @@ export const markerSql = {
       .map((name) => `'${name}'`)
       .join(', ')}]) n where ${alias}.loser_row is not null)`,
 };
+
+/** Selects the versions `v` of a table with the content of their rows. The caller adds a condition. */
+export const versionedRowsSql = (table: Table): string =>
+  `select '${table.name}' as collection, ${markerSql.key(table, 'v')} as key,
+    v.origin || '.' || v.counter as dot, v.deleted, ${markerSql.row(table, 't')} as marker
+   from pgquorum.version_${table.name} v
+   left join public.${table.name} t on ${table.key.map(({ name }) => `t.${name} = v.${name}`).join(' and ')}`;
 
 /** Maps each key to lines that describe its row, its version and its open conflicts. */
 export async function statesOf(node: TestNode, table: Table): Promise<Map<string, string[]>> {

@@ -6,7 +6,7 @@
  * there no row may ever be set aside. All other families are written on every node.
  */
 import type { Choice } from './choice.ts';
-import { chooseType, columnTypes } from './column-types.ts';
+import { chooseType, columnTypes, toastedTypes } from './column-types.ts';
 
 export interface Column {
   readonly name: string;
@@ -31,6 +31,8 @@ export interface Table {
   readonly keys: readonly (readonly string[])[];
   /** Columns that statements write, without the key, `mark` and the columns of references. */
   readonly columns: readonly Column[];
+  /** The columns among them whose values are nearly always stored out of line. */
+  readonly toasted: readonly Column[];
   readonly references: readonly Reference[];
   /** Whether the table has a column `slot` with unique numbers, and when the constraint is checked. */
   readonly slot: 'at once' | 'later' | null;
@@ -121,7 +123,9 @@ class TableMaker {
   make(): Table {
     const { name, writer, kind } = this.#options;
     const { key, keys } = this.#key();
-    const columns = this.#columns();
+    const plain = this.#columns();
+    const toasted = this.#toasted();
+    const columns = [...plain, ...toasted];
     this.#lines.push('mark text');
     const slot = kind === 'strict' ? this.#slot() : null;
     const references = this.#references(key);
@@ -150,6 +154,7 @@ class TableMaker {
       key,
       keys,
       columns,
+      toasted,
       references,
       slot,
       ddl: [`create ${unlogged}table public.${name} (\n${body}\n)${partitioned}`, ...this.#later],
@@ -201,6 +206,16 @@ class TableMaker {
       columns.push({ name, type, values: isRequired ? values : [...values, 'null'] });
     }
     return columns;
+  }
+
+  /** Deltas meet conflicts where all nodes write, so a free table always has these columns. */
+  #toasted(): Column[] {
+    return Object.entries(toastedTypes).flatMap(([type, { sql, values }], at) => {
+      if (!this.#has(type, this.#options.kind === 'free' ? 100 : 50)) return [];
+      const isRequired = this.#choice.fork(`${type} is required`).chance(40);
+      this.#lines.push(`w${at} ${sql}${isRequired ? ' not null' : ''}`);
+      return [{ name: `w${at}`, type, values: isRequired ? values : [...values, 'null'] }];
+    });
   }
 
   #slot(): Table['slot'] {
