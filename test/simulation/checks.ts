@@ -6,8 +6,11 @@ import { dotText } from '#core/model/clocks/dot.ts';
 import { covers, emptyClock, join, type Clock } from '#core/model/clocks/clock.ts';
 import { isOperation } from '#core/model/versioning/merge.ts';
 import { valuesOf } from '#core/model/crdt/values.ts';
+import type { NeededRow } from '#core/replication/apply/target/outcomes.ts';
+import { keyOf } from './message.ts';
 import { livesAlive, outcomeOf, valuesOf as fieldsOf, winnerOf, type ModelWrite } from './model.ts';
 import { fieldTypes, type SimNode } from './node.ts';
+import { shownChange } from './shown.ts';
 import type { World } from './world.ts';
 
 export class Violation extends Error {}
@@ -116,7 +119,14 @@ export function checkKey(world: World, node: SimNode, key: string): void {
       `[${sorted(losers)}]`,
   );
   for (const record of node.recordsOf(key).values()) {
-    if (isOperation(record.loser)) continue;
+    if (isOperation(record.loser)) {
+      hold(
+        world.ledger.of(key).values().some(({ row }) => row !== null && row === record.row),
+        where,
+        () => `G4: the record of operation ${dotText(record.loser.dot)} holds ${record.row}, which nobody wrote`,
+      );
+      continue;
+    }
     const write = world.ledger.get(key, dotText(record.loser.dot));
     hold(
       record.row === write.row,
@@ -130,6 +140,60 @@ export function checkKey(world: World, node: SimNode, key: string): void {
       where,
       () => 'a key with one writer has a conflict record',
     );
+}
+
+/** If a key has one writer, its changes arrive in order. So the target always has the base, and never needs a row. */
+export function checkNeeded(world: World, node: SimNode, [needed]: readonly NeededRow[]): void {
+  if (needed === undefined) return;
+  const where = `key ${keyOf(needed.change)} on node ${node.number}`;
+  hold(!world.oneWriter, where, () => `a key with one writer needs the row of ${shownChange(needed.change)}`);
+}
+
+/** When all links are up, nothing may stay parked. Only writes that a lost node did not acknowledge may be dead. */
+export function checkLeftOver({ network, acknowledged }: World): void {
+  for (const { from, to, parked, deadLetters } of network.edges) {
+    if (to === network.lost) continue;
+    const where = `edge ${from.number} -> ${to.number} at the end`;
+    hold(parked.length === 0, where, () => `${parked.length} transactions stay parked`);
+    for (const { change } of deadLetters.flatMap(({ sent }) => sent))
+      hold(
+        from === network.lost &&
+          change.kind === 'write' &&
+          (change.seen ?? change.version.clock)[from.number as number]! > acknowledged,
+        where,
+        () => `${shownChange(change)} is a dead letter, although a node has applied it`,
+      );
+  }
+}
+
+/** After a node is lost, the others must agree, and must have everything that was acknowledged. */
+export function checkSurvivors(world: World): void {
+  const { lost } = world.network;
+  const survivors = world.nodes.filter((node) => node !== lost);
+  const stateOf = (node: SimNode, key: string): string => {
+    const version = node.versions.get(key)?.version;
+    const open = node.openRecords(key).filter(({ loser }) => !isOperation(loser));
+    const winner =
+      version === undefined || version.deleted
+        ? 'no row'
+        : `${dotText(version.dot)} ${JSON.stringify(valuesOf(version.crdt, fieldTypes))}`;
+    return `${winner}, open [${sorted(open.map(({ loser }) => dotText(loser.dot)))}]`;
+  };
+  for (const key of world.keys)
+    for (const node of survivors) {
+      checkKey(world, node, key);
+      const where = `key ${key} on node ${node.number} at the end`;
+      const [own, first] = [stateOf(node, key), stateOf(survivors[0]!, key)];
+      hold(own === first, where, () => `G2: it has ${own}, node ${survivors[0]!.number} has ${first}`);
+      for (const id of [...world.ledger.of(key).keys(), ...world.ledger.operationsOf(key).keys()]) {
+        const [origin, counter] = id.split('.').map(Number) as [number, number];
+        hold(
+          world.model(node, key).known.has(id) || (origin === lost!.number && counter > world.acknowledged),
+          where,
+          () => `G1: ${id} was acknowledged, but has not arrived`,
+        );
+      }
+    }
 }
 
 export function checkEnd(world: World): void {

@@ -12,4 +12,12 @@ export const noCounts = () => ({
   equalHlcs: 0,
   purged: 0,
   returned: 0,
+  deltas: 0,
+  moves: 0,
+  waited: 0,
+  parked: 0,
+  fetchedFromOrigin: 0,
+  fetchedFromReplica: 0,
+  acknowledgedByLost: 0,
+  deadLetters: 0,
 });

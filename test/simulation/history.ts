@@ -20,6 +20,15 @@ export interface Write {
   readonly deleted: boolean;
   /** Writes of one key with the same number belong to one gateway request. Null means plain SQL. */
   readonly request: number | null;
+  /** The wide columns that an update leaves alone, and those that get short values. Without it, all values are short. */
+  readonly wide?: { readonly keeps: number; readonly short: number };
+  /**
+   * In place of the write, an update gives the row of the key `from` this key. A row that is in the way is deleted
+   * before, or with `atOnce` by the same statement.
+   */
+  readonly move?: { readonly from: number; readonly atOnce: boolean };
+  /** In place of the write, this operation is executed on the CRDT fields. */
+  readonly operation?: number;
 }
 
 export type Step =
@@ -42,8 +51,20 @@ export type Step =
       readonly count: number;
       readonly reread: number;
     }
-  /** Applies what was taken, merged into one batch. */
-  | { readonly kind: 'deliver'; readonly from: number; readonly to: number; readonly count: number }
+  /** Applies what was taken, merged into one batch. With `waits`, a transaction whose base is unseen is not parked. */
+  | {
+      readonly kind: 'deliver';
+      readonly from: number;
+      readonly to: number;
+      readonly count: number;
+      readonly waits?: boolean;
+    }
+  /** A fast edge takes and applies everything, and so overtakes the others. */
+  | { readonly kind: 'overtake'; readonly from: number; readonly to: number; readonly waits: boolean }
+  /** Tries the parked transactions of an edge again. The node `first` is asked for rows before the others. */
+  | { readonly kind: 'unpark'; readonly from: number; readonly to: number; readonly first: number }
+  /** The node is lost for good, with everything that it has not delivered. */
+  | { readonly kind: 'lose'; readonly node: number }
   /**
    * The reader crashes while it applies a transaction that arrived in parts, after `part` of its changes, in either
    * order. It continues `back` transactions before the last one that was applied completely. Messages that were on
@@ -68,6 +89,8 @@ export type Step =
       readonly kind: 'purge';
       readonly rounds: number;
       readonly synced: boolean;
+      /** Parked transactions stay parked, even with `synced`. */
+      readonly leavesParked?: boolean;
       /** Before that, this node deletes the key. */
       readonly node: number;
       readonly key: number | null;
@@ -89,7 +112,46 @@ export interface History {
 const hourMs = 3_600_000;
 const skewsMs = [0, hourMs, -24 * hourMs, -5, 3];
 
+/** Most histories have wide columns. They are added with random numbers of their own, so a seed keeps its plain one. */
 export function makeHistory(seed: number): History {
+  const plain = makePlainHistory(seed);
+  const prng = new Prng(~seed);
+  if (prng.chance(25)) return plain;
+  const nodes = Math.max(3, plain.nodes);
+  const overtakePercent = prng.between(10, 70);
+  const unparkPercent = prng.between(0, 15);
+  const steps = plain.steps.flatMap((step): Step[] => {
+    const [from, to, first] = [prng.below(60), prng.below(60), prng.below(60)];
+    const more: Step[] = prng.chance(unparkPercent) ? [{ kind: 'unpark', from, to, first }] : [];
+    if ((step.kind === 'write' || step.kind === 'operate') && prng.chance(overtakePercent))
+      more.push({ kind: 'overtake', from: step.node, to, waits: prng.chance(40) });
+    return [widened(prng, step), ...more];
+  });
+  if (prng.chance(20))
+    steps.splice(prng.between(steps.length >> 1, steps.length), 0, { kind: 'lose', node: prng.below(60) });
+  return { ...plain, nodes, steps };
+}
+
+function widened(prng: Prng, step: Step): Step {
+  if (step.kind === 'deliver') return { ...step, waits: prng.chance(40) };
+  if (step.kind === 'purge') return { ...step, leavesParked: prng.chance(50) };
+  if (step.kind !== 'write') return step;
+  const wide = (write: Write): Write => {
+    if (prng.chance(10)) return { ...write, move: { from: prng.below(60), atOnce: prng.chance(40) } };
+    const keeps = prng.chance(40) ? 3 : prng.below(3);
+    return { ...write, wide: { keeps, short: prng.chance(10) ? prng.between(1, 3) : 0 } };
+  };
+  const writes = step.writes.flatMap((write) => {
+    if (prng.chance(80)) return [wide(write)];
+    const again = { ...write, deleted: false };
+    const other = prng.chance(25) ? { ...again, operation: prng.below(60) } : wide(again);
+    return prng.chance(50) ? [wide(write), other] : [other, wide(write)];
+  });
+  return { ...step, writes };
+}
+
+/** A history in which no value is stored out of line, and no node is lost. */
+export function makePlainHistory(seed: number): History {
   const prng = new Prng(seed);
   const nodes = prng.between(2, 5);
   const keys = prng.between(1, 3);

@@ -1,34 +1,40 @@
 /**
- * The messages between simulated nodes, and faults that break the system around the production code, to test that the
+ * The changes between simulated nodes, and faults that break the system around the production code, to test that the
  * checks notice them.
  */
-import type { ConflictRecord } from '#core/model/changes/change.ts';
-import type { KeyState, RememberedRequest } from '#core/model/versioning/merge.ts';
+import type { DataChange } from '#core/model/changes/change.ts';
+import type { ModelState } from './model.ts';
 
-export type Fault =
-  | 'whole-states-without-losers'
-  | 'losers-stay-open'
-  | 'advances-unpublished'
-  | 'requests-forgotten'
-  | 'request-lost-by-reread'
-  | 'requests-lost-by-copy'
-  | 'message-lost'
-  | 'tombstones-deleted-before-all-agree'
-  | 'horizon-ignored';
+export const faults = [
+  'whole-states-without-losers',
+  'losers-stay-open',
+  'advances-unpublished',
+  'requests-forgotten',
+  'request-lost-by-reread',
+  'requests-lost-by-copy',
+  'message-lost',
+  'tombstones-deleted-before-all-agree',
+  'horizon-ignored',
+  'clock-in-place-of-base',
+  'last-base-in-place-of-first',
+  'only-the-last-row-message',
+  'delta-after-key-change',
+  'loser-stored-in-part',
+  'operation-merged-early',
+  'parked-counts-for-purging',
+  'parked-counts-for-quorum',
+  'fetch-only-from-origin',
+  'fetch-from-replica-that-is-behind',
+] as const;
+export type Fault = (typeof faults)[number];
 
-export type Row = string | null;
-export interface WriteMessage {
-  readonly kind: 'write';
-  readonly key: string;
-  readonly state: KeyState<Row>;
-  /** Requests of writes that are not in the state. */
-  readonly requests: readonly RememberedRequest[];
-  /** An operation on CRDT fields. It creates no version, so only the whole state includes it. */
-  readonly operation?: true;
+export const keyOf = (change: DataChange): string => change.key[0]!;
+
+/** A change that was sent, with the state that the model has for it. */
+export interface Sent {
+  readonly change: DataChange;
+  /** Null for a conflict record. */
+  readonly model: ModelState | null;
+  /** The change is an operation on the CRDT fields of a key with open conflicts. It replaces no write. */
+  readonly omitsLosers?: boolean;
 }
-export interface ConflictMessage {
-  readonly kind: 'conflict';
-  readonly key: string;
-  readonly record: ConflictRecord;
-}
-export type Message = WriteMessage | ConflictMessage;

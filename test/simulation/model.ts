@@ -131,14 +131,6 @@ export function merge(ledger: Ledger, key: string, ours: ModelState, theirs: Mod
   });
 }
 
-/** The state of a single write that is sent alone. */
-export const aloneState = (write: ModelWrite): ModelState => ({
-  live: new Set([write.id]),
-  known: write.history,
-  heard: new Set([write.id]),
-  closed: new Set(),
-});
-
 /**
  * The state that all nodes must have after every write has reached all of them. It is calculated from all writes at
  * once, without merging.

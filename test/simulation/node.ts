@@ -1,18 +1,15 @@
 /**
  * A node with its tables in memory that uses the production code: the logic of the triggers (local-write.ts) and of
- * apply (plan.ts), and the rules for conflict records (model/changes/conflict-record.ts). Each method does what a real
- * node does in one transaction.
+ * apply (plan-writes.ts), and the rules for conflict records (model/changes/conflict-record.ts). Each method does what
+ * a real node does in one statement or one apply transaction.
  */
+import type { NeededRow } from '#core/replication/apply/target/outcomes.ts';
 import { isKeptApart, requestsOf } from '#core/replication/apply/transaction/key-work.ts';
-import {
-  planKey,
-  type KeyPlan,
-  type ReceivedState,
-  type RowSource,
-} from '#core/replication/apply/transaction/plan.ts';
-import type { ConflictRecord, ConflictState } from '#core/model/changes/change.ts';
+import { planWrites, type WritesPlan } from '#core/replication/apply/transaction/plan-writes.ts';
+import type { RowSource } from '#core/replication/apply/transaction/plan.ts';
+import type { ConflictRecord, ConflictState, DataChange, WriteChange } from '#core/model/changes/change.ts';
 import { advances } from '#core/model/changes/conflict-record.ts';
-import { emptyClock, type Clock } from '#core/model/clocks/clock.ts';
+import { covers, emptyClock, sameClock, type Clock } from '#core/model/clocks/clock.ts';
 import type { CrdtFields } from '#core/model/crdt/field.ts';
 import type { Operations } from '#core/model/crdt/operation.ts';
 import { isPurged, noHorizon, raiseHorizon, type PurgeHorizon } from '#core/model/versioning/purge.ts';
@@ -20,29 +17,24 @@ import { operateLocally, writeLocally } from '#core/model/versioning/local-write
 import {
   absentState,
   noRequests,
-  versionsOf,
   isOperation,
   type KeyState,
+  type KnownRequests,
   type RememberedRequest,
   type RequestWrite,
   type Stamped,
 } from '#core/model/versioning/merge.ts';
-import type { ShardNumber, Version } from '#core/model/versioning/version.ts';
+import { compareVersions, type ShardNumber, type Version } from '#core/model/versioning/version.ts';
 import { dotText, sameDot, type Dot, type HlcValue, type NodeNumber } from '#core/model/clocks/dot.ts';
-import type { ConflictMessage, Fault, Message, Row, WriteMessage } from './message.ts';
+import { keyOf, type Fault } from './message.ts';
+import { allWide, collection, imageOf, rowFrom, type Row } from './rows.ts';
+import type { ConflictEntry, WalEntry } from './wal.ts';
 
 export const fieldTypes: CrdtFields = { count: 'pn-counter', tags: 'or-set' };
 /** One key has no CRDT fields. For such keys, requests are remembered only when their version is replaced. */
 const hasFields = (key: string): boolean => key !== 'k1';
 
-const changeOf = ({ key, state, requests }: WriteMessage) => ({
-  key: [key],
-  version: state.winner!.version,
-  losers: state.losers.map(({ version }) => ({ loser: version })),
-  requests,
-});
-
-interface StoredVersion {
+export interface StoredVersion {
   readonly version: Version;
   readonly seen: Clock;
 }
@@ -102,21 +94,26 @@ export class SimNode {
     };
   }
 
-  /** The whole state of a key, as a re-read or a repair publishes it. */
-  whole(key: string): KeyState<Row> {
-    const stored = this.versions.get(key);
-    if (stored === undefined) return absentState;
-    const losers = this.openRecords(key).map((record) => ({ version: record.loser, row: record.row }));
+  /** The whole state of a key that has a version, as a re-read, a fetch or a repair finds it. */
+  whole(key: string): WriteChange {
+    const { version, seen } = this.versions.get(key)!;
+    const row = this.rows.get(key);
     return {
-      winner: { version: stored.version, row: this.rows.get(key) ?? null },
-      seen: stored.seen,
-      losers: this.#faults.has('whole-states-without-losers') ? [] : losers,
+      kind: 'write',
+      collection,
+      key: [key],
+      shard: 0 as ShardNumber,
+      version,
+      row: row === undefined ? null : imageOf(key, row),
+      seen: sameClock(seen, version.clock) ? null : seen,
+      losers: this.#faults.has('whole-states-without-losers') ? [] : this.openRecords(key),
+      requests: [],
     };
   }
 
   /**
-   * Executes one local write, with a version as the triggers create it. A null `row` deletes. Returns the messages that
-   * capture will find.
+   * Executes one local write, with a version as the triggers create it. A null `row` deletes. Returns the entries that
+   * capture will find in the WAL.
    */
   write(
     key: string,
@@ -125,9 +122,14 @@ export class SimNode {
       readonly request: string | null;
       readonly now: HlcValue;
       readonly lives?: 'kept';
+      /** The wide columns that an update does not set. */
+      readonly keeps?: number;
+      /** The key that the row had before the update. */
+      readonly movedFrom?: string;
     },
-  ): Message[] {
+  ): WalEntry[] {
     const before = this.#load(key);
+    const oldKey = write.movedFrom ?? (this.rows.has(key) ? key : null);
     this.#sequence += 1;
     const { state, superseded, sequence } = writeLocally<Row>(
       {
@@ -156,15 +158,16 @@ export class SimNode {
     const advanced = this.#faults.has('losers-stay-open')
       ? []
       : superseded.map((dot) => this.advance(key, dot, 'superseded', write.now));
+    const { row, keeps = 0 } = write;
     return [
-      {
-        kind: 'write',
-        key,
-        state: { winner: state.winner, seen: state.winner.version.clock, losers: [] },
-        requests: [],
-      },
+      ...(row === null ? [] : [{ kind: 'row', key, oldKey, row, keeps } as const]),
+      { kind: 'version', key, version, seen: null, before: this.#before(before) },
       ...(this.#faults.has('advances-unpublished') ? [] : advanced),
     ];
+  }
+
+  #before({ winner, seen }: KeyState<RowSource>): StoredVersion | null {
+    return winner && { version: winner.version, seen };
   }
 
   /** Executes operations on the fields of an existing row. Returns null if there is none. */
@@ -172,7 +175,7 @@ export class SimNode {
     key: string,
     operations: Operations,
     now: HlcValue,
-  ): { readonly dot: Dot; readonly message: Message } | null {
+  ): { readonly dot: Dot; readonly entry: WalEntry } | null {
     const before = this.versions.get(key);
     if (before === undefined || !hasFields(key)) return null;
     this.#sequence += 1;
@@ -182,19 +185,18 @@ export class SimNode {
     );
     if (done === null) return null;
     this.#sequence = done.sequence;
-    this.versions.set(key, { version: done.state.winner!.version, seen: done.state.seen });
-    return {
-      dot: done.dot,
-      message: { kind: 'write', key, state: this.whole(key), requests: [], operation: true },
-    };
+    const after = { version: done.state.winner!.version, seen: done.state.seen };
+    this.versions.set(key, after);
+    const unopposed = this.openRecords(key).length === 0 ? done.dot.counter : null;
+    return { dot: done.dot, entry: { kind: 'version', key, ...after, before, unopposed } };
   }
 
   /** Writes the row of a conflict record again. The row that it replaces gets a record itself. */
-  restore(key: string, record: ConflictRecord, now: HlcValue): Message[] {
+  restore(key: string, record: ConflictRecord, now: HlcValue): WalEntry[] {
     const old = this.versions.get(key)?.version ?? null;
     const replaced = this.rows.get(key) ?? null;
     const messages = this.write(key, { row: record.row, request: null, now, lives: 'kept' }).filter(
-      (message) => message.kind === 'write' || !sameDot(message.record.loser.dot, record.loser.dot),
+      (message) => message.kind !== 'conflict' || !sameDot(message.record.loser.dot, record.loser.dot),
     );
     if (old === null) return [...messages, this.advance(key, record.loser.dot, 'restored', now)];
     const id = dotText(old.dot);
@@ -218,17 +220,17 @@ export class SimNode {
   }
 
   /** Writes a version that dominates all open conflicts, and closes their records for good. */
-  resolve(key: string, now: HlcValue): Message[] {
+  resolve(key: string, now: HlcValue): WalEntry[] {
     const dots = this.openRecords(key).map(({ loser }) => loser.dot);
-    const row = this.rows.get(key) ?? `resolved at ${this.number}`;
-    const written = this.write(key, { row, request: null, now, lives: 'kept' });
+    const row = this.rows.get(key) ?? `resolved at ${this.number}|short|short`;
+    const written = this.write(key, { row, request: null, now, lives: 'kept', keeps: allWide });
     return [
-      ...written.filter((message) => message.kind === 'write'),
+      ...written.filter((message) => message.kind !== 'conflict'),
       ...dots.map((dot) => this.advance(key, dot, 'resolved', now)),
     ];
   }
 
-  advance(key: string, dot: Dot, state: ConflictState, now: HlcValue): ConflictMessage {
+  advance(key: string, dot: Dot, state: ConflictState, now: HlcValue): ConflictEntry {
     const old = this.recordsOf(key).get(dotText(dot))!;
     const record: ConflictRecord = { ...old, state, stateHlc: now, stateOrigin: this.number };
     this.#keep(key, record);
@@ -259,35 +261,49 @@ export class SimNode {
     return isPurged(this.#load(key), this.horizon);
   }
 
-  /** Executes one apply transaction. Returns the messages that this node publishes itself. */
-  apply(messages: readonly Message[]): Message[] {
-    const published: Message[] = [];
-    const byKey = Map.groupBy(messages, (message) => message.key);
-    for (const [key, list] of byKey) {
+  /**
+   * Executes one apply transaction. Returns the records that this node publishes itself. If rows are needed, nothing is
+   * written.
+   */
+  apply(changes: readonly DataChange[]): { needed: NeededRow[]; published: ConflictEntry[] } {
+    const works = [...Map.groupBy(changes, keyOf)].map(([key, list]) => {
+      const given = list.filter((change) => change.kind === 'write');
+      const writes = given.map((write) => this.#mistaken(write));
+      const heard = this.#faults.has('requests-forgotten') ? [] : requestsOf(writes);
+      const planned = this.#plan(key, writes, heard);
+      const needed = planned.needed.map((one) => ({ ...one, change: given[writes.indexOf(one.change)]! }));
+      return { key, list, writes, heard, planned, needed };
+    });
+    const needed = works.flatMap((work) => work.needed);
+    const published: ConflictEntry[] = [];
+    if (needed.length > 0) return { needed, published };
+    for (const { key, list, writes, heard, planned } of works) {
       const { version: before } = this.versions.get(key) ?? {};
-      const writes = list.filter((message) => message.kind === 'write');
-      const incoming = writes.map(({ state, requests }, at): ReceivedState => {
-        const from = (one: Stamped<Row>): Stamped<RowSource> => ({
-          version: one.version,
-          row: { kind: 'incoming', at },
-        });
-        return {
-          winner: state.winner && from(state.winner),
-          seen: state.seen,
-          losers: state.losers.map(from),
-          requests: this.#faults.has('requests-forgotten') ? [] : requests,
-        };
-      });
-      const heard = this.#faults.has('requests-forgotten') ? [] : requestsOf(writes.map(changeOf));
-      if (incoming.length > 0)
-        published.push(...this.#carryOut(key, this.#plan(key, incoming, heard), writes));
+      published.push(...this.#carryOut(key, planned, writes));
       const { version: after } = this.versions.get(key) ?? {};
       if (before?.request != null && before.request !== after?.request)
         this.#hear(key, { ...before, request: before.request });
       for (const { write } of heard) if (isKeptApart(write, after?.dot)) this.#hear(key, write);
-      for (const message of list) if (message.kind === 'conflict') this.#keep(key, message.record);
+      for (const change of list) if (change.kind === 'conflict') this.#keep(key, change.record);
     }
-    return published;
+    return { needed, published };
+  }
+
+  /** Alters a change so that the production code makes a planted mistake. */
+  #mistaken(write: WriteChange): WriteChange {
+    if (this.#faults.has('requests-forgotten')) return { ...write, requests: [] };
+    const key = keyOf(write);
+    const { delta, base, version } = write;
+    if (!this.rows.has(key)) return write;
+    const winner = this.versions.get(key)!.version;
+    if (this.#faults.has('operation-merged-early') && base?.seen !== undefined && sameDot(base.dot, winner.dot))
+      return { ...write, base: { ...base, seen: winner.clock } };
+    if (delta === undefined) return write;
+    if (this.#faults.has('clock-in-place-of-base') && covers(version.clock, winner.dot))
+      return { ...write, base: { dot: winner.dot } };
+    if (this.#faults.has('loser-stored-in-part') && compareVersions(version, winner) < 0)
+      return { ...write, row: imageOf(key, rowFrom(delta, undefined)) };
+    return write;
   }
 
   /**
@@ -296,28 +312,29 @@ export class SimNode {
    */
   #plan(
     key: string,
-    incoming: readonly ReceivedState[],
+    writes: readonly WriteChange[],
     heard: readonly { readonly write: RememberedRequest }[],
-  ): KeyPlan {
+  ): WritesPlan {
     const horizon = this.#faults.has('horizon-ignored') ? noHorizon : this.horizon;
+    const stored = { state: this.#load(key), present: this.rows.has(key), horizon, copying: false };
+    const planWith = (requests: KnownRequests): WritesPlan => planWrites({ ...stored, requests }, writes);
     const all = this.requestsOf(key);
-    const named = new Set(heard.map(({ write }) => write.request));
-    const known = new Map([...all].filter(([request]) => named.has(request)));
-    const first = planKey(this.#load(key), incoming, noRequests, horizon);
-    const maybeRepeated = first.newLosers.some(({ loser }) => loser.version.request !== null);
-    const plan = maybeRepeated ? planKey(this.#load(key), incoming, known, horizon) : first;
-    return plan.newLosers.some(({ loser }) => isOperation(loser.version))
-      ? planKey(this.#load(key), incoming, all, horizon)
-      : plan;
+    let planned = planWith(noRequests);
+    if (planned.plan.newLosers.some(({ loser }) => loser.version.request !== null)) {
+      const named = new Set(heard.map(({ write }) => write.request));
+      planned = planWith(new Map([...all].filter(([request]) => named.has(request))));
+    }
+    return planned.plan.newLosers.some(({ loser }) => isOperation(loser.version)) ? planWith(all) : planned;
   }
 
-  #carryOut(key: string, plan: KeyPlan, writes: readonly WriteMessage[]): Message[] {
+  #carryOut(key: string, { plan, rows }: WritesPlan, writes: readonly WriteChange[]): ConflictEntry[] {
+    const stored = this.rows.get(key);
     const rowOf = ({ version, row }: Stamped<RowSource>): Row => {
-      if (row.kind === 'local') return this.rows.get(key) ?? null;
-      if (row.kind === 'record') return this.recordsOf(key).get(dotText(row.dot))!.row;
-      const { state } = writes[row.at]!;
-      // For an undone operation, use the row that it was applied to.
-      return (versionsOf(state).find((one) => sameDot(one.version.dot, version.dot)) ?? state.winner!).row;
+      if (version.deleted) return null;
+      if (row.kind === 'local') return stored ?? null;
+      if (row.kind === 'incoming') return rowFrom(rows[row.at]!, stored);
+      const records = [...writes.flatMap(({ losers }) => losers), ...this.recordsOf(key).values()];
+      return records.find(({ loser }) => sameDot(loser.dot, row.dot))!.row;
     };
     const found = plan.newLosers.map((one) =>
       this.#recordOf(key, {
@@ -349,7 +366,7 @@ export class SimNode {
    * Keeps a version that arrived again after it was purged, in a closed record. The record is published, because other
    * nodes do not get that version.
    */
-  #keepReturned(key: string, loser: Version, row: Row): Message {
+  #keepReturned(key: string, loser: Version, row: Row): ConflictEntry {
     const winner: Version = { ...loser, hlc: this.horizon.hlc };
     const record: ConflictRecord = {
       ...this.#recordOf(key, { kind: 'returned', loser, winner, row }),
@@ -396,7 +413,7 @@ export class SimNode {
   ): ConflictRecord {
     return {
       id: `${key} ${dotText(found.loser.dot)}`,
-      collection: 'simulated',
+      collection,
       key: [key],
       shard: 0 as ShardNumber,
       kind: found.kind,

@@ -13,7 +13,7 @@ export interface Links {
   mergedCounter(origin: SimNode, holder: SimNode): number;
   isAway(node: SimNode): boolean;
   /** Delivers everything that can arrive. */
-  exchange(): void;
+  exchange(options: { readonly unparks: boolean }): void;
   trace(line: string): void;
 }
 
@@ -33,7 +33,7 @@ export class Purging {
   /** Returns how many tombstones were deleted. */
   step(step: Step & { kind: 'purge' }, nowMs: number): number {
     for (let round = 0; round < step.rounds && this.#raising === null; round += 1) {
-      if (step.synced) this.#links.exchange();
+      if (step.synced) this.#links.exchange({ unparks: step.leavesParked !== true });
       this.#round(nowMs);
     }
     const clock = this.#raising;

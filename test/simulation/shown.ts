@@ -1,9 +1,7 @@
 /** Formats parts of the trace that a failure prints. */
-import type { ConflictRecord } from '#core/model/changes/change.ts';
-import { versionsOf } from '#core/model/versioning/merge.ts';
+import type { ConflictRecord, DataChange } from '#core/model/changes/change.ts';
 import type { Version } from '#core/model/versioning/version.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
-import type { Message, WriteMessage } from './message.ts';
 import type { SimNode } from './node.ts';
 
 /** The start of the simulated time. */
@@ -17,12 +15,11 @@ export const shownWinner = (node: SimNode, key: string): string => {
   const stored = node.versions.get(key);
   return stored === undefined ? 'none' : dotText(stored.version.dot);
 };
-export function shownMessage(message: Message): string {
-  if (message.kind === 'conflict')
-    return `record ${dotText(message.record.loser.dot)} ${message.record.state}`;
-  return shownState(message);
-}
-function shownState({ state, requests }: WriteMessage): string {
-  const dots = versionsOf(state).map((one) => dotText(one.version.dot));
-  return dots.length === 1 && requests.length === 0 ? dots[0]! : `whole state [${dots.join(' ')}]`;
+export function shownChange(change: DataChange): string {
+  if (change.kind === 'conflict') return `record ${dotText(change.record.loser.dot)} ${change.record.state}`;
+  const { version, base, delta, seen, losers } = change;
+  const dots = [version, ...losers.map(({ loser }) => loser)].map(({ dot }) => dotText(dot)).join(' ');
+  if (base?.seen !== undefined) return `operation on ${dots} up to ${JSON.stringify(seen)}`;
+  if (base === undefined) return `whole state [${dots}]`;
+  return delta === undefined ? dots : `${dots} as a delta of ${dotText(base!.dot)}`;
 }

@@ -24,8 +24,8 @@
 import { describe, expect, test } from '@jest/globals';
 import { randomInt } from 'node:crypto';
 import { Violation } from './checks.ts';
-import { makeHistory, type History } from './history.ts';
-import type { Fault } from './message.ts';
+import { makeHistory, makePlainHistory, type History } from './history.ts';
+import { faults as allFaults, type Fault } from './message.ts';
 import { shrink } from './shrink.ts';
 import { World } from './world.ts';
 
@@ -85,7 +85,7 @@ test('in any order, with repeats, loss and clock errors, all nodes end with equa
  * row inserts it again, before it receives the restored version.
  */
 test('an insert takes the place of lives that were purged and are restored elsewhere', () => {
-  const history = makeHistory(111_101_450);
+  const history = makePlainHistory(111_101_450);
   if (play(history) !== null) throw new Error(report(history));
 });
 
@@ -94,7 +94,7 @@ test('a seed gives one history', () => {
   expect(makeHistory(42)).not.toEqual(makeHistory(43));
 });
 
-test('the histories contain conflicts, repeated requests, equal times, calls, whole states and purges', () => {
+test('the histories contain conflicts, repeated requests, calls, purges, deltas, fetches and lost nodes', () => {
   const counts = Array.from({ length: 500 }, (_, at) => {
     const history = makeHistory(firstSeed + at);
     const world = new World(history);
@@ -109,18 +109,7 @@ test('the histories contain conflicts, repeated requests, equal times, calls, wh
 });
 
 describe('the checks notice', () => {
-  const faults: readonly Fault[] = [
-    'whole-states-without-losers',
-    'losers-stay-open',
-    'advances-unpublished',
-    'requests-forgotten',
-    'request-lost-by-reread',
-    'requests-lost-by-copy',
-    'message-lost',
-    'tombstones-deleted-before-all-agree',
-    'horizon-ignored',
-  ];
-  test.each(faults)('%s', (fault) => {
+  test.each(allFaults)('%s', (fault) => {
     const found = Array.from({ length: 3000 }, (_, at) => firstSeed + at).find(
       (seed) => play(makeHistory(seed), new Set([fault])) !== null,
     );

@@ -3,31 +3,24 @@
  * node, the state of the node is compared with the simple model. At the end all edges are drained, and the guarantees
  * are checked on all nodes.
  */
+import { conflictChange } from '#core/model/changes/conflict-record.ts';
 import { hlcFromMs } from '#core/model/clocks/hlc.ts';
-import { overwrittenRequest } from '#core/changelog/wal/reread.pg.ts';
 import { currentLife } from '#core/model/crdt/state.ts';
 import { isOperation } from '#core/model/versioning/merge.ts';
 import type { Version } from '#core/model/versioning/version.ts';
 import { dotText, type HlcValue } from '#core/model/clocks/dot.ts';
+import type { NeededRow } from '#core/replication/apply/target/outcomes.ts';
 import { noCounts } from './counts.ts';
-import { checkEnd, checkKey } from './checks.ts';
+import { checkEnd, checkKey, checkLeftOver, checkNeeded, checkSurvivors } from './checks.ts';
 import { someOperations, type History, type Step, type Write } from './history.ts';
-import {
-  aloneState,
-  Ledger,
-  merge,
-  nothingKnown,
-  settle,
-  union,
-  winnerOf,
-  type ModelState,
-} from './model.ts';
-import { lastOfEach } from './last-of-each.ts';
-import { Purging } from './purging.ts';
-import type { Edge, Sent } from './edge.ts';
-import type { Fault, Message } from './message.ts';
+import { Ledger, merge, nothingKnown, settle, union, winnerOf, type ModelState } from './model.ts';
+import { keyOf, type Fault, type Sent } from './message.ts';
+import { Network, type Edge, type Logged } from './network.ts';
 import { SimNode } from './node.ts';
-import { shortHlc, shownMessage, shownOpen, shownWinner, startMs } from './shown.ts';
+import { Purging } from './purging.ts';
+import { allWide, collection, writtenRow } from './rows.ts';
+import { shortHlc, shownChange, shownOpen, shownWinner, startMs } from './shown.ts';
+import { joinTransaction, lastOfEach, type WalEntry } from './wal.ts';
 
 export class World {
   readonly ledger = new Ledger();
@@ -39,13 +32,11 @@ export class World {
   readonly trace: string[] = [];
   /** Counts what happened, to check that histories cover the interesting cases. */
   readonly counts = noCounts();
+  readonly network: Network;
+  /** The counter up to which the writes of the lost node had been acknowledged, because another node had applied them. */
+  acknowledged = 0;
   readonly #models: readonly Map<string, ModelState>[];
-  readonly #logs: readonly Message[][][];
-  /** For each node, its counter after each transaction in its log. */
-  readonly #counters: readonly number[][];
-  readonly #away = new Set<SimNode>();
   readonly #purging: Purging;
-  readonly #edges = new Map<string, Edge>();
   readonly #faults: ReadonlySet<Fault>;
   #nowMs = startMs;
   #delivered = 0;
@@ -58,13 +49,12 @@ export class World {
     this.keys = Array.from({ length: history.keys }, (_, at) => `k${at}`);
     this.oneWriter = history.oneWriter;
     this.#models = this.nodes.map(() => new Map());
-    this.#logs = this.nodes.map(() => []);
-    this.#counters = this.nodes.map(() => []);
     this.#faults = faults;
+    const network = (this.network = new Network(this, faults));
     this.#purging = new Purging(this.nodes, faults, {
-      mergedCounter: (origin, holder) => this.#mergedCounter(origin, holder),
-      isAway: (node) => this.#away.has(node),
-      exchange: () => this.#exchange(),
+      mergedCounter: (origin, holder) => network.appliedCounter(network.edge(origin, holder)!, 'purging'),
+      isAway: (node) => !network.isReachable(node),
+      exchange: (options) => network.exchange(options),
       trace: (line) => void this.trace.push(line),
     });
   }
@@ -80,18 +70,21 @@ export class World {
   #node = (at: number): SimNode => this.nodes[at % this.nodes.length]!;
   #key = (at: number): string => this.keys[at % this.keys.length]!;
   #now = (node: SimNode): HlcValue => hlcFromMs(this.#nowMs + node.skewMs);
-
-  #edge(from: SimNode, to: SimNode): Edge {
-    const name = `${from.number}>${to.number}`;
-    let edge = this.#edges.get(name);
-    if (edge === undefined) this.#edges.set(name, (edge = { applied: 0, taken: 0, underWay: [] }));
-    return edge;
-  }
+  /** The node that writes a key when a step names the node `at`. */
+  #writer = (at: number, key: string): SimNode => this.#node(this.oneWriter ? this.keys.indexOf(key) : at);
 
   run(steps: readonly Step[]): void {
     for (const step of steps) this.step(step);
-    this.drain();
-    checkEnd(this);
+    this.trace.push('all links heal');
+    this.network.away.clear();
+    this.network.exchange({ unparks: true });
+    this.#purging.finish();
+    checkLeftOver(this);
+    if (this.network.lost === null) return checkEnd(this);
+    // The survivors copy from each other, because each may have other writes of the lost node.
+    const edges = this.network.edges.filter((edge) => this.network.isUp(edge));
+    for (const edge of [...edges, ...edges]) for (const key of this.keys) this.#repair(edge, key);
+    checkSurvivors(this);
   }
 
   step(step: Step): void {
@@ -109,66 +102,115 @@ export class World {
       case 'write':
         return this.#write(step.node, step.writes);
       case 'operate':
-        return this.#operate(step);
+        return this.#write(step.node, [{ key: step.key, deleted: false, request: null, operation: step.pick }]);
       case 'restore':
       case 'resolve':
         return this.#call(step);
       case 'away': {
-        const node = this.#node(step.node);
-        if (this.#away.size > 0) this.#away.clear();
-        else this.#away.add(node);
-        this.trace.push(this.#away.has(node) ? `node ${node.number} is cut off` : 'who was cut off is back');
+        const [node, { away }] = [this.#node(step.node), this.network];
+        if (away.size > 0) away.clear();
+        else away.add(node);
+        this.trace.push(away.has(node) ? `node ${node.number} is cut off` : 'who was cut off is back');
         return;
       }
+      case 'lose':
+        return this.#lose(this.#node(step.node));
       case 'purge':
         return this.#purge(step);
-      case 'repair':
-        if (this.#away.has(this.#node(step.from)) || this.#away.has(this.#node(step.to))) return;
-        return this.#repair(this.#node(step.from), this.#node(step.to), this.#key(step.key));
-      case 'capture':
-      case 'deliver':
-      case 'crash': {
-        const [from, to] = [this.#node(step.from), this.#node(step.to)];
-        if (from === to || this.#away.has(from) || this.#away.has(to)) return;
-        if (step.kind === 'capture') this.#capture(from, to, step.count, step.reread);
-        else if (step.kind === 'deliver') this.#deliver(from, to, step.count);
-        else this.#crash(from, to, step);
-      }
+      default:
+        return this.#stepOfEdge(step);
     }
+  }
+
+  #stepOfEdge(step: Step & { readonly from: number }): void {
+    const { network } = this;
+    const edge = network.edge(this.#node(step.from), this.#node(step.to));
+    if (edge === undefined) return;
+    if (step.kind === 'unpark') return network.unpark(edge, this.#node(step.first));
+    if (!network.isUp(edge)) return;
+    switch (step.kind) {
+      case 'repair':
+        return this.#repair(edge, this.#key(step.key));
+      case 'capture':
+        return network.capture(edge, step.count, step.reread);
+      case 'deliver':
+        return network.deliver(edge, step.count, step.waits ?? false);
+      case 'overtake':
+        network.capture(edge, Number.MAX_SAFE_INTEGER, 0);
+        return network.deliver(edge, Number.MAX_SAFE_INTEGER, step.waits);
+      case 'crash':
+        return network.crash(edge, step);
+    }
+  }
+
+  #lose(node: SimNode): void {
+    const { network } = this;
+    const edges = network.edges.filter(({ from }) => from === node);
+    this.acknowledged = Math.max(...edges.map((edge) => network.appliedCounter(edge, 'quorum')));
+    if (this.acknowledged > 0) this.counts.acknowledgedByLost += 1;
+    network.lost = node;
+    this.trace.push(`node ${node.number} is lost; its writes were acknowledged up to ${this.acknowledged}`);
   }
 
   #write(at: number, writes: readonly Write[]): void {
-    const byNode = new Map<SimNode, Message[]>();
-    const twice = new Set(writes.map((write) => this.#key(write.key))).size < writes.length;
+    const byNode = new Map<SimNode, WalEntry[]>();
+    const twice =
+      new Set(writes.map((write) => this.#key(write.key))).size < writes.length ||
+      writes.some(({ move }) => move !== undefined);
     for (const write of writes) {
-      const key = this.#key(write.key);
-      const node = this.oneWriter ? this.#node(this.keys.indexOf(key)) : this.#node(at);
-      const request = write.request === null || twice ? null : `${key} request ${write.request}`;
-      // If the node remembers a request, the gateway answers it without a write. Deleting an absent key changes no row.
-      if (request !== null && node.remembers(key, request)) continue;
-      if (write.deleted && !node.rows.has(key)) continue;
-      // All attempts of a request have the same row.
-      const row = write.deleted ? null : (request ?? `row ${node.number}.${this.ledger.of(key).size}`);
-      const messages = this.#localWrite(node, key, (now) => node.write(key, { row, request, now }));
-      byNode.set(node, lastOfEach([...(byNode.get(node) ?? []), ...messages]));
+      const node = this.#writer(at, this.#key(write.key));
+      if (node === this.network.lost) continue;
+      const entries = this.#statement(node, twice ? { ...write, request: null } : write);
+      if (entries.length > 0) byNode.set(node, [...(byNode.get(node) ?? []), ...entries]);
     }
-    for (const [node, messages] of byNode) this.#commit(node, messages);
+    for (const [node, entries] of byNode) this.#commit(node, entries);
   }
 
-  #operate(step: Step & { kind: 'operate' }): void {
-    const key = this.#key(step.key);
-    const node = this.oneWriter ? this.#node(this.keys.indexOf(key)) : this.#node(step.node);
-    const operations = someOperations[step.pick % someOperations.length]!;
+  #statement(node: SimNode, write: Write): WalEntry[] {
+    const key = this.#key(write.key);
+    if (write.operation !== undefined) return this.#operate(node, key, write.operation);
+    if (write.move !== undefined) return this.#move(node, key, write.move);
+    const request =
+      write.request === null ? null : `00000000-0000-4000-8000-0000000000${key.slice(1)}${write.request}`;
+    // If the node remembers a request, the gateway answers it without a write. Deleting an absent key changes no row.
+    if (request !== null && node.remembers(key, request)) return [];
+    if (write.deleted && !node.rows.has(key)) return [];
+    const { keeps, short } = write.wide ?? { keeps: 0, short: allWide };
+    const name = `${key}.${this.ledger.of(key).size}`;
+    const row = write.deleted ? null : writtenRow(name, node.rows.get(key), { keeps, short });
+    return this.#localWrite(node, key, (now) => node.write(key, { row, request, now, keeps }));
+  }
+
+  /** Changes the key of a row. The WAL calls the wide values unchanged, although the new key has never had them. */
+  #move(node: SimNode, key: string, move: NonNullable<Write['move']>): WalEntry[] {
+    const from = this.#key(move.from);
+    const row = node.rows.get(from);
+    if (from === key || row === undefined || this.#writer(node.number - 1, from) !== node) return [];
+    this.counts.moves += 1;
+    this.trace.push(`the row of ${from} moves to ${key}`);
+    const remove = (gone: string): WalEntry[] =>
+      this.#localWrite(node, gone, (now) => node.write(gone, { row: null, request: null, now }));
+    return [
+      ...(node.rows.has(key) && !move.atOnce ? remove(key) : []),
+      ...this.#localWrite(node, key, (now) =>
+        node.write(key, { row, request: null, now, keeps: allWide, movedFrom: from }),
+      ),
+      ...remove(from),
+    ];
+  }
+
+  #operate(node: SimNode, key: string, pick: number): WalEntry[] {
+    const operations = someOperations[pick % someOperations.length]!;
     const before = this.model(node, key);
     const done = node.operate(key, operations, this.#now(node));
-    if (done === null) return;
+    if (done === null) return [];
     this.counts.operations += 1;
     const life = currentLife(node.versions.get(key)!.version.crdt!);
     const operation = this.ledger.operate(key, { id: dotText(done.dot), operations, life }, before.known);
     this.#setModel(node, key, { ...before, known: operation.history });
     this.trace.push(`operate ${key} at ${node.number}: ${operation.id} ${JSON.stringify(operations)}`);
     checkKey(this, node, key);
-    this.#commit(node, [done.message]);
+    return [done.entry];
   }
 
   #call(step: Step & { kind: 'restore' | 'resolve' }): void {
@@ -179,7 +221,7 @@ export class World {
     const picked = candidates[step.pick % Math.max(1, candidates.length)];
     if (picked === undefined) return;
     const { key, record } = picked;
-    if (this.oneWriter && node !== this.#node(this.keys.indexOf(key))) return;
+    if (node !== this.#writer(step.node, key) || node === this.network.lost) return;
     if (step.kind === 'resolve') {
       if (record.state !== 'open') return;
       this.counts.resolved += 1;
@@ -199,7 +241,7 @@ export class World {
     );
   }
 
-  #localWrite(node: SimNode, key: string, write: (now: HlcValue) => Message[]): Message[] {
+  #localWrite(node: SimNode, key: string, write: (now: HlcValue) => WalEntry[]): WalEntry[] {
     const before = this.model(node, key);
     const messages = write(this.#now(node));
     const { version } = node.versions.get(key)!;
@@ -222,7 +264,7 @@ export class World {
     );
     this.trace.push(
       `write ${key} at ${node.number}: ` +
-        `${entry.id}${version.deleted ? ' (delete)' : ''}${version.request === null ? '' : ` ${version.request}`} ` +
+        `${entry.id} (${row ?? 'delete'})${version.request === null ? '' : ` request ${version.request.at(-1)}`} ` +
         `hlc ${shortHlc(version)} having seen ${[...before.known].join(' ') || 'nothing'}`,
     );
     checkKey(this, node, key);
@@ -242,163 +284,79 @@ export class World {
     if (losers.length > 0) this.counts.closed += 1;
   }
 
-  #commit(node: SimNode, messages: Message[]): void {
-    if (messages.length === 0) return;
-    this.#logs[node.number - 1]!.push(messages);
-    this.#counters[node.number - 1]!.push(node.counter);
-  }
-
-  #capture(from: SimNode, to: SimNode, count: number, reread: number): void {
-    const edge = this.#edge(from, to);
-    const log = this.#logs[from.number - 1]!;
-    for (let left = count; left > 0 && edge.taken < log.length; left -= 1) {
-      const sent = log[edge.taken]!.flatMap((message, at) =>
-        this.#send(
-          from,
-          message,
-          (message.kind === 'write' && message.operation === true) || ((reread >> at) & 1) === 1,
-        ),
-      );
-      edge.underWay.push({ transaction: edge.taken, sent });
-      edge.taken += 1;
-    }
-  }
-
-  /** What the node sends for a change in its log: the change itself, or the current whole state. */
-  #send(from: SimNode, message: Message, reread: boolean): Sent | [] {
-    if (message.kind === 'conflict') return { message, model: null };
-    const written = message.state.winner!.version;
-    const entry = this.ledger.get(message.key, dotText(written.dot));
-    if (!reread) return { message, model: aloneState(entry) };
-    if (!from.versions.has(message.key)) return []; // an old part of the log, read again after a purge
-    const before = this.model(from, message.key);
-    if (before.live.size > 1) this.counts.wholeWithLosers += 1;
-    this.trace.push(
-      `re-read of ${message.key} at ${from.number} for ${entry.id}: ${[...before.live].join(' ')}`,
-    );
-    const state = from.whole(message.key);
-    const requests = overwrittenRequest(written, {
-      winner: state.winner!.version,
-      losers: state.losers.map(({ version }) => version),
+  /** Appends a transaction to the log of the node, as the production code joins its WAL. */
+  #commit(node: SimNode, entries: readonly WalEntry[]): void {
+    const { changes } = joinTransaction(entries, this.#faults);
+    const logged = lastOfEach(entries).map((entry): Logged => {
+      if (entry.kind === 'conflict')
+        return { sent: { change: conflictChange(entry.record), model: null }, wanted: null };
+      const { key, version, seen } = entry;
+      const wanted = { collection, key: [key], version, seen };
+      const change = changes.find((one) => keyOf(one) === key);
+      if (change === undefined) return { sent: null, wanted };
+      if (change.kind === 'write' && change.delta !== undefined) this.counts.deltas += 1;
+      const model: ModelState = {
+        ...this.model(node, key),
+        heard: new Set([dotText(version.dot)]),
+        closed: new Set(),
+      };
+      // A write closes all records. If some are open, the transaction had only operations.
+      return { sent: { change, model, omitsLosers: node.openRecords(key).length > 0 }, wanted };
     });
-    return {
-      message: {
-        ...message,
-        state,
-        requests: this.#faults.has('request-lost-by-reread') ? [] : requests,
-      },
-      model: { ...before, heard: new Set([...before.live, entry.id]), closed: new Set() },
-    };
+    this.network.append(node, logged);
   }
 
-  #deliver(from: SimNode, to: SimNode, count: number): void {
-    const edge = this.#edge(from, to);
-    const batch = edge.underWay.splice(0, count);
-    if (batch.length === 0) return;
-    edge.applied = Math.max(edge.applied, batch.at(-1)!.transaction + 1);
-    this.#applyBatch(
-      from,
-      to,
-      batch.flatMap((one) => one.sent),
-    );
-  }
-
-  #applyBatch(from: SimNode, to: SimNode, sent: readonly Sent[]): void {
+  /** Applies changes in one transaction, and compares the target with the model. Returns the rows that it needs. */
+  apply({ from, to }: Edge, sent: readonly Sent[]): readonly NeededRow[] {
     this.#delivered += 1;
     const lost = this.#faults.has('message-lost') && this.#delivered === 2;
-    const published = to.apply(sent.slice(lost ? 1 : 0).map((one) => one.message));
-    for (const message of published) {
+    const { needed, published } = to.apply(sent.slice(lost ? 1 : 0).map(({ change }) => change));
+    checkNeeded(this, to, needed);
+    if (needed.length > 0) return needed;
+    for (const entry of published) {
       this.counts.returned += 1;
-      this.trace.push(`${message.key} at ${to.number}: ${shownMessage(message)} was purged and came again`);
-      this.#commit(to, [message]);
+      this.trace.push(`${entry.key} at ${to.number}: ${dotText(entry.record.loser.dot)} was purged and came again`);
+      this.#commit(to, [entry]);
     }
-    for (const [key, list] of Map.groupBy(sent, (one) => one.message.key)) {
-      const models = list.flatMap((one) => (one.model === null ? [] : [one.model]));
-      const before = this.model(to, key);
-      let state: ModelState = {
-        ...before,
-        heard: models.reduce((heard, one) => union(heard, one.heard), before.heard),
-      };
-      for (const model of models) state = merge(this.ledger, key, state, model);
-      const closed = list.flatMap(({ message }) =>
-        message.kind === 'conflict' && message.record.state !== 'open'
-          ? [dotText(message.record.loser.dot)]
-          : [],
-      );
-      this.#setModel(
-        to,
-        key,
-        settle(this.ledger, key, { ...state, closed: new Set([...state.closed, ...closed]) }),
-      );
+    for (const [key, list] of Map.groupBy(sent, ({ change }) => keyOf(change))) {
+      this.#setModel(to, key, this.#merged(key, this.model(to, key), list));
+      const open = to.openRecords(key);
       this.trace.push(
-        `${from.number} -> ${to.number} ${key}: ${list.map(({ message }) => shownMessage(message)).join(', ')} ` +
-          `=> winner ${shownWinner(to, key)}, open ${shownOpen(to.openRecords(key))}`,
+        `${from.number} -> ${to.number} ${key}: ${list.map(({ change }) => shownChange(change)).join(', ')} ` +
+          `=> winner ${shownWinner(to, key)}, open ${shownOpen(open)}`,
       );
-      if (to.openRecords(key).length > 0) this.counts.conflicts += 1;
-      if (to.openRecords(key).some(({ loser }) => isOperation(loser))) this.counts.undone += 1;
+      if (open.length > 0) this.counts.conflicts += 1;
+      if (open.some(({ loser }) => isOperation(loser))) this.counts.undone += 1;
       checkKey(this, to, key);
     }
+    return [];
   }
 
-  #crash(from: SimNode, to: SimNode, step: Step & { kind: 'crash' }): void {
-    const edge = this.#edge(from, to);
-    const sent = [...(edge.underWay[0]?.sent ?? [])];
-    if (step.reversed) sent.reverse();
-    for (const one of sent.slice(0, step.part)) this.#applyBatch(from, to, [one]);
-    edge.underWay = [];
-    edge.taken = Math.max(0, edge.applied - step.back);
-    this.trace.push(
-      `crash of the reader ${from.number} -> ${to.number}, goes on ${edge.applied - edge.taken} transactions back`,
+  #merged(key: string, before: ModelState, list: readonly Sent[]): ModelState {
+    let state: ModelState = {
+      ...before,
+      heard: list.reduce((heard, { model }) => (model === null ? heard : union(heard, model.heard)), before.heard),
+    };
+    for (const { model, omitsLosers = false } of list)
+      if (model !== null)
+        state = merge(this.ledger, key, state, omitsLosers ? { ...model, live: union(model.live, state.live) } : model);
+    const closed = list.flatMap(({ change }) =>
+      change.kind === 'conflict' && change.record.state !== 'open' ? [dotText(change.record.loser.dot)] : [],
     );
+    return settle(this.ledger, key, { ...state, closed: new Set([...state.closed, ...closed]) });
   }
 
-  #repair(from: SimNode, to: SimNode, key: string): void {
-    if (from === to || !from.versions.has(key)) return;
-    const before = this.model(from, key);
+  #repair(edge: Edge, key: string): void {
+    const { from } = edge;
+    if (!from.versions.has(key)) return;
     this.trace.push(`repair of ${key}`);
-    this.#applyBatch(from, to, [
-      {
-        message: { kind: 'write', key, state: from.whole(key), requests: from.remembered(key) },
-        model: { ...before, closed: new Set() },
-      },
-    ]);
-  }
-
-  /** Restores all links, so that everything arrives. */
-  drain(): void {
-    this.trace.push('all links heal');
-    this.#away.clear();
-    this.#exchange();
-    this.#purging.finish();
-  }
-
-  /**
-   * Delivers messages until nothing is left to send between connected nodes. Several passes are needed, because a node
-   * may publish something when it applies a change.
-   */
-  #exchange(): void {
-    for (let busy = true; busy;) {
-      busy = false;
-      for (const from of this.nodes) {
-        for (const to of this.nodes) {
-          if (from === to || this.#away.has(from) || this.#away.has(to)) continue;
-          this.#capture(from, to, Number.MAX_SAFE_INTEGER, 0);
-          for (const edge = this.#edge(from, to); edge.underWay.length > 0; busy = true)
-            this.#deliver(from, to, 3);
-        }
-      }
-    }
-  }
-
-  /** The counter of the last transaction that was applied completely. */
-  #mergedCounter(origin: SimNode, holder: SimNode): number {
-    const { applied } = this.#edge(origin, holder);
-    return applied === 0 ? 0 : this.#counters[origin.number - 1]![applied - 1]!;
+    const change = { ...from.whole(key), requests: from.remembered(key) };
+    this.apply(edge, [{ change, model: { ...this.model(from, key), closed: new Set() } }]);
   }
 
   #purge(step: Step & { kind: 'purge' }): void {
     if (step.key !== null) {
-      if (step.synced) this.#exchange();
+      if (step.synced) this.network.exchange({ unparks: step.leavesParked !== true });
       this.#write(step.node, [{ key: step.key, deleted: true, request: null }]);
     }
     this.counts.purged += this.#purging.step(step, this.#nowMs);
