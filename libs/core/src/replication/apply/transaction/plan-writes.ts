@@ -4,7 +4,7 @@
  */
 import type { RowDelta, WriteChange } from '../../../model/changes/change.ts';
 import { deltaStep, fillDelta, lacksRow, type DeltaStep } from '../../../model/changes/delta.ts';
-import { join, sameClock } from '../../../model/clocks/clock.ts';
+import { covers, join, sameClock } from '../../../model/clocks/clock.ts';
 import { dotText } from '../../../model/clocks/dot.ts';
 import type { KeyState, KnownRequests } from '../../../model/versioning/merge.ts';
 import type { PurgeHorizon } from '../../../model/versioning/purge.ts';
@@ -44,8 +44,11 @@ export function planWrites(stored: StoredKey, writes: readonly WriteChange[]): W
   const isOpen = (at: number): boolean => steps[at] === 'wait' || steps[at] === 'fetch';
   // The `seen` of an operation covers losers that it does not carry. Merged too early, it would hide them for good.
   const isEarly = (at: number): boolean => writes[at]!.base?.seen !== undefined && isOpen(at);
+  // A skipped write is merged too: it changes no row, but it may show that an open loser only repeated its request.
+  const isPurged = (at: number): boolean =>
+    steps[at] === 'skip' && covers(horizon.clock, writes[at]!.version.dot);
   const received = writes.flatMap((write, at) =>
-    steps[at] === 'skip' || isEarly(at) ? [] : [receivedOf(write, at)],
+    isPurged(at) || isEarly(at) ? [] : [receivedOf(write, at)],
   );
   const plan = planKey(state, received, requests, horizon);
   const unknown = [plan.winner, ...plan.newLosers.map(({ loser }) => loser), ...plan.returned].flatMap(
