@@ -87,7 +87,8 @@ function replaceTable(choice: Choice, tables: readonly Table[], nodes: number): 
     table.references.length === 0 &&
     !table.features.includes('referred to by a plain table') &&
     tables.every(({ references }) => references.every((reference) => reference.table !== table));
-  const table = tables.find(isAlone);
+  // The rows of a replaced table are not compared with what was written, so the first table, which is free, stays.
+  const table = tables.slice(1).find(isAlone);
   if (table === undefined) return { kind: 'replace table', steps: [] };
   const target = `public.${table.name}`;
   const copies = choice.chance(50) && !table.features.includes('generated column');

@@ -40,6 +40,8 @@ export function chooseTransaction(choice: Choice, options: TransactionOptions): 
   const count = choice.chance(50) ? 1 : choice.between(2, 6);
   // Most transactions use only one table.
   const about = tables.length === 0 ? [] : choice.some(tables, choice.chance(60) ? 1 : 3);
+  // The first table has columns that are stored out of line. It gets more writes, so that its deltas meet each other.
+  if (about.length > 0 && choice.fork('first table').chance(30)) about[0] = tables[0]!;
   const steps: Step[] = [];
   let saved = false;
   for (let at = 0; at < count && about.length > 0; at += 1) {

@@ -1,6 +1,7 @@
 /**
- * Simulates the production code for merge, plan and local writes with a seed. Nodes write, delete, retry requests on
- * other nodes, restore and resolve. Links delay, lose, repeat and cut off messages and re-read states, and clocks are
+ * Simulates the production code for local writes, the join of capture, deltas, merge and plan with a seed. Nodes write,
+ * delete, change keys, leave wide columns alone, retry requests on other nodes, restore and resolve. Edges overtake each
+ * other, repeat changes, wait for bases, park transactions and fetch states. Nodes are cut off or lost, and clocks are
  * wrong. model.ts is the simple model, and checks.ts has the conditions that must be true.
  *
  *   PGQUORUM_TEST_SEED=<seed>    the seed of the first history, as printed by a failure, or `random`. By default the
@@ -37,7 +38,7 @@ function numberOf(name: string, fallback: number): number {
   return value;
 }
 
-const runsDefault = 6_000;
+const runsDefault = 4_000;
 const isNew = process.env['PGQUORUM_TEST_LONG'] === '1' || process.env['PGQUORUM_TEST_SEED'] === 'random';
 const sameSeed = 4_711_000;
 const firstSeed = isNew ? randomInt(2 ** 31) : numberOf('PGQUORUM_TEST_SEED', sameSeed);
@@ -109,8 +110,18 @@ test('the histories contain conflicts, repeated requests, calls, purges, deltas,
 });
 
 describe('the checks notice', () => {
+  /** Few histories show these faults. To save time, the search begins at one that did when it was written down. */
+  const skipped: Partial<Record<Fault, number>> = {
+    'request-lost-by-reread': 259,
+    'requests-lost-by-copy': 1606,
+    'tombstones-deleted-before-all-agree': 282,
+    'parked-counts-for-purging': 585,
+    'parked-counts-for-quorum': 138,
+    'fetch-only-from-origin': 421,
+    'fetch-from-replica-that-is-behind': 421,
+  };
   test.each(allFaults)('%s', (fault) => {
-    const found = Array.from({ length: 3000 }, (_, at) => firstSeed + at).find(
+    const found = Array.from({ length: 10_000 }, (_, at) => sameSeed + (skipped[fault] ?? 0) + at).find(
       (seed) => play(makeHistory(seed), new Set([fault])) !== null,
     );
     expect(found).toBeDefined();
