@@ -20,7 +20,7 @@ export interface Write {
   readonly deleted: boolean;
   /** Writes of one key with the same number belong to one gateway request. Null means plain SQL. */
   readonly request: number | null;
-  /** The wide columns that an update leaves alone, and those that get short values. Without it, all values are short. */
+  /** The wide columns that an update leaves alone, and those that get short values. By default all are short. */
   readonly wide?: { readonly keeps: number; readonly short: number };
   /**
    * In place of the write, an update gives the row of the key `from` this key. A row that is in the way is deleted

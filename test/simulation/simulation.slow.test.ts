@@ -1,8 +1,8 @@
 /**
  * Simulates the production code for local writes, the join of capture, deltas, merge and plan with a seed. Nodes write,
- * delete, change keys, leave wide columns alone, retry requests on other nodes, restore and resolve. Edges overtake each
- * other, repeat changes, wait for bases, park transactions and fetch states. Nodes are cut off or lost, and clocks are
- * wrong. model.ts is the simple model, and checks.ts has the conditions that must be true.
+ * delete, change keys, leave wide columns alone, retry requests on other nodes, restore and resolve. Edges overtake
+ * each other, repeat changes, wait for bases, park transactions and fetch states. Nodes are cut off or lost, and clocks
+ * are wrong. model.ts is the simple model, and checks.ts has the conditions that must be true.
  *
  *   PGQUORUM_TEST_SEED=<seed>    the seed of the first history, as printed by a failure, or `random`. By default the
  *                                histories are always the same; the long form uses new ones each time

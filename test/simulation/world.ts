@@ -33,7 +33,7 @@ export class World {
   /** Counts what happened, to check that histories cover the interesting cases. */
   readonly counts = noCounts();
   readonly network: Network;
-  /** The counter up to which the writes of the lost node had been acknowledged, because another node had applied them. */
+  /** The writes of the lost node up to this counter were acknowledged, because another node had applied them. */
   acknowledged = 0;
   readonly #models: readonly Map<string, ModelState>[];
   readonly #purging: Purging;
@@ -122,7 +122,7 @@ export class World {
     }
   }
 
-  #stepOfEdge(step: Step & { readonly from: number }): void {
+  #stepOfEdge(step: Extract<Step, { readonly to: number }>): void {
     const { network } = this;
     const edge = network.edge(this.#node(step.from), this.#node(step.to));
     if (edge === undefined) return;
