@@ -233,8 +233,8 @@ function end({ client, server }: Connection): void {
 
 async function sleepUntil(dueAt: number): Promise<void> {
   // A timer takes a millisecond at least, which would limit the number of pieces per second.
-  while (performance.now() < dueAt)
-    await sleep(Math.ceil(dueAt - performance.now()), undefined, { ref: false });
+  for (let leftMs = dueAt - performance.now(); leftMs > 0; leftMs = dueAt - performance.now())
+    await sleep(Math.ceil(leftMs), undefined, { ref: false });
 }
 
 /** The version of the protocol, 3.x, in the first message of a client of Postgres. */
