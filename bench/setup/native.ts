@@ -11,10 +11,12 @@ export interface NativeReplication extends AsyncDisposable {
   synchronize(): Promise<void>;
 }
 
+/** `originUrl` is the address by which the peer reaches the origin. */
 export async function replicateNatively(
   pair: Pick<Pair, 'origin' | 'peer' | 'atOrigin' | 'atPeer'>,
   table: string,
   index: CollectionDefinition['index'],
+  originUrl = pair.origin.superUrl,
 ): Promise<NativeReplication> {
   const { origin, peer, atOrigin, atPeer } = pair;
   await makePlainTable(atOrigin, table, index);
@@ -24,7 +26,7 @@ export async function replicateNatively(
   );
   await withClient(peer.superUrl, (client) =>
     client.query(
-      `create subscription native_${table} connection ${client.escapeLiteral(origin.superUrl)}
+      `create subscription native_${table} connection ${client.escapeLiteral(originUrl)}
         publication native_${table}
        with (binary = true, origin = none, copy_data = false, enabled = false)`,
     ),

@@ -18,6 +18,8 @@ export interface Schedule {
   readonly prefix: string;
   readonly count: number;
   readonly writesPerSecond: number;
+  /** Writes the row with this id. Default: an upsert with a new vector. */
+  readonly statement?: (client: pg.Client, id: string) => Promise<unknown>;
   readonly onSent?: (write: Write) => void;
 }
 
@@ -25,7 +27,7 @@ export interface Schedule {
 export async function writeOnSchedule(
   clients: readonly pg.Client[],
   source: RowSource,
-  { table, prefix, count, writesPerSecond, onSent }: Schedule,
+  { table, prefix, count, writesPerSecond, statement, onSent }: Schedule,
 ): Promise<{ writes: Write[]; commits: number[] }> {
   const rows = Array.from({ length: count }, (_, at) => ({
     id: rowId(prefix, at),
@@ -44,7 +46,7 @@ export async function writeOnSchedule(
     const sent = performance.now();
     const writer = at % clients.length;
     idle[writer] = idle[writer]!.then(async () => {
-      await upsertOne(clients[writer]!, table, id, vector);
+      await (statement?.(clients[writer]!, id) ?? upsertOne(clients[writer]!, table, id, vector));
       write.committedAt = performance.now();
       commits.push(write.committedAt - sent);
     });
