@@ -1,19 +1,28 @@
 /**
  * Measures the cost of a change that arrives alone. Decoded rows of 768 dimensions are in memory, and one session
  * applies each in its own transaction, as a lane does when changes arrive slowly. Reports the processor time, which can
- * be compared even on a busy machine, and the duration of a transaction.
+ * be compared even on a busy machine, and the duration of a transaction. The short way (one flight) and the long way
+ * take turns. A change takes the long way if its base is unknown.
  *
  *     npx node dist/bench/lone-changes.bench.js
  */
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
-import { isDataChange } from '#core/model/changes/change.ts';
+import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import { readLog, startOf } from './setup/apply-link.ts';
 import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { finish, median, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
 import { makeCollection, removeCollection, settle, startPair } from './setup/servers.ts';
 import { RowSource, upsertMany } from './setup/rows.ts';
+
+type Way = 'short' | 'long';
+
+interface Cost {
+  readonly applier: number;
+  readonly server: number;
+  readonly p50: number;
+}
 
 const rows = size('ROWS', 3000);
 const table = 'lone';
@@ -22,8 +31,30 @@ title(`${whole(rows)} changes, a transaction for each`);
 await using pair = await startPair('wal');
 const [origin, target] = pair.cluster as [ClusterNode, ClusterNode];
 const source = await RowSource.of(pair.atOrigin);
-const found: { applier: number; server: number; p50: number }[] = [];
-for (let round = 0; round < rounds; round += 1) {
+
+const withoutBase = ({ base: _, ...change }: WriteChange): WriteChange => change;
+
+async function applyEach(session: ApplySession, batches: readonly LogBatch[], way: Way): Promise<number[]> {
+  const took: number[] = [];
+  for (const { changes: all, position, commitLsn } of batches) {
+    const writes = all.filter((change) => change.kind === 'write');
+    if (writes.length === 0 || position === null) continue;
+    const changes = way === 'long' ? writes.map(withoutBase) : writes;
+    const marks = [{ stream: 0, position, commitLsn, commitTimeMs: Date.now(), changes: changes.length }];
+    const began = performance.now();
+    const counts = await applyTransaction(session, {
+      changes,
+      progress: { origin: origin.number, log: 'wal', lane: 0, marks },
+      lockTimeoutMs: 1000,
+      flushedLater: true,
+    });
+    took.push(performance.now() - began);
+    if (counts.way !== way) throw new Error(`a change took the way "${counts.way}" instead of "${way}"`);
+  }
+  return took;
+}
+
+async function measure(way: Way): Promise<Cost> {
   await makeCollection(pair.servers.nodes, table, { type: 'none' });
   const start = await startOf(origin, target);
   for (const batch of source.batches(table, rows, 1)) await upsertMany(pair.atOrigin, table, batch);
@@ -34,47 +65,37 @@ for (let round = 0; round < rounds; round += 1) {
     application: 'bench apply',
     originName: null,
   });
-  const took: number[] = [];
   const serverBefore = serverCpuMs(pair.servers.nodes[1]!);
   const applierBefore = processCpuMs(process.pid);
-  for (const batch of batches) {
-    const changes = batch.changes.filter(isDataChange);
-    if (changes.length === 0 || batch.position === null) continue;
-    const began = performance.now();
-    await applyTransaction(session, {
-      changes,
-      progress: {
-        origin: origin.number,
-        log: 'wal',
-        lane: 0,
-        marks: [
-          {
-            stream: 0,
-            position: batch.position,
-            commitLsn: batch.commitLsn,
-            commitTimeMs: Date.now(),
-            changes: changes.length,
-          },
-        ],
-      },
-      lockTimeoutMs: 1000,
-      flushedLater: true,
-    });
-    took.push(performance.now() - began);
-  }
+  const took = await applyEach(session, batches, way);
   const applier = ((processCpuMs(process.pid) - applierBefore) * 1000) / took.length;
   const server = ((serverCpuMs(pair.servers.nodes[1]!) - serverBefore) * 1000) / took.length;
   await session.close();
-  const p50 = quantile(took, 0.5);
-  say(
-    `  round ${round + 1}: us of processor a change: ${whole(applier)} in the applier, ${whole(server)} at the ` +
-      `target; p50 ${p50.toFixed(2)} ms`,
-  );
-  found.push({ applier, server, p50 });
   await removeCollection(pair.servers.nodes, table);
+  return { applier, server, p50: quantile(took, 0.5) };
 }
-const of = (what: 'applier' | 'server' | 'p50') => median(found.map((one) => one[what]));
-show({ name: 'processor time in the applier', value: `${whole(of('applier'))} us a change` });
-show({ name: 'processor time at the target', value: `${whole(of('server'))} us a change` });
-show({ name: 'time of a transaction', value: `p50 ${of('p50').toFixed(2)} ms` });
+
+const found: Record<Way, Cost[]> = { short: [], long: [] };
+for (let round = 0; round < rounds; round += 1)
+  for (const way of round % 2 === 0 ? (['long', 'short'] as const) : (['short', 'long'] as const)) {
+    const cost = await measure(way);
+    say(
+      `  round ${round + 1}, ${way} way: us of processor a change: ${whole(cost.applier)} in the applier, ` +
+        `${whole(cost.server)} at the target; p50 ${cost.p50.toFixed(2)} ms`,
+    );
+    found[way].push(cost);
+  }
+const of = (way: Way, what: keyof Cost) => median(found[way].map((one) => one[what]));
+const both = (way: Way) => of(way, 'applier') + of(way, 'server');
+const ratio = both('short') / both('long');
+show({ name: 'processor time in the applier', value: `${whole(of('short', 'applier'))} us a change` });
+show({ name: 'processor time at the target', value: `${whole(of('short', 'server'))} us a change` });
+show({
+  name: 'processor time of both',
+  value: `${whole(both('short'))} us a change`,
+  ratio,
+  against: 'the long way',
+  goal: { text: 'at most 0.5 of the long way', met: ratio <= 0.5 },
+});
+show({ name: 'time of a transaction', value: `p50 ${of('short', 'p50').toFixed(2)} ms` });
 finish();

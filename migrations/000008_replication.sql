@@ -278,3 +278,61 @@ comment on table pgquorum.change_anchor is
   'Without Kafka: the slot that keeps the changes of this node for programs that follow them. Each stream reads a copy'
   ' of it. The first stream makes the slot; it is dropped when no stream was open for long.';
 comment on column pgquorum.change_anchor.generation is 'Positions are valid only for the slot with this generation.';
+
+-- Applying changes in one flight
+--
+-- The applier sends the usual batch together with its commit, without reading first. Its statements check that no merge
+-- is needed, and call these functions.
+-- ---------------------------------------------------------------------------------------------------------------------
+
+create function pgquorum.columns_mark(of_table oid) returns text
+  language plpgsql stable set search_path = pg_catalog, pg_temp as $$
+begin
+  return (
+    select sum(hashtextextended(
+      concat_ws(' ', m.attrelid, m.attnum, m.attname, m.atttypid, m.atttypmod, m.attgenerated), 0
+    ))::text from pg_attribute m where m.attrelid = of_table and m.attnum > 0
+  );
+end
+$$;
+comment on function pgquorum.columns_mark(oid) is
+  'A text that changes when a column of the table is added, dropped, renamed or gets another type.';
+
+create function pgquorum.is_plain(of_table regclass, columns_mark text) returns boolean
+  language plpgsql volatile set search_path = pg_catalog, pg_temp as $$
+declare
+  fires "char" := case current_setting('session_replication_role') when 'replica' then 'R' else 'O' end;
+begin
+  return exists (
+    select from pg_class r where r.oid = of_table and r.relkind = 'r' and not r.relhassubclass
+      and pgquorum.columns_mark(r.oid) = is_plain.columns_mark
+      and not exists (
+        select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
+          and g.tgname not like 'pgquorum\_%' and g.tgname <> e'\x01'
+      )
+      and not exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', fires))
+  );
+end
+$$;
+comment on function pgquorum.is_plain(regclass, text) is
+  'Whether the table has these columns, and a write of this session fires no foreign key, no rule and no trigger of a'
+  ' user. It is volatile, so it sees what was committed while the statement waited for its lock on the table.';
+
+create function pgquorum.is_planned_plain(of_table regclass, columns_mark text) returns boolean
+  language plpgsql immutable set search_path = pg_catalog, pg_temp as $$
+begin
+  return pgquorum.is_plain(of_table, columns_mark);
+end
+$$;
+comment on function pgquorum.is_planned_plain(regclass, text) is
+  'Like is_plain, but costs nothing once a statement is planned. Postgres plans again whenever the table is altered.';
+
+create function pgquorum.refuse_flight(collection text, reason text) returns integer
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  raise exception 'changes of collection % cannot be applied without reading first: %', collection, reason
+    using errcode = 'PQ050', hint = 'No action is needed. The replicator reads the rows and merges the changes.';
+end
+$$;
+comment on function pgquorum.refuse_flight(text, text) is
+  'Ends an apply transaction whose commit was sent with it, because one of its conditions does not hold.';

@@ -283,6 +283,29 @@ CREATE FUNCTION pgquorum.clock_join(a jsonb, b jsonb) RETURNS jsonb
 COMMENT ON FUNCTION pgquorum.clock_join(a jsonb, b jsonb) IS 'The clock that has seen what either of the two has seen.';
 
 --
+-- Name: columns_mark(oid); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.columns_mark(of_table oid) RETURNS text
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return (
+    select sum(hashtextextended(
+      concat_ws(' ', m.attrelid, m.attnum, m.attname, m.atttypid, m.atttypmod, m.attgenerated), 0
+    ))::text from pg_attribute m where m.attrelid = of_table and m.attnum > 0
+  );
+end
+$$;
+
+--
+-- Name: FUNCTION columns_mark(of_table oid); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.columns_mark(of_table oid) IS 'A text that changes when a column of the table is added, dropped, renamed or gets another type.';
+
+--
 -- Name: complete_record(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1327,6 +1350,54 @@ $$;
 COMMENT ON FUNCTION pgquorum.hold_shards(of_collection text, wanted integer[]) IS 'The roles of this node for these shards. They stay the same until the end of the transaction.';
 
 --
+-- Name: is_plain(regclass, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.is_plain(of_table regclass, columns_mark text) RETURNS boolean
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  fires "char" := case current_setting('session_replication_role') when 'replica' then 'R' else 'O' end;
+begin
+  return exists (
+    select from pg_class r where r.oid = of_table and r.relkind = 'r' and not r.relhassubclass
+      and pgquorum.columns_mark(r.oid) = is_plain.columns_mark
+      and not exists (
+        select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
+          and g.tgname not like 'pgquorum\_%' and g.tgname <> e'\x01'
+      )
+      and not exists (select from pg_rewrite w where w.ev_class = r.oid and w.ev_enabled in ('A', fires))
+  );
+end
+$$;
+
+--
+-- Name: FUNCTION is_plain(of_table regclass, columns_mark text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.is_plain(of_table regclass, columns_mark text) IS 'Whether the table has these columns, and a write of this session fires no foreign key, no rule and no trigger of a user. It is volatile, so it sees what was committed while the statement waited for its lock on the table.';
+
+--
+-- Name: is_planned_plain(regclass, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.is_planned_plain(of_table regclass, columns_mark text) RETURNS boolean
+    LANGUAGE plpgsql IMMUTABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return pgquorum.is_plain(of_table, columns_mark);
+end
+$$;
+
+--
+-- Name: FUNCTION is_planned_plain(of_table regclass, columns_mark text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.is_planned_plain(of_table regclass, columns_mark text) IS 'Like is_plain, but costs nothing once a statement is planned. Postgres plans again whenever the table is altered.';
+
+--
 -- Name: keep_floor(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1805,6 +1876,26 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.refuse_elsewhere(of_collection text, wanted integer[]) IS 'Called by the triggers of collections with nonHostWrites = refuse. Raises an error when this node does not hold one of these shards.';
+
+--
+-- Name: refuse_flight(text, text); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.refuse_flight(collection text, reason text) RETURNS integer
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  raise exception 'changes of collection % cannot be applied without reading first: %', collection, reason
+    using errcode = 'PQ050', hint = 'No action is needed. The replicator reads the rows and merges the changes.';
+end
+$$;
+
+--
+-- Name: FUNCTION refuse_flight(collection text, reason text); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.refuse_flight(collection text, reason text) IS 'Ends an apply transaction whose commit was sent with it, because one of its conditions does not hold.';
 
 --
 -- Name: refuse_foreign_triggers(oid); Type: FUNCTION; Schema: pgquorum; Owner: -

@@ -43,6 +43,7 @@ export const applyChanges =
           metrics.applied.inc({ ...labels, outcome: 'skipped' }, counts.skipped);
           for (const { collection, kind } of counts.found)
             metrics.conflicts.inc({ ...labels, collection, kind });
+          if (counts.way !== undefined) metrics.edge.batches.inc({ ...labels, way: counts.way });
           metrics.batchSeconds.observe(labels, durationMs / 1000);
         },
       },

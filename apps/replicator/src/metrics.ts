@@ -115,6 +115,12 @@ function edgeMetrics(registry: Registry) {
       labelNames: ['origin', 'target', 'outcome'] as const,
       registers,
     }),
+    batches: new Counter({
+      name: 'pgquorum_apply_batches_total',
+      help: 'Apply transactions by their way: short (one flight), long (read first), or refused (short, then long).',
+      labelNames: ['origin', 'target', 'way'] as const,
+      registers,
+    }),
     queued: new Gauge({
       name: 'pgquorum_lane_changes',
       help: 'Changes that were read and wait in the lanes of an edge.',

@@ -9,13 +9,13 @@ import { arrayBytes, writeArray, type ColumnArray } from './binary-array.ts';
 import { type Querying, runBound } from './driver/statements.pg.ts';
 import type { SendBuffer } from './send-buffer.ts';
 
-/** An array that is already in the binary format, or its elements. */
-type Column = ColumnArray | Buffer;
+/** A value that is already in the binary format, or the elements of an array. */
+export type BulkValue = ColumnArray | Buffer | null;
 
 export interface BulkOptions {
   readonly name: string;
   readonly text: string;
-  readonly columns: readonly Column[];
+  readonly columns: readonly BulkValue[];
   readonly buffer: SendBuffer;
 }
 
@@ -30,10 +30,11 @@ export const runBulk = (
     return { bytes: message.subarray(0, bytes), sent: () => buffer.give(message) };
   });
 
-const bytesOf = (column: Column): number => (Buffer.isBuffer(column) ? column.length : arrayBytes(column));
+const bytesOf = (column: BulkValue): number =>
+  column === null ? 0 : Buffer.isBuffer(column) ? column.length : arrayBytes(column);
 
 /** https://www.postgresql.org/docs/current/protocol-message-formats.html#PROTOCOL-MESSAGE-FORMATS-BIND */
-const bindBytes = (name: string, columns: readonly Column[]): number =>
+const bindBytes = (name: string, columns: readonly BulkValue[]): number =>
   1 +
   4 +
   1 +
@@ -46,7 +47,7 @@ const bindBytes = (name: string, columns: readonly Column[]): number =>
 
 function writeBind(
   target: Buffer,
-  { name, columns, bytes }: { name: string; columns: readonly Column[]; bytes: number },
+  { name, columns, bytes }: { name: string; columns: readonly BulkValue[]; bytes: number },
 ): void {
   target[0] = 0x42;
   target.writeInt32BE(bytes - 1, 1);
@@ -57,7 +58,8 @@ function writeBind(
   at = target.writeInt16BE(1, at); // binary
   at = target.writeInt16BE(columns.length, at);
   for (const column of columns) {
-    at = target.writeInt32BE(bytesOf(column), at);
+    at = target.writeInt32BE(column === null ? -1 : bytesOf(column), at);
+    if (column === null) continue;
     at = Buffer.isBuffer(column) ? at + column.copy(target, at) : writeArray(target, at, column);
   }
   at = target.writeInt16BE(1, at); // one format for all results:

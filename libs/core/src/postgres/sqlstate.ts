@@ -96,6 +96,7 @@ const conditions = {
   fenced: ['PQ040', 'operator'],
   lease_epoch_unknown: ['PQ041', 'operator'],
   leases_behind: ['PQ042', 'operator'],
+  flight_refused: ['PQ050', 'retry'],
 } as const satisfies Record<string, readonly [sqlstate: string, ErrorClass]>;
 
 export type Condition = keyof typeof conditions;

@@ -195,8 +195,10 @@ export function beginPipelined(
   settings: Readonly<Record<string, string>>,
 ): Promise<unknown> {
   openGroup(client);
+  const begun = runPrepared(client, { name: 'begin', text: plainBegin, values: [] });
+  if (Object.keys(settings).length === 0) return begun;
   return Promise.all([
-    runPrepared(client, { name: 'begin', text: plainBegin, values: [] }),
+    begun,
     runPrepared(client, { ...settingsStatement(Object.keys(settings)), values: Object.values(settings) }),
   ]);
 }

@@ -9,6 +9,11 @@ export interface ApplyCounts {
   readonly found: { readonly collection: string; readonly kind: string }[];
   /** Rows that were deleted without firing the triggers. No data was lost. */
   vanished: number;
+  /**
+   * `short`: in one flight. `long`: lock, read, plan, write. `refused`: the long way, after the server had refused the
+   * short one. Absent if no transaction was needed.
+   */
+  way?: 'short' | 'long' | 'refused';
 }
 
 export const nothingWritten: ApplyCounts = { written: 0, skipped: 0, conflicts: 0, found: [], vanished: 0 };

@@ -3,8 +3,7 @@
  * if the role may do that, and caches the target's catalog. Its owner runs one transaction at a time on it.
  */
 import pg from 'pg';
-import type { ColumnArray } from '../../../postgres/binary-array.ts';
-import { runBulk } from '../../../postgres/bulk-statement.pg.ts';
+import { runBulk, type BulkValue } from '../../../postgres/bulk-statement.pg.ts';
 import type { CopyData } from './copy-format.ts';
 import { runCopy } from './copy-statement.pg.ts';
 import { SendBuffer } from '../../../postgres/send-buffer.ts';
@@ -136,7 +135,7 @@ export class ApplySession {
   }
 
   /** Like `run`, for the rows of a batch. */
-  runBulk(name: string, text: string, columns: readonly ColumnArray[]): Promise<pg.QueryResult> {
+  runBulk(name: string, text: string, columns: readonly BulkValue[]): Promise<pg.QueryResult> {
     return runBulk(this.client, { name, text, columns, buffer: this.sendBuffer });
   }
 

@@ -42,6 +42,7 @@ interface TableRow {
         identity: boolean;
         notNull: boolean;
         defaultSql: string | null;
+        collation: string | null;
       }[]
     | null;
 }
@@ -59,6 +60,7 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
      (select format('%I.%I', fn.nspname, f.proname) from pg_proc f join pg_namespace fn on fn.oid = f.pronamespace
      where f.oid = t.typsend), 'goes_alone', t.typcategory in ('A', 'C'), 'generated', a.attgenerated <> '',
      'named', ${namesObjectsSql('t')}, 'identity', a.attidentity <> '', 'notNull', a.attnotnull,
+       'collation', nullif(a.attcollation, 0)::regcollation::text,
        'defaultSql', (select pg_get_expr(d.adbin, d.adrelid) from pg_attrdef d where d.adrelid = r.oid
        and d.adnum = a.attnum)) order by a.attnum)
       from pg_attribute a join pg_type t on t.oid = a.atttypid join pg_namespace n on n.oid = t.typnamespace
@@ -67,9 +69,12 @@ const tableSql = `select c.table_schema, c.table_name, c.key_columns, c.shards,
    left join pg_class r on r.oid = to_regclass(format('%I.%I', c.table_schema, c.table_name)) and r.oid = c.relation
    where c.name = $1`;
 
-/** A key may come from a node whose table is wider already (collections/key-types.ts). `sqlType` has no length. */
-const keyType = ({ sqlType }: TargetColumn): string =>
-  sqlType.replace(/^pg_catalog\.int[24]$/, 'pg_catalog.int8');
+/** A key may come from a node whose table is wider already (collections/key-types.ts). `sql_type` has no length. */
+const keyColumn = ({ name, sql_type: sqlType, collation }: NonNullable<TableRow['columns']>[number]) => ({
+  name,
+  type: sqlType.replace(/^pg_catalog\.int[24]$/, 'pg_catalog.int8'),
+  ...(collation === null ? {} : { collation }),
+});
 
 export class TargetCatalog {
   private readonly client: Pick<pg.Client, 'query'>;
@@ -143,10 +148,7 @@ export class TargetCatalog {
       shards: row.shards,
       ...(row.partitioning === null ? {} : { partitioning: row.partitioning }),
       updatedAt: row.updated_at,
-      key: row.key_columns.map((name) => ({
-        name,
-        type: keyType(columns.find((one) => one.name === name)!),
-      })),
+      key: row.key_columns.map((name) => keyColumn(row.columns!.find((one) => one.name === name)!)),
       columns,
       epoch: row.epoch,
       columnsMark: row.columns_mark,

@@ -42,13 +42,10 @@ import { LocalStates } from './local-states.pg.ts';
 import { LoserRows } from './loser-rows.pg.ts';
 import { planWrites } from './plan-writes.ts';
 import { isNothing, type RowSource } from './plan.ts';
-import { freeAssignments, RowWrites, type RowWriting } from './row-writes.pg.ts';
+import { copyKeysMin, freeAssignments, RowWrites, type RowWriting } from './row-writes.pg.ts';
 import * as sql from './statements.ts';
 import { holdingSql, keyOrderSql } from './statements.ts';
 import { writeVersions } from './version-writes.pg.ts';
-
-/** For this many keys or more, `copy` is cheaper than a prepared statement. */
-const copyKeysMin = 16;
 
 /** Decides what to write in all collections of a transaction. Throws RowsNeeded if changes lack their rows. */
 export async function prepareAll(works: readonly CollectionWork[], counts: ApplyCounts): Promise<void> {

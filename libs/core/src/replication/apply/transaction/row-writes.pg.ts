@@ -16,6 +16,9 @@ import * as sql from './statements.ts';
 /** The protocol counts parameters in 16 bits. */
 const parametersMax = 60_000;
 
+/** For this many keys or more, `copy` is cheaper than a prepared statement. */
+export const copyKeysMin = 16;
+
 /**
  * How rows are written. `copy`: insert rows that do not exist here, the cheapest way. `upsert`: check for existing
  * rows. `replace`: delete and insert in one statement, so that rows can exchange unique values in any order.

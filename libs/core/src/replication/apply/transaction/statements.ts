@@ -47,9 +47,13 @@ function keySource(table: TargetTable): {
   };
 }
 
+/** A parameter has the collation of the database. With this suffix it sorts like the key column. */
+export const collateOf = ({ collation }: TargetTable['key'][number]): string =>
+  collation === undefined ? '' : ` collate ${collation}`;
+
 /** The positions of the given keys, sorted in key order. */
 export const keyOrderSql = perTable((table) => {
-  const keys = table.key.map((key, at) => `u.k${at}::${key.type}`).join(', ');
+  const keys = table.key.map((key, at) => `u.k${at}::${key.type}${collateOf(key)}`).join(', ');
   return `select string_agg((u.ord - 1)::text, ' ' order by ${keys}) as places
     from unnest(${parameters(table.key.map(() => 'text'))}) with ordinality
     u(${names(table.key.length, 'k').join(', ')}, ord)`;
@@ -290,7 +294,7 @@ export function upsertRowsSql(
   replacing: boolean,
 ): string {
   const order = table.key
-    .map((key) => `u.c${columns.findIndex((column) => column.name === key.name)}`)
+    .map((key) => `u.c${columns.findIndex((column) => column.name === key.name)}${collateOf(key)}`)
     .join(', ');
   return writeRowsSql(table, columns, {
     source: `unnest(${parameters(columns.map((column) => column.sqlType))})`,

@@ -36,6 +36,7 @@ import { progressAloneSql, progressSql } from './statements.ts';
 import { int4Array, int8Array, textArray } from '../../../postgres/binary-array.ts';
 import { CollectionWork, prepareAll } from './collection-work.pg.ts';
 import { collectionEpochOf } from '../../../collections/epoch.ts';
+import { applyInOneFlight } from './flight.pg.ts';
 import { readEpoch } from './local-states.pg.ts';
 
 export interface ProgressWrite {
@@ -85,7 +86,25 @@ export interface ApplyRequest {
 /** Each attempt starts with the roles that the previous one read. */
 const roleRetriesMax = 3;
 
+/** Tries the short way (flight.pg.ts). If that does not fit, it locks, reads, plans and writes. */
 export async function applyTransaction(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
+  const { changes, progress, lockTimeoutMs, turn } = request;
+  // The statements of `also` may fail in the driver, where the server does not notice it.
+  const flown =
+    request.also !== undefined
+      ? 'unfit'
+      : await applyInOneFlight(session, {
+          changes,
+          lockTimeoutMs,
+          flushedLater: request.flushedLater === true,
+          writeProgress: progress === null ? undefined : () => writeProgress(session, progress),
+          turn,
+        });
+  if (typeof flown !== 'string') return flown;
+  return { ...(await applyAfterReading(session, request)), way: flown === 'refused' ? 'refused' : 'long' };
+}
+
+async function applyAfterReading(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
   let taken: unknown;
   for (let retries = 0, writing: RowWriting = 'copy'; ;) {
     try {

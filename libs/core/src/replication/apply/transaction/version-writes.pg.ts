@@ -1,5 +1,6 @@
 /** Writes the versions of a batch by compare-and-set against the versions that the plan was made from. */
 import { sameClock } from '../../../model/clocks/clock.ts';
+import type { Version } from '../../../model/versioning/version.ts';
 import {
   boolArray,
   int2Array,
@@ -10,8 +11,8 @@ import {
 } from '../../../postgres/binary-array.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
 import type { CollectionStatements } from '../target/collection-statements.pg.ts';
-import type { Planned } from './key-work.ts';
-import { textRows } from '../target/copy-format.ts';
+import type { KeyWork, Planned } from './key-work.ts';
+import { textRows, type CopyData } from '../target/copy-format.ts';
 import { ConcurrentLocalWrite } from '../target/outcomes.ts';
 import * as sql from './statements.ts';
 
@@ -60,28 +61,42 @@ const slipped =
     throw cause;
   };
 
-/** The columns of copyVersionsSql. */
+/** The versions of keys that have none yet, and that have seen nothing else, for copyVersionsSql. */
+export const firstVersionRows = (keys: readonly (KeyPlace & { readonly version: Version })[]): CopyData =>
+  textRows(
+    keys.map((one) =>
+      copyRow(one, {
+        version: one.version,
+        clock: JSON.stringify(one.version.clock),
+        seen: null,
+        crdt: null,
+      }),
+    ),
+  );
+
 function copyVersions(statements: CollectionStatements, fresh: readonly Planned[]): Promise<unknown> {
-  const rows = fresh.map((one) => {
-    const { version, clock, seen, crdt } = written(one);
-    return [
-      ...one.work.key,
-      String(version.rank),
-      String(version.epoch),
-      String(version.hlc),
-      String(version.dot.origin),
-      String(version.dot.counter),
-      clock,
-      seen,
-      version.deleted ? 't' : 'f',
-      version.request,
-      crdt,
-      String(one.work.shard),
-      't',
-    ];
-  });
+  const rows = fresh.map((one) => copyRow(one.work, written(one)));
   return statements.session.copy(sql.copyVersionsSql(statements.table), textRows(rows));
 }
+
+type KeyPlace = Pick<KeyWork, 'key' | 'shard'>;
+
+/** The columns of copyVersionsSql. */
+const copyRow = ({ key, shard }: KeyPlace, { version, clock, seen, crdt }: ReturnType<typeof written>) => [
+  ...key,
+  String(version.rank),
+  String(version.epoch),
+  String(version.hlc),
+  String(version.dot.origin),
+  String(version.dot.counter),
+  clock,
+  seen,
+  version.deleted ? 't' : 'f',
+  version.request,
+  crdt,
+  String(shard),
+  't',
+];
 
 /** The version to write, with its JSON parts as text. */
 function written({ local, plan }: Planned) {
