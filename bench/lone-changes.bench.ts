@@ -44,7 +44,7 @@ async function applyEach(session: ApplySession, batches: readonly LogBatch[], wa
     const began = performance.now();
     const counts = await applyTransaction(session, {
       changes,
-      progress: { origin: origin.number, log: 'wal', lane: 0, marks },
+      progress: { origin: origin.number, log: 'wal', marks },
       lockTimeoutMs: 1000,
       flushedLater: true,
     });

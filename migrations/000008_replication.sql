@@ -12,7 +12,6 @@ create table pgquorum.source (
   slot text collate "C",
   publication oid,
   generation text collate "C" not null,
-  lanes integer not null default 1,
   synced bigint not null default 0,
   fed text collate "C" not null default '',
   problem text collate "C",
@@ -26,8 +25,6 @@ comment on table pgquorum.source is
   ' it sends to its topic.';
 comment on column pgquorum.source.generation is
   'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
-comment on column pgquorum.source.lanes is
-  'In how many lanes changes are applied. Each lane has rows in pgquorum.progress.';
 comment on column pgquorum.source.synced is
   'Counts how often reading began at a new position. Whoever finds a position lost names this count, so that a newer'
   ' position is not given up for it.';
@@ -39,15 +36,14 @@ create table pgquorum.progress (
   origin smallint not null,
   log text collate "C" not null,
   stream integer not null,
-  lane integer not null,
   position bigint not null,
   commit_lsn bigint,
   commit_time timestamptz,
   changes bigint not null default 0,
-  constraint progress_pkey primary key (origin, log, stream, lane)
+  constraint progress_pkey primary key (origin, log, stream)
 ) with (fillfactor = 50);
 comment on table pgquorum.progress is
-  'How far each lane has applied each stream of a log. Written in the transaction that applied the changes.';
+  'How far each stream of a log is applied. Written in the transaction that applied the changes.';
 comment on column pgquorum.progress.commit_lsn is 'The last commit of the origin before the position.';
 comment on column pgquorum.progress.commit_time is 'The time of that commit, by the clock of the origin.';
 
@@ -158,12 +154,22 @@ create table pgquorum.parked (
   key text collate "C" not null,
   payload bytea not null,
   at timestamptz not null default clock_timestamp(),
+  transaction bigint not null default 0,
+  behind bigint not null default 0,
   constraint parked_pkey primary key (id)
 );
-create index parked_collection on pgquorum.parked (collection, origin, id);
+create index parked_collection on pgquorum.parked (collection, origin, transaction, id);
+create index parked_transaction on pgquorum.parked (transaction);
+create index parked_key on pgquorum.parked (collection, origin, hashtextextended(key, 0), transaction)
+  where transaction > 0;
+create index parked_queue on pgquorum.parked (origin, behind, transaction) where transaction > 0;
 comment on table pgquorum.parked is
-  'Changes that wait until their collection is no longer paused. They may be applied after later ones: the order of'
-  ' merging does not matter.';
+  'Changes that wait for a paused collection, a lock or another row, or behind an earlier transaction that does.';
+comment on column pgquorum.parked.transaction is
+  'The same for all changes of one transaction of the origin, and greater for later ones. 0: the change is applied on'
+  ' its own, and nothing waits behind it.';
+comment on column pgquorum.parked.behind is
+  'The transaction is not tried while this earlier one is parked. 0: it has failed itself, and is tried again.';
 
 create table pgquorum.dead_letter (
   id bigint generated always as identity,

@@ -20,7 +20,7 @@ export interface ApplyLink extends Link {
   gather(changes: number): Promise<void>;
 }
 
-const { applyLanes, batchSize, syncIntervalMs, transactionBytesMax } = loadSettings({});
+const { applyLanes, batchSize, syncIntervalMs, transactionBytesMax, wholeTransactionBytesMax } = loadSettings({});
 
 export async function makeApplyLink(pair: Pair, table: string): Promise<ApplyLink> {
   const index = { type: 'none' } as const;
@@ -47,6 +47,7 @@ export async function makeApplyLink(pair: Pair, table: string): Promise<ApplyLin
           log: 'wal',
           openReader: async () => new HeldLog(origin, held),
           lanes: applyLanes,
+          wholeBytesMax: wholeTransactionBytesMax,
           batchSize,
           syncIntervalMs,
           idleProgressMs: 1000,
@@ -67,7 +68,7 @@ export async function makeApplyLink(pair: Pair, table: string): Promise<ApplyLin
 export async function startOf(origin: ClusterNode, target: ClusterNode): Promise<EdgeStart> {
   const control = await connect(target.address, { application: 'bench' });
   try {
-    return await readStart(control, { origin: origin.number, log: 'wal', lanes: applyLanes });
+    return await readStart(control, { origin: origin.number, log: 'wal' });
   } finally {
     await closeClient(control);
   }

@@ -60,6 +60,8 @@ export type EdgeOverrides = Partial<
     | 'target'
     | 'lanes'
     | 'batchSize'
+    | 'wholeBytesMax'
+    | 'statementMsMax'
     | 'syncIntervalMs'
     | 'idleProgressMs'
     | 'openReader'
@@ -68,7 +70,7 @@ export type EdgeOverrides = Partial<
     | 'onQueued'
   >
 > &
-  Partial<Pick<WalOptions, 'transactionBytesMax'>> &
+  Partial<Pick<WalOptions, 'transactionBytesMax' | 'deltas'>> &
   Partial<Pick<ParkedDrainOptions, 'otherWithinMs'>>;
 
 /** Runs a task and starts it again when it fails, as a replicator does. */
@@ -129,6 +131,7 @@ export class TestEdge {
         ),
       lanes: 2,
       batchSize: 500,
+      wholeBytesMax: 8 * 1024 * 1024,
       syncIntervalMs: 0,
       idleProgressMs: 20,
       logger,
@@ -361,9 +364,7 @@ export class TestCluster implements AsyncDisposable {
     const reached = async (): Promise<boolean> => {
       const [row] = await this.query<{ reached: boolean }>(
         target,
-        `select count(p.*) = s.lanes and coalesce(min(p.position) >= $2, false) as reached
-         from pgquorum.source s left join pgquorum.progress p on p.origin = s.origin and p.log = s.log
-         where s.origin = $1 and s.log = 'wal' group by s.lanes`,
+        `select position >= $2 as reached from pgquorum.progress where origin = $1 and log = 'wal'`,
         [edge.origin.number, end!.at],
       );
       return row?.reached === true;

@@ -11,7 +11,7 @@ export async function startOf(cluster: TestCluster, origin: number, target: numb
   const client = new pg.Client({ connectionString: cluster.servers[target]!.url });
   await client.connect();
   try {
-    return await readStart(client, { origin: cluster.nodes[origin]!.number, log: 'wal', lanes: 1 });
+    return await readStart(client, { origin: cluster.nodes[origin]!.number, log: 'wal' });
   } finally {
     await client.end();
   }

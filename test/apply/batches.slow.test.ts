@@ -21,17 +21,18 @@ const arrived = (cluster: TestCluster, rows: number) =>
     return found.reduce((sum, one) => sum + one, 0) === rows;
   });
 
-test('no transaction has more changes than the batch size, and small commits share one up to that size', async () => {
+test('small commits share a transaction up to the batch size', async () => {
   for (const [batchSize, most] of [
     [10, 10],
     [500, 100],
   ] as const) {
     await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
-    cluster.edge(0, 1, { lanes: 1, batchSize });
     await cluster.query(
       0,
-      `insert into docs select lpad(i::text, 3, '0'), '[1,2,3]' from generate_series(1, 100) i`,
+      `do $$ begin for i in 1..100 loop insert into docs values (lpad(i::text, 3, '0'), '[1,2,3]'); commit; end loop;
+       end $$`,
     );
+    cluster.edge(0, 1, { lanes: 1, batchSize, syncIntervalMs: 3000 });
     await arrived(cluster, 100);
     expect(await transactions(cluster)).toEqual(Array.from({ length: 100 / most }, () => most));
   }
@@ -81,9 +82,8 @@ test('what a node far away has missed goes there in few transactions', async () 
   await cluster.caughtUp();
   const rows = await transactions(cluster);
   expect(rows.reduce((sum, one) => sum + one, 0)).toBe(4001);
-  // If each of the 40 commits were applied separately, it would take four transactions, one per lane. A lane starts
-  // with small batches.
-  expect(rows.length).toBeLessThan(100);
+  // A lane starts with small batches, but the 40 commits do not each get a transaction.
+  expect(rows.length).toBeLessThan(40);
 });
 
 test('the rows that lose in a batch are asked for together, not one by one', async () => {

@@ -23,7 +23,6 @@ afterAll(() => cluster[Symbol.asyncDispose]());
 const progressAt = (position: bigint, stream: number) => ({
   origin: originNumber,
   log: 'wal',
-  lane: 0,
   marks: [{ stream, position, commitLsn: position, commitTimeMs: 1, changes: 1 }],
 });
 const withoutBase = ({ base: _, ...change }: WriteChange): WriteChange => change;

@@ -124,7 +124,7 @@ test.each([false, true])(
   },
 );
 
-test('the number of lanes may change between runs: no lane forgets what another one held', async () => {
+test('the number of lanes may change between runs: the edge has one position', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
   let written = 0;
   for (const lanes of [1, 4, 2, 3, 1]) {
@@ -137,8 +137,7 @@ test('the number of lanes may change between runs: no lane forgets what another 
     cluster.replicate({ lanes });
     await settled(cluster);
     await cluster.stopEdges();
-    const rows = await cluster.query<{ lane: number }>(1, 'select lane from pgquorum.progress order by lane');
-    expect(rows.map((row) => row.lane)).toEqual(Array.from({ length: lanes }, (_, lane) => lane));
+    expect(await cluster.query(1, 'select stream from pgquorum.progress')).toEqual([{ stream: 0 }]);
     await expectAlike(cluster);
   }
   expect((await cluster.query(1, 'select from docs')).length).toBe(500);
@@ -247,14 +246,14 @@ test('a server without room for another replication origin gets the rows all the
   const { zone, major, url, superUrl } = own.nodes[0]!;
   const nodes = [...fresh.nodes, { name: 'n2', zone, major, url, superUrl }];
   await using cluster = await foundOn(nodes, { cluster: fresh.cluster, collections: ['docs'] });
+  // A backlog of several transactions makes both lanes work.
+  for (let at = 0; at < 10; at += 1)
+    await cluster.query(0, `insert into docs select '${at} ' || i, '[1,2,3]' from generate_series(1, 200) i`);
   cluster.replicate({ lanes: 2 });
-  await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 100) i`);
   await settled(cluster);
   await expectAlike(cluster);
-  expect(await cluster.query(1, 'select lane from pgquorum.progress order by lane')).toEqual([
-    { lane: 0 },
-    { lane: 1 },
-  ]);
+  const lanes = `select from pg_stat_activity where datname = current_database() and application_name like 'pgquorum apply%'`;
+  expect(await cluster.query(1, lanes)).toHaveLength(2);
   expect(await cluster.asSuper(1, 'select from pg_replication_origin_status')).toHaveLength(1);
 });
 

@@ -1,4 +1,4 @@
-/** An idle lane writes its progress rarely. Whoever waits for that progress can ask for it. */
+/** An idle edge writes its progress rarely. Whoever waits for that progress can ask for it. */
 import { expect, test } from '@jest/globals';
 import { expediteProgress } from '#core/replication/apply/lanes/edge.pg.ts';
 import { waitForCatchUp, markNow } from '#core/replication/verify/catch-up.pg.ts';
@@ -11,7 +11,7 @@ test('an edge writes its progress at once when it is asked to', async () => {
   const from = { node: cluster.nodes[0]!, client: await cluster.client(0) };
   const to = { node: cluster.nodes[1]!, client: await cluster.client(1) };
   const options = { collection: 'docs', withinMs: 500, signal: new AbortController().signal };
-  // Each lane writes its first progress without a pause. So only the second round needs the request.
+  // An edge writes its first progress without a pause. So only the second round needs the request.
   for (const _ of ['first', 'second']) {
     const marks = await markNow([from]);
     await eventually('the progress has passed the mark', async () => {

@@ -19,8 +19,9 @@ test('the backlog of a paused collection is not read again and again', async () 
   const backlog = 10_000;
   await cluster.query(
     1,
-    `insert into pgquorum.parked (origin, collection, key, payload)
-      select p.origin, p.collection, p.key, p.payload from pgquorum.parked p, generate_series(1, $1)`,
+    `insert into pgquorum.parked (origin, collection, key, payload, transaction, behind)
+      select p.origin, p.collection, p.key, p.payload, p.transaction + i, p.transaction
+      from pgquorum.parked p, generate_series(1, $1) i`,
     [backlog],
   );
   // In each round, the applier writes again why the collection is paused.

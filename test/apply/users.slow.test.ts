@@ -196,14 +196,15 @@ test('users who write in any order while apply writes the same keys only ever wa
   for (const edge of cluster.edges) expect(edge.failures).toEqual([]);
 });
 
-test('a row that a user locks for long delays neither its lane nor its batch; its change arrives later', async () => {
+test('a row that a user locks for long delays only its own transaction, which arrives later', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
   cluster.replicate({ lanes: 1 });
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(0, 20) i`);
   await cluster.caughtUp();
   const user = await cluster.client(1);
   await user.query(`begin; select from docs where id = 'k7' for update`);
-  await cluster.query(0, `update docs set metadata = '{"n":1}'`);
+  for (const which of ['=', '<>'])
+    await cluster.query(0, `update docs set metadata = '{"n":1}' where id ${which} 'k7'`);
   await eventually(
     'the others have arrived',
     async () => (await cluster.query(1, `select from docs where metadata ->> 'n' = '1'`)).length === 20,

@@ -87,7 +87,6 @@ test('a row that a unique index refuses waits for the other row to move, or beco
   await cluster.query(0, `delete from docs where id = 'theirs'`);
   await cluster.query(0, `insert into docs (id, slug) values ('ours', 'x')`);
   await cluster.caughtUp();
-  // Different lanes may apply these in the other order. Either order must not create a dead letter.
   await unpaused(cluster);
   await expectAlike(cluster, 'docs');
   // Two nodes give the same slug to different rows, so neither change can be applied.

@@ -90,11 +90,11 @@ test('bytes are those that the origin has written and the edge has not confirmed
   expect((await body<Lag>('/v1/replication/lag')).edges[0]!.bytes! - before).toBeGreaterThan(100_000);
 });
 
-test('the slowest lane is what counts, and a lane that has applied nothing', async () => {
+test('the slowest stream is what counts, and a stream that has applied nothing', async () => {
   await gateway.sql(
     0,
-    `insert into pgquorum.progress (origin, log, stream, lane, position, commit_time)
-      values (2, 'wal', 0, 1, 0, clock_timestamp() - interval '20 s')`,
+    `insert into pgquorum.progress (origin, log, stream, position, commit_time)
+      values (2, 'wal', 1, 0, clock_timestamp() - interval '20 s')`,
   );
   try {
     const late = await body<Lag>('/v1/replication/lag');
@@ -102,11 +102,11 @@ test('the slowest lane is what counts, and a lane that has applied nothing', asy
     expect(late.edges[0]!.ms).toBeGreaterThan(19_000);
     expect(await body('/v1/cluster/health')).toMatchObject({ problems: [{ code: 'edge_lagging' }] });
     expect((await gateway.send('GET', '/readyz')).status).toBe(200);
-    await gateway.sql(0, 'update pgquorum.progress set commit_time = null where lane = 1');
+    await gateway.sql(0, 'update pgquorum.progress set commit_time = null where stream = 1');
     await delay(260);
     expect((await body<Lag>('/v1/replication/lag')).edges[0]).toMatchObject({ ms: null, state: 'syncing' });
   } finally {
-    await gateway.sql(0, 'delete from pgquorum.progress where lane = 1');
+    await gateway.sql(0, 'delete from pgquorum.progress where stream = 1');
   }
 });
 

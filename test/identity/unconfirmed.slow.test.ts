@@ -33,7 +33,7 @@ test('a write of an unconfirmed server start is neither read nor copied before t
     await createCollection({ nodes, name: collection, definition: { ...testDefinition, shards: 1 } });
     await requireConfirmed(origin!);
     const control = await connect(target!.address, { application: 'test' });
-    const start = await readStart(control, { origin: origin!.number, log: 'wal', lanes: 1 });
+    const start = await readStart(control, { origin: origin!.number, log: 'wal' });
     await closeClient(control);
     await servers.nodes[0]!.restart('fast');
     await query(servers.nodes[0]!, `insert into public.${collection} values ('early', '[1,2,3]')`);

@@ -81,7 +81,7 @@ test('twenty foundings at once agree on numbers, slots and positions', async () 
       );
       const sources = await rows(
         client,
-        `select s.origin, s.state, s.slot, count(p.*)::int as lanes, min(p.position) > 0 as positioned
+        `select s.origin, s.state, s.slot, count(p.*)::int as streams, min(p.position) > 0 as positioned
           from pgquorum.source s join pgquorum.progress p using (origin, log) group by 1, 2, 3 order by 1`,
       );
       expect(sources).toEqual(
@@ -89,7 +89,7 @@ test('twenty foundings at once agree on numbers, slots and positions', async () 
           origin: other,
           state: 'ready',
           slot: `pgquorum_${fresh.cluster}_${other}_${place + 1}`,
-          lanes: 1,
+          streams: 1,
           positioned: true,
         })),
       );

@@ -42,9 +42,9 @@ export async function runVerify(
 /** Sets the progress as if all logs had been read to their ends without any change. */
 export async function pretendCaughtUp(cluster: TestCluster): Promise<void> {
   await cluster.everywhere(
-    `insert into pgquorum.progress (origin, log, stream, lane, position, commit_lsn)
-      select s.origin, s.log, 0, l, 9000000000000000, 9000000000000000
-      from pgquorum.source s, generate_series(0, s.lanes - 1) l
-     on conflict (origin, log, stream, lane) do update set position = excluded.position`,
+    `insert into pgquorum.progress (origin, log, stream, position, commit_lsn)
+      select s.origin, s.log, 0, 9000000000000000, 9000000000000000
+      from pgquorum.source s
+     on conflict (origin, log, stream) do update set position = excluded.position`,
   );
 }

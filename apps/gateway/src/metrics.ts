@@ -14,6 +14,7 @@ import {
   latencyBuckets,
   type Registry,
 } from '#core/platform/observability/metrics.ts';
+import { rowByRowMetric } from '#core/platform/observability/row-by-row.ts';
 
 export class GatewayMetrics {
   readonly registry: Registry;
@@ -55,6 +56,7 @@ export class GatewayMetrics {
       labelNames: ['node', 'outcome'],
       registers,
     });
+    this.registry.registerMetric(new Counter({ ...rowByRowMetric, registers: [] }));
     this.#leaseCalls = new Counter({
       name: 'pgquorum_lease_calls_total',
       help: 'Calls that acquire, renew, release or transfer a lease, by outcome: ok or an error code.',

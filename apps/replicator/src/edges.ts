@@ -11,7 +11,7 @@ import type { Replication } from './tokens.ts';
 
 type EdgeLoop = (schedule: Schedule, origin: ClusterNode, target: ClusterNode) => Promise<void>;
 
-/** How often an idle lane writes its progress. It is below the heartbeat interval, so no heartbeat waits. */
+/** How often an idle edge writes its progress. It is below the heartbeat interval, so no heartbeat waits. */
 const idleProgressMs = 900;
 
 export const applyChanges =
@@ -30,6 +30,7 @@ export const applyChanges =
         openReader: (start, control) => openReader(r, { origin, target, start, control }),
         lanes: settings.applyLanes,
         batchSize: settings.batchSize,
+        wholeBytesMax: settings.wholeTransactionBytesMax,
         syncIntervalMs: settings.syncIntervalMs,
         idleProgressMs,
         logger: logger.child({ edge: `${origin.name} ${target.name}` }),

@@ -1,4 +1,5 @@
 import { Counter, Gauge, Histogram, type Registry } from '#core/platform/observability/metrics.ts';
+import { rowByRowMetric } from '#core/platform/observability/row-by-row.ts';
 
 export class ReplicationMetrics {
   readonly applied: Counter<'origin' | 'target' | 'outcome'>;
@@ -121,9 +122,10 @@ function edgeMetrics(registry: Registry) {
       labelNames: ['origin', 'target', 'way'] as const,
       registers,
     }),
+    rowByRow: new Counter({ ...rowByRowMetric, registers }),
     queued: new Gauge({
       name: 'pgquorum_lane_changes',
-      help: 'Changes that were read and wait in the lanes of an edge.',
+      help: 'Changes that were read and wait for the lanes of an edge.',
       labelNames,
       registers,
     }),

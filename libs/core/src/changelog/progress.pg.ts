@@ -1,7 +1,4 @@
-/**
- * Reads where an edge continues after a start, from pgquorum.progress. If the number of lanes has changed, the rows are
- * adapted to it.
- */
+/** Reads where an edge continues after a start, from pgquorum.progress. */
 import type pg from 'pg';
 import { PgquorumError } from '../platform/errors/error.ts';
 import { transaction } from '../postgres/transaction.pg.ts';
@@ -17,34 +14,29 @@ export interface EdgeStart {
   readonly source: SourceRow;
   /** Start time of the server from which this was read. */
   readonly serverStarted: string;
-  /**
-   * Maps each stream to the position that all lanes have reached. A stream for which some lane has no row is missing,
-   * and is read from its beginning.
-   */
+  /** Maps each stream to its position. A stream that is missing is read from its beginning. */
   readonly from: ReadonlyMap<number, bigint>;
 }
 
 interface StartOptions {
   readonly origin: number;
   readonly log: string;
-  readonly lanes: number;
 }
 
 /** Throws `not_ready` if this node cannot read from the origin yet. */
 export const readStart = (client: pg.Client, options: StartOptions): Promise<EdgeStart> =>
   transaction(client, () => readStartWithin(client, options));
 
-async function readStartWithin(client: pg.Client, { origin, log, lanes }: StartOptions): Promise<EdgeStart> {
+async function readStartWithin(client: pg.Client, { origin, log }: StartOptions): Promise<EdgeStart> {
   const sources = await client.query<{
     state: string;
     slot: string | null;
     publication: string | null;
     generation: string;
-    lanes: number;
     readable: boolean;
     started: string;
   }>(
-    `select s.state, s.slot, s.publication::text as publication, s.generation, s.lanes,
+    `select s.state, s.slot, s.publication::text as publication, s.generation,
        s.state = 'ready' or s.state = 'resync'
        and exists (select from pgquorum.resync r where r.origin = s.origin and r.log = s.log and r.phase = 'copying') as
        readable,
@@ -59,29 +51,11 @@ async function readStartWithin(client: pg.Client, { origin, log, lanes }: StartO
       `origin ${origin} is not yet registered as a source on this node, or its position was lost and no new ` +
         'position is recorded',
     );
-  const rows = await client.query<{ stream: number; first: string; lanes: number }>(
-    'select stream, min(position)::text as first, count(*)::int as lanes from pgquorum.progress where origin = $1 ' +
-      'and log = $2 group by stream',
+  const rows = await client.query<{ stream: number; position: string }>(
+    'select stream, position::text from pgquorum.progress where origin = $1 and log = $2',
     [origin, log],
   );
-  const from = new Map(
-    rows.rows.filter((row) => row.lanes === source.lanes).map((row) => [row.stream, BigInt(row.first)]),
-  );
-  if (source.lanes !== lanes) {
-    await client.query('delete from pgquorum.progress where origin = $1 and log = $2', [origin, log]);
-    for (const [stream, position] of from) {
-      await client.query(
-        'insert into pgquorum.progress (origin, log, stream, lane, position) select $1, $2, $3, l, $4 from ' +
-          'generate_series(0, $5::int - 1) l',
-        [origin, log, stream, String(position), lanes],
-      );
-    }
-    await client.query('update pgquorum.source set lanes = $3 where origin = $1 and log = $2', [
-      origin,
-      log,
-      lanes,
-    ]);
-  }
+  const from = new Map(rows.rows.map((row) => [row.stream, BigInt(row.position)]));
   return {
     source: {
       state: source.state,

@@ -176,12 +176,12 @@ export async function saveMarkedPosition(
   await transaction(client, async () => {
     await client.query('delete from pgquorum.progress where origin = $1 and log = $2', [origin, log]);
     await client.query(
-      'insert into pgquorum.progress (origin, log, stream, lane, position) select $1, $2, n.stream, 0, n.position ' +
+      'insert into pgquorum.progress (origin, log, stream, position) select $1, $2, n.stream, n.position ' +
         'from unnest($3::int[], $4::bigint[]) n(stream, position)',
       [origin, log, [...noted.positions.keys()], [...noted.positions.values()].map(String)],
     );
     await client.query(
-      `update pgquorum.source set slot = $3, publication = $4, generation = $5, fed = coalesce($6, fed), lanes = 1,
+      `update pgquorum.source set slot = $3, publication = $4, generation = $5, fed = coalesce($6, fed),
         synced = synced + 1, problem = null, problem_since = null
        where origin = $1 and log = $2`,
       [origin, log, noted.slot, noted.publication, noted.generation, noted.fed ?? null],

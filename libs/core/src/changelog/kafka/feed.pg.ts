@@ -64,7 +64,7 @@ async function feedUnderLock(options: FeedOptions, lock: NodeLock, signal: Abort
   let writer: ChangeLogWriter | null = null;
   try {
     await lock.join(control);
-    const start = await readStart(control, { ...about, lanes: 1 });
+    const start = await readStart(control, about);
     writer = await options.openWriter();
     reader = options.openReader(start);
     const sent = new SentPositions(control, { ...options.sent, origin: about.origin });

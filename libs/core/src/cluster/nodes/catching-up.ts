@@ -25,7 +25,7 @@ export interface Followed {
   readonly whole: boolean;
   /** Its replicator writes heartbeats, which are sent through its change log. */
   readonly beats: boolean;
-  /** Number of an origin -> what all lanes have applied. */
+  /** Number of an origin -> what its edge has applied. */
   readonly applied: Readonly<Record<string, Applied>>;
 }
 

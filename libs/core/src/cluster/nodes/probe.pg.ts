@@ -70,7 +70,7 @@ const probeSql = `select json_build_object(${nodeStateSql},
   'reconciled', (select coalesce(max(t.reconciled), 0) from pgquorum.topology t),
   'revisions', (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.reconciled o),
   'parked', array(select c.name from pgquorum.collection c,
-    lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin, p.id limit 1) p),
+    lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin limit 1) p),
   'position', (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end
     - '0/0'::pg_lsn)::float8,
   'before', (select coalesce(max(b.position), 0)::float8 from pgquorum.pulse b

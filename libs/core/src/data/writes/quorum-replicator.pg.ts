@@ -7,6 +7,7 @@
  * And what it has seen of the key covers the write and is on its disk. Nothing here undoes a write: it is valid from
  * its first commit. If too few replicas answer in time, the change log still brings it to the others.
  */
+import { classifyFailure } from '../../replication/apply/parking/failure.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -382,15 +383,16 @@ export class QuorumReplicator {
     const textOf = ({ id }: PendingKey): string => keyText(keyOf(options.collection, id));
     const hasAll = known !== undefined && keys.every((key) => known.has(textOf(key)));
     const states = hasAll ? known : await this.#read(source, keys, options);
-    const sent = keys.map(async (key) => {
+    const found = new Map<PendingKey, WriteChange>();
+    for (const key of keys) {
       const state = states.get(textOf(key));
       const seen = state?.seen ?? state?.version.clock;
-      if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) return;
+      if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) continue;
       key.holders.add(source.name);
       key.locks?.delete(source.name);
-      await this.#send(key, state!, options);
-    });
-    await within(deadline, Promise.all(sent)).catch(() => undefined); // the sets of holders show what was reached
+      found.set(key, state!);
+    }
+    await within(deadline, this.#send(found, options)).catch(() => undefined); // the holders show what was reached
   }
 
   /** Returns an empty map if the states cannot be read. */
@@ -428,37 +430,49 @@ export class QuorumReplicator {
     }
   }
 
-  /**
-   * Sends one key's state to the replicas that lack it. Each key is sent separately, so one that is blocked does not
-   * delay others.
-   */
+  /** Sends states to the replicas that lack them. Each node gets its states in one transaction. */
   async #send(
-    key: PendingKey,
-    state: WriteChange,
+    states: ReadonlyMap<PendingKey, WriteChange>,
     { collection, level, deadline }: Omit<LevelContext, 'onTimeout'>,
   ): Promise<void> {
     const { nodes } = this.#router;
-    const isDone = (): boolean => isMet(level, key.sets, key.holders);
+    const keys = [...states.keys()];
+    const isReached = (key: PendingKey): boolean => isMet(level, key.sets, key.holders);
+    const isDone = (): boolean => keys.every(isReached);
     let current = collection;
     for (let refusals = 0; ; refusals += 1) {
-      key.sets = replicaSets(current, key.shard, nodes);
+      const lacking = keys.flatMap((key) => {
+        key.sets = replicaSets(current, key.shard, nodes);
+        const names = everyReplica(key.sets).filter((name) => !key.holders.has(name));
+        const up = names.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
+        key.isLost ||= up.length < names.length;
+        return up.map((node) => ({ node, key }));
+      });
       if (isDone()) return;
       let isRefused = false;
-      const lacking = everyReplica(key.sets).filter((name) => !key.holders.has(name));
-      const up = lacking.flatMap((name) => nodes.byName(name) ?? []).filter((node) => node.takesWrites);
-      key.isLost ||= up.length < lacking.length;
-      const sent = up.map(async (node) => {
+      const deliver = async (node: Node, some: readonly PendingKey[]): Promise<unknown> => {
         try {
-          await this.#states.send(node, current, [state], deadline);
-          key.holders.add(node.name);
-          key.locks?.delete(node.name);
+          const changes = some.map((key) => states.get(key)!);
+          await this.#states.send(node, current, changes, deadline);
+          for (const key of some) {
+            key.holders.add(node.name);
+            key.locks?.delete(node.name);
+          }
         } catch (cause) {
+          // A row that the node can never accept must not keep the others out. The change log does the same.
+          if (some.length > 1 && classifyFailure(cause).kind === 'poison')
+            return Promise.all(some.map((key) => deliver(node, [key])));
           isRefused ||= isStaleMap(cause);
-          recordFailure(key, node, cause);
+          for (const key of some) recordFailure(key, node, cause);
           const about = { err: cause, node: node.name, collection: current.name };
           this.#logger.debug(about, 'a replica did not accept a write');
         }
-      });
+        return undefined;
+      };
+      const sent = [...Map.groupBy(lacking, ({ node }) => node)]
+        .map(([node, ofNode]) => ({ node, some: ofNode.map(({ key }) => key) }))
+        .filter(({ some }) => !some.every(isReached))
+        .map(({ node, some }) => deliver(node, some));
       await enough(sent, isDone);
       if (isDone() || !isRefused || refusals >= staleMapTries || isOver(deadline)) return;
       current = await this.#newerThan(current, deadline);

@@ -3,19 +3,21 @@
  *
  * States that wait at the same time share a transaction. So under load, one transaction and one wait for the disk serve
  * many requests. The transaction is the same as that of the change log's appliers: when the log brings these states
- * later, the appliers see that the node has them.
+ * later, the appliers see that the node has them. A delivery is never divided, so its rows become visible together.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { backoffMs } from '../../platform/backoff.ts';
 import { jittered } from '../../platform/loops.ts';
 import { applyInParts } from '../../replication/apply/parking/apply-in-parts.pg.ts';
 import { classifyFailure, type Failure } from '../../replication/apply/parking/failure.ts';
+import type { ApplyCounts } from '../../replication/apply/target/outcomes.ts';
 import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
 import { changeBytes, type DataChange } from '../../model/changes/change.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { countRowByRow } from '../../platform/observability/row-by-row.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isOver } from '../../postgres/session.pg.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
@@ -127,7 +129,7 @@ export class StateDelivery {
           session: () => session,
           choose: (some) => Promise.resolve(some.filter((one) => open.has(one) && isStillWaiting(one))),
           apply: async (some) => {
-            await apply(session, some);
+            countRowByRow(target.name, 'delivery', (await apply(session, some)).written);
             for (const one of some) {
               open.delete(one);
               one.done();
@@ -168,9 +170,9 @@ export class StateDelivery {
   }
 }
 
-async function apply(session: ApplySession, batch: readonly Waiting[]): Promise<void> {
+function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyCounts> {
   const topologies = new Map(batch.map(({ expected }) => [JSON.stringify(expected), expected]));
-  await applyTransaction(session, {
+  return applyTransaction(session, {
     changes: batch.flatMap(({ changes }) => changes),
     progress: null,
     whole: true,

@@ -411,12 +411,12 @@ async function makeSource(options: SourceOptions): Promise<void> {
     throw new PgquorumError('node_misfit', `the publication ${publicationName} is missing`);
   await target.query(
     `with first as (
-       insert into pgquorum.progress (origin, log, stream, lane, position) values ($1, $2, 0, 0, $5)
-       on conflict (origin, log, stream, lane) do update set position = excluded.position
+       insert into pgquorum.progress (origin, log, stream, position) values ($1, $2, 0, $5)
+       on conflict (origin, log, stream) do update set position = excluded.position
      ), others as (
-       delete from pgquorum.progress where origin = $1 and log = $2 and (stream, lane) <> (0, 0)
+       delete from pgquorum.progress where origin = $1 and log = $2 and stream <> 0
      )
-     update pgquorum.source set state = 'ready', publication = $3, generation = $4, lanes = 1, problem = null,
+     update pgquorum.source set state = 'ready', publication = $3, generation = $4, problem = null,
      problem_since = null where origin = $1 and log = $2`,
     [number, log, publication.rows[0]!.oid, made.lsn, String(made.position)],
   );

@@ -306,7 +306,15 @@ export const replicationSettings = {
     'PGQUORUM_APPLY_LANES',
     integer(1, 64),
     2,
-    'How many appliers each edge runs in parallel. Each applies the changes of its own shards.',
+    'How many appliers each edge runs in parallel. They take consecutive transactions, and commit in turn.',
+  ),
+  wholeTransactionBytesMax: setting(
+    'PGQUORUM_WHOLE_TRANSACTION_BYTES_MAX',
+    integer(64 * 1024, 512 * MIB),
+    8 * MIB,
+    'The largest transaction that other nodes apply whole. A row counts with its values and 200 bytes. A larger ' +
+      'transaction becomes visible row by row, as does one above PGQUORUM_TRANSACTION_BYTES_MAX.',
+    { unit: 'bytes' },
   ),
   transactionBytesMax: setting(
     'PGQUORUM_TRANSACTION_BYTES_MAX',

@@ -4,18 +4,17 @@
  * already. Kafka offsets are not, so the commit LSN of the last applied change is stored beside them. Pure.
  */
 
-/** For a row of pgquorum.progress: the lane has applied everything that the origin committed before this LSN. */
+/** For a row of pgquorum.progress: the edge has applied everything that the origin committed before this LSN. */
 export const reachedSql = (row: string): string =>
   `case ${row}.log when 'kafka' then coalesce(${row}.commit_lsn, 0) else ${row}.position end`;
 
 /**
- * Whether a node has applied, in all lanes and streams, everything that the origin of this pgquorum.source row had
+ * Whether a node has applied, in all streams, everything that the origin of this pgquorum.source row had
  * committed at a position, and has no missed changes that must still be copied.
  */
 export const hasReachedSql = (source: string, position: string): string =>
-  `(${source}.state = 'ready' and coalesce((select bool_and(r.lanes >= ${source}.lanes and r.reached >= ${position})
-      from (select count(*) as lanes, min(${reachedSql('g')}) as reached from pgquorum.progress g
-      where g.origin = ${source}.origin and g.log = ${source}.log group by g.stream) r), false))`;
+  `(${source}.state = 'ready' and coalesce((select min(${reachedSql('g')}) >= ${position}
+      from pgquorum.progress g where g.origin = ${source}.origin and g.log = ${source}.log), false))`;
 
 export interface Reached {
   readonly position: bigint;
@@ -24,7 +23,19 @@ export interface Reached {
   readonly commitTimeMs: number;
 }
 
-/** The position that the lane reaches in a stream when its batch is committed. */
+/** Maps streams to what they have reached. */
+export type Marks = ReadonlyMap<number, Reached>;
+
+/**
+ * Keeps the time of the last commit, not the latest time, because clocks may be set back. Changes that are delivered
+ * again have a lower LSN and do not change it.
+ */
+export const advance = (before: Reached | undefined, next: Reached): Reached =>
+  before === undefined || (next.commitLsn >= before.commitLsn && next.commitTimeMs > 0)
+    ? next
+    : { ...before, position: next.position };
+
+/** The position that the edge reaches in a stream when a run is committed. */
 export interface ProgressMark extends Reached {
   readonly stream: number;
   readonly changes: number;

@@ -11,6 +11,7 @@ import { applyTransaction } from '../apply/transaction/transaction.pg.ts';
 import type { DataChange } from '../../model/changes/change.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { countRowByRow } from '../../platform/observability/row-by-row.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { RefusedState, StateBatch, StateSink, SinkResult } from './port.ts';
 
@@ -137,6 +138,7 @@ export class NodeSink implements StateSink {
       lockTimeoutMs,
       copied: this.#options.copied ?? false,
     });
+    countRowByRow(this.#options.target.name, 'copy', applied.written);
     counts.written += applied.written;
     counts.conflicts += applied.conflicts;
   }
@@ -187,7 +189,7 @@ export class NodeSink implements StateSink {
 
 const changesOf = (left: readonly Left[]): DataChange[] => left.map(({ change }) => change);
 
-const isTransient = ({ obstacle }: Left): boolean => obstacle.kind === 'retry';
+const isTransient = ({ obstacle }: Left): boolean => obstacle.kind === 'retry' || obstacle.kind === 'too-slow';
 
 const refusedState = ({ change: { key }, obstacle }: Left): RefusedState => ({
   key,

@@ -120,9 +120,9 @@ export async function hasAppliedTopic(
       let isReported = false;
       const isApplied = async (): Promise<boolean> => {
         const { rows } = await client.query<{ stream: number; position: string; lost: boolean }>(
-          `select p.stream, min(p.position)::text as position,
+          `select p.stream, p.position::text,
             exists (select from pgquorum.resync r where r.origin = $1 and r.phase = 'noting') as lost
-           from pgquorum.progress p where p.origin = $1 and p.log = 'kafka' group by p.stream`,
+           from pgquorum.progress p where p.origin = $1 and p.log = 'kafka'`,
           [node.number],
         );
         const at = new Map(rows.map(({ stream, position }) => [stream, BigInt(position)]));

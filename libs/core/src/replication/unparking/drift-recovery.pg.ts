@@ -53,7 +53,7 @@ export class DriftRecovery {
    */
   async recover(
     session: ApplySession,
-    { flow, parked }: { readonly flow: Flow; readonly parked: readonly ParkedChange[] },
+    { flow, parked }: { readonly flow: Pick<Flow, 'origin' | 'collection'>; readonly parked: readonly ParkedChange[] },
     signal: AbortSignal,
   ): Promise<readonly ParkedChange[] | null> {
     const origin = this.#options.nodes.find(({ number }) => (number as number) === flow.origin);

@@ -3,6 +3,8 @@
  * that waited for another row. When a change of a paused collection can be applied again, the pause ends. Parked
  * changes are stored on the node itself, so their origin need not be reachable.
  *
+ * Each round first tries the transactions that are parked whole (transaction-drain.pg.ts), then the loose changes.
+ *
  * A lock ensures that only one process does this.
  */
 import type pg from 'pg';
@@ -22,6 +24,7 @@ import {
   readFlows,
   readParked,
   removeParked,
+  resumeCollection,
   oneTransactionLimit,
   type Flow,
   type ParkedChange,
@@ -29,8 +32,10 @@ import {
 import { reachedSql } from '../apply/reached.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';
 import { findNamed, matchColumns, valuesFor } from '../apply/target/target.pg.ts';
-import { applyTransaction, type ApplyRequest } from '../apply/transaction/transaction.pg.ts';
+import type { ApplyRequest } from '../apply/transaction/transaction.pg.ts';
 import { DriftRecovery, type ParkedDrainOptions } from './drift-recovery.pg.ts';
+import { ParkedApplier } from './parked-applier.pg.ts';
+import { TransactionDrain } from './transaction-drain.pg.ts';
 
 const roundMsDefault = 500;
 /**
@@ -45,6 +50,8 @@ const otherWithinMsDefault = 60_000;
  */
 const actingPart = 0.5;
 const lockTimeoutMs = 1000;
+/** How long a transaction that a constraint refuses stays whole, unless `otherWithinMs` is short. */
+const wholeMsMax = 5000;
 /**
  * After this part of `otherWithinMs`, the actions of foreign keys run here. It must be less than 1: other nodes may
  * have changes that wait for the deletes made here, and must not give them up first.
@@ -59,8 +66,9 @@ const laggingSql = `select exists (select from pgquorum.pause)
     select from pgquorum.progress p where p.origin = s.origin and p.log = s.log
     having min(coalesce(p.commit_time, '-infinity')) > clock_timestamp() - interval '${laggingMs} milliseconds'
       and max(p.commit_time) < clock_timestamp() + interval '${laggingMs} milliseconds'))) as late`;
+const rowLost = 'the change has left out unchanged values, and no node has its whole row';
 const anyParkedSql = '(exists (select from pgquorum.parked) or exists (select from pgquorum.pause))';
-/** Finds a lane that has not reached this commit. */
+/** Finds a stream that has not reached this commit. */
 const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log = $2
   and ${reachedSql('p')} < $3::bigint limit 1`;
 
@@ -82,7 +90,10 @@ class ParkedDrain {
   private readonly options: ParkedDrainOptions;
   private readonly join: (client: pg.Client) => Promise<void>;
   private readonly recovery: DriftRecovery;
+  private readonly applier: ParkedApplier;
   private session: ApplySession | null = null;
+  /** Origin -> the drain of its transactions. */
+  private readonly transactions = new Map<number, TransactionDrain>();
   /** The time of the last event that could have brought a missing row. Infinity while an edge lags. */
   private quietSinceMs = Infinity;
   /** Whether one round since then has tried each waiting change on its own. */
@@ -99,26 +110,31 @@ class ParkedDrain {
     this.options = options;
     this.join = join;
     this.recovery = new DriftRecovery(options);
+    this.applier = new ParkedApplier(options);
   }
 
   async run(signal: AbortSignal): Promise<void> {
     await using checks = WorkChecks.on(this.options.target.address);
     try {
       while (!signal.aborted) {
-        await this.round(checks, signal);
-        await pauseTogether(this.roundMs, signal);
+        if (!(await this.round(checks, signal))) await pauseTogether(this.roundMs, signal);
       }
     } finally {
       await this.session?.close();
+      await this.applier.close();
     }
   }
 
-  private async round(checks: WorkChecks, signal: AbortSignal): Promise<void> {
+  /** Returns true if more is ready to be tried. */
+  private async round(checks: WorkChecks, signal: AbortSignal): Promise<boolean> {
     const { cluster, target, logger, onHealthy } = this.options;
     try {
       const isAny = await checks.isAny(anyParkedSql);
       onHealthy?.();
-      if (!isAny) return;
+      if (!isAny) {
+        await this.applier.close();
+        return false;
+      }
       this.session ??= await ApplySession.open({
         node: target.address,
         application: `pgquorum parked ${target.name}`,
@@ -127,13 +143,37 @@ class ParkedDrain {
       });
       const flows = await readFlows(this.session);
       if (flows.length > 0) await this.checkLag(this.session);
+      const hasMore = await this.tryTransactions(flows, signal);
       await this.tryFlows(flows, signal);
+      return hasMore;
     } catch (error) {
       if (classifyFailure(error).kind === 'fatal') throw error;
       logger.debug({ err: error }, 'the retry of parked changes was interrupted and will be repeated');
       await this.session?.close();
       this.session = null;
+      return false;
     }
+  }
+
+  private async tryTransactions(flows: readonly Flow[], signal: AbortSignal): Promise<boolean> {
+    const withTransactions = flows.filter(({ hasTransactions }) => hasTransactions);
+    let hasMore = false;
+    for (const [origin, ofOrigin] of Map.groupBy(withTransactions, (flow) => flow.origin)) {
+      const drain =
+        this.transactions.get(origin) ??
+        new TransactionDrain({
+          ...this.options,
+          origin,
+          recovery: this.recovery,
+          applier: this.applier,
+          roundMs: this.roundMs,
+          wholeMs: Math.min(wholeMsMax, this.otherWithinMs / 4),
+          onPending: () => this.restartQuietTime(),
+        });
+      this.transactions.set(origin, drain);
+      if (await drain.round({ session: this.session!, flows: ofOrigin, signal })) hasMore = true;
+    }
+    return hasMore;
   }
 
   private async checkLag(session: ApplySession): Promise<void> {
@@ -211,13 +251,9 @@ class ParkedDrain {
     }
   }
 
-  private async endPause({ collection, origin, paused }: Flow): Promise<void> {
-    if (!paused) return;
-    const ended = await this.session!.client.query(
-      'delete from pgquorum.pause where collection = $1 and origin = $2 and not missed',
-      [collection, origin],
-    );
-    if (ended.rowCount === 0) return;
+  /** While transactions of the flow are parked, their drain ends the pause. */
+  private async endPause({ collection, origin, paused, hasTransactions }: Flow): Promise<void> {
+    if (!paused || hasTransactions || !(await resumeCollection(this.session!, collection, origin))) return;
     this.options.logger.info({ collection, origin }, 'collection resumed');
   }
 
@@ -271,18 +307,7 @@ class ParkedDrain {
       logger,
       retries: 0,
       session: () => this.session,
-      apply: () =>
-        applyTransaction(this.session!, {
-          changes: parked.map((one) => one.change),
-          progress: null,
-          lockTimeoutMs,
-          actions,
-          also: (session) =>
-            removeParked(
-              session,
-              parked.map((one) => one.id),
-            ),
-        }),
+      apply: () => this.applier.apply(this.session!, parked, { lockTimeoutMs, actions }),
     });
     this.moved ||= obstacle === null;
     if (obstacle === null) this.restartQuietTime();
@@ -299,9 +324,12 @@ class ParkedDrain {
     if (obstacle === null) return true;
     switch (obstacle.kind) {
       case 'retry':
-      case 'needs-row':
+      case 'too-slow':
         this.restartQuietTime();
         return true;
+      case 'needs-row':
+        if (!this.applier.isAbsent(one, this.otherWithinMs)) return true;
+        return this.deadLetter(one, { ...obstacle, message: rowLost });
       case 'operator':
         // Other changes wait for those of a removed node, so store a dead letter at once. It can be replayed after the
         // cause is repaired.
@@ -329,6 +357,7 @@ class ParkedDrain {
       await storeDeadLetter(session, this.options.log, one, { ...failure, message });
       await removeParked(session, [one.id]);
     });
+    this.applier.forget(one);
     this.options.logger.error(
       { collection: one.change.collection, sqlstate: failure.sqlstate, reason: failure.message },
       'a parked change cannot be applied here and was stored as a dead letter',

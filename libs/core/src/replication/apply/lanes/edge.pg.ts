@@ -1,7 +1,7 @@
 /**
  * An edge reads the change log of one origin and applies it to one target. It reads only as fast as its lanes apply,
- * confirms a position once all lanes hold it, and writes what stops it to pgquorum.source. `run` ends when the signal
- * aborts, after the lanes have finished their queues.
+ * confirms a position once the target holds it, and writes what stops it to pgquorum.source. `run` ends when the signal
+ * aborts, after the lanes have emptied the queue.
  *
  * A lock on the target ensures that only one process runs the edge; other processes stand by. The start position is
  * read after the lock is taken and after all sessions of the previous holder have ended. It therefore covers everything
@@ -10,16 +10,20 @@
 import type pg from 'pg';
 import type { ChangeLogReader } from '../../../changelog/port.ts';
 import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
-import { isDataChange, type DataChange, type LogBatch } from '../../../model/changes/change.ts';
+import type { LogBatch } from '../../../model/changes/change.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
+import { countRowByRow } from '../../../platform/observability/row-by-row.ts';
 import type { ClusterNode } from '../../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../../postgres/connect.pg.ts';
 import { NodeLock } from '../../../postgres/node-lock.pg.ts';
 import { problemText } from '../../../postgres/sqlstate.ts';
 import { recordMissed } from '../parking/parking.pg.ts';
 import type { ApplyCounts } from '../target/outcomes.ts';
+import { EdgeProgress } from './edge-progress.ts';
 import { FlushedPositions } from './flushed.pg.ts';
-import { Lane } from './lane.pg.ts';
+import { Lane, LockedTables, type EdgeState } from './lane.pg.ts';
+import { Lanes } from './lanes.ts';
+import { TransactionQueue } from './transaction-queue.ts';
 
 export interface EdgeOptions {
   readonly cluster: string;
@@ -29,6 +33,10 @@ export interface EdgeOptions {
   readonly openReader: (start: EdgeStart, control: pg.Client) => Promise<ChangeLogReader>;
   readonly lanes: number;
   readonly batchSize: number;
+  /** A larger transaction of the origin is applied row by row. */
+  readonly wholeBytesMax: number;
+  /** See SessionOptions. */
+  readonly statementMsMax?: number;
   readonly syncIntervalMs: number;
   readonly idleProgressMs: number;
   readonly logger: Logger;
@@ -36,15 +44,11 @@ export interface EdgeOptions {
   readonly onHealthy?: () => void;
   readonly onApplied?: (counts: ApplyCounts, durationMs: number) => void;
   readonly onSetAside?: (outcome: 'parked' | 'dead-letter') => void;
-  /** Receives the number of changes that are queued in all lanes. */
+  /** Receives the number of changes that are queued for the lanes. */
   readonly onQueued?: (changes: number) => void;
 }
 
-/** Reading pauses while a lane has more than this queued. */
-const laneQueueMax = { bytes: 4 * 1024 * 1024 };
-/** The edge uses only its first lane until this many changes are queued there. */
-const spreadFrom = 64;
-/** How long the lanes may take to empty their queues when the edge ends. */
+/** How long the lanes may take to empty the queue when the edge ends. */
 const drainMs = 10_000;
 
 const expediteChannel = 'pgquorum_progress';
@@ -87,7 +91,7 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
     await join(control);
     await control.query(`listen ${expediteChannel}`);
 
-    const start = await readStart(control, { origin: origin.number, log, lanes: options.lanes });
+    const start = await readStart(control, { origin: origin.number, log });
     reader = await options.openReader(start, control);
     const confirmed = reader;
     const flushed = new FlushedPositions(control, (stream, position) => confirmed.confirm(stream, position));
@@ -118,41 +122,47 @@ class RunningEdge {
   private readonly options: RunningOptions;
   private readonly reader: ChangeLogReader;
   private readonly start: EdgeStart;
-  private readonly lanes: Lane[];
+  private readonly queue: TransactionQueue;
+  private readonly lanes: Lanes;
   private readonly hard: AbortSignal;
   private readonly ended = new AbortController();
-  /** Whether the changes are spread over all lanes. */
-  private spreads = false;
 
   constructor(options: RunningOptions, start: EdgeStart, reader: ChangeLogReader, hard: AbortSignal) {
     this.options = options;
     this.reader = reader;
     this.start = start;
     this.hard = hard;
-    const positions = new LanePositions(options.lanes, start.from);
-    this.lanes = Array.from({ length: options.lanes }, (_, lane) => this.makeLane(lane, positions));
+    const progress = new EdgeProgress({
+      idleProgressMs: options.idleProgressMs,
+      onHeld: (stream, position) => options.flushed.record(stream, position),
+    });
+    const edge = { progress, lockedTables: new LockedTables(), mayHaveParked: true };
+    this.queue = new TransactionQueue({
+      origin: options.origin.number,
+      wholeBytesMax: options.wholeBytesMax,
+      onRowByRow: (reason, changes) => countRowByRow(options.target.name, reason, changes),
+    });
+    const lanes = Array.from({ length: options.lanes }, (_, lane) => this.makeLane(lane, edge));
+    this.lanes = new Lanes({ ...options, lanes, queue: this.queue, progress });
   }
 
   get stopped(): AbortSignal {
     return this.ended.signal;
   }
 
-  private makeLane(lane: number, positions: LanePositions): Lane {
+  private makeLane(lane: number, edge: EdgeState): Lane {
     const { cluster, origin, target, log } = this.options;
     return new Lane({
       ...this.options,
       origin: origin.number,
-      lane,
+      edge,
       session: {
         node: target.address,
         application: `pgquorum apply ${origin.name} ${target.name} ${lane}`,
         originName: `pgquorum_${cluster}_${log}_${origin.number}_${target.number}_${lane}`,
         join: this.options.join,
         started: this.start.serverStarted,
-      },
-      onHeld: (stream, position) => {
-        const held = positions.record(lane, stream, position);
-        if (held !== null) this.options.flushed.record(stream, held);
+        statementMsMax: this.options.statementMsMax,
       },
       onApplied: (counts, durationMs) => {
         this.reportQueued();
@@ -165,15 +175,15 @@ class RunningEdge {
   }
 
   async run(signal: AbortSignal, control: pg.Client): Promise<void> {
-    const lanes = this.lanes.map((lane) => lane.run(this.hard));
-    const release = () => this.lanes.forEach((lane) => lane.wakeCapacityWaiters());
+    const lanes = this.lanes.run(this.hard);
+    const release = () => this.lanes.wakeReader();
     signal.addEventListener('abort', release, { once: true });
     control.on('notification', ({ payload }) => {
-      if (payload === this.options.origin.name) for (const lane of this.lanes) lane.expedite();
+      if (payload === this.options.origin.name) this.lanes.expedite();
     });
     try {
-      // Before `drain` is called, a lane ends only if it fails.
-      await Promise.race([this.read(signal, control), ...lanes]).catch(async (cause: unknown) => {
+      // Before `drain` is called, the lanes end only if they fail.
+      await Promise.race([this.read(signal, control), lanes]).catch(async (cause: unknown) => {
         await this.drain(lanes).catch(() => undefined); // the first error is the cause
         throw cause;
       });
@@ -191,11 +201,11 @@ class RunningEdge {
    * origin may be lost for good. Or its server comes back without the end of its WAL, and the origin recognizes that by
    * this progress (membership/identity/identity.ts).
    */
-  private async drain(lanes: readonly Promise<void>[]): Promise<void> {
-    for (const lane of this.lanes) lane.drain();
+  private async drain(lanes: Promise<void>): Promise<void> {
+    this.lanes.drain();
     const timer = AbortSignal.timeout(drainMs);
     await Promise.race([
-      Promise.all(lanes),
+      lanes,
       new Promise((resolve) => timer.addEventListener('abort', resolve, { once: true })),
     ]);
   }
@@ -210,10 +220,9 @@ class RunningEdge {
         healthy = true;
         this.options.onHealthy?.();
       }
-      this.dispatch(batch);
+      this.lanes.add(batch);
       this.reportQueued();
-      for (const lane of this.lanes)
-        await lane.waitForCapacity({ items: this.options.batchSize * 2, bytes: laneQueueMax.bytes }, signal);
+      await this.lanes.waitForCapacity(signal);
     }
   }
 
@@ -234,69 +243,6 @@ class RunningEdge {
   }
 
   private reportQueued(): void {
-    this.options.onQueued?.(this.lanes.reduce((sum, lane) => sum + lane.queued, 0));
+    this.options.onQueued?.(this.queue.changes);
   }
-
-  /**
-   * As long as one lane keeps up, it gets all changes, because a transaction costs more than a change. Otherwise each
-   * shard has its lane. A change may then overtake an older one of its row: merging does not depend on the order.
-   */
-  private laneOf({ shard }: DataChange): Lane {
-    const [first] = this.lanes as [Lane];
-    this.spreads = this.spreads ? !this.lanes.every((lane) => lane.isIdle) : first.queued >= spreadFrom;
-    return this.spreads ? this.lanes[(shard as number) % this.lanes.length]! : first;
-  }
-
-  private dispatch(batch: LogBatch): void {
-    // Do not keep a reference to the batch: one waiting change would keep all other changes of the batch in memory.
-    const commit = {
-      origin: batch.origin,
-      commitTimeMs: batch.commitTimeMs,
-      commitLsn: batch.commitLsn,
-    };
-    for (const change of batch.changes) {
-      if (isDataChange(change)) this.laneOf(change).push({ change, commit });
-    }
-    if (batch.position === null) return;
-    const { position, commitTimeMs } = batch;
-    // A Kafka topic continues when its node takes another number. LSNs of the earlier number may belong to another WAL
-    // and cannot be compared.
-    const commitLsn = batch.origin === this.options.origin.number ? batch.commitLsn : 0n;
-    for (const lane of this.lanes) lane.mark(batch.stream, { position, commitLsn, commitTimeMs });
-  }
-}
-
-/**
- * Tracks the positions that each lane holds, to find the position that may be confirmed to the log. Touches nothing
- * outside its own state.
- */
-class LanePositions {
-  private readonly lanes: number;
-  private readonly streams = new Map<number, (bigint | null)[]>();
-
-  constructor(lanes: number, start: ReadonlyMap<number, bigint>) {
-    this.lanes = lanes;
-    for (const [stream, position] of start)
-      this.streams.set(stream, new Array<bigint | null>(lanes).fill(position));
-  }
-
-  /** Records the position of a lane. Returns the minimum over all lanes if it has advanced, otherwise null. */
-  record(lane: number, stream: number, position: bigint): bigint | null {
-    let held = this.streams.get(stream);
-    if (held === undefined)
-      this.streams.set(stream, (held = new Array<bigint | null>(this.lanes).fill(null)));
-    const before = least(held);
-    held[lane] = position;
-    const after = least(held);
-    return after !== null && (before === null || after > before) ? after : null;
-  }
-}
-
-function least(held: readonly (bigint | null)[]): bigint | null {
-  let result: bigint | null = null;
-  for (const position of held) {
-    if (position === null) return null;
-    if (result === null || position < result) result = position;
-  }
-  return result;
 }

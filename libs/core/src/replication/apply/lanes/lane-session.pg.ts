@@ -1,13 +1,16 @@
 /**
- * Owns the database session of a lane. It opens the session on demand, replaces it after a failure, and knows which
- * collections are paused. Changes that a lane cannot apply are stored through it, durably, before the lane continues.
+ * Owns the database session of a lane. It opens the session on demand, and replaces it after a failure. Changes that a
+ * lane cannot apply are stored through it, durably, before the lane continues.
  */
 import { pause, jittered } from '../../../platform/loops.ts';
+import { PgquorumError } from '../../../platform/errors/error.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { transaction } from '../../../postgres/transaction.pg.ts';
+import { isStalePlan } from '../../../postgres/sqlstate.ts';
+import { failureOf } from '../parking/apply-in-parts.pg.ts';
 import { classifyFailure } from '../parking/failure.ts';
-import { recordMissed, pausedCollections } from '../parking/parking.pg.ts';
+import { recordMissed } from '../parking/parking.pg.ts';
 import { ApplySession, type SessionOptions } from '../target/session.pg.ts';
 
 export interface LaneSessionOptions {
@@ -23,7 +26,8 @@ const refusalsMax = 20;
 export class LaneSession {
   readonly #options: LaneSessionOptions;
   #session: ApplySession | null = null;
-  #paused: Set<string> = new Set();
+  /** Set when the edge is stopping. */
+  isDraining = false;
 
   constructor(options: LaneSessionOptions) {
     this.#options = options;
@@ -34,32 +38,39 @@ export class LaneSession {
     return this.#session;
   }
 
-  /** Collections whose changes are parked, as last read from the node. */
-  get paused(): ReadonlySet<string> {
-    return this.#paused;
-  }
-
   /** Call this only between two transactions. */
   async open(): Promise<ApplySession> {
     if (this.#session?.isOld === true) await this.close();
     if (this.#session === null) {
       this.#session = await ApplySession.open(this.#options.session);
-      await this.readPaused(this.#session);
       this.#options.onProblem(null);
     }
     return this.#session;
   }
 
-  async readPaused(session: ApplySession): Promise<void> {
-    const before = this.#paused;
-    this.#paused = new Set(await pausedCollections(session, this.#options.origin));
-    // The pause has ended, perhaps because the table was altered: read its definition again.
-    for (const collection of before) if (!this.#paused.has(collection)) session.catalog.forget(collection);
+  /** Runs `work` as soon as the node is reachable and accepts it, unless the signal aborts. */
+  async use(work: (session: ApplySession) => Promise<unknown>, signal: AbortSignal): Promise<void> {
+    while (!signal.aborted)
+      try {
+        await work(await this.open());
+        return;
+      } catch (cause) {
+        const { kind } = await failureOf(this.#session, cause);
+        if (kind === 'connection') await this.reconnect(cause, signal);
+        else if (kind === 'retry') await pause(100, signal);
+        else throw cause;
+      }
   }
 
-  /** Called when this lane itself has paused the collection. */
-  markPaused(collection: string): void {
-    this.#paused.add(collection);
+  async reconnect(cause: unknown, signal: AbortSignal): Promise<void> {
+    // At shutdown do not wait for the node: changes that were not applied are delivered again.
+    if (this.isDraining)
+      throw new PgquorumError(
+        'node_unreachable',
+        'the connection to the node was lost while the replicator was stopping',
+      );
+    if (!isStalePlan(cause)) this.#options.onProblem('the node cannot be reached');
+    await this.#reconnectLater(signal);
   }
 
   /**
@@ -81,7 +92,7 @@ export class LaneSession {
         const failure = classifyFailure(error);
         if (failure.kind === 'fatal') throw error;
         if (failure.kind !== 'connection') refusals += 1;
-        await this.reconnectLater(signal);
+        await this.#reconnectLater(signal);
         if (failure.kind === 'poison' || refusals > refusalsMax)
           return this.#recordMissed(collections, error, signal);
       }
@@ -106,7 +117,7 @@ export class LaneSession {
     await transaction(session.client, () => work(session));
   }
 
-  async reconnectLater(signal: AbortSignal): Promise<void> {
+  async #reconnectLater(signal: AbortSignal): Promise<void> {
     await this.close();
     // If the signal aborts the sleep, the caller notices it.
     await pause(jittered(250), signal);

@@ -1,412 +1,409 @@
 /**
- * A lane is one of the parallel appliers of an edge. It takes its share of the changes in order, applies them in
- * batches, and writes its progress in the same transaction. A lane never skips a change: before it continues, a change
- * that it cannot apply now is durably parked or stored as a dead letter.
+ * A lane is one of the parallel appliers of an edge. It applies one run at a time (run.ts), and writes the progress of
+ * the edge in the same transaction. A lane never skips a change: before its run is finished, a transaction that it
+ * cannot apply now is durably parked, and a change that the node refuses is stored as a dead letter.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
-import type { DataChange, WriteChange } from '../../../model/changes/change.ts';
-import { PgquorumError } from '../../../platform/errors/error.ts';
+import type { DataChange } from '../../../model/changes/change.ts';
+import { backoffMs } from '../../../platform/backoff.ts';
 import { failpoint } from '../../../platform/faults/failpoint.ts';
-import type { Logger } from '../../../platform/observability/logger.ts';
-import { int2Array, int8Array } from '../../../postgres/binary-array.ts';
-import { isStalePlan, hasCondition } from '../../../postgres/sqlstate.ts';
+import { pause, until } from '../../../platform/loops.ts';
+import { countRowByRow } from '../../../platform/observability/row-by-row.ts';
+import { hasCondition } from '../../../postgres/sqlstate.ts';
+import { applyInParts, type Obstacle } from '../parking/apply-in-parts.pg.ts';
 import {
-  applyInParts,
-  failureOf,
-  splitBatch,
-  splitByCollection,
-  type Obstacle,
-} from '../parking/apply-in-parts.pg.ts';
+  applyRowByRow,
+  collectionsAtFault,
+  splitTransactions,
+  type Applying,
+} from '../parking/failed-transaction.pg.ts';
+import { countMoving, isAnyParked, parkHeld, readTies, readWaits } from '../parking/parked-transactions.pg.ts';
 import { storeDeadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
-import type { ProgressMark, Reached } from '../reached.ts';
-import { CollectionStatements } from '../target/collection-statements.pg.ts';
+import { changesOf, collectionsOf, Waits } from '../parking/waits.ts';
+import type { ProgressMark } from '../reached.ts';
 import { nothingWritten, type ApplyCounts } from '../target/outcomes.ts';
-import type { ApplySession, SessionOptions } from '../target/session.pg.ts';
-import { knownWritesSql } from '../transaction/statements.ts';
+import type { ApplySession } from '../target/session.pg.ts';
 import { applyTransaction, writeProgressAlone } from '../transaction/transaction.pg.ts';
-import { BatchSizer } from './batch-size.ts';
 import { mayBeFlushedLater } from './early-commits.ts';
-import { LanePause } from './lane-pause.ts';
-import { LaneQueue } from './lane-queue.ts';
-import { LaneSession } from './lane-session.pg.ts';
+import { progressMarks, type EdgeProgress } from './edge-progress.ts';
+import { KnownWrites } from './known-writes.pg.ts';
+import { LaneSession, type LaneSessionOptions } from './lane-session.pg.ts';
+import type { Run } from './run.ts';
+import type { SourceTransaction } from './transaction-queue.ts';
 
-export interface LaneOptions {
-  readonly session: SessionOptions;
-  readonly origin: number;
+/** The state that all lanes of an edge share. */
+export interface EdgeState {
+  readonly progress: EdgeProgress;
+  readonly lockedTables: LockedTables;
+  /**
+   * False only while no transaction of the origin is parked, so that no run has to ask. Only the edge parks
+   * transactions, and only its head changes this value.
+   */
+  mayHaveParked: boolean;
+}
+
+export interface LaneOptions extends LaneSessionOptions {
   readonly log: string;
-  readonly lane: number;
-  readonly batchSize: number;
-  readonly syncIntervalMs: number;
-  /** How often an idle lane writes its progress. */
-  readonly idleProgressMs: number;
-  readonly logger: Logger;
-  /** Called when this lane has committed everything up to a position. The commit may not be on disk yet. */
-  readonly onHeld: (stream: number, position: bigint) => void;
+  readonly edge: EdgeState;
   readonly onApplied: (counts: ApplyCounts, durationMs: number) => void;
-  readonly onProblem: (problem: string | null) => void;
   readonly onSetAside?: (outcome: 'parked' | 'dead-letter') => void;
 }
 
+/** The state of a run while it is the head. */
+interface Head {
+  readonly run: Run;
+  readonly signal: AbortSignal;
+  waits: Waits<SourceTransaction>;
+  hasTies: boolean;
+  /** Changes that go row by row and wait for other rows. They are parked without a transaction. */
+  readonly loose: ApplyItem[];
+  readonly pauses: Map<string, Obstacle>;
+  /** The pauses that the run has made for bases. */
+  basePauses: number;
+  /** Set when the run was applied in one transaction. */
+  appliedInMs: number | null;
+}
+
 const lockTimeoutMs = 300;
-/** A batch of this size starts at once, because a larger one would hardly be cheaper per change. */
-const fullBatchChanges = 64;
 const retries = 4;
-/** How often a lane that applies changes writes its progress. */
-const busyProgressMsMax = 100;
-/** After `expedite`: how often a lane writes its progress, and for how long. */
-const expedited = { progressMs: 25, forMs: 1000 };
-/** The most bytes of rows in one apply transaction. */
-const transactionBytesMax = 8 * 1024 * 1024;
+/** A run waits a quarter of a second in all for bases that other edges may bring. */
+const baseWait = { pauses: 7, firstMs: 4, maxMs: 64 };
+/** How often a run that waits for its turn checks whether it holds up an earlier one. */
+const blockingBackoff = { firstMs: 20, maxMs: 100 };
+const blocksSql = 'select from unnest($1::int[]) p(pid) where pg_backend_pid() = any(pg_blocking_pids(p.pid))';
+/** How long a run waits for the drain to apply what stands in its way, and for how many changes at most. */
+const movingWait = { everyMs: 10, withinMs: 1000, changes: 5000 };
+
+const turnLost = new Error('an earlier run must go first');
 
 export class Lane {
-  private readonly options: LaneOptions;
-  private readonly queue = new LaneQueue<ApplyItem>();
-  private oldestMs = 0;
-  private readonly connection: LaneSession;
-  private wake: (() => void) | null = null;
-  private capacityWaiters: (() => void)[] = [];
-  private marksWrittenMs = -Infinity;
-  private expeditedUntilMs = 0;
-  private working = false;
-  private draining = false;
-  private ended = false;
-  private readonly knownWrites = new KnownWrites();
-  private readonly lanePause = new LanePause();
-  private readonly sizer = new BatchSizer();
-  private readonly lockedTables = new LockedTables();
-  /** Changes applied since progress was last written. */
-  private uncounted = 0;
+  readonly #options: LaneOptions;
+  readonly #connection: LaneSession;
+  readonly #knownWrites = new KnownWrites();
 
   constructor(options: LaneOptions) {
-    this.options = options;
-    this.connection = new LaneSession(options);
+    this.#options = options;
+    this.#connection = new LaneSession(options);
   }
 
-  get queued(): number {
-    return this.queue.items;
-  }
-
-  /** Whether everything that was pushed is applied. */
-  get isIdle(): boolean {
-    return this.queue.items === 0 && !this.working;
-  }
-
-  push(item: ApplyItem): void {
-    if (this.queue.items === 0) this.oldestMs = performance.now();
-    this.queue.push(item);
-    this.wake?.();
-  }
-
-  /** Adds a mark: once the changes pushed so far are applied, the stream has reached `position`. */
-  mark(stream: number, reached: Reached): void {
-    this.queue.mark(stream, reached);
-    this.wake?.();
-  }
-
-  /** Resolves when the queue is within the limit. */
-  async waitForCapacity(
-    limit: { readonly items: number; readonly bytes: number },
-    signal: AbortSignal,
-  ): Promise<void> {
-    while (
-      !signal.aborted &&
-      !this.ended &&
-      (this.queue.items > limit.items || this.queue.bytes > limit.bytes)
-    ) {
-      await new Promise<void>((resolve) => this.capacityWaiters.push(resolve));
-    }
-  }
-
-  /** Wakes all callers of `waitForCapacity`, so that they check the queue again. */
-  wakeCapacityWaiters(): void {
-    for (const waiter of this.capacityWaiters.splice(0)) waiter();
-  }
-
-  /** Makes the lane write its progress more often for a short time, because a caller waits for it. */
-  expedite(): void {
-    this.expeditedUntilMs = performance.now() + expedited.forMs;
-    this.wake?.();
-  }
-
-  /** Makes `run` end once the queue is empty. */
+  /** From now on the lane writes progress with each run, and waits for nothing that it can leave to the next start. */
   drain(): void {
-    this.draining = true;
-    this.wake?.();
+    this.#connection.isDraining = true;
   }
 
-  /** Runs until drained or aborted. Rejects only on errors that must stop the edge. */
-  async run(signal: AbortSignal): Promise<void> {
-    const woken = () => this.wake?.();
-    signal.addEventListener('abort', woken);
-    try {
-      for (;;) {
-        await this.waitForWork(signal);
-        if (signal.aborted) return;
-        const batch = this.takeBatch();
-        this.working = batch.length > 0;
-        if (this.working) await this.lanePause.after(() => this.applyBatch(batch, signal));
-        else await this.writeIdleProgress(signal);
-        this.working = false;
-        if (this.draining && this.queue.isEmpty && !this.marksPending()) return;
-      }
-    } finally {
-      signal.removeEventListener('abort', woken);
-      this.ended = true;
-      this.wakeCapacityWaiters();
-      await this.connection.close();
+  close(): Promise<void> {
+    return this.#connection.close();
+  }
+
+  /**
+   * Applies or parks each transaction of the run, unless the signal aborts. If one attempt applied all of them, returns
+   * how long that took, without the wait for the turn.
+   */
+  async apply(run: Run, signal: AbortSignal): Promise<number | null> {
+    if (!run.isHead) {
+      // If the cause of a failure remains, the attempt as the head meets it again and handles it.
+      const tookMs = await this.#workAhead(run).catch(() => null);
+      if (tookMs !== null) return tookMs;
+      run.trouble();
+      while (!run.isHead) await run.changed();
+      run.isTroubled = false;
     }
+    return signal.aborted ? null : this.#applyAsHead(run, signal);
   }
 
-  private marksPending(): boolean {
-    return this.queue.passed.size > 0;
-  }
-
-  private async waitForWork(signal: AbortSignal): Promise<void> {
-    for (;;) {
-      if (signal.aborted || this.draining) return;
-      const waiting = this.waitMs();
-      if (waiting === 0) return;
-      await new Promise<void>((resolve) => {
-        const timer = waiting === null ? null : setTimeout(resolve, waiting);
-        this.wake = () => {
-          if (timer !== null) clearTimeout(timer);
-          resolve();
-        };
-      });
-      this.wake = null;
+  async #workAhead(run: Run): Promise<number | null> {
+    const { edge, onApplied } = this.#options;
+    const { transactions, marks, changes } = run.taken;
+    const session = await this.#connection.open();
+    run.pid = session.pid;
+    if (edge.mayHaveParked) {
+      const waits = await this.#readWaits(session, transactions);
+      if (waits.passing(transactions).length < transactions.length) return null;
     }
+    const began = performance.now();
+    let waitedMs = 0;
+    const turn = async (): Promise<void> => {
+      const since = performance.now();
+      await waitForTurn(run, session);
+      waitedMs += performance.now() - since;
+    };
+    const written = progressMarks(marks, changes);
+    const left = await this.#knownWrites.without(session, changesOf(transactions));
+    const counts = await this.#write(left, written, turn);
+    edge.progress.reach(marks);
+    edge.progress.count(changes);
+    edge.progress.written(written);
+    const tookMs = performance.now() - began - waitedMs;
+    onApplied({ ...counts, skipped: counts.skipped + changes - left.length }, tookMs);
+    return tookMs;
   }
 
-  /** How long to wait before the next batch. 0: start now. Null: wait until something is pushed. */
-  private waitMs(): number | null {
-    const { items } = this.queue;
-    if (items > 0) {
-      if (items >= this.batchMax) return 0;
-      const pauseMs = items < fullBatchChanges ? this.lanePause.leftMs : 0;
-      return Math.max(0, this.oldestMs + this.options.syncIntervalMs - performance.now(), pauseMs);
+  async #applyAsHead(run: Run, signal: AbortSignal): Promise<number | null> {
+    const { origin, log, edge } = this.#options;
+    const { transactions, marks } = run.taken;
+    const head: Head = {
+      run,
+      signal,
+      waits: new Waits(),
+      hasTies: false,
+      loose: [],
+      pauses: new Map(),
+      basePauses: 0,
+      appliedInMs: null,
+    };
+    if (transactions.length > 0) {
+      await this.#findWaits(head, transactions);
+      await this.#applyPassing(head, transactions);
+      if (head.appliedInMs !== null) return head.appliedInMs;
+      await this.#followDrain(head);
+      await this.#park(head);
     }
-    this.queue.takeMarks();
-    if (!this.marksPending()) return null;
-    return Math.max(0, this.marksWrittenMs + this.progressMs - performance.now());
+    await this.#connection.use(async (session) => {
+      edge.progress.reach(marks);
+      const written = edge.progress.toWrite(marks, 0);
+      if (written.length > 0) await writeProgressAlone(session, { origin, log, marks: written });
+      edge.progress.written(written);
+    }, signal);
+    return null;
   }
 
-  private get batchMax(): number {
-    return Math.min(this.options.batchSize, this.sizer.changesMax);
+  #readWaits(session: ApplySession, transactions: readonly SourceTransaction[]): Promise<Waits<SourceTransaction>> {
+    const { origin, edge } = this.#options;
+    return readWaits(session, { origin, transactions, areParked: false, locked: edge.lockedTables.names });
   }
 
-  private takeBatch(): ApplyItem[] {
-    const batch = this.queue.take({ items: this.batchMax, bytes: transactionBytesMax });
-    this.oldestMs = performance.now();
-    this.wakeCapacityWaiters();
-    return batch;
+  async #findWaits(head: Head, transactions: readonly SourceTransaction[]): Promise<void> {
+    const { origin, edge } = this.#options;
+    if (!edge.mayHaveParked) return;
+    await this.#connection.use(async (session) => {
+      edge.mayHaveParked = await isAnyParked(session, origin);
+      head.hasTies = edge.mayHaveParked;
+      head.waits = edge.mayHaveParked ? await this.#readWaits(session, transactions) : new Waits();
+    }, head.signal);
   }
 
-  private async writeIdleProgress(signal: AbortSignal): Promise<void> {
-    this.queue.takeMarks();
-    if (this.marksPending()) await this.applyBatch([], signal);
+  /** Applies the transactions that need not wait, in their order. The others are held in `head.waits`. */
+  async #applyPassing(head: Head, transactions: readonly SourceTransaction[]): Promise<void> {
+    const { run } = head;
+    await applyInParts(transactions, {
+      ...this.#applying(head, (some: readonly SourceTransaction[]) =>
+        this.#attempt(head, changesOf(some), some.length === run.taken.transactions.length),
+      ),
+      choose: async (some) => {
+        const passing = await this.#passing(head, some);
+        if (passing.length < some.length) run.trouble();
+        return passing;
+      },
+      partsOf: (some, obstacle) =>
+        // Rows that wait for one another must be applied together. Searching for the ones that belong together would
+        // hold up the edge, so single rows of one collection are not divided further.
+        obstacle.kind === 'wait-for-other' && some.every(({ isWhole }) => !isWhole)
+          ? [...Map.groupBy(some, ({ changes }) => changes[0]!.collection).values()]
+          : splitTransactions(some, obstacle),
+      left: (some, obstacle) => this.#failed(head, some, obstacle),
+    });
   }
 
-  /** Applies, parks or dead-letters each of `items`, then writes the lane's progress. */
-  private async applyBatch(items: readonly ApplyItem[], signal: AbortSignal): Promise<void> {
-    const { session, logger } = this.options;
-    const noted = await applyInParts(items, {
+  #applying<T>({ run, signal }: Head, apply: (some: readonly T[]) => Promise<void>): Applying<T> {
+    const { session, logger } = this.#options;
+    return {
       node: session.node,
       logger,
       signal,
       retries,
-      session: () => this.connection.current,
-      choose: (some) => this.parkBlocked(some, signal),
-      apply: (some, whole) => this.apply(some, whole),
-      reconnect: (cause) => this.reconnect(cause, signal),
-      // Rows that wait for one another must be applied together. Searching for the ones that belong together would hold
-      // up the lane, so such a batch is not divided further.
-      partsOf: (some, { kind }) =>
-        kind === 'wait-for-other' && splitByCollection(some).length === 1 ? [some] : splitBatch(some),
-      left: (some, obstacle) => this.parkOrDeadLetter(some, obstacle, signal),
-    });
-    if (!noted) await this.whenConnected((open) => this.writeMarks(open), signal);
-  }
-
-  /** Runs `work` as soon as the node is reachable and accepts it. */
-  private async whenConnected(
-    work: (session: ApplySession) => Promise<unknown>,
-    signal: AbortSignal,
-  ): Promise<void> {
-    while (!signal.aborted)
-      try {
-        await work(await this.connection.open());
-        return;
-      } catch (cause) {
-        await this.waitIfTransient(cause, signal);
-      }
-  }
-
-  /** Waits if the error is transient, otherwise throws it. */
-  private async waitIfTransient(cause: unknown, signal: AbortSignal): Promise<void> {
-    const { kind } = await failureOf(this.connection.current, cause);
-    if (kind === 'connection') await this.reconnect(cause, signal);
-    else if (kind === 'retry') await sleep(100);
-    else throw cause;
-  }
-
-  private async reconnect(cause: unknown, signal: AbortSignal): Promise<void> {
-    // At shutdown do not wait for the node: changes that were not applied are delivered again.
-    if (this.draining)
-      throw new PgquorumError(
-        'node_unreachable',
-        'the connection to the node was lost while the replicator was stopping',
-      );
-    if (!isStalePlan(cause)) this.options.onProblem('the node cannot be reached');
-    await this.connection.reconnectLater(signal);
-  }
-
-  /** Parks the changes of paused collections and of locked tables. Returns the others. */
-  private async parkBlocked(items: readonly ApplyItem[], signal: AbortSignal): Promise<readonly ApplyItem[]> {
-    await this.whenConnected(() => Promise.resolve(), signal);
-    const waits = ({ change: { collection } }: ApplyItem): boolean =>
-      this.connection.paused.has(collection) || this.lockedTables.has(collection);
-    let parked = new Set(items.filter(waits));
-    if (parked.size === 0) return items;
-    const keeping = async (session: ApplySession): Promise<void> => {
-      // Read the pauses again: a pause ends when its cause is gone, and when its collection is dropped or detached.
-      await this.connection.readPaused(session);
-      parked = new Set(items.filter(waits));
-      if (parked.size > 0) await park(session, this.options.origin, [...parked]);
+      session: () => this.#connection.current,
+      reconnect: async (cause) => {
+        await this.#connection.reconnect(cause, signal);
+        await this.#connection.use(() => Promise.resolve(), signal);
+      },
+      apply: (some) =>
+        apply(some).catch((cause: unknown) => {
+          run.trouble();
+          throw cause;
+        }),
     };
-    await this.connection.store(collectionsOf([...parked]), keeping, signal);
-    for (const _ of parked) this.options.onSetAside?.('parked');
-    return items.filter((item) => !parked.has(item));
   }
 
-  private async apply(items: readonly ApplyItem[], whole: boolean): Promise<void> {
-    const started = performance.now();
-    const session = this.connection.current!;
-    const { origin, log, lane } = this.options;
-    const marks = whole && !this.marksMayWait(this.busyProgressMs) ? this.marks(items.length) : [];
-    const left = await this.knownWrites.without(session, items);
-    if (left.length === 0 && this.marksMayWait(this.idleProgressMs)) {
-      this.uncounted += items.length;
-      this.options.onApplied({ ...nothingWritten, skipped: items.length }, performance.now() - started);
-      return;
+  /** Holds the transactions that wait behind others or write a locked table. Returns the others. */
+  async #passing(head: Head, transactions: readonly SourceTransaction[]): Promise<readonly SourceTransaction[]> {
+    await this.#connection.use((session) => Promise.resolve((head.run.pid = session.pid)), head.signal);
+    const locked = this.#options.edge.lockedTables.names;
+    if (locked.length === 0) return head.waits.passing(transactions);
+    head.waits.tie(new Map(locked.map((collection) => [collection, [collection]])));
+    const passing: SourceTransaction[] = [];
+    for (const one of transactions) {
+      if (head.waits.passing([one]).length === 0) continue;
+      if (one.changes.some(({ collection }) => locked.includes(collection))) await this.#hold(head, one);
+      else passing.push(one);
     }
-    const changes = left.map((item) => item.change);
+    return passing;
+  }
+
+  async #hold(head: Head, transaction: SourceTransaction): Promise<void> {
+    if (!head.hasTies)
+      await this.#connection.use(async (session) => {
+        head.waits.tie(await readTies(session, this.#options.origin, head.run.taken.transactions));
+        head.hasTies = true;
+      }, head.signal);
+    head.waits.hold(transaction);
+  }
+
+  /** Applies the changes in one transaction. `isAll`: they are those of the whole run. */
+  async #attempt(head: Head, changes: readonly DataChange[], isAll: boolean): Promise<void> {
+    const { edge, onApplied } = this.#options;
+    const { progress } = edge;
+    const { marks } = head.run.taken;
+    const began = performance.now();
+    const isDue = (when: 'busy' | 'idle'): boolean => this.#connection.isDraining || progress.isDue(when);
+    const left = await this.#knownWrites.without(this.#connection.current!, changes);
+    const writes = left.length > 0 || (isAll && isDue('idle'));
+    const written = writes && isAll && isDue('busy') ? progress.toWrite(marks, changes.length) : [];
+    const counts = writes ? await this.#write(left, written) : nothingWritten;
+    if (isAll) progress.reach(marks);
+    progress.count(changes.length);
+    progress.written(written);
+    const tookMs = performance.now() - began;
+    if (isAll) head.appliedInMs = tookMs;
+    onApplied({ ...counts, skipped: counts.skipped + changes.length - left.length }, tookMs);
+  }
+
+  async #write(
+    changes: readonly DataChange[],
+    marks: readonly ProgressMark[],
+    turn?: () => Promise<void>,
+  ): Promise<ApplyCounts> {
+    const { origin, log, edge, logger } = this.#options;
+    const session = this.#connection.current!;
     const counts = await applyTransaction(session, {
       changes,
-      progress: marks.length > 0 ? { origin, log, lane, marks } : null,
+      progress: marks.length > 0 ? { origin, log, marks } : null,
       lockTimeoutMs,
       flushedLater: mayBeFlushedLater(changes, Date.now()),
+      ...(turn === undefined ? {} : { turn }),
     }).catch(async (cause: unknown) => {
       // If the connection is lost, the next attempt reports it.
       if (hasCondition(cause, 'lock_not_available'))
-        await this.lockedTables.refresh(session, collectionsOf(items)).catch(() => undefined);
+        await edge.lockedTables.refresh(session, collectionsOf(changes)).catch(() => undefined);
       throw cause;
     });
-    this.sizer.record({ changes: items.length, ms: performance.now() - started });
     failpoint('apply-committed');
-    this.uncounted = marks.length > 0 ? 0 : this.uncounted + items.length;
-    if (marks.length > 0) this.held(marks);
     if (counts.vanished > 0)
-      this.options.logger.warn(
+      logger.warn(
         { rows: counts.vanished },
         'rows were deleted while the triggers of their table were disabled: the incoming versions are newer, so ' +
           'nothing is lost',
       );
-    counts.skipped += items.length - left.length;
-    this.options.onApplied(counts, performance.now() - started);
+    return counts;
   }
 
-  /** The progress marks to write when `changes` more changes are applied. */
-  private marks(changes: number): readonly ProgressMark[] {
-    return [...this.queue.passed.values()].map((mark, at) => ({
-      ...mark,
-      changes: at === 0 ? this.uncounted + changes : 0,
-    }));
+  /** Handles one transaction that cannot be applied, or single rows that wait for other rows. */
+  async #failed(head: Head, some: readonly SourceTransaction[], obstacle: Obstacle): Promise<void> {
+    const one = some[0]!;
+    if (obstacle.kind === 'wait-for-other' && !one.isWhole) return void head.loose.push(...some.flatMap(itemsOf));
+    if (obstacle.kind === 'poison' || obstacle.kind === 'too-slow') return this.#divide(head, one, obstacle);
+    const awaitsBase = obstacle.kind === 'needs-row' && obstacle.needed.some(({ baseUnseen }) => baseUnseen);
+    if (awaitsBase && head.basePauses < baseWait.pauses) {
+      await pause(backoffMs(baseWait, head.basePauses++), head.signal);
+      return this.#applyPassing(head, some);
+    }
+    if (obstacle.kind === 'operator') {
+      const how = this.#applying<DataChange>(head, () => Promise.resolve());
+      for (const [collection, own] of await collectionsAtFault(one, obstacle, how)) {
+        head.pauses.set(collection, own);
+        head.waits.tie(new Map([[collection, [collection]]]));
+      }
+    }
+    this.#options.logger.debug(
+      { sqlstate: obstacle.sqlstate, reason: obstacle.message, changes: one.changes.length },
+      'parked a transaction that cannot be applied now',
+    );
+    await this.#hold(head, one);
   }
 
-  private async writeMarks(session: ApplySession): Promise<void> {
-    const { origin, log, lane } = this.options;
-    const marks = this.marks(0);
-    await writeProgressAlone(session, { origin, log, lane, marks });
-    if (marks.length > 0) this.uncounted = 0;
-    this.held(marks);
+  /** Applies the rows of a transaction that can never be applied whole. Those that are refused become dead letters. */
+  async #divide(head: Head, one: SourceTransaction, cause: Obstacle): Promise<void> {
+    const { session, log, logger, onSetAside } = this.#options;
+    const items = itemsOf(one);
+    const apply = (rows: readonly ApplyItem[]): Promise<void> =>
+      this.#attempt(
+        head,
+        rows.map(({ change }) => change),
+        false,
+      );
+    const left =
+      items.length > 1 ? await applyRowByRow(items, this.#applying(head, apply)) : [{ row: items[0]!, obstacle: cause }];
+    if (items.length > 1) countRowByRow(session.node.name, cause.kind === 'poison' ? 'refused' : 'size', items.length);
+    const waiting: DataChange[] = [];
+    for (const { row, obstacle } of left) {
+      if (obstacle.kind !== 'poison') {
+        waiting.push(row.change);
+        continue;
+      }
+      logger.error(
+        { collection: row.change.collection, sqlstate: obstacle.sqlstate, reason: obstacle.message },
+        'a change cannot be applied here and was stored as a dead letter',
+      );
+      onSetAside?.('dead-letter');
+      const storing = (open: ApplySession): Promise<void> => storeDeadLetter(open, log, row, obstacle);
+      await this.#connection.store(collectionsOf([row.change]), storing, head.signal);
+    }
+    if (waiting.length > 0) await this.#hold(head, { ...one, changes: waiting });
   }
 
   /**
-   * Progress need not be written with each transaction: after a crash, changes that were applied since are skipped as
-   * known.
+   * If transactions wait only behind ones that the drain is applying, waits for the drain and tries them again.
+   * Otherwise a key that is written all the time would always have something parked, and never return to the lanes.
    */
-  private marksMayWait(forMs: number): boolean {
-    return !this.draining && performance.now() < this.marksWrittenMs + forMs;
+  async #followDrain(head: Head): Promise<void> {
+    const held = [...head.waits.held];
+    if (this.#connection.isDraining || !held.some(([, blocker]) => blocker?.isMoving === true)) return;
+    let moving = 0;
+    await this.#connection.use(async (session) => {
+      const isOver = async (): Promise<boolean> => {
+        moving = await countMoving(session, this.#options.origin, movingWait.changes);
+        return moving === 0 || moving === movingWait.changes;
+      };
+      await until(isOver, movingWait);
+    }, head.signal);
+    if (moving > 0) return;
+    const waiting = held.flatMap(([one, blocker]) => (blocker === null ? [] : [one]));
+    waiting.sort((a, b) => a.order - b.order);
+    await this.#findWaits(head, head.run.taken.transactions);
+    head.waits.tie(new Map(head.pauses.keys().map((collection) => [collection, [collection]])));
+    for (const [one, blocker] of held) if (blocker === null) await this.#hold(head, one);
+    await this.#applyPassing(head, waiting);
   }
 
-  private get idleProgressMs(): number {
-    const { idleProgressMs } = this.options;
-    return performance.now() < this.expeditedUntilMs
-      ? Math.min(expedited.progressMs, idleProgressMs)
-      : idleProgressMs;
-  }
-
-  private get busyProgressMs(): number {
-    return Math.min(busyProgressMsMax, this.idleProgressMs);
-  }
-
-  /** The delay before progress is written in a transaction of its own. */
-  private get progressMs(): number {
-    return this.uncounted > 0 ? this.busyProgressMs : this.idleProgressMs;
-  }
-
-  private held(marks: readonly ProgressMark[]): void {
-    this.marksWrittenMs = performance.now();
-    for (const mark of marks) {
-      this.queue.passed.delete(mark.stream);
-      this.options.onHeld(mark.stream, mark.position);
-    }
-  }
-
-  /** Parks the items or stores them as dead letters. There are several only if they depend on one another. */
-  private async parkOrDeadLetter(
-    items: readonly ApplyItem[],
-    failure: Obstacle,
-    signal: AbortSignal,
-  ): Promise<void> {
-    const { origin, log, logger } = this.options;
-    const item = items[0]!;
-    const about = { collection: item.change.collection, sqlstate: failure.sqlstate, reason: failure.message };
-    for (const _ of items) this.options.onSetAside?.(failure.kind === 'poison' ? 'dead-letter' : 'parked');
-    const collections = collectionsOf(items);
-    switch (failure.kind) {
-      case 'retry':
-      case 'wait-for-other':
-        logger.debug(
-          { ...about, changes: items.length },
-          'parked a change: its row is locked or needs another row',
-        );
-        return this.connection.store(collections, (session) => park(session, origin, items), signal);
-      case 'operator':
-        logger.error(about, 'collection paused: its changes are parked until the cause is removed');
-        await this.connection.store(
-          collections,
-          async (session) => {
-            await pauseCollection(session, item.change.collection, origin, failure);
-            await park(session, origin, [item]);
-          },
-          signal,
-        );
-        this.connection.markPaused(item.change.collection);
-        return;
-      case 'poison':
-        logger.error(about, 'a change cannot be applied here and was stored as a dead letter');
-        return this.connection.store(
-          collections,
-          (session) => storeDeadLetter(session, log, item, failure),
-          signal,
-        );
-    }
+  async #park({ waits, loose, pauses, signal }: Head): Promise<void> {
+    const { origin, edge, logger, onSetAside } = this.#options;
+    const changes = [...changesOf([...waits.held.keys()]), ...loose.map(({ change }) => change)];
+    if (changes.length === 0) return;
+    edge.mayHaveParked = true;
+    for (const [collection, { sqlstate, message: reason }] of pauses)
+      logger.error(
+        { collection, sqlstate, reason },
+        'collection paused: its changes are parked until the cause is removed',
+      );
+    for (const _ of changes) onSetAside?.('parked');
+    const storing = async (session: ApplySession): Promise<void> => {
+      for (const [collection, obstacle] of pauses) await pauseCollection(session, collection, origin, obstacle);
+      await parkHeld(session, origin, waits.held);
+      if (loose.length > 0) await park(session, origin, loose);
+    };
+    await this.#connection.store(collectionsOf(changes), storing, signal);
   }
 }
 
-const collectionsOf = (items: readonly ApplyItem[]): ReadonlySet<string> =>
-  new Set(items.map(({ change }) => change.collection));
+const itemsOf = ({ changes, commit }: SourceTransaction): ApplyItem[] => changes.map((change) => ({ change, commit }));
+
+/** Resolves when the run may commit. Rejects if it must roll back, for example because it holds up an earlier run. */
+async function waitForTurn(run: Run, session: ApplySession): Promise<void> {
+  const waits = (): boolean => !run.isHead && !run.isTroubled;
+  for (let checks = 0; waits(); checks += 1) {
+    await run.changed(backoffMs(blockingBackoff, checks));
+    if (waits() && (await session.run('blocks', blocksSql, [run.earlierPids])).rows.length > 0) throw turnLost;
+  }
+  if (run.isTroubled) throw turnLost;
+}
 
 /** After this time the next change tries the table again. */
 const validMs = 1000;
@@ -419,81 +416,20 @@ const lockedSql = `select c.name from pgquorum.collection c where c.name = any($
 
 /**
  * Remembers tables that another session has locked or waits to lock. Each change of such a table would wait for the
- * lock, and the rest of the lane would wait behind it. For a short time their changes are therefore parked without an
+ * lock, and the rest of the edge would wait behind it. For a short time their transactions are therefore parked without an
  * attempt to apply them.
  */
-class LockedTables {
+export class LockedTables {
   readonly #until = new Map<string, number>();
 
-  has(collection: string): boolean {
-    const until = this.#until.get(collection);
-    if (until === undefined) return false;
-    if (until > performance.now()) return true;
-    this.#until.delete(collection);
-    return false;
+  get names(): string[] {
+    for (const [name, until] of this.#until) if (until <= performance.now()) this.#until.delete(name);
+    return [...this.#until.keys()];
   }
 
   /** Checks which of these tables are locked now. */
-  async refresh(session: ApplySession | null, collections: ReadonlySet<string>): Promise<void> {
-    if (session === null) return;
+  async refresh(session: ApplySession, collections: ReadonlySet<string>): Promise<void> {
     const { rows } = await session.client.query<{ name: string }>(lockedSql, [[...collections]]);
     for (const { name } of rows) this.#until.set(name, performance.now() + validMs);
   }
 }
-
-interface Item {
-  readonly change: DataChange;
-}
-
-/** If a check found few known writes, only one in this many batches is checked. */
-const checkEvery = 32;
-
-/**
- * Finds writes of the log that this node already has. A gateway delivered them for an acknowledgement at QUORUM or ALL,
- * durably and through the same apply transaction. For these there is nothing to merge, lock or remember, so one query
- * is enough.
- *
- * Only a version that is still exactly this write counts. A write that was overwritten since takes the normal path,
- * which also checks remembered requests. So does a write with CRDT fields, whose operations change a row without
- * changing its dot.
- *
- * The query costs a round trip, so a lane that finds few such writes checks rarely.
- */
-class KnownWrites {
-  private unlooked = checkEvery;
-
-  /** Returns the items that must still be applied. */
-  async without<T extends Item>(session: ApplySession, items: readonly T[]): Promise<readonly T[]> {
-    const asked = items.filter(({ change }) => mayBeKnown(change));
-    if (asked.length * 2 < items.length || asked.length === 0) return items;
-    this.unlooked += 1;
-    if (this.unlooked < checkEvery) return items;
-    const found = new Set<T>();
-    for (const [collection, ofOne] of Map.groupBy(asked, ({ change }) => change.collection)) {
-      const table = session.catalog.known(collection);
-      if (table === undefined) continue; // the normal path reads its definition
-      const statements = new CollectionStatements(session, table);
-      const writes = ofOne.map(({ change }) => change as WriteChange);
-      const { rows } = await session.run<{ place: number }>(
-        statements.named('standing'),
-        knownWritesSql(table),
-        [
-          ...statements.keyArrays(writes.map(({ key }) => key)),
-          int2Array(writes.map(({ version }) => version.dot.origin)),
-          int8Array(writes.map(({ version }) => version.dot.counter)),
-        ],
-      );
-      for (const { place } of rows) found.add(ofOne[place - 1]!);
-    }
-    if (found.size * 2 < asked.length) this.unlooked = 0;
-    else this.unlooked = checkEvery;
-    return found.size === 0 ? items : items.filter((item) => !found.has(item));
-  }
-}
-
-const mayBeKnown = (change: DataChange): boolean =>
-  change.kind === 'write' &&
-  change.version.request !== null &&
-  change.version.crdt === null &&
-  change.seen === null &&
-  change.losers.length === 0;

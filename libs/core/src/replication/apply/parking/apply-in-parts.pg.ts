@@ -28,8 +28,8 @@ export interface ApplyInPartsOptions<T> {
   readonly session: () => ApplySession | null;
   /** Called before each attempt. Returns the items that must still be applied. */
   readonly choose?: (items: readonly T[]) => Promise<readonly T[]>;
-  /** Applies all items in one transaction, or none. `whole`: these are all items of the batch, not a part of it. */
-  readonly apply: (items: readonly T[], whole: boolean) => Promise<unknown>;
+  /** Applies all items in one transaction, or none. */
+  readonly apply: (items: readonly T[]) => Promise<unknown>;
   /** Called when the connection is lost, before the next attempt. If omitted, the call rejects. */
   readonly reconnect?: (cause: unknown) => Promise<void>;
   /** How often the whole batch is retried after a temporary error, such as a lock of another session. */
@@ -48,17 +48,18 @@ const retriesOfPart = 1;
 const retriesForMissingRow = 2;
 const retryBackoff = { firstMs: 5, maxMs: 1000 };
 
-/** Returns true if everything was applied in one transaction. */
+/** `whole`: the items are a whole batch, not a part of one. */
 export async function applyInParts<T>(
   items: readonly T[],
   how: ApplyInPartsOptions<T>,
   whole = true,
-): Promise<boolean> {
+): Promise<void> {
   const retries = whole ? how.retries : Math.min(how.retries, retriesOfPart);
   const retriesOf = {
     retry: retries,
     'wait-for-other': Math.min(retries, retriesForMissingRow),
     'needs-row': 0,
+    'too-slow': 0,
     operator: 0,
     poison: 0,
   };
@@ -66,14 +67,15 @@ export async function applyInParts<T>(
   let catalogReloaded = false;
   for (let attempt = 0; ; attempt += 1) {
     items = (await how.choose?.(items)) ?? items;
-    if (items.length === 0 || how.signal?.aborted === true) return false;
+    if (items.length === 0 || how.signal?.aborted === true) return;
+    const began = performance.now();
     try {
       if (unversioned !== null) await stampRows(how.node, unversioned, how.logger);
       unversioned = null;
-      await how.apply(items, whole);
-      return true;
+      await how.apply(items);
+      return;
     } catch (cause) {
-      const failure = await failureOf(how.session(), cause);
+      const failure = await failureOf(how.session(), cause, performance.now() - began);
       if (failure.kind === 'connection' && how.reconnect !== undefined) {
         await how.reconnect(cause);
         attempt = -1;
@@ -88,7 +90,7 @@ export async function applyInParts<T>(
         const parts = (how.partsOf ?? halves)(items, failure);
         if (parts.length < 2) await how.left(items, failure, cause);
         else for (const part of parts) await applyInParts(part, how, false);
-        return false;
+        return;
       }
     }
   }
@@ -122,7 +124,7 @@ export function deletesLast<T extends Item>(items: readonly T[]): readonly (read
  * Divides by collection, so that one collection does not block another. Within one collection deletes come last,
  * because the other changes may include those of rows that refer to the deleted ones.
  */
-export function splitByCollection<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
+function splitByCollection<T extends Item>(items: readonly T[]): readonly (readonly T[])[] {
   const collections = [...Map.groupBy(items, ({ change }) => change.collection).values()];
   return collections.length > 1 ? collections : deletesLast(items);
 }
@@ -133,7 +135,7 @@ export function splitBatch<T extends Item>(items: readonly T[]): readonly (reado
 }
 
 /** A single item is not divided. */
-function halves<T>(items: readonly T[]): readonly (readonly T[])[] {
+export function halves<T>(items: readonly T[]): readonly (readonly T[])[] {
   const middle = items.length >> 1;
   return middle === 0 ? [items] : [items.slice(0, middle), items.slice(middle)];
 }
@@ -146,8 +148,11 @@ function halves<T>(items: readonly T[]): readonly (readonly T[])[] {
  * a query on our connection can tell the difference. A session must be replaced if it began while the database was
  * read-only, or if it prepared statements before their table was altered.
  */
-export async function failureOf(session: ApplySession | null, error: unknown): Promise<Failure> {
+export async function failureOf(session: ApplySession | null, error: unknown, tookMs = 0): Promise<Failure> {
   const failure = classifyFailure(error);
+  // The SQLSTATE is the same if somebody has cancelled the statement.
+  if (failure.kind === 'retry' && isCondition(failure.sqlstate, 'query_canceled'))
+    return tookMs >= (session?.statementMsMax ?? Infinity) ? { ...failure, kind: 'too-slow' } : failure;
   if (failure.kind === 'fatal') {
     const message = error instanceof Error ? error.message : String(error);
     return {

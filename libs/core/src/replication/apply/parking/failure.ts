@@ -25,7 +25,8 @@ export type Failure =
   | { readonly kind: 'connection' }
   | { readonly kind: 'unversioned'; readonly rows: UnversionedRows }
   | {
-      readonly kind: ErrorClass;
+      /** `too-slow`: the statement has reached its time limit. A smaller one may succeed. */
+      readonly kind: ErrorClass | 'too-slow';
       readonly code: string;
       readonly sqlstate: string | null;
       readonly message: string;

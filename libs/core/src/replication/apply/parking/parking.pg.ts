@@ -1,7 +1,10 @@
 /**
  * Stores changes that cannot be applied now in the target database. Parked changes wait for a paused collection, a
- * long lock or another row. Dead letters wait for an operator. Merging is commutative, so a parked change may be
- * applied after later changes of its key.
+ * long lock or another row. Dead letters wait for an operator.
+ *
+ * Most changes are parked with their transaction (parked-transactions.pg.ts). The others are loose: copied states, and
+ * rows that a constraint keeps out. Nothing waits behind them. Merging is commutative, so a loose change may be applied
+ * after later changes of its key.
  */
 import type pg from 'pg';
 import { keyText, type DataChange, type GapChange, type KeyTexts } from '../../../model/changes/change.ts';
@@ -37,17 +40,19 @@ const encode = (item: ApplyItem | UnsentKey): Buffer =>
 export async function park(
   session: ApplySession,
   origin: number,
-  items: readonly ApplyItem[],
+  items: readonly (ApplyItem & { readonly transaction?: number; readonly behind?: number })[],
 ): Promise<void> {
   await session.run(
     'park',
-    'insert into pgquorum.parked (origin, collection, key, payload) select * from unnest($1::smallint[], ' +
-      '$2::text[], $3::text[], $4::bytea[])',
+    'insert into pgquorum.parked (origin, collection, key, payload, transaction, behind) select * from ' +
+      'unnest($1::smallint[], $2::text[], $3::text[], $4::bytea[], $5::bigint[], $6::bigint[])',
     [
       int2Array(items.map(() => origin)),
       textArray(items.map((item) => item.change.collection)),
       textArray(items.map((item) => keyText(item.change.key))),
       arrayOf(byteaOid, items.map(encode)),
+      int8Array(items.map((item) => item.transaction ?? 0)),
+      int8Array(items.map((item) => item.behind ?? 0)),
     ],
   );
 }
@@ -118,12 +123,10 @@ export async function storeDeadLetter(
   ]);
 }
 
-export async function pausedCollections(session: ApplySession, origin: number): Promise<string[]> {
-  const rows = await session.client.query<{ collection: string }>(
-    'select collection from pgquorum.pause where origin = $1 and not missed',
-    [origin],
-  );
-  return rows.rows.map((row) => row.collection);
+/** Returns true if the collection was paused. */
+export async function resumeCollection(session: ApplySession, collection: string, origin: number): Promise<boolean> {
+  const sql = 'delete from pgquorum.pause where collection = $1 and origin = $2 and not missed';
+  return (await session.run('resume', sql, [collection, origin])).rowCount !== 0;
 }
 
 /** The parked changes of one collection from one origin. */
@@ -133,8 +136,10 @@ export interface Flow {
   readonly paused: boolean;
   /** This node no longer reads from the origin, because the origin was removed. */
   readonly ended: boolean;
+  /** Whether some of the changes are parked with their transactions. */
+  readonly hasTransactions: boolean;
   /**
-   * The id of the newest parked change. Changes that are parked later belong to the next round; otherwise a round might
+   * The id of the newest loose change. Changes that are parked later belong to the next round; otherwise a round might
    * never end.
    */
   readonly upTo: string;
@@ -150,49 +155,57 @@ const flowsSql = `with recursive parked as (
   exists (select from pgquorum.pause u where (u.collection, u.origin) = (f.collection, f.origin) and not u.missed) as
   paused,
     not exists (select from pgquorum.source s where s.origin = f.origin) as ended,
-    coalesce((select max(p.id) from pgquorum.parked p where (p.collection, p.origin) = (f.collection, f.origin)),
-    0)::text as "upTo"
+    coalesce((select (p.collection, p.origin) = (f.collection, f.origin) from pgquorum.parked p
+      where (p.collection, p.origin, p.transaction) > (f.collection, f.origin, 0)
+      order by p.collection, p.origin, p.transaction limit 1), false) as "hasTransactions",
+    coalesce((select max(p.id) from pgquorum.parked p
+      where (p.collection, p.origin, p.transaction) = (f.collection, f.origin, 0)), 0)::text as "upTo"
   from flow f order by (select min(p.id) from pgquorum.parked p
-  where (p.collection, p.origin) = (f.collection, f.origin))`;
+    where (p.collection, p.origin, p.transaction) = (f.collection, f.origin, 0))`;
 
 export const readFlows = async (session: ApplySession): Promise<Flow[]> =>
   (await session.run<Flow & pg.QueryResultRow>('flows', flowsSql, [])).rows;
 
+export interface ParkedLimit {
+  readonly changes: number;
+  readonly bytes: number;
+}
+
 /** How many changes are tried at once. */
-export const parkedLimit = { changes: 200, bytes: 64 * 1024 * 1024 };
+export const parkedLimit: ParkedLimit = { changes: 200, bytes: 64 * 1024 * 1024 };
 /**
  * How many changes are tried at once if they wait for one another, for example rows that exchange unique values: these
  * can only be applied together.
  */
 export const oneTransactionLimit = { changes: 5000, bytes: 64 * 1024 * 1024 };
 
-/** The oldest parked changes of a flow. `after` skips those that were tried in this round. */
+/** The oldest loose changes of a flow. `after` skips those that were tried in this round. */
 export async function readParked(
   session: ApplySession,
   { collection, origin, upTo }: Pick<Flow, 'collection' | 'origin' | 'upTo'>,
   after: string,
-  limit: typeof parkedLimit,
+  limit: ParkedLimit,
 ): Promise<ParkedChange[]> {
-  const rows = await session.client.query<{ id: string; payload: string; at: Date }>(
+  const rows = await session.client.query<ParkedRow>(
     `select p.id::text, encode(p.payload, 'base64') as payload, p.at
      from (select *, sum(length(payload)) over (order by id) - length(payload) as before from
-       (select * from pgquorum.parked where collection = $1 and origin = $2 and id > $3 and id <= $4 order by id
-       limit $5) page) p
+       (select * from pgquorum.parked where collection = $1 and origin = $2 and transaction = 0 and id > $3
+       and id <= $4 order by id limit $5) page) p
      where p.before < $6 order by p.id`,
     [collection, origin, after, upTo, limit.changes, limit.bytes],
   );
-  return rows.rows.map((row) => {
-    const { change, ...rest } = changeCodec().decode(
-      Buffer.from(row.payload, 'base64'),
-      'application/protobuf',
-    );
-    return {
-      id: row.id,
-      change: change as DataChange,
-      commit: { origin: rest.origin, commitTimeMs: rest.commitTimeMs, commitLsn: rest.commitLsn },
-      parkedAt: row.at,
-    };
-  });
+  return rows.rows.map(decodeParked);
+}
+
+/** The payload is in base64. */
+export type ParkedRow = { readonly id: string; readonly payload: string; readonly at: Date };
+
+export function decodeParked({ id, payload, at }: ParkedRow): ParkedChange {
+  const { change, origin, commitTimeMs, commitLsn } = changeCodec().decode(
+    Buffer.from(payload, 'base64'),
+    'application/protobuf',
+  );
+  return { id, change: change as DataChange, commit: { origin, commitTimeMs, commitLsn }, parkedAt: at };
 }
 
 export const removeParked = (session: ApplySession, ids: readonly string[]): Promise<unknown> =>

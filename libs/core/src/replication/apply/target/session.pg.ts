@@ -34,6 +34,8 @@ export interface SessionOptions {
    * any.
    */
   readonly started?: string;
+  /** The server cancels a statement that takes longer. It must do that before this side gives the connection up. */
+  readonly statementMsMax?: number | undefined;
 }
 
 /**
@@ -43,6 +45,7 @@ export interface SessionOptions {
 const catalogLockMs = 1000;
 /** Statements of an apply transaction take milliseconds, or seconds if the target has an ANN index. */
 const answerWithinMs = 30_000;
+const statementMsDefault = 25_000;
 
 /** The maximum age of a session that is always busy. */
 const sessionMsMax = 1_800_000;
@@ -53,6 +56,9 @@ export class ApplySession {
   /** Whether this session may switch off users' triggers. */
   readonly replicaRole: boolean;
   readonly localNumber: number;
+  /** The process id of the session on the server. */
+  readonly pid: number;
+  readonly statementMsMax: number;
   readonly roles = new KnownRoles();
   private readonly sendBuffer = new SendBuffer();
   /** The replication origin that marks this session, except after `publish`. Null: none. */
@@ -62,12 +68,14 @@ export class ApplySession {
 
   private constructor(
     client: pg.Client,
-    facts: Pick<ApplySession, 'replicaRole' | 'localNumber'> & { readonly originName: string | null },
+    facts: Pick<ApplySession, 'replicaRole' | 'localNumber' | 'pid' | 'statementMsMax'> & { readonly originName: string | null },
   ) {
     this.client = client;
     this.catalog = new TargetCatalog(client);
     this.replicaRole = facts.replicaRole;
     this.localNumber = facts.localNumber;
+    this.pid = facts.pid;
+    this.statementMsMax = facts.statementMsMax;
     this.originName = facts.originName;
     this.isMarked = facts.originName !== null;
   }
@@ -96,14 +104,16 @@ export class ApplySession {
       await openCounted(options.node, client);
       groupStatements(client);
       await options.join?.(client);
+      const { statementMsMax = statementMsDefault } = options;
       // All statements here look up rows by key. Keep the planner from choosing other plans while a table is still
       // empty: a cached plan must stay good when the table grows.
       await client.query(
         `set lock_timeout = ${catalogLockMs}; set plan_cache_mode = force_generic_plan; set enable_seqscan = off; ` +
-          'set enable_hashjoin = off; set enable_mergejoin = off; set enable_bitmapscan = off; set jit = off',
+          'set enable_hashjoin = off; set enable_mergejoin = off; set enable_bitmapscan = off; set jit = off; ' +
+          `set statement_timeout = ${statementMsMax}`,
       );
-      const facts = await client.query<{ number: number; started: string }>(
-        'select n.number, pg_postmaster_start_time()::text as started from pgquorum.node n',
+      const facts = await client.query<{ number: number; pid: number; started: string }>(
+        'select n.number, pg_backend_pid() as pid, pg_postmaster_start_time()::text as started from pgquorum.node n',
       );
       if (options.started !== undefined && options.started !== facts.rows[0]!.started)
         throw new PgquorumError(
@@ -118,6 +128,8 @@ export class ApplySession {
         replicaRole,
         originName: marked ? options.originName : null,
         localNumber: facts.rows[0]!.number,
+        pid: facts.rows[0]!.pid,
+        statementMsMax,
       });
     } catch (cause) {
       await closeClient(client);

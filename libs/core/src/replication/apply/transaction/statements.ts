@@ -519,12 +519,12 @@ export const knownRequestsSql = `select r.key, r.request::text as request, r.ori
 
 const progressOn = (
   from: string,
-): string => `insert into pgquorum.progress as p (origin, log, stream, lane, position, commit_lsn, commit_time, changes)
-  select $1, $2, u.stream, $3, u.position, nullif(u.commit_lsn, 0), to_timestamp(nullif(u.commit_ms, 0) / 1000.0),
+): string => `insert into pgquorum.progress as p (origin, log, stream, position, commit_lsn, commit_time, changes)
+  select $1, $2, u.stream, u.position, nullif(u.commit_lsn, 0), to_timestamp(nullif(u.commit_ms, 0) / 1000.0),
   u.changes
-  from ${from} unnest($4::int[], $5::bigint[], $6::bigint[], $7::bigint[], $8::bigint[])
+  from ${from} unnest($3::int[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[])
   u(stream, position, commit_lsn, commit_ms, changes)
-  on conflict (origin, log, stream, lane) do update set position = greatest(p.position, excluded.position), 
+  on conflict (origin, log, stream) do update set position = greatest(p.position, excluded.position), 
     commit_lsn = greatest(p.commit_lsn, excluded.commit_lsn),
     commit_time = case when excluded.commit_lsn < p.commit_lsn then p.commit_time else
     coalesce(excluded.commit_time, p.commit_time) end,

@@ -42,7 +42,6 @@ import { readEpoch } from './local-states.pg.ts';
 export interface ProgressWrite {
   readonly origin: number;
   readonly log: string;
-  readonly lane: number;
   readonly marks: readonly ProgressMark[];
 }
 
@@ -310,10 +309,9 @@ async function all(work: readonly Promise<unknown>[]): Promise<void> {
 const writeProgress = (session: ApplySession, progress: ProgressWrite): Promise<void> =>
   checkWritten(progress, session.run('progress', progressSql, valuesOf(progress)));
 
-const valuesOf = ({ origin, log, lane, marks }: ProgressWrite): unknown[] => [
+const valuesOf = ({ origin, log, marks }: ProgressWrite): unknown[] => [
   origin,
   log,
-  lane,
   int4Array(marks.map((mark) => mark.stream)),
   int8Array(marks.map((mark) => mark.position)),
   int8Array(marks.map((mark) => mark.commitLsn)),

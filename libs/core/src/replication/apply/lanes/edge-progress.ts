@@ -1,0 +1,86 @@
+/**
+ * Knows how far an edge has applied each stream, and when that must be written to pgquorum.progress. Progress need not
+ * be written with each transaction: after a crash, changes that were applied since are skipped as known.
+ */
+import { advance, type Marks, type ProgressMark, type Reached } from '../reached.ts';
+
+/** How often an edge that applies changes writes its progress. */
+const busyMsMax = 100;
+/** After `expedite`: how often an edge writes its progress, and for how long. */
+const expedited = { everyMs: 25, forMs: 1000 };
+
+export interface ProgressOptions {
+  /** How often an idle edge writes its progress. */
+  readonly idleProgressMs: number;
+  /** Called when everything up to a position is committed. The commit may not be on disk yet. */
+  readonly onHeld: (stream: number, position: bigint) => void;
+}
+
+export class EdgeProgress {
+  readonly #options: ProgressOptions;
+  /** Positions that are reached but not written. */
+  readonly #pending = new Map<number, Reached>();
+  /** Changes that are applied but not counted in pgquorum.progress. */
+  #uncounted = 0;
+  #writtenMs = -Infinity;
+  #expeditedUntilMs = 0;
+
+  constructor(options: ProgressOptions) {
+    this.#options = options;
+  }
+
+  /** The time until progress must be written in a transaction of its own. Null if there is nothing to write. */
+  get dueInMs(): number | null {
+    if (this.#pending.size === 0) return null;
+    const everyMs = this.#uncounted > 0 ? this.#busyMs : this.#idleMs;
+    return Math.max(0, this.#writtenMs + everyMs - performance.now());
+  }
+
+  /** Whether progress should be written now by an edge that writes rows anyway, or by one that does not. */
+  isDue(edge: 'busy' | 'idle'): boolean {
+    return performance.now() >= this.#writtenMs + (edge === 'busy' ? this.#busyMs : this.#idleMs);
+  }
+
+  /** Makes progress due more often for a short time, because a caller waits for it. */
+  expedite(): void {
+    this.#expeditedUntilMs = performance.now() + expedited.forMs;
+  }
+
+  /** The marks to write if the transaction that writes them also reaches `marks`, with `changes` more changes. */
+  toWrite(marks: Marks, changes: number): ProgressMark[] {
+    const all = new Map(this.#pending);
+    for (const [stream, reached] of marks) all.set(stream, advance(all.get(stream), reached));
+    return progressMarks(all, this.#uncounted + changes);
+  }
+
+  /** Call this when everything before the marks is applied or parked. */
+  reach(marks: Marks): void {
+    for (const [stream, reached] of marks) this.#pending.set(stream, advance(this.#pending.get(stream), reached));
+  }
+
+  count(changes: number): void {
+    this.#uncounted += changes;
+  }
+
+  /** Call this after `reach` and `count`, when the marks are committed. */
+  written(marks: readonly ProgressMark[]): void {
+    if (marks.length > 0) this.#writtenMs = performance.now();
+    for (const { stream, position, changes } of marks) {
+      this.#uncounted -= changes;
+      this.#pending.delete(stream);
+      this.#options.onHeld(stream, position);
+    }
+  }
+
+  get #idleMs(): number {
+    const { idleProgressMs } = this.#options;
+    return performance.now() < this.#expeditedUntilMs ? Math.min(expedited.everyMs, idleProgressMs) : idleProgressMs;
+  }
+
+  get #busyMs(): number {
+    return Math.min(busyMsMax, this.#idleMs);
+  }
+}
+
+export const progressMarks = (marks: Marks, changes: number): ProgressMark[] =>
+  [...marks].map(([stream, reached], at) => ({ ...reached, stream, changes: at === 0 ? changes : 0 }));

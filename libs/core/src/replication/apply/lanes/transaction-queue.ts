@@ -1,0 +1,178 @@
+/**
+ * The queue of an edge: the transactions of the origin in their order, and between them marks that say which position
+ * of a stream was reached. A transaction enters only when all its batches have arrived. One that goes row by row enters
+ * as it arrives, with each change as a transaction of its own. Pure.
+ */
+import type { Commit } from '../../../changelog/encoding/message.ts';
+import {
+  changeBytes,
+  isDataChange,
+  type DataChange,
+  type LogBatch,
+  type RowByRow,
+} from '../../../model/changes/change.ts';
+import { keyName, type Ordered } from '../parking/waits.ts';
+import { advance, type Marks, type Reached } from '../reached.ts';
+
+export interface SourceTransaction extends Ordered {
+  readonly kind: 'transaction';
+  readonly commit: Commit;
+  readonly bytes: number;
+  /** False for one change of a transaction that goes row by row. */
+  readonly isWhole: boolean;
+}
+
+interface Mark {
+  readonly kind: 'mark';
+  readonly stream: number;
+  readonly reached: Reached;
+}
+
+/** Consecutive transactions, and the positions that the streams have reached after them. */
+export interface Taken {
+  readonly transactions: readonly SourceTransaction[];
+  readonly changes: number;
+  readonly marks: Marks;
+}
+
+export interface Amount {
+  readonly changes: number;
+  readonly bytes: number;
+}
+
+export interface QueueOptions {
+  readonly origin: number;
+  /** A larger transaction goes row by row. */
+  readonly wholeBytesMax: number;
+  readonly onRowByRow: (reason: RowByRow, changes: number) => void;
+}
+
+/** A transaction of which the last batch has not arrived yet. */
+interface Incomplete {
+  changes: DataChange[];
+  bytes: number;
+  rowByRow: RowByRow | undefined;
+}
+
+/** States that were fetched may be newer than their transaction. They can still be applied together with it. */
+const isDivided = (reason: RowByRow | undefined): boolean => reason !== undefined && reason !== 'fetched';
+
+export class TransactionQueue {
+  readonly #options: QueueOptions;
+  readonly #incomplete = new Map<number, Incomplete>();
+  #entries: (SourceTransaction | Mark | undefined)[] = [];
+  #head = 0;
+  #order = 0;
+  #changes = 0;
+  #bytes = 0;
+
+  constructor(options: QueueOptions) {
+    this.#options = options;
+  }
+
+  get changes(): number {
+    return this.#changes;
+  }
+
+  get bytes(): number {
+    return this.#bytes;
+  }
+
+  get isEmpty(): boolean {
+    return this.#head >= this.#entries.length;
+  }
+
+  add(batch: LogBatch): void {
+    const { stream, position, origin, commitTimeMs, commitLsn } = batch;
+    const open = this.#incomplete.get(stream) ?? { changes: [], bytes: 0, rowByRow: undefined };
+    for (const change of batch.changes) {
+      if (!isDataChange(change)) continue;
+      open.changes.push(change);
+      open.bytes += changeBytes(change);
+    }
+    if (!isDivided(open.rowByRow)) open.rowByRow = batch.rowByRow ?? open.rowByRow;
+    if (!isDivided(open.rowByRow) && open.bytes > this.#options.wholeBytesMax) open.rowByRow = 'size';
+    // Do not keep a reference to the batch: one waiting change would keep all other changes of the batch in memory.
+    if (position !== null || isDivided(open.rowByRow)) this.#enter(open, { origin, commitTimeMs, commitLsn });
+    if (position === null) return void this.#incomplete.set(stream, open);
+    this.#incomplete.delete(stream);
+    // A Kafka topic continues when its node takes another number. LSNs of the earlier number may belong to another WAL
+    // and cannot be compared.
+    this.#mark(stream, { position, commitTimeMs, commitLsn: origin === this.#options.origin ? commitLsn : 0n });
+  }
+
+  #enter(open: Incomplete, commit: Commit): void {
+    const { changes, bytes, rowByRow } = open;
+    if (changes.length === 0) return;
+    if (rowByRow !== undefined) this.#options.onRowByRow(rowByRow, changes.length);
+    const push = (some: readonly DataChange[], size: number, isWhole: boolean): number =>
+      this.#entries.push({ kind: 'transaction', order: this.#order++, changes: some, bytes: size, commit, isWhole });
+    if (isDivided(rowByRow)) for (const change of changes) push([change], changeBytes(change), false);
+    else push(changes, bytes, true);
+    this.#changes += changes.length;
+    this.#bytes += bytes;
+    [open.changes, open.bytes] = [[], 0];
+  }
+
+  #mark(stream: number, reached: Reached): void {
+    const last = this.#entries.at(-1);
+    if (last?.kind === 'mark' && last.stream === stream)
+      this.#entries[this.#entries.length - 1] = { ...last, reached: advance(last.reached, reached) };
+    else this.#entries.push({ kind: 'mark', stream, reached });
+  }
+
+  /** The next transactions that fit into the limit. The first one always fits. */
+  *#next(limit: Amount): Generator<SourceTransaction> {
+    let [changes, bytes] = [0, 0];
+    for (let at = this.#head; at < this.#entries.length; at += 1) {
+      const entry = this.#entries[at]!;
+      if (entry.kind === 'mark') continue;
+      const isFirst = changes === 0;
+      changes += entry.changes.length;
+      bytes += entry.bytes;
+      if (!isFirst && (changes > limit.changes || bytes > limit.bytes)) return;
+      yield entry;
+    }
+  }
+
+  /**
+   * The number of changes before the first transaction that writes one of these keys. Null if no transaction within the
+   * limit does.
+   */
+  changesBefore(limit: Amount, keys: readonly ReadonlySet<string>[]): number | null {
+    let before = 0;
+    for (const { changes } of this.#next(limit)) {
+      if (changes.map(keyName).some((name) => keys.some((some) => some.has(name)))) return before;
+      before += changes.length;
+    }
+    return null;
+  }
+
+  /** Takes the next transactions, and all marks up to the transaction that follows them. */
+  take(limit: Amount): Taken {
+    return this.#take([...this.#next(limit)]);
+  }
+
+  /** Takes the marks before the next transaction. */
+  takeMarks(): Marks {
+    return this.#take([]).marks;
+  }
+
+  #take(transactions: readonly SourceTransaction[]): Taken {
+    const marks = new Map<number, Reached>();
+    let changes = 0;
+    for (let left = transactions.length; !this.isEmpty; this.#entries[this.#head++] = undefined) {
+      const entry = this.#entries[this.#head]!;
+      if (entry.kind === 'mark') marks.set(entry.stream, advance(marks.get(entry.stream), entry.reached));
+      else if (left-- === 0) break;
+      else {
+        changes += entry.changes.length;
+        this.#bytes -= entry.bytes;
+      }
+    }
+    this.#changes -= changes;
+    if (this.#head >= 1024 && this.#head * 2 >= this.#entries.length)
+      [this.#entries, this.#head] = [this.#entries.slice(this.#head), 0];
+    return { transactions, changes, marks };
+  }
+}

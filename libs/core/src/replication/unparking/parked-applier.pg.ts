@@ -1,0 +1,92 @@
+/**
+ * Applies parked changes, and removes them in the same transaction. If changes have left out values that this node does
+ * not have, whole states from other nodes take their place. A change stays parked until then.
+ */
+import type { DataChange, WriteChange } from '../../model/changes/change.ts';
+import { countRowByRow } from '../../platform/observability/row-by-row.ts';
+import { removeParked, type ParkedChange } from '../apply/parking/parking.pg.ts';
+import { RowsNeeded } from '../apply/target/outcomes.ts';
+import type { ApplySession } from '../apply/target/session.pg.ts';
+import { applyTransaction, type ApplyRequest } from '../apply/transaction/transaction.pg.ts';
+import type { ParkedDrainOptions } from './drift-recovery.pg.ts';
+import { StateFetcher } from './state-fetcher.pg.ts';
+
+export class ParkedApplier {
+  readonly #options: ParkedDrainOptions;
+  readonly #fetcher: StateFetcher;
+  /**
+   * The answer for each change that was asked for; null if it had no state. Each round reads the parked changes again,
+   * so this lasts while one page is divided and tried.
+   */
+  readonly #states = new WeakMap<DataChange, WriteChange | null>();
+  /** Maps the id of a parked change to the first and the last time at which no node had its row. */
+  readonly #absent = new Map<string, { readonly firstMs: number; readonly lastMs: number }>();
+
+  constructor(options: ParkedDrainOptions) {
+    this.#options = options;
+    this.#fetcher = new StateFetcher(options);
+  }
+
+  /** Applies all of the changes or none. */
+  async apply(
+    session: ApplySession,
+    parked: readonly ParkedChange[],
+    how: Pick<ApplyRequest, 'lockTimeoutMs' | 'actions'>,
+  ): Promise<void> {
+    const changes = parked.map(({ change }) => this.#states.get(change) ?? change);
+    const ids = parked.map(({ id }) => id);
+    try {
+      await applyTransaction(session, {
+        ...how,
+        changes,
+        progress: null,
+        also: () => removeParked(session, ids),
+      });
+    } catch (cause) {
+      if (!(cause instanceof RowsNeeded) || !(await this.#fetch(parked, cause))) throw cause;
+      return this.apply(session, parked, how);
+    }
+    countRowByRow(this.#options.target.name, 'fetched', parked.filter((one) => this.isFetched(one)).length);
+    for (const one of parked) this.forget(one);
+  }
+
+  /** Returns true if it has found a state. */
+  async #fetch(parked: readonly ParkedChange[], { needed }: RowsNeeded): Promise<boolean> {
+    const { nodes, target } = this.#options;
+    const wanted = needed.map(({ change }) => change).filter((change) => !this.#states.has(change));
+    if (wanted.length === 0) return false;
+    const peers = nodes.filter(({ name }) => name !== target.name);
+    const { states, absent } = await this.#fetcher.fetch(wanted, peers);
+    for (const change of wanted) this.#states.set(change, states.get(change) ?? null);
+    const [asked, nowhere, lastMs] = [
+      new Set<DataChange>(wanted),
+      new Set<DataChange>(absent),
+      performance.now(),
+    ];
+    for (const { id, change } of parked)
+      if (nowhere.has(change))
+        this.#absent.set(id, { firstMs: this.#absent.get(id)?.firstMs ?? lastMs, lastMs });
+      else if (asked.has(change)) this.#absent.delete(id);
+    return states.size > 0;
+  }
+
+  isFetched({ change }: ParkedChange): boolean {
+    return (this.#states.get(change) ?? null) !== null;
+  }
+
+  /** Whether all other nodes have said, for longer than this time, that they do not have the row of the change. */
+  isAbsent({ id }: ParkedChange, forMs: number): boolean {
+    const absent = this.#absent.get(id);
+    return absent !== undefined && absent.lastMs - absent.firstMs > forMs;
+  }
+
+  /** Call this when the change is no longer parked. */
+  forget({ id }: ParkedChange): void {
+    this.#absent.delete(id);
+  }
+
+  /** Closes the connections to other nodes. They are opened again when they are needed. */
+  close(): Promise<void> {
+    return this.#fetcher[Symbol.asyncDispose]();
+  }
+}

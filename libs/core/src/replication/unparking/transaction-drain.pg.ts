@@ -1,0 +1,264 @@
+/**
+ * Applies the transactions of one origin that are parked whole, in the order that apply/parking/waits.ts requires. It
+ * never waits for a transaction of another origin, which may be waiting for this one.
+ *
+ * A transaction is taken apart only if it could otherwise wait for ever. Its offending rows then stay parked as loose
+ * changes, which parked-drain.pg.ts retries or turns into dead letters.
+ */
+import type { DataChange } from '../../model/changes/change.ts';
+import { countRowByRow, type RowByRowReason } from '../../platform/observability/row-by-row.ts';
+import { applyInParts, applyTogether, type Obstacle } from '../apply/parking/apply-in-parts.pg.ts';
+import {
+  applyRowByRow,
+  collectionsAtFault,
+  splitTransactions,
+  type Applying,
+} from '../apply/parking/failed-transaction.pg.ts';
+import {
+  loosen,
+  parkedTransaction,
+  readBehind,
+  readFirstOf,
+  readReady,
+  readWaits,
+  storeBehind,
+  type ParkedTransaction,
+} from '../apply/parking/parked-transactions.pg.ts';
+import {
+  oneTransactionLimit,
+  parkedLimit,
+  pauseCollection,
+  resumeCollection,
+  type Flow,
+  type ParkedChange,
+} from '../apply/parking/parking.pg.ts';
+import { collectionsOf, type Waits } from '../apply/parking/waits.ts';
+import type { NeededRow } from '../apply/target/outcomes.ts';
+import type { ApplySession } from '../apply/target/session.pg.ts';
+import type { DriftRecovery, ParkedDrainOptions } from './drift-recovery.pg.ts';
+import type { ParkedApplier } from './parked-applier.pg.ts';
+
+export interface TransactionDrainOptions extends ParkedDrainOptions {
+  readonly origin: number;
+  readonly recovery: DriftRecovery;
+  readonly applier: ParkedApplier;
+  readonly roundMs: number;
+  /** How long a transaction stays whole if a constraint refuses it, or no node has one of its rows. */
+  readonly wholeMs: number;
+  /** Called when a transaction that will be applied later is still parked. Loose changes may wait for its rows. */
+  readonly onPending: () => void;
+}
+
+interface Round {
+  readonly session: ApplySession;
+  /** The flows of the origin that have transactions. */
+  readonly flows: readonly Flow[];
+  readonly signal: AbortSignal;
+}
+
+/** A transaction holds the locks of its other rows while it waits for one. */
+const lockTimeoutMs = 300;
+/** After so many pages, other origins and loose changes get their turn. */
+const pagesOfRound = 10;
+
+export class TransactionDrain {
+  readonly #options: TransactionDrainOptions;
+  /** The roots that have failed in this pass over the parked transactions. */
+  readonly #failed = new Set<number>();
+  #pass = { beganMs: 0, failedMs: 0 };
+
+  constructor(options: TransactionDrainOptions) {
+    this.#options = options;
+  }
+
+  /** Returns true if more transactions are ready to be tried. */
+  async round(round: Round): Promise<boolean> {
+    const { origin, roundMs, onPending } = this.#options;
+    const { beganMs, failedMs } = this.#pass;
+    // A long pass begins again from time to time, because its roots may pass by now. They get half the time at most.
+    if (performance.now() - failedMs > Math.max(roundMs, failedMs - beganMs)) this.#failed.clear();
+    if (this.#failed.size === 0) this.#pass = { beganMs: performance.now(), failedMs: performance.now() };
+    for (let pages = 0; pages < pagesOfRound && !round.signal.aborted; pages += 1) {
+      const page = await readReady(round.session, { origin, limit: parkedLimit }, this.#failed);
+      if (page.length === 0) {
+        this.#failed.clear();
+        return false;
+      }
+      await this.#tryPage(round, page);
+    }
+    onPending();
+    return true;
+  }
+
+  async #tryPage(round: Round, page: readonly ParkedTransaction[]): Promise<void> {
+    const waits = await this.#readWaits(round, page);
+    const refused: ParkedTransaction[] = [];
+    await applyInParts(page, {
+      ...this.#applying(round, (some: readonly ParkedTransaction[]) => some.flatMap(({ rows }) => rows)),
+      choose: (some) => Promise.resolve(waits.passing(some)),
+      partsOf: splitTransactions,
+      left: async ([one], obstacle) => {
+        if (obstacle.kind === 'wait-for-other') refused.push(one!);
+        else if (await this.#overcome(round, one!, obstacle, waits)) return;
+        waits.hold(one!);
+        this.#failed.add(one!.order);
+        this.#pass.failedMs = performance.now();
+      },
+    });
+    await storeBehind(round.session, waits);
+    if (refused.length > 0) await this.#cure(round, refused);
+  }
+
+  #readWaits(
+    { session }: Round,
+    transactions: readonly ParkedTransaction[],
+  ): Promise<Waits<ParkedTransaction>> {
+    return readWaits(session, { origin: this.#options.origin, transactions, areParked: true });
+  }
+
+  #applying<T>(round: Round, rowsOf: (some: readonly T[]) => readonly ParkedChange[]): Applying<T> {
+    const { target, logger } = this.#options;
+    const { session, signal } = round;
+    const apply = (some: readonly T[]): Promise<void> => this.#apply(round, rowsOf(some));
+    return { node: target.address, logger, signal, retries: 0, session: () => session, apply };
+  }
+
+  async #apply(round: Round, rows: readonly ParkedChange[]): Promise<void> {
+    await this.#options.applier.apply(round.session, rows, { lockTimeoutMs });
+    await this.#resume(round, collectionsOf(rows.map(({ change }) => change)));
+  }
+
+  async #resume({ session, flows }: Round, collections: ReadonlySet<string>): Promise<void> {
+    const { origin, logger } = this.#options;
+    for (const { collection, paused } of flows)
+      if (paused && collections.has(collection) && (await resumeCollection(session, collection, origin)))
+        logger.info({ collection, origin }, 'collection resumed');
+  }
+
+  /** Returns true if the transaction no longer stands in the way of others. */
+  async #overcome(
+    round: Round,
+    one: ParkedTransaction,
+    obstacle: Obstacle,
+    waits: Waits<ParkedTransaction>,
+  ): Promise<boolean> {
+    if (obstacle.kind === 'too-slow' && one.rows.length > 1) return this.#divide(round, one, 'size');
+    // Other changes wait for those of a removed node, so these become dead letters instead of pausing a collection.
+    if (obstacle.kind === 'poison' || (obstacle.kind === 'operator' && round.flows[0]!.ended))
+      return this.#divide(round, one, 'refused');
+    if (obstacle.kind === 'operator') return this.#recoverOrPause(round, one, obstacle, waits);
+    if (obstacle.kind === 'needs-row') return this.#applyFetched(round, one, obstacle.needed);
+    this.#options.onPending();
+    return false;
+  }
+
+  /**
+   * Handles a transaction of which some rows could not be fetched. It stays whole while the nodes that may have them do
+   * not answer. It is taken apart if only some states were fetched, because all of them may not fit into memory, and if
+   * no node has a row.
+   */
+  async #applyFetched(round: Round, one: ParkedTransaction, needed: readonly NeededRow[]): Promise<boolean> {
+    const { applier, wholeMs, onPending } = this.#options;
+    const lost = one.rows.filter((row) => applier.isAbsent(row, wholeMs));
+    onPending();
+    if (lost.length === 0 && !one.rows.some((row) => applier.isFetched(row))) return false;
+    const lacking = new Set<DataChange>(needed.map(({ change }) => change));
+    const others = one.rows.filter(({ change }) => !lacking.has(change));
+    await loosen(round.session, lost);
+    const isDivided = await this.#divide(round, parkedTransaction(one.order, others), 'fetched');
+    return isDivided && others.length + lost.length === one.rows.length;
+  }
+
+  /**
+   * Tries transactions that a constraint refuses together with those behind them, which may hold the missing write.
+   * After some seconds it takes them apart, or a write that would cure them could never pass.
+   */
+  async #cure(round: Round, refused: readonly ParkedTransaction[]): Promise<void> {
+    const left: ParkedTransaction[] = [];
+    if (await this.#tryWithThoseBehind(round, refused)) return;
+    for (const one of refused)
+      if (refused.length === 1 || !(await this.#tryWithThoseBehind(round, [one]))) left.push(one);
+    for (const one of left)
+      if (Date.now() - one.rows[0]!.parkedAt.getTime() >= this.#options.wholeMs)
+        await this.#divide(round, one, 'constraint');
+  }
+
+  async #tryWithThoseBehind(round: Round, roots: readonly ParkedTransaction[]): Promise<boolean> {
+    const wanted = { origin: this.#options.origin, limit: oneTransactionLimit };
+    const behind = await readBehind(round.session, wanted, roots);
+    if (behind.length + roots.length === 1) return false;
+    const all = [...roots, ...behind].toSorted((a, b) => a.order - b.order);
+    const passing = (await this.#readWaits(round, all)).passing(all);
+    if (!roots.every((root) => passing.includes(root))) return false;
+    const rows = passing.flatMap((one) => one.rows);
+    return (await applyTogether(rows, this.#applying(round, same))) === null;
+  }
+
+  /** Applies what can be applied of a transaction, and loosens its offending rows. Returns true if no others remain. */
+  async #divide(round: Round, one: ParkedTransaction, reason: RowByRowReason): Promise<boolean> {
+    const left = await applyRowByRow(one.rows, this.#applying(round, same));
+    const offends = ({ kind }: Obstacle): boolean =>
+      kind === 'poison' || kind === 'wait-for-other' || (kind === 'operator' && round.flows[0]!.ended);
+    const offending = left.flatMap(({ row, obstacle }) => (offends(obstacle) ? [row] : []));
+    await loosen(round.session, offending);
+    // The applier counts the rows that it has fetched.
+    const unfetched = one.rows.filter((row) => !this.#options.applier.isFetched(row)).length;
+    countRowByRow(this.#options.target.name, reason, Math.max(0, unfetched - left.length + offending.length));
+    return offending.length === left.length;
+  }
+
+  async #recoverOrPause(
+    round: Round,
+    one: ParkedTransaction,
+    obstacle: Obstacle,
+    waits: Waits<ParkedTransaction>,
+  ): Promise<boolean> {
+    const faults = await collectionsAtFault(
+      one,
+      obstacle,
+      this.#applying<DataChange>(round, () => []),
+    );
+    let rest = one;
+    for (const collection of faults.keys()) rest = await this.#recover(round, rest, collection);
+    const isApplied = rest !== one && (await applyTogether(rest.rows, this.#applying(round, same))) === null;
+    const repaired = [...collectionsOf(one.changes)].filter(
+      (collection) => isApplied || !faults.has(collection),
+    );
+    await this.#resume(round, new Set(repaired));
+    if (isApplied) return true;
+    for (const [collection, fault] of faults) {
+      await pauseCollection(round.session, collection, this.#options.origin, fault);
+      waits.tie(new Map([[collection, [collection]]]));
+    }
+    return false;
+  }
+
+  /**
+   * Replaces the changes of a collection that have outdated columns by the current rows of the origin, also in later
+   * transactions. Returns the rest of the transaction, or the same object if the tables still differ.
+   */
+  async #recover(round: Round, one: ParkedTransaction, collection: string): Promise<ParkedTransaction> {
+    const { origin, recovery } = this.#options;
+    const own = one.rows.filter(({ change }) => change.collection === collection);
+    const ids = new Set(own.map(({ id }) => id));
+    const outdated = new Set(own.map(columnsOf).filter((columns) => columns !== null));
+    const first = await readFirstOf(round.session, { origin, limit: parkedLimit }, collection);
+    const parked = [...own, ...first.filter((row) => !ids.has(row.id) && outdated.has(columnsOf(row)!))];
+    const left = await recovery.recover(
+      round.session,
+      { flow: { origin, collection }, parked },
+      round.signal,
+    );
+    if (left === null) return one;
+    const others = one.rows.filter(({ id }) => !ids.has(id));
+    return parkedTransaction(one.order, [...others, ...left.filter(({ id }) => ids.has(id))]);
+  }
+}
+
+const same = (rows: readonly ParkedChange[]): readonly ParkedChange[] => rows;
+
+/** Null if the change has no row. */
+function columnsOf({ change }: ParkedChange): string | null {
+  const row = change.kind === 'write' ? (change.delta ?? change.row) : null;
+  return row === null ? null : JSON.stringify(row.table.columns);
+}
