@@ -3503,14 +3503,28 @@ CREATE TABLE pgquorum.parked (
     collection text NOT NULL COLLATE pg_catalog."C",
     key text NOT NULL COLLATE pg_catalog."C",
     payload bytea NOT NULL,
-    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    transaction bigint DEFAULT 0 NOT NULL,
+    behind bigint DEFAULT 0 NOT NULL
 );
 
 --
 -- Name: TABLE parked; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.parked IS 'Changes that wait until their collection is no longer paused. They may be applied after later ones: the order of merging does not matter.';
+COMMENT ON TABLE pgquorum.parked IS 'Changes that wait for a paused collection, a lock or another row, or behind an earlier transaction that does.';
+
+--
+-- Name: COLUMN parked.transaction; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.parked.transaction IS 'The same for all changes of one transaction of the origin, and greater for later ones. 0: the change is applied on its own, and nothing waits behind it.';
+
+--
+-- Name: COLUMN parked.behind; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.parked.behind IS 'The transaction is not tried while this earlier one is parked. 0: it has failed itself, and is tried again.';
 
 --
 -- Name: parked_id_seq; Type: SEQUENCE; Schema: pgquorum; Owner: -
@@ -3573,7 +3587,6 @@ CREATE TABLE pgquorum.progress (
     origin smallint NOT NULL,
     log text NOT NULL COLLATE pg_catalog."C",
     stream integer NOT NULL,
-    lane integer NOT NULL,
     "position" bigint NOT NULL,
     commit_lsn bigint,
     commit_time timestamp with time zone,
@@ -3585,7 +3598,7 @@ WITH (fillfactor='50');
 -- Name: TABLE progress; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON TABLE pgquorum.progress IS 'How far each lane has applied each stream of a log. Written in the transaction that applied the changes.';
+COMMENT ON TABLE pgquorum.progress IS 'How far each stream of a log is applied. Written in the transaction that applied the changes.';
 
 --
 -- Name: COLUMN progress.commit_lsn; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -4046,7 +4059,6 @@ CREATE TABLE pgquorum.source (
     slot text COLLATE pg_catalog."C",
     publication oid,
     generation text NOT NULL COLLATE pg_catalog."C",
-    lanes integer DEFAULT 1 NOT NULL,
     synced bigint DEFAULT 0 NOT NULL,
     fed text DEFAULT ''::text NOT NULL COLLATE pg_catalog."C",
     problem text COLLATE pg_catalog."C",
@@ -4066,12 +4078,6 @@ COMMENT ON TABLE pgquorum.source IS 'The change logs that this node reads, one f
 --
 
 COMMENT ON COLUMN pgquorum.source.generation IS 'Identifies the slot or topic, together with slot and publication: another one may have the same name.';
-
---
--- Name: COLUMN source.lanes; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.source.lanes IS 'In how many lanes changes are applied. Each lane has rows in pgquorum.progress.';
 
 --
 -- Name: COLUMN source.synced; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -4585,7 +4591,7 @@ ALTER TABLE ONLY pgquorum.pause
 --
 
 ALTER TABLE ONLY pgquorum.progress
-    ADD CONSTRAINT progress_pkey PRIMARY KEY (origin, log, stream, lane);
+    ADD CONSTRAINT progress_pkey PRIMARY KEY (origin, log, stream);
 
 --
 -- Name: proposal proposal_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
@@ -4847,7 +4853,25 @@ CREATE INDEX lost_write_at ON pgquorum.lost_write USING btree (at);
 -- Name: parked_collection; Type: INDEX; Schema: pgquorum; Owner: -
 --
 
-CREATE INDEX parked_collection ON pgquorum.parked USING btree (collection, origin, id);
+CREATE INDEX parked_collection ON pgquorum.parked USING btree (collection, origin, transaction, id);
+
+--
+-- Name: parked_key; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX parked_key ON pgquorum.parked USING btree (collection, origin, hashtextextended(key, (0)::bigint), transaction) WHERE (transaction > 0);
+
+--
+-- Name: parked_queue; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX parked_queue ON pgquorum.parked USING btree (origin, behind, transaction) WHERE (transaction > 0);
+
+--
+-- Name: parked_transaction; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX parked_transaction ON pgquorum.parked USING btree (transaction);
 
 --
 -- Name: request_keyed_at; Type: INDEX; Schema: pgquorum; Owner: -

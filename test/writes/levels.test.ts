@@ -128,6 +128,16 @@ test('a write that names no level is at QUORUM: two of three nodes have it when 
   }
 });
 
+test('the rows that one request has committed together reach each replica in one transaction', async () => {
+  const ids = Array.from({ length: 20 }, (_, at) => `together ${at}`);
+  const { body } = await write('docs/vectors?consistency=all', vectors(...ids));
+  for (const together of Map.groupBy(body.results, ({ coordinator }) => coordinator).values())
+    for (const place of names.keys()) {
+      const sql = 'select distinct xmin::text from docs where id = any($1)';
+      expect(await cluster.query(place, sql, [together.map(({ id }) => id)])).toHaveLength(1);
+    }
+});
+
 test('at ALL every node has it, at ONE its coordinator alone', async () => {
   const all = await write('docs/vectors?consistency=all', vectors('c'));
   expect(all).toMatchObject({ status: 200, body: { consistency: 'all' } });
