@@ -82,7 +82,8 @@ test('rows with a foreign key wait for their parents and are never dropped', asy
   await cluster.query(0, 'update children set id = id + 100');
   await cluster.caughtUp();
   expect(await rowsOf(cluster, 1, 'children')).toEqual([]);
-  expect(await cluster.query(1, 'select count(*)::int as n from pgquorum.parked')).toEqual([{ n: 50 }]);
+  // For some seconds, the deletes of the old keys are parked with them.
+  expect(await cluster.query(1, 'select from pgquorum.parked where key::int > 100')).toHaveLength(50);
   await attachAll(cluster, 'parents', { table: 'public.parents' });
   await expectSame(cluster, 'children');
   await attachAll(cluster, 'children', { table: 'public.children' });
