@@ -62,6 +62,7 @@ export type EdgeOverrides = Partial<
     | 'batchSize'
     | 'wholeBytesMax'
     | 'statementMsMax'
+    | 'baseWaitMs'
     | 'syncIntervalMs'
     | 'idleProgressMs'
     | 'openReader'

@@ -100,13 +100,10 @@ test('each collection waits, pauses or gives up a change by its SQLSTATE; none s
     await cluster.query(1, troubled(collectionOf(state)));
     await cluster.query(1, 'insert into trouble values ($1, $2)', [collectionOf(state), state]);
   }
-  cluster.edge(0, 1);
-  // In one transaction, and therefore in one batch of the applier.
-  await cluster.query(
-    0,
-    `begin; ${states.map((state) => `insert into ${collectionOf(state)} values ('k', '[1,2,3]');`).join(' ')}
-      insert into steady values ('k', '[1,2,3]'); commit`,
-  );
+  // The transactions wait together, and are therefore in one batch of the applier.
+  for (const collection of [...states.map(collectionOf), 'steady'])
+    await cluster.query(0, `insert into ${collection} values ('k', '[1,2,3]')`);
+  cluster.edge(0, 1, { syncIntervalMs: 200 });
   await cluster.query(0, `insert into steady values ('later', '[1,2,3]')`);
   await cluster.caughtUp({});
   const expected = Object.entries(outcomes).flatMap(([outcome, of]) =>

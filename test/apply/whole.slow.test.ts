@@ -119,7 +119,7 @@ test('after some seconds only the rows that a constraint refuses stay parked, an
   const counted = countedRowByRow();
   await cluster.everywhere('alter table docs add slug text unique');
   await cluster.query(1, `insert into docs (id, slug) values ('theirs', 'x')`);
-  cluster.edge(0, 1);
+  cluster.edge(0, 1, { otherWithinMs: 30_000 });
   await cluster.query(0, `insert into docs (id, slug) values ('ours', 'x'), ('with it', null)`);
   await cluster.query(0, `update docs set metadata = '{"marked": true}' where id = 'with it'`);
   await eventually('the other row has passed', async () => (await marked(cluster)).length === 1);
@@ -186,6 +186,28 @@ async function updateWithUnseenBase(cluster: TestCluster): Promise<void> {
   await cluster.caughtUp();
   await cluster.query(0, `update docs set metadata = '{"marked": true}'; ${insert('with it ', 1)}`);
 }
+
+test('a transaction waits for its base after everything earlier is committed, and holds no lock', async () => {
+  await using cluster = await foundTestCluster({ count: 3, collections: ['earlier'] });
+  await cluster.query(0, insert('e', 1, 'earlier'));
+  await updateWithUnseenBase(cluster);
+  let aside = 0;
+  cluster.edge(0, 1, {
+    deltas: true,
+    baseWaitMs: 600_000,
+    syncIntervalMs: 500,
+    onSetAside: () => void (aside += 1),
+  });
+  await eventually('the earlier one is there', async () => (await ids(cluster, 1, 'earlier')).length === 1);
+  const rollbacks = async (): Promise<number> => {
+    const sql = 'select xact_rollback::int as n from pg_stat_database where datname = current_database()';
+    return (await cluster.query<{ n: number }>(1, sql))[0]!.n;
+  };
+  await eventually('it was tried several times', async () => aside > 0 || (await rollbacks()) > 8);
+  cluster.edge(2, 1);
+  await cluster.caughtUp();
+  expect([aside, await marked(cluster)]).toEqual([0, ['k']]);
+});
 
 test('a transaction whose base does not arrive is parked, and applied with the fetched row', async () => {
   await using cluster = await foundTestCluster({ count: 3 });

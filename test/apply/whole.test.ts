@@ -68,7 +68,7 @@ test('a transaction that a constraint refuses is tried together with those behin
   const counted = countedRowByRow();
   await cluster.everywhere('alter table docs add slug text unique');
   await cluster.query(1, `insert into docs (id, slug) values ('theirs', 'x')`);
-  cluster.edge(0, 1);
+  cluster.edge(0, 1, { otherWithinMs: 36_000_000 });
   await cluster.query(0, `insert into docs (id, slug) values ('ours', 'x'), ('with it', null)`);
   await cluster.caughtUp();
   expect(await ids(cluster, 1, 'docs')).toEqual(['theirs']);

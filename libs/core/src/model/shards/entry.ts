@@ -10,7 +10,7 @@
  * - A changed entry has its place in the log as its epoch, so the epoch only grows.
  * - Every change is in the log of its origin, and every node reads that log, whether it holds the shard or not. A node
  * skips a change only in a transaction that holds a shared lock on its role `none`. So from the commit of the role
- * `joining` on, the node applies everything. All changes that it skipped are before the positions of its lanes at
+ * `joining` on, the node applies everything. All changes that it skipped are before the positions of its edges at
  * that commit.
  * - A state is deleted from a node only when every replica of its entry, old and next, has seen all of it, each under
  * the same epoch (cleaner.pg.ts). So everything that was ever committed is on all replicas of some entry, or still

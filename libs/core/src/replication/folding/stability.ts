@@ -12,7 +12,7 @@
  *    need no check, because those members have snapshots of their own. Dots of all other numbers (of removed nodes, or
  *    of nodes that now use their spare number) must be covered too.
  *
- * Only the clocks of the key are compared, under its lock; never times, positions or progress. The progress of a lane
+ * Only the clocks of the key are compared, under its lock; never times, positions or progress. The progress of an edge
  * includes changes that it has parked or stored as dead letters, commit times are not in commit order, and wall clocks
  * are set back. None of these proves that a dot was seen.
  *

@@ -50,12 +50,9 @@ const otherWithinMsDefault = 60_000;
  */
 const actingPart = 0.5;
 const lockTimeoutMs = 1000;
-/** How long a transaction that a constraint refuses stays whole, unless `otherWithinMs` is short. */
-const wholeMsMax = 5000;
-/**
- * After this part of `otherWithinMs`, the actions of foreign keys run here. It must be less than 1: other nodes may
- * have changes that wait for the deletes made here, and must not give them up first.
- */
+/** For this part of `otherWithinMs`, a transaction that a constraint refuses stays whole. */
+const wholePart = 1 / 12;
+/** A log whose last applied commit is older than this is not read up to the present. */
 const laggingMs = 120_000;
 /**
  * Whether changes may still be missing here: a collection is paused, or a log is not read up to the present. A commit
@@ -167,7 +164,7 @@ class ParkedDrain {
           recovery: this.recovery,
           applier: this.applier,
           roundMs: this.roundMs,
-          wholeMs: Math.min(wholeMsMax, this.otherWithinMs / 4),
+          wholeMs: wholePart * this.otherWithinMs,
           onPending: () => this.restartQuietTime(),
         });
       this.transactions.set(origin, drain);

@@ -35,6 +35,8 @@ export interface EdgeOptions {
   readonly batchSize: number;
   /** A larger transaction of the origin is applied row by row. */
   readonly wholeBytesMax: number;
+  /** See LaneOptions. */
+  readonly baseWaitMs?: number;
   /** See SessionOptions. */
   readonly statementMsMax?: number;
   readonly syncIntervalMs: number;

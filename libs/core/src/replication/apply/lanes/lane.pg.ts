@@ -16,7 +16,13 @@ import {
   splitTransactions,
   type Applying,
 } from '../parking/failed-transaction.pg.ts';
-import { countMoving, isAnyParked, parkHeld, readTies, readWaits } from '../parking/parked-transactions.pg.ts';
+import {
+  countMoving,
+  isAnyParked,
+  parkHeld,
+  readTies,
+  readWaits,
+} from '../parking/parked-transactions.pg.ts';
 import { storeDeadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
 import { changesOf, collectionsOf, Waits } from '../parking/waits.ts';
 import type { ProgressMark } from '../reached.ts';
@@ -44,6 +50,8 @@ export interface EdgeState {
 export interface LaneOptions extends LaneSessionOptions {
   readonly log: string;
   readonly edge: EdgeState;
+  /** How long a run waits in all for bases that other edges may bring. */
+  readonly baseWaitMs?: number;
   readonly onApplied: (counts: ApplyCounts, durationMs: number) => void;
   readonly onSetAside?: (outcome: 'parked' | 'dead-letter') => void;
 }
@@ -57,19 +65,20 @@ interface Head {
   /** Changes that go row by row and wait for other rows. They are parked without a transaction. */
   readonly loose: ApplyItem[];
   readonly pauses: Map<string, Obstacle>;
-  /** The pauses that the run has made for bases. */
-  basePauses: number;
+  /** Set when the run first waits for a base. */
+  baseWait: { readonly untilMs: number; pauses: number } | null;
   /** Set when the run was applied in one transaction. */
   appliedInMs: number | null;
 }
 
 const lockTimeoutMs = 300;
 const retries = 4;
-/** A run waits a quarter of a second in all for bases that other edges may bring. */
-const baseWait = { pauses: 7, firstMs: 4, maxMs: 64 };
+const baseWaitMsDefault = 250;
+const baseBackoff = { firstMs: 4, maxMs: 64 };
 /** How often a run that waits for its turn checks whether it holds up an earlier one. */
 const blockingBackoff = { firstMs: 20, maxMs: 100 };
-const blocksSql = 'select from unnest($1::int[]) p(pid) where pg_backend_pid() = any(pg_blocking_pids(p.pid))';
+const blocksSql =
+  'select from unnest($1::int[]) p(pid) where pg_backend_pid() = any(pg_blocking_pids(p.pid))';
 /** How long a run waits for the drain to apply what stands in its way, and for how many changes at most. */
 const movingWait = { everyMs: 10, withinMs: 1000, changes: 5000 };
 
@@ -147,7 +156,7 @@ export class Lane {
       hasTies: false,
       loose: [],
       pauses: new Map(),
-      basePauses: 0,
+      baseWait: null,
       appliedInMs: null,
     };
     if (transactions.length > 0) {
@@ -166,7 +175,10 @@ export class Lane {
     return null;
   }
 
-  #readWaits(session: ApplySession, transactions: readonly SourceTransaction[]): Promise<Waits<SourceTransaction>> {
+  #readWaits(
+    session: ApplySession,
+    transactions: readonly SourceTransaction[],
+  ): Promise<Waits<SourceTransaction>> {
     const { origin, edge } = this.#options;
     return readWaits(session, { origin, transactions, areParked: false, locked: edge.lockedTables.names });
   }
@@ -224,7 +236,10 @@ export class Lane {
   }
 
   /** Holds the transactions that wait behind others or write a locked table. Returns the others. */
-  async #passing(head: Head, transactions: readonly SourceTransaction[]): Promise<readonly SourceTransaction[]> {
+  async #passing(
+    head: Head,
+    transactions: readonly SourceTransaction[],
+  ): Promise<readonly SourceTransaction[]> {
     await this.#connection.use((session) => Promise.resolve((head.run.pid = session.pid)), head.signal);
     const locked = this.#options.edge.lockedTables.names;
     if (locked.length === 0) return head.waits.passing(transactions);
@@ -298,13 +313,11 @@ export class Lane {
   /** Handles one transaction that cannot be applied, or single rows that wait for other rows. */
   async #failed(head: Head, some: readonly SourceTransaction[], obstacle: Obstacle): Promise<void> {
     const one = some[0]!;
-    if (obstacle.kind === 'wait-for-other' && !one.isWhole) return void head.loose.push(...some.flatMap(itemsOf));
+    if (obstacle.kind === 'wait-for-other' && !one.isWhole)
+      return void head.loose.push(...some.flatMap(itemsOf));
     if (obstacle.kind === 'poison' || obstacle.kind === 'too-slow') return this.#divide(head, one, obstacle);
     const awaitsBase = obstacle.kind === 'needs-row' && obstacle.needed.some(({ baseUnseen }) => baseUnseen);
-    if (awaitsBase && head.basePauses < baseWait.pauses) {
-      await pause(backoffMs(baseWait, head.basePauses++), head.signal);
-      return this.#applyPassing(head, some);
-    }
+    if (awaitsBase && (await this.#waitForBase(head))) return this.#applyPassing(head, some);
     if (obstacle.kind === 'operator') {
       const how = this.#applying<DataChange>(head, () => Promise.resolve());
       for (const [collection, own] of await collectionsAtFault(one, obstacle, how)) {
@@ -319,6 +332,15 @@ export class Lane {
     await this.#hold(head, one);
   }
 
+  /** Pauses and returns true, unless the run has waited long enough. Everything earlier is committed or held by now. */
+  async #waitForBase(head: Head): Promise<boolean> {
+    const { baseWaitMs = baseWaitMsDefault } = this.#options;
+    head.baseWait ??= { untilMs: performance.now() + baseWaitMs, pauses: 0 };
+    if (performance.now() >= head.baseWait.untilMs) return false;
+    await pause(backoffMs(baseBackoff, head.baseWait.pauses++), head.signal);
+    return true;
+  }
+
   /** Applies the rows of a transaction that can never be applied whole. Those that are refused become dead letters. */
   async #divide(head: Head, one: SourceTransaction, cause: Obstacle): Promise<void> {
     const { session, log, logger, onSetAside } = this.#options;
@@ -330,8 +352,11 @@ export class Lane {
         false,
       );
     const left =
-      items.length > 1 ? await applyRowByRow(items, this.#applying(head, apply)) : [{ row: items[0]!, obstacle: cause }];
-    if (items.length > 1) countRowByRow(session.node.name, cause.kind === 'poison' ? 'refused' : 'size', items.length);
+      items.length > 1
+        ? await applyRowByRow(items, this.#applying(head, apply))
+        : [{ row: items[0]!, obstacle: cause }];
+    if (items.length > 1)
+      countRowByRow(session.node.name, cause.kind === 'poison' ? 'refused' : 'size', items.length);
     const waiting: DataChange[] = [];
     for (const { row, obstacle } of left) {
       if (obstacle.kind !== 'poison') {
@@ -385,7 +410,8 @@ export class Lane {
       );
     for (const _ of changes) onSetAside?.('parked');
     const storing = async (session: ApplySession): Promise<void> => {
-      for (const [collection, obstacle] of pauses) await pauseCollection(session, collection, origin, obstacle);
+      for (const [collection, obstacle] of pauses)
+        await pauseCollection(session, collection, origin, obstacle);
       await parkHeld(session, origin, waits.held);
       if (loose.length > 0) await park(session, origin, loose);
     };
@@ -393,14 +419,16 @@ export class Lane {
   }
 }
 
-const itemsOf = ({ changes, commit }: SourceTransaction): ApplyItem[] => changes.map((change) => ({ change, commit }));
+const itemsOf = ({ changes, commit }: SourceTransaction): ApplyItem[] =>
+  changes.map((change) => ({ change, commit }));
 
 /** Resolves when the run may commit. Rejects if it must roll back, for example because it holds up an earlier run. */
 async function waitForTurn(run: Run, session: ApplySession): Promise<void> {
   const waits = (): boolean => !run.isHead && !run.isTroubled;
   for (let checks = 0; waits(); checks += 1) {
     await run.changed(backoffMs(blockingBackoff, checks));
-    if (waits() && (await session.run('blocks', blocksSql, [run.earlierPids])).rows.length > 0) throw turnLost;
+    if (waits() && (await session.run('blocks', blocksSql, [run.earlierPids])).rows.length > 0)
+      throw turnLost;
   }
   if (run.isTroubled) throw turnLost;
 }
