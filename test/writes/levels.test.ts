@@ -136,7 +136,7 @@ test('the rows that one request has committed together reach each replica in one
       const sql = 'select distinct xmin::text from docs where id = any($1)';
       expect(await cluster.query(place, sql, [together.map(({ id }) => id)])).toHaveLength(1);
     }
-  const { text } = await gateway.send('GET', '/metrics');
+  const text = (await gateway.send('GET', '/metrics')).body as string;
   expect(text).toMatch(/^pgquorum_row_by_row_changes_total\{target="n\d",reason="delivery",.*\} [1-9]/m);
 });
 
