@@ -38,6 +38,9 @@ test('lanes write consecutive runs at the same time, and commit in turn', async 
   await commitEach(cluster, insert('a', 100), insert('b', 100), `delete from docs where id like 'b%'`);
   cluster.edge(0, 1, { lanes: 3 });
   await waitsForItsTurn(cluster);
+  await eventually('the first run has stalled', async () => {
+    return (await cluster.query(1, 'select from attempts where is_called')).length > 0;
+  });
   expect(await ids(cluster, 1, 'docs')).toEqual([]);
   // The third transaction shares its keys with the second, so no lane has begun it.
   const writing = `select from pg_stat_activity where datname = current_database() and xact_start is not null
