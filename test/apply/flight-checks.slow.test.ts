@@ -191,6 +191,27 @@ test('a flight is refused when the node now holds a shard whose changes it skips
   expect(scene.errors).toEqual([expect.stringMatching(/role of a shard/)]);
 });
 
+test('a flight and a change of the shard map exclude each other', async () => {
+  await using scene = await preparedScene();
+  const lockKey = 'pgquorum.shard_lock_key($name, 0)';
+  const turn = async (): Promise<void> => {
+    expect(await scene.query(`select pg_try_advisory_xact_lock(${lockKey}) as free`)).toEqual([
+      { free: false },
+    ]);
+    expect(
+      await scene.query(
+        'select shard from pgquorum.shard_role where collection = $name for update skip locked',
+      ),
+    ).toEqual([{ shard: 1 }]);
+  };
+  expect((await scene.apply(updates(scene), { turn })).way).toBe('short');
+  const mover = await cluster.client(0);
+  await mover.query(scene.sql(`begin; select pgquorum.take_shard_lock(${lockKey})`));
+  expect(await fly(scene, updates(scene))).toBe('refused');
+  expect(scene.errors).toEqual([expect.stringMatching(/role of a shard/)]);
+  await mover.end();
+});
+
 test('a flight is refused when a foreign key can fire', async () => {
   await using scene = await preparedScene();
   if (scene.session.replicaRole) await scene.session.client.query('set session_replication_role = origin');

@@ -151,7 +151,11 @@ const relationOf = (table: TargetTable): string => quoteTable({ schema: table.sc
 const refuse = (table: TargetTable, reason: string): string =>
   `pgquorum.refuse_flight(${quoteText(table.collection)}, ${quoteText(reason)})`;
 
-/** Sets up the transaction, then locks the roles of the shards, and the rows in key order. */
+/**
+ * Sets up the transaction, then locks the roles of the shards, and the rows in key order. The roles get the same locks
+ * as from pgquorum.hold_shards, whose call would be a sixth of the server's time for a single change. But this
+ * statement does not wait for a change of the shard map: the long way does.
+ */
 export function lockStatement(table: TargetTable, locks: FlightLocks): FlightStatement {
   const rowed = locks.chains.filter(({ base }) => base !== null);
   const strong = rowed.some(({ write }) => write === 'delete');
@@ -170,9 +174,12 @@ export function lockStatement(table: TargetTable, locks: FlightLocks): FlightSta
     text: () => `select case
       when set_config('lock_timeout', ${timeout()}, true) || set_config('synchronous_commit', ${flush()}, true)
         || set_config('pgquorum.apply', 'on', true) is null then null
-      when (select count(*) from pgquorum.hold_shards(${quoteText(table.collection)}, ${shards()}) r
-        where (r.role = 'none') = (r.shard = any(${skipped()}))) <> cardinality(${shards()})
-        then ${refuse(table, 'the role of a shard has changed')}
+      when (select count(*) from (select from pgquorum.shard_role r
+        where r.collection = ${quoteText(table.collection)} and r.shard = any(${shards()})
+        and (r.role = 'none') = (r.shard = any(${skipped()}))
+        and pg_try_advisory_xact_lock_shared(pgquorum.shard_lock_key(r.collection, r.shard))
+        order by r.shard for share) held) <> cardinality(${shards()})
+        then ${refuse(table, 'the role of a shard has changed, or is being changed')}
       ${rowed.length === 0 ? '' : `else (select count(*) from (${lockRows(table)}) locked)`} end`,
   };
 }
