@@ -10,7 +10,8 @@ import { BackwardBytes } from '#core/changelog/encoding/backward-bytes.ts';
 import type { ColumnImage, DataChange } from '#core/model/changes/change.ts';
 import * as kafka from '@platformatic/kafka';
 import { readBatches } from '#core/changelog/kafka/fetch.kafka.ts';
-import { logBatches, messagesOf } from '#core/changelog/kafka/reader.kafka.ts';
+import { decoded as decodedMessages, messagesOf } from '#core/changelog/kafka/reader.kafka.ts';
+import { PartitionTransactions } from '#core/changelog/kafka/transactions.ts';
 import type { Commit } from '#core/changelog/encoding/message.ts';
 import { stampBatch, writeBatchHeader, writeRecords } from '#core/changelog/encoding/record-batch.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
@@ -139,7 +140,7 @@ function joined(messages: readonly Buffer[]): DataChange[] {
 function encoded(changes: readonly DataChange[], bytes: BackwardBytes): Buffer {
   bytes.rewind();
   const count = changes.length;
-  writeRecords(bytes, count, (at) => codec.record(changes[at]!, commit, 'n1'));
+  writeRecords(bytes, count, (at) => codec.record(changes[at]!, commit, 'n1', { index: at, last: at === count - 1 }));
   writeBatchHeader(bytes, { count, recordBytes: bytes.length, timeMs: 0, codec: 'none' });
   const batch = bytes.view();
   stampBatch(batch, { producerId: 1n, epoch: 0, sequence: 0 }, kafka.crc32c);
@@ -148,8 +149,9 @@ function encoded(changes: readonly DataChange[], bytes: BackwardBytes): Buffer {
 
 let decodedRows = 0;
 function decoded(batch: Buffer): void {
+  const transactions = new PartitionTransactions({ stream: 0, bytesMax: 2 ** 26 });
   for (const one of readBatches(batch, kafka))
-    for (const part of logBatches(messagesOf(one), { stream: 0, epoch: 0, codec }))
+    for (const part of transactions.take(decodedMessages(messagesOf(one), { stream: 0, epoch: 0, codec })))
       decodedRows += part.changes.length;
 }
 

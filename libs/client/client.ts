@@ -5,7 +5,7 @@ import { Leases } from './leases.ts';
 import { Cluster, Conflicts, DeadLetters, Jobs, Replication } from './admin.ts';
 import { serverEvents, type StreamOptions } from './server-events.ts';
 import { requestTo, Transport, type CallOptions, type TransportOptions } from './transport.ts';
-import type { ChangeData, EventData, EventType, Ready } from './types.ts';
+import type { ChangeData, EventData, EventType, Ready, TransactionPlace } from './types.ts';
 import { Collections, Vectors } from './vectors.ts';
 
 export interface ClientOptions extends TransportOptions {
@@ -27,6 +27,20 @@ export interface Change extends ChangeData {
   /** The position from which the stream can continue. Only the last change of a transaction has one. */
   readonly position: string | null;
 }
+
+/** The changes that one transaction made in one collection. */
+export interface ChangedTransaction {
+  /** The node that committed it. */
+  readonly origin: string;
+  readonly changes: readonly Change[];
+  /** The position from which the stream can continue. Null if more of this transaction follows. */
+  readonly position: string | null;
+  /** Why these changes are not exactly one transaction as it was committed. Null if they are. */
+  readonly rowByRow: NonNullable<TransactionPlace['rowByRow']> | null;
+}
+
+/** How many changes are returned at once from a transaction that is too large for memory. */
+const partChanges = 1000;
 
 export class PgquorumClient extends Groups {
   override readonly collections: Collections;
@@ -80,6 +94,28 @@ export class PgquorumClient extends Groups {
     const request = { path: requestTo(routes.streamChanges, { collection }).path, query: { from } };
     for await (const { id, type, data } of serverEvents(this.#transport, request, { signal }))
       if (type !== 'position') yield { ...(JSON.parse(data) as object), position: id } as Change;
+  }
+
+  /**
+   * Like `changes`, but returns the changes of each transaction together, when its last one has arrived. A transaction
+   * that is too large for memory comes in parts.
+   */
+  async *transactions(
+    collection: string,
+    options: { readonly from?: string; readonly signal?: AbortSignal } = {},
+  ): AsyncGenerator<ChangedTransaction, void> {
+    const open = new Map<string, Change[]>();
+    for await (const change of this.changes(collection, options)) {
+      const { origin, position, transaction } = change;
+      // After a reconnect, a transaction that had not ended comes again from its start.
+      const changes = (transaction.index === 0 ? undefined : open.get(origin)) ?? [];
+      open.set(origin, changes);
+      changes.push(change);
+      const { last, rowByRow = null } = transaction;
+      if (!last && (rowByRow !== 'size' || changes.length < partChanges)) continue;
+      open.delete(origin);
+      yield { origin, changes, position, rowByRow };
+    }
   }
 
   /**

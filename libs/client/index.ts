@@ -5,6 +5,7 @@
 export {
   PgquorumClient,
   type Change,
+  type ChangedTransaction,
   type ClientOptions,
   type ClusterEvent,
   type Readiness,

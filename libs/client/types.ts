@@ -760,8 +760,20 @@ export interface ChangeData {
   readonly origin: string;
   readonly committedAt: string;
   readonly lsn: string;
+  readonly transaction: TransactionPlace;
   readonly row?: Readonly<Record<string, unknown>> | null;
+  /** Columns that this change did not write, and that have the values of a later change. */
+  readonly laterColumns?: readonly string[];
   readonly [field: string]: unknown;
+}
+
+/** The place of a change in its transaction. */
+export interface TransactionPlace {
+  /** Counts the changes of the transaction in this stream, from 0. */
+  readonly index: number;
+  readonly last: boolean;
+  /** Why the transaction does not come exactly as it was committed. */
+  readonly rowByRow?: 'size' | 'partitions' | 'fetched' | 'incomplete';
 }
 
 export interface Leader {

@@ -12,10 +12,11 @@ import { changeCodec } from '#core/changelog/encoding/codec.ts';
 import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
 import type { ReplicaFallbackOptions } from '#core/changelog/wal/replica-fallback.pg.ts';
 import { WalChangeLog } from '#core/changelog/wal/log.pg.ts';
-import type { ChangeLogReader, ChangeLogWriter } from '#core/changelog/port.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import type { ChangeLogReader, ChangeLogWriter, Positions } from '#core/changelog/port.ts';
+import { lsnText } from '#core/changelog/lsn.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { deleteTopics, topicEnd, topicEndIfAny } from '#core/changelog/kafka/topic.kafka.ts';
-import { hasAppliedTopic } from '#core/replication/resync/hand-over.pg.ts';
+import { hasAppliedTopic, type TopicApplied } from '#core/replication/resync/hand-over.pg.ts';
 import {
   markSlotPosition,
   markTopicPosition,
@@ -71,6 +72,7 @@ const elsewhereOf = (
 
 type Unsafe = Parameters<NonNullable<KafkaObserver['unsafe']>>[0];
 type WentBack = Parameters<NonNullable<KafkaObserver['wentBack']>>[0];
+type BrokenOff = Parameters<NonNullable<KafkaObserver['brokenOff']>>[0];
 
 const kafkaOf = ({ settings }: Replication) => kafkaAddress(settings);
 
@@ -86,6 +88,11 @@ function observerOf({ logger }: Replication, doing: string) {
       logger.warn(
         { topic, partition, from: String(from), to: String(to) },
         'a partition has lost messages at its end: reading it again from there',
+      ),
+    brokenOff: ({ topic, commitLsn, changes }: BrokenOff) =>
+      logger.warn(
+        { topic, lsn: lsnText(commitLsn), changes },
+        'the topic has only the beginning of a transaction: it is not applied',
       ),
     unsafe: ({ topic, reason, command }: Unsafe) =>
       logger.warn({ topic, reason }, `the configuration of a topic can lose changes: run ${command}`),
@@ -107,6 +114,7 @@ export async function openReader(
     origin: origin.number,
     codec: changeCodec(),
     generation: start.source.generation === '' ? null : start.source.generation,
+    transactionBytesMax: replication.settings.transactionBytesMax,
     observer: observerOf(replication, 'reading'),
     pace,
   });
@@ -160,6 +168,7 @@ export function openTopic(
     origin: origin.number,
     codec: changeCodec(),
     generation,
+    transactionBytesMax: replication.settings.transactionBytesMax,
     observer: observerOf(replication, 'publishing'),
   });
 }
@@ -204,8 +213,33 @@ export async function readTopicToEnd(
   others: readonly ClusterNode[],
   signal: AbortSignal,
 ): Promise<void> {
-  const positions = await topicEndIfAny(kafkaAddress(settings), topicName(settings.cluster, node.name));
-  if (positions !== null) await hasAppliedTopic(node, others, { positions, signal });
+  const end = await endOfTopic(settings, node, signal);
+  if (end !== null) await hasAppliedTopic(node, others, end);
+}
+
+/** Returns null if the node has no topic. */
+async function endOfTopic(
+  settings: Replication['settings'],
+  node: ClusterNode,
+  signal: AbortSignal,
+): Promise<TopicApplied | null> {
+  const { transactionBytesMax } = settings;
+  const topic = { kafka: kafkaAddress(settings), topic: topicName(settings.cluster, node.name) };
+  const positions = await topicEndIfAny(topic.kafka, topic.topic);
+  if (positions === null) return null;
+  const hasTransactionAfter = async (from: Positions): Promise<boolean> => {
+    const reader = new KafkaLogReader({ ...topic, origin: node.number, codec: changeCodec(), transactionBytesMax });
+    try {
+      return await reader.hasTransaction({ from, until: positions, signal });
+    } catch (cause) {
+      // The edge of the node finds that too, and says so in its progress.
+      if (isPgquorumError(cause) && cause.code === 'position_lost') return true;
+      throw cause;
+    } finally {
+      await reader.close();
+    }
+  };
+  return { positions, hasTransactionAfter, signal };
 }
 
 /**
@@ -218,11 +252,11 @@ export async function readOwnTopicToEnd(
   other: ClusterNode,
   signal: AbortSignal,
 ): Promise<void> {
-  const positions = await topicEndIfAny(kafkaAddress(settings), topicName(settings.cluster, node.name));
-  if (positions === null) return;
+  const end = await endOfTopic(settings, node, signal);
+  if (end === null) return;
   const onBehind = (name: string) =>
     logger.info({ node: name }, `the copy waits until ${node.name} has applied its own topic to the end`);
-  await hasAppliedTopic(node, [other], { positions, signal, withinMs: Infinity, onBehind });
+  await hasAppliedTopic(node, [other], { ...end, withinMs: Infinity, onBehind });
 }
 
 /** Deletes the topics of a node, in all formats. */

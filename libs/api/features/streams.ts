@@ -17,7 +17,21 @@ export const changeData = z
     origin: z.string(),
     committedAt: time,
     lsn: z.string(),
+    transaction: z
+      .object({
+        index: z.int().describe('Counts the changes of the transaction in this stream, from 0.'),
+        last: z.boolean(),
+        rowByRow: z
+          .enum(['size', 'partitions', 'fetched', 'incomplete'])
+          .optional()
+          .describe('Why the transaction does not come exactly as it was committed.'),
+      })
+      .meta({ id: 'TransactionPlace', description: 'The place of a change in its transaction.' }),
     row: z.record(z.string(), z.unknown()).nullable().optional(),
+    laterColumns: z
+      .array(z.string())
+      .optional()
+      .describe('Columns that this change did not write, and that have the values of a later change.'),
   })
   .meta({ id: 'ChangeData', description: 'docs/guides/changes.md describes the other fields.' });
 

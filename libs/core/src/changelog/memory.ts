@@ -50,10 +50,12 @@ export class MemoryLog {
     return this.#streams.length;
   }
 
+  /** Adds a whole transaction. */
   add(batch: LogBatch): void {
+    const flag = this.streams === 1 ? {} : { rowByRow: 'partitions' as const };
     for (const { stream, changes, bytes } of partsByStream(batch, this.streams)) {
       const { first, entries } = this.#streams[stream]!;
-      entries.push({ ...batch, stream, changes, bytes, position: BigInt(first + entries.length) });
+      entries.push({ ...batch, ...flag, stream, changes, bytes, position: BigInt(first + entries.length) });
     }
     this.wake();
   }
@@ -119,6 +121,8 @@ const emptyStreams = (streams: number): Stream[] =>
 class MemoryLogWriter implements ChangeLogWriter {
   readonly #log: MemoryLog;
   readonly #opened: readonly number[];
+  /** The batches of a transaction whose end has not come. */
+  #parts: LogBatch[] = [];
   #closed = false;
 
   constructor(log: MemoryLog) {
@@ -136,7 +140,15 @@ class MemoryLogWriter implements ChangeLogWriter {
 
   async append(batches: readonly LogBatch[]): Promise<void> {
     if (this.#closed) throw new PgquorumError('shutting_down', 'the change log writer is closed');
-    for (const batch of batches) this.#log.add(batch);
+    for (const batch of batches) {
+      this.#parts.push(batch);
+      if (batch.position === null) continue;
+      const parts = this.#parts;
+      this.#parts = [];
+      const rowByRow = parts.find((part) => part.rowByRow !== undefined)?.rowByRow;
+      const changes = parts.flatMap((part) => part.changes);
+      this.#log.add({ ...batch, changes, ...(rowByRow === undefined ? {} : { rowByRow }) });
+    }
   }
 
   async positions(): Promise<HeldPositions> {

@@ -24,6 +24,9 @@ export interface ChangeLogReader {
    * Returns all batches after `from`, at least once. Each stream is ordered by position. All changes of a key are in
    * one stream, so they arrive in commit order.
    *
+   * In a log with one stream, a transaction is one batch with a position, or consecutive batches of which only the last
+   * has one. With several streams every batch has a position, and says that it goes row by row.
+   *
    * A batch may be delivered again after a crash of either side, but never left out. If the log no longer has
    * everything after `from`, this throws `position_lost` and returns nothing. It ends when `signal` aborts. Only one
    * call may run at a time. The reader fetches only a limited number of bytes ahead of the consumer. After a crash,
@@ -43,7 +46,10 @@ export interface ChangeLogWriter {
   /**
    * Resolves when all batches are durable in the log, in the given order. Calls may overlap. After a rejection, any of
    * the batches may be in the log, and the writer cannot be used any more, because later changes must not be in the log
-   * before earlier ones. Append the batches again with a new writer.
+   * before earlier ones. Append the batches again with a new writer, from the start of a transaction.
+   *
+   * A batch with a position ends its transaction, and must be appended even if it has no changes. The batches before it
+   * are certain to be in the log only then.
    */
   append(batches: readonly LogBatch[]): Promise<void>;
   /** Describes everything that the log has acknowledged so far. A later writer passes it to `lacks`. */

@@ -38,7 +38,7 @@ export function rowBytes(change: Change): number {
   if (change.kind === 'heartbeat' || change.kind === 'gap') return 0;
   if (change.kind === 'conflict') return change.record.row?.length ?? 0;
   let bytes = 0;
-  for (const value of change.row?.values ?? []) bytes += value?.length ?? 0;
+  for (const value of (change.row ?? change.shown ?? change.delta)?.values ?? []) bytes += value?.length ?? 0;
   for (const loser of change.losers) bytes += loser.row?.length ?? 0;
   return bytes;
 }

@@ -79,9 +79,9 @@ export class ChangesController {
       let sentAt = performance.now();
       for await (const { changes, batch, origin, position: reached } of steps) {
         const position = batch?.position === null ? '' : positionText(reached);
-        for (const [at, change] of changes.entries()) {
+        for (const [at, { change, commit, place }] of changes.entries()) {
           // This is exactly the message of the change log.
-          const { value } = changeCodec().encode(change, batch!, origin);
+          const { value } = changeCodec().encode(change, commit, origin, place);
           yield {
             change: changeType().decode(value),
             ...(at === changes.length - 1 ? { position } : {}),
@@ -115,10 +115,10 @@ export class ChangesController {
   *#show({ changes, batch, position, origin }: CollectionStep): Generator<string, void> {
     const id = batch!.position === null ? '' : `id: ${positionText(position)}\n`;
     const context = { commit: batch!, origin, nameOf: (number: number) => this.nodes.nameOf(number) };
-    for (const [at, change] of changes.entries())
+    for (const [at, { change, place }] of changes.entries())
       yield (
         `${at === changes.length - 1 ? id : ''}event: ${operationOf(change)}\ndata: ` +
-        `${changeJson(change, context)}\n\n`
+        `${changeJson(change, { ...context, place })}\n\n`
       );
   }
 }

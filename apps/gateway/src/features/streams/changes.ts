@@ -2,6 +2,7 @@
 import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
 import type { StreamPosition } from '#core/changelog/streams/position.ts';
 import type { ChangeStep, ChangeStreams } from '#core/changelog/streams/streams.ts';
+import { TransactionPlaces, type PlacedChange } from '#core/changelog/transaction-places.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { isDataChange, type DataChange } from '#core/model/changes/change.ts';
@@ -16,9 +17,9 @@ export interface ChangesCall {
   readonly caller: StreamCaller;
 }
 
-/** The changes of the collection in one batch. Empty if the batch has none. */
+/** The changes of the collection that can be sent after one batch. They have their places among those alone. */
 export interface CollectionStep extends ChangeStep {
-  readonly changes: readonly DataChange[];
+  readonly changes: readonly PlacedChange<DataChange>[];
 }
 
 export interface OpenChangeStream {
@@ -60,8 +61,10 @@ async function* ofCollection(
   steps: AsyncGenerator<ChangeStep, void>,
   collection: string,
 ): AsyncGenerator<CollectionStep, void> {
+  const origins = new Map<string, TransactionPlaces<DataChange>>();
   for await (const step of steps) {
-    const all = step.batch?.changes ?? [];
+    const { batch, origin } = step;
+    const all = batch?.changes ?? [];
     const gap = all.find((change) => change.kind === 'gap' && change.collection === collection);
     if (gap?.kind === 'gap')
       throw new PgquorumError(
@@ -69,6 +72,7 @@ async function* ofCollection(
         `the log of ${step.origin} lacks changes of ${collection}: ${gap.reason}`,
       );
     const changes = all.filter(isDataChange).filter((change) => change.collection === collection);
-    yield { ...step, changes };
+    if (batch !== null && !origins.has(origin)) origins.set(origin, new TransactionPlaces());
+    yield { ...step, changes: batch === null ? [] : origins.get(origin)!.place(batch, changes) };
   }
 }

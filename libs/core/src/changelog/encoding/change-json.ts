@@ -1,9 +1,10 @@
 /** Converts a change to the JSON text that CloudEvents and the gateway's change stream contain. Pure. */
 import { lsnText } from '../lsn.ts';
 import { keyText, type ConflictRecord, type DataChange, type RowImage } from '../../model/changes/change.ts';
+import { laterColumns, shownRow } from '../../model/changes/delta.ts';
 import { eventId } from './codec.ts';
 import { jsonValue } from './json-value.ts';
-import type { Commit } from './message.ts';
+import type { Commit, TransactionPlace } from './message.ts';
 import type { Version } from '../../model/versioning/version.ts';
 import { clockView, versionView, type NameOfNode } from '../../model/versioning/version-view.ts';
 
@@ -56,9 +57,10 @@ export interface ChangeContext {
   /** Name of the node that owns the log. */
   readonly origin: string;
   readonly nameOf: NameOfNode;
+  readonly place?: TransactionPlace | undefined;
 }
 
-export function changeJson(change: DataChange, { commit, origin, nameOf }: ChangeContext): string {
+export function changeJson(change: DataChange, { commit, origin, nameOf, place }: ChangeContext): string {
   const fields: (readonly [string, string])[] = [
     ['id', JSON.stringify(eventId(change, commit))],
     ['op', JSON.stringify(operationOf(change))],
@@ -69,11 +71,15 @@ export function changeJson(change: DataChange, { commit, origin, nameOf }: Chang
     ['committedAt', JSON.stringify(new Date(commit.commitTimeMs).toISOString())],
     ['lsn', JSON.stringify(lsnText(commit.commitLsn))],
   ];
+  if (place !== undefined) fields.push(['transaction', JSON.stringify(place)]);
   if (change.kind === 'conflict')
     return jsonObject([...fields, ['conflict', recordJson(change.record, nameOf)]]);
   fields.push(['version', JSON.stringify(orderedVersion(change.version, nameOf))]);
   if (change.seen !== null) fields.push(['seen', JSON.stringify(clockView(change.seen))]);
-  fields.push(['row', change.row === null ? 'null' : rowJson(change.row)]);
+  const row = shownRow(change);
+  fields.push(['row', row === null ? 'null' : rowJson(row)]);
+  const later = laterColumns(change);
+  if (later.length > 0) fields.push(['laterColumns', JSON.stringify(later)]);
   if (change.version.crdt !== null) fields.push(['crdt', JSON.stringify(change.version.crdt)]);
   if (change.losers.length > 0)
     fields.push(['conflicts', `[${change.losers.map((record) => recordJson(record, nameOf)).join(',')}]`]);

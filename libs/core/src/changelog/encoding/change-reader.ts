@@ -12,7 +12,7 @@ import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import type { Base, RowImage, TableImage } from '../../model/changes/change.ts';
 import { toBinary, type ValueForm } from './column-value.ts';
-import type { ChangeMessages, DecodedChange } from './message.ts';
+import type { ChangeMessages, DecodedChange, TransactionPlace } from './message.ts';
 import { ProtoCursor } from './proto-cursor.ts';
 import { tagOf, type ProtoWriters, type WriteMessage } from './proto-writer.ts';
 
@@ -37,6 +37,7 @@ const change = {
   shard: tagOf(9, varint),
   version: tagOf(10, delimited),
   row: tagOf(11, delimited),
+  transaction: tagOf(17, delimited),
   base: tagOf(30, delimited),
 } as const;
 const version = {
@@ -52,12 +53,14 @@ const version = {
 } as const;
 const first = { varint: tagOf(1, varint), delimited: tagOf(1, delimited) } as const;
 const second = { varint: tagOf(2, varint), delimited: tagOf(2, delimited) } as const;
+const place = { index: tagOf(1, varint), last: tagOf(2, varint), rowByRow: tagOf(3, varint) } as const;
 const column = { value: tagOf(4, delimited) } as const;
 const value = { text: tagOf(2, delimited), vector: tagOf(7, delimited) } as const;
 
 const texts = new Set(['text', 'varchar', 'json']);
 
 export class ChangeReader {
+  readonly #messages: ChangeMessages;
   readonly #valueType: Type;
   readonly #writeColumn: WriteMessage;
   readonly #upsert: number;
@@ -66,6 +69,7 @@ export class ChangeReader {
 
   /** In `schema`, text columns must have the type bytes. */
   constructor(schema: Root, writers: ProtoWriters, messages: ChangeMessages) {
+    this.#messages = messages;
     this.#valueType = schema.lookupType('pgquorum.v1.ColumnValue');
     this.#writeColumn = writers.of(schema.lookupType('pgquorum.v1.Column'));
     this.#upsert = messages.operation('upsert');
@@ -103,8 +107,9 @@ export class ChangeReader {
       row = this.#row(from, collection);
       if (row === null) return null;
     }
+    const placed = written !== null && from.enter(change.transaction) ? this.#place(from) : {};
     const based = written !== null && from.enter(change.base) ? readBase(from) : {};
-    if (written === null || based === null || !from.finished) return null;
+    if (written === null || placed === null || based === null || !from.finished) return null;
     const write = {
       kind: 'write',
       collection,
@@ -117,7 +122,16 @@ export class ChangeReader {
       losers: [],
       requests: [],
     } as const;
-    return { origin, originName, commitTimeMs, commitLsn, change: write };
+    return { origin, originName, commitTimeMs, commitLsn, change: write, ...placed };
+  }
+
+  /** Reads the place that the cursor has entered, and leaves it. */
+  #place(from: ProtoCursor): { readonly place: TransactionPlace } | null {
+    const index = from.uint32(place.index);
+    const last = from.uint32(place.last);
+    const rowByRow = from.uint32(place.rowByRow);
+    if (last > 1 || !from.leave()) return null;
+    return { place: this.#messages.placeOf({ index, last: last === 1, rowByRow }) };
   }
 
   #row(from: ProtoCursor, collection: string): RowImage | null {

@@ -13,7 +13,7 @@ import type { Version } from '../../model/versioning/version.ts';
 import { BackwardBytes, SwappedElements } from './backward-bytes.ts';
 import type { Base, ColumnImage, RowImage, TableImage, WriteChange } from '../../model/changes/change.ts';
 import { toForm } from './column-value.ts';
-import { commitMessage, type ChangeMessages, type Commit } from './message.ts';
+import { commitMessage, type ChangeMessages, type Commit, type Envelope, type TransactionPlace } from './message.ts';
 import { tagOf, type ProtoWriters, type WriteMessage } from './proto-writer.ts';
 
 /** Returns false and writes nothing if the form cannot represent the value exactly. */
@@ -58,18 +58,19 @@ export class ChangeWriter {
 
   /** False for whole states, deltas and operations, which the generic writer encodes. */
   static canWrite(change: WriteChange): boolean {
-    if (change.delta !== undefined || change.base?.seen !== undefined) return false;
+    if (change.delta !== undefined || change.shown !== undefined || change.base?.seen !== undefined) return false;
     return change.seen === null && change.losers.length === 0 && change.requests.length === 0;
   }
 
   write(
     change: WriteChange,
     commit: Commit,
-    { id, originName }: { readonly id: string; readonly originName: string },
+    { id, originName, place }: Envelope,
     into: BackwardBytes,
   ): void {
     const tags = this.#tags;
     if (change.base !== undefined) this.#base(change.base, into);
+    if (place !== undefined) this.#place(place, into);
     if (change.row !== null) this.#row(change.row, into);
     this.#version(change.version, into);
     if (change.shard !== 0) {
@@ -138,6 +139,16 @@ export class ChangeWriter {
   #value({ form, type }: ColumnWriter, value: Buffer | null, into: BackwardBytes): void {
     if (value !== null && form?.(value, into) === true) return;
     this.#writeValue(toForm(type, value), into);
+  }
+
+  #place({ index, last, rowByRow }: TransactionPlace, into: BackwardBytes): void {
+    const { change, place } = this.#tags;
+    const before = into.length;
+    writeNumber(into, this.#messages.reasonNumber(rowByRow), place.rowByRow);
+    writeNumber(into, Number(last), place.last);
+    writeNumber(into, index, place.index);
+    into.varint(into.length - before);
+    into.varint(change.transaction);
   }
 
   #base(base: Base | null, into: BackwardBytes): void {
@@ -232,6 +243,7 @@ function tagsOf(schema: Root) {
   const version = type('Version');
   const clock = type('Clock');
   const row = type('Row');
+  const place = type('TransactionPlace');
   const column = type('Column');
   return {
     change: {
@@ -240,8 +252,10 @@ function tagsOf(schema: Root) {
       shard: tag(change, 'shard', 0),
       version: tag(change, 'version', 2),
       row: tag(change, 'row', 2),
+      transaction: tag(change, 'transaction', 2),
       base: tag(change, 'base', 2),
     },
+    place: { index: tag(place, 'index', 0), last: tag(place, 'last', 0), rowByRow: tag(place, 'rowByRow', 0) },
     base: { dot: tag(type('Base'), 'dot', 2) },
     dot: { origin: tag(type('Dot'), 'origin', 0), counter: tag(type('Dot'), 'counter', 0) },
     version: {

@@ -6,8 +6,9 @@ import { changeJson, jsonObject, operationOf } from './change-json.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import type { NameOfNode } from '../../model/versioning/version-view.ts';
 import { keyText, type Change } from '../../model/changes/change.ts';
+import { lsnText } from '../lsn.ts';
 import { ChangeHeaders, eventId, messageKey, type ChangeEncoder } from './codec.ts';
-import type { Commit } from './message.ts';
+import type { Commit, TransactionPlace } from './message.ts';
 import type { RecordContent } from './record-batch.ts';
 
 export const CLOUD_EVENT = 'application/cloudevents+json; charset=UTF-8';
@@ -25,7 +26,7 @@ export class CloudEventEncoder implements ChangeEncoder {
     this.#options = options;
   }
 
-  record(change: Change, commit: Commit, originName: string): RecordContent {
+  record(change: Change, commit: Commit, originName: string, place?: TransactionPlace): RecordContent {
     if (change.kind === 'heartbeat')
       throw new PgquorumError('invariant_broken', 'a heartbeat is not published as a CloudEvent');
     const { cluster, nameOf } = this.#options;
@@ -48,13 +49,13 @@ export class CloudEventEncoder implements ChangeEncoder {
       [
         'data',
         isGap
-          ? JSON.stringify({ op: 'gap', collection: change.collection, reason: change.reason })
-          : changeJson(change, { commit, origin: originName, nameOf }),
+          ? JSON.stringify({ op: 'gap', collection: change.collection, reason: change.reason, lsn: lsnText(commit.commitLsn), transaction: place })
+          : changeJson(change, { commit, origin: originName, nameOf, place }),
       ],
     ]);
     return {
       key: messageKey(change),
-      ...this.#headers.of(change, commit, id),
+      ...this.#headers.of(change, commit, { id, place }),
       writeValue: (into) => into.text(text),
     };
   }

@@ -20,7 +20,7 @@ import { lsnText } from '../lsn.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { ChangeReader } from './change-reader.ts';
 import { ChangeWriter } from './change-writer.ts';
-import { ChangeMessages, type ChangeMessage, type Commit, type DecodedChange } from './message.ts';
+import { ChangeMessages, type ChangeMessage, type Commit, type DecodedChange, type Envelope, type TransactionPlace } from './message.ts';
 import { ProtoWriters, type WriteMessage } from './proto-writer.ts';
 import { SharedHeaders, type RecordContent } from './record-batch.ts';
 
@@ -40,11 +40,14 @@ export const header = {
   contentType: 'content-type',
   commitTime: 'commit-time',
   lsn: 'lsn',
+  index: 'tx-index',
+  last: 'tx-last',
+  rowByRow: 'row-by-row',
 } as const;
 
 /** Encodes changes as messages. The writer of a topic needs nothing else from a format. */
 export interface ChangeEncoder {
-  record(change: Change, commit: Commit, originName: string): RecordContent;
+  record(change: Change, commit: Commit, originName: string, place?: TransactionPlace): RecordContent;
 }
 
 export class ChangeCodec implements ChangeEncoder {
@@ -66,8 +69,8 @@ export class ChangeCodec implements ChangeEncoder {
     this.#writer = new ChangeWriter(schema, writers, this.#messages);
   }
 
-  encode(change: Change, commit: Commit, originName: string): EncodedChange {
-    const record = this.record(change, commit, originName);
+  encode(change: Change, commit: Commit, originName: string, place?: TransactionPlace): EncodedChange {
+    const record = this.record(change, commit, originName, place);
     const bytes = new BackwardBytes(1024);
     record.writeValue(bytes);
     return {
@@ -78,15 +81,15 @@ export class ChangeCodec implements ChangeEncoder {
   }
 
   /** Like `encode`, but the value is written later, directly into the buffer that is sent. */
-  record(change: Change, commit: Commit, originName: string): RecordContent {
-    const id = eventId(change, commit);
+  record(change: Change, commit: Commit, originName: string, place?: TransactionPlace): RecordContent {
+    const envelope = { id: eventId(change, commit), originName, place };
     return {
       key: messageKey(change),
-      ...this.#headers.of(change, commit, id),
+      ...this.#headers.of(change, commit, envelope),
       writeValue: (into) => {
         if (change.kind === 'write' && ChangeWriter.canWrite(change))
-          this.#writer.write(change, commit, { id, originName }, into);
-        else this.#write(this.#messages.message(change, commit, { id, originName }), into);
+          this.#writer.write(change, commit, envelope, into);
+        else this.#write(this.#messages.message(change, commit, envelope), into);
       },
     };
   }
@@ -140,7 +143,7 @@ export class ChangeHeaders {
     this.#contentType = contentType;
   }
 
-  of(change: Change, commit: Commit, id: string): Pick<RecordContent, 'headers' | 'shared'> {
+  of(change: Change, commit: Commit, { id, place }: Omit<Envelope, 'originName'>): Pick<RecordContent, 'headers' | 'shared'> {
     const operation = operationText(change);
     const collection = change.kind === 'heartbeat' ? null : change.collection;
     let last = this.#last;
@@ -148,7 +151,11 @@ export class ChangeHeaders {
       const shared = new SharedHeaders(this.#values(commit, operation, collection), this.#scratch);
       this.#last = last = { commit, operation, collection, shared };
     }
-    return { headers: { [header.id]: id }, shared: last.shared };
+    const headers: Record<string, string> = { [header.id]: id };
+    if (place !== undefined) headers[header.index] = String(place.index);
+    if (place?.last === true) headers[header.last] = 'true';
+    if (place?.rowByRow !== undefined) headers[header.rowByRow] = place.rowByRow;
+    return { headers, shared: last.shared };
   }
 
   #values(commit: Commit, operation: string, collection: string | null): Record<string, string> {

@@ -13,11 +13,12 @@ import {
   type TableImage,
   type WriteChange,
 } from '../../model/changes/change.ts';
+import { laterColumns, shownRow } from '../../model/changes/delta.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { jsonObject } from './change-json.ts';
 import { ChangeHeaders, eventId, type ChangeEncoder } from './codec.ts';
 import { jsonValue } from './json-value.ts';
-import type { Commit } from './message.ts';
+import type { Commit, TransactionPlace } from './message.ts';
 import type { RecordContent } from './record-batch.ts';
 
 export interface KnownTable {
@@ -48,17 +49,17 @@ export class DebeziumEncoder implements ChangeEncoder {
     this.#options = options;
   }
 
-  record(change: Change, commit: Commit, originName: string): RecordContent {
+  record(change: Change, commit: Commit, originName: string, place?: TransactionPlace): RecordContent {
     if (change.kind !== 'write')
       throw new PgquorumError('invariant_broken', `a change of kind ${change.kind} has no Debezium format`);
     const table = this.#table(change);
-    const image = change.row?.table ?? table.image;
+    const image = shownRow(change)?.table ?? table.image;
     const key = jsonObject(keyFields(change, image, table.keyColumns));
-    const value = jsonObject(this.#envelope(change, { commit, originName, image, table }));
+    const value = jsonObject(this.#envelope(change, { commit, originName, image, table, place }));
     const id = eventId(change, commit);
     return {
       key: this.#wrapped(image, 'key', key),
-      ...this.#headers.of(change, commit, id),
+      ...this.#headers.of(change, commit, { id, place }),
       writeValue: (into) => into.text(this.#wrapped(image, 'value', value)),
     };
   }
@@ -67,7 +68,7 @@ export class DebeziumEncoder implements ChangeEncoder {
   #table(change: WriteChange): KnownTable {
     const known = this.#options.tableOf(change.collection);
     if (known !== undefined) return known;
-    const image = change.row?.table ?? {
+    const image = shownRow(change)?.table ?? {
       collection: change.collection,
       columns: change.key.map((_, at): ColumnImage => ({
         name: at === 0 ? 'id' : `key${at}`,
@@ -100,7 +101,7 @@ export class DebeziumEncoder implements ChangeEncoder {
     const { image, table, commit } = about;
     const keys = new Map(keyFields(change, image, table.keyColumns));
     const before = image.columns.map(({ name }) => [name, keys.get(name) ?? 'null'] as const);
-    const { row } = change;
+    const row = shownRow(change);
     const after = image.columns.map(
       ({ name, type }, at) => [name, jsonValue(type, row?.values[at] ?? null, 'debezium')] as const,
     );
@@ -114,13 +115,15 @@ export class DebeziumEncoder implements ChangeEncoder {
     ];
   }
 
-  /** Debezium's fields, followed by the fields that order the writes of a key from several nodes. */
-  #source(
-    { version, collection, shard, ...change }: WriteChange,
-    { commit, originName, table }: About,
-  ): string {
+  /**
+   * Debezium's fields, followed by the fields that order the writes of a key from several nodes, and by the place in the
+   * transaction. Debezium's own `transaction` stays null: it cannot mark an end without a topic of its own.
+   */
+  #source(change: WriteChange, { commit, originName, table, place }: About): string {
+    const { version, collection, shard } = change;
+    const later = laterColumns(change);
     const { name, cluster } = this.#options;
-    const id = eventId({ version, collection, shard, ...change }, commit);
+    const id = eventId(change, commit);
     return jsonObject([
       ['version', '"1"'],
       ['connector', '"pgquorum"'],
@@ -140,6 +143,10 @@ export class DebeziumEncoder implements ChangeEncoder {
       ['hlc', String(version.hlc)],
       ['origin_number', String(version.dot.origin)],
       ['counter', String(version.dot.counter)],
+      ['tx_index', String(place?.index ?? 0)],
+      ['tx_last', String(place?.last ?? true)],
+      ['row_by_row', JSON.stringify(place?.rowByRow ?? null)],
+      ['later_columns', later.length === 0 ? 'null' : JSON.stringify(later)],
     ]);
   }
 }
@@ -149,6 +156,7 @@ interface About {
   readonly originName: string;
   readonly image: TableImage;
   readonly table: KnownTable;
+  readonly place: TransactionPlace | undefined;
 }
 
 /**
@@ -257,6 +265,10 @@ const sourceFields = [
   field('hlc', 'int64'),
   field('origin_number', 'int32'),
   field('counter', 'int64'),
+  field('tx_index', 'int64'),
+  field('tx_last', 'boolean'),
+  field('row_by_row', 'string', true),
+  { ...field('later_columns', 'array', true), items: { type: 'string', optional: false } },
 ];
 
 /** The name ends in `.Envelope` because Debezium's transforms recognize such messages by it. */

@@ -17,16 +17,37 @@ import type {
   ConflictRecord,
   ConflictState,
   LogBatch,
+  RowByRow,
   RowDelta,
+  RowImage,
   TableImage,
+  WriteChange,
 } from '../../model/changes/change.ts';
+import { laterColumns } from '../../model/changes/delta.ts';
 import { toBinary, toForm, type Int64, type ValueForm } from './column-value.ts';
 
 /** The data that all changes of a transaction share. */
 export type Commit = Pick<LogBatch, 'origin' | 'commitTimeMs' | 'commitLsn'>;
 
+/** The place of a change in its transaction. */
+export interface TransactionPlace {
+  /** Counts from 0. */
+  readonly index: number;
+  readonly last: boolean;
+  readonly rowByRow?: RowByRow;
+}
+
+/** The parts of a message that are neither in the change nor in its commit. */
+export interface Envelope {
+  readonly id: string;
+  readonly originName: string;
+  /** Absent for a change that is stored by itself, as a parked one is. */
+  readonly place?: TransactionPlace | undefined;
+}
+
 export interface DecodedChange {
   readonly change: Change;
+  readonly place?: TransactionPlace;
   readonly origin: NodeNumber;
   readonly originName: string;
   readonly commitTimeMs: number;
@@ -101,6 +122,8 @@ export interface ChangeMessage {
   conflict?: ConflictMessage | null;
   requests: RequestMessage[];
   reason: string;
+  transaction?: { index: number; last: boolean; rowByRow: number } | null;
+  laterColumns: string[];
 }
 
 /**
@@ -129,8 +152,8 @@ class Words<W extends string> {
     return found;
   }
 
-  word(number: number): W {
-    const found = this.#words.get(number);
+  word(number: number, unknown?: W): W {
+    const found = this.#words.get(number) ?? unknown;
     if (found === undefined)
       throw new PgquorumError(
         'not_supported',
@@ -146,6 +169,7 @@ export class ChangeMessages {
   readonly #operations: Words<Operation>;
   readonly #kinds: Words<ConflictRecord['kind']>;
   readonly #states: Words<ConflictState>;
+  readonly #reasons: Words<RowByRow>;
   /**
    * The newest table of each collection. All rows of a table share this object, so prepared statements for the table
    * can be looked up by it.
@@ -156,18 +180,28 @@ export class ChangeMessages {
     this.#operations = new Words(schema.lookupEnum('pgquorum.v1.Operation'), 'OPERATION_');
     this.#kinds = new Words(schema.lookupEnum('pgquorum.v1.ConflictKind'), 'CONFLICT_KIND_');
     this.#states = new Words(schema.lookupEnum('pgquorum.v1.ConflictState'), 'CONFLICT_STATE_');
+    this.#reasons = new Words(schema.lookupEnum('pgquorum.v1.RowByRow'), 'ROW_BY_ROW_');
   }
 
   operation(word: Operation): number {
     return this.#operations.number(word);
   }
 
-  message(
-    change: Change,
-    commit: Commit,
-    { id, originName }: { id: string; originName: string },
-  ): Partial<ChangeMessage> {
-    const common = { id, ...commitMessage(commit, originName) };
+  reasonNumber(reason: RowByRow | undefined): number {
+    return reason === undefined ? 0 : this.#reasons.number(reason);
+  }
+
+  /** A reason that a later version has added is read as `fetched`: the rows of the transaction are right all the same. */
+  placeOf({ index, last, rowByRow }: NonNullable<ChangeMessage['transaction']>): TransactionPlace {
+    return rowByRow === 0 ? { index, last } : { index, last, rowByRow: this.#reasons.word(rowByRow, 'fetched') };
+  }
+
+  message(change: Change, commit: Commit, { id, originName, place: at }: Envelope): Partial<ChangeMessage> {
+    const common = {
+      id,
+      ...commitMessage(commit, originName),
+      ...(at === undefined ? {} : { transaction: { ...at, rowByRow: this.reasonNumber(at.rowByRow) } }),
+    };
     switch (change.kind) {
       case 'heartbeat':
       case 'gap': {
@@ -188,9 +222,8 @@ export class ChangeMessages {
           ...place(change),
           version: versionMessage(change.version),
           losers: change.losers.map((record) => this.#conflictMessage(record)),
+          ...rowMessages(change),
         };
-        if (change.row !== null) message.row = { columns: columnMessages(change.row) };
-        if (change.delta !== undefined) message.delta = { columns: columnMessages(change.delta) };
         if (change.base !== undefined) message.base = baseMessage(change.base);
         if (change.seen !== null) message.seen = { counters: change.seen };
         if (change.requests.length > 0) message.requests = change.requests.map(requestMessage);
@@ -208,6 +241,7 @@ export class ChangeMessages {
       commitTimeMs: numberOf(message.commitTimeUs) / 1000,
       commitLsn: BigInt.asUintN(64, bigintOf(message.commitLsn)),
       change: this.#changeOf(message),
+      ...(message.transaction ? { place: this.placeOf(message.transaction) } : {}),
     };
   }
 
@@ -227,11 +261,12 @@ export class ChangeMessages {
       case 'upsert':
       case 'delete': {
         const { collection, row, delta, base } = message;
+        const image = row ? this.#row(collection, row.columns ?? [], valueOf) : null;
         return {
           kind: 'write',
           ...placeOf(message),
           version: versionOf(present(message.version, 'version')),
-          row: row ? this.#row(collection, row.columns ?? [], valueOf) : null,
+          ...rowsOf(image, message),
           ...(delta ? { delta: this.#row(collection, delta.columns ?? [], sentValueOf) } : {}),
           ...(base ? { base: baseOf(base) } : {}),
           seen: message.seen ? clockOf(message.seen) : null,
@@ -376,6 +411,28 @@ function clockOf({ counters }: ClockMessage): Clock {
   const clock: Record<string, number> = {};
   for (const node in counters) clock[node] = numberOf(counters[node]!);
   return clock;
+}
+
+/** A node may have merged a delta with another one since it was shown. Its own values count, and its own table. */
+function rowMessages(change: WriteChange): Partial<ChangeMessage> {
+  const { row, delta, shown } = change;
+  if (row !== null) return { row: { columns: columnMessages(row) } };
+  const later = shown === undefined || (delta ?? shown).table !== shown.table ? [] : laterColumns(change);
+  if (later.length === 0) return delta === undefined ? {} : { delta: { columns: columnMessages(delta) } };
+  const values = shown!.values.map((value, at) => (delta?.values[at] === undefined ? value : delta.values[at]));
+  return { row: { columns: columnMessages({ table: shown!.table, values }) }, laterColumns: later };
+}
+
+/** A row with values of a later state becomes the delta or the operation that it was in the WAL. */
+function rowsOf(
+  row: RowImage | null,
+  { laterColumns: later, base }: ChangeMessage,
+): Pick<WriteChange, 'row' | 'delta' | 'shown'> {
+  if (row === null || later.length === 0) return { row };
+  if (base?.seen) return { row: null, shown: row };
+  const { table } = row;
+  const values = row.values.map((value, at) => (later.includes(table.columns[at]!.name) ? undefined : value));
+  return { row: null, delta: { table, values }, shown: row };
 }
 
 function columnMessages({ table, values }: RowDelta): ColumnMessage[] {

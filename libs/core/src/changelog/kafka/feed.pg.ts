@@ -133,9 +133,9 @@ class Feed {
     this.gatheredBytes = 0;
     this.gatheredChanges = 0;
     const position = batches.findLast((batch) => batch.position !== null)?.position ?? null;
-    const filled = batches.filter((batch) => batch.changes.length > 0);
     const before = this.inFlight.at(-1) ?? Promise.resolve();
-    const appending = filled.length === 0 ? Promise.resolve() : this.writer.append(filled);
+    // A batch without changes may end a transaction, so the writer gets it too.
+    const appending = this.writer.append(batches);
     this.inFlight.push(this.advance(Promise.all([before, appending]), position, changes));
   }
 

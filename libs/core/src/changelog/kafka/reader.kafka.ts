@@ -1,7 +1,7 @@
 /**
  * Reads all partitions of an origin's topic. There is no consumer group: the consumer stores the offsets. Fetches ahead
- * up to a limit in bytes, and decodes messages when the consumer asks for them. Reconnects automatically, for as long
- * as it takes.
+ * up to a limit in bytes, and decodes messages when the consumer asks for them. It returns a transaction when its end
+ * has arrived (transactions.ts). Reconnects automatically, for as long as it takes.
  *
  * No gap stays unnoticed. `position_lost` is thrown if offsets have expired, if the topic was recreated, or if a
  * partition that was never read has lost its first messages. This is checked on each new connection, after each error,
@@ -12,7 +12,7 @@
  * partition is read again from its new end, because the writer sends the lost messages again (sent.pg.ts).
  */
 import { once } from 'node:events';
-import type { Change, LogBatch, Position } from '../../model/changes/change.ts';
+import type { LogBatch, Position } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { keepPace } from '../../platform/bandwidth/keep-pace.ts';
 import type { Pace } from '../../platform/bandwidth/pace.ts';
@@ -32,6 +32,7 @@ import { FetchQueue } from './fetch-queue.ts';
 import { fetchMessages, type FetchedPartition } from './fetch.kafka.ts';
 import { beforeAll, epochOf, offsetOf, offsetPosition } from './offset-position.ts';
 import { epochEnds, inspectTopic, TopicStatus } from './topic.kafka.ts';
+import { PartitionTransactions, type Message } from './transactions.ts';
 
 export interface KafkaLogReaderOptions {
   readonly kafka: KafkaAddress;
@@ -45,12 +46,15 @@ export interface KafkaLogReaderOptions {
   readonly generation?: string | null | undefined;
   /** How many bytes may be fetched ahead of the consumer. Default: 8 MiB. A single message may exceed the limit. */
   readonly bytesAheadMax?: number | undefined;
+  /** How many bytes of a transaction are held until its end. A larger one goes row by row. Default: 64 MiB. */
+  readonly transactionBytesMax?: number | undefined;
   readonly observer?: KafkaObserver | undefined;
   /** Limits the reading speed. Counts the fetched bytes in their compressed form. */
   readonly pace?: Pace | undefined;
 }
 
 const bytesAheadMaxDefault = 8 * 1024 * 1024;
+const transactionBytesMaxDefault = 64 * 1024 * 1024;
 /** How long the broker waits if there is nothing new. An abort does not wait for it. */
 const fetchWaitMs = 500;
 const partitionBytesMax = 1024 * 1024;
@@ -104,11 +108,14 @@ export class KafkaLogReader implements ChangeLogReader {
     return this.#current?.queue.bytes ?? 0;
   }
 
+  /** With `until`, it ends after the messages up to these positions, which the topic must have. */
   async *read({
     from,
+    until,
     signal,
   }: {
     from: Positions;
+    until?: Positions;
     signal: AbortSignal;
   }): AsyncGenerator<LogBatch, void, void> {
     if (this.#current !== null)
@@ -125,7 +132,7 @@ export class KafkaLogReader implements ChangeLogReader {
     if (signal.aborted) abort();
     const fetching = this.#fetchAll(from, queue, stop.signal);
     try {
-      yield* this.#consume(queue);
+      yield* this.#consume(queue, until === undefined ? null : offsetsLeft(from, until));
     } finally {
       signal.removeEventListener('abort', abort);
       abort();
@@ -134,14 +141,27 @@ export class KafkaLogReader implements ChangeLogReader {
     }
   }
 
-  async *#consume(queue: FetchQueue<Chunk>): AsyncGenerator<LogBatch, void, void> {
-    for (;;) {
+  async *#consume(queue: FetchQueue<Chunk>, left: Map<number, bigint> | null): AsyncGenerator<LogBatch, void, void> {
+    const partitions = new Map<number, PartitionTransactions>();
+    while (left?.size !== 0) {
       const chunk = await queue.take();
       if (chunk === null) return;
       const { partition, epoch, messages } = chunk.value;
-      yield* logBatches(messages, { stream: partition, epoch, codec: this.#options.codec });
+      let transactions = partitions.get(partition);
+      if (transactions === undefined) partitions.set(partition, (transactions = this.#transactions(partition)));
+      yield* transactions.take(decoded(messages, { stream: partition, epoch, codec: this.#options.codec }));
+      if (messages.at(-1)!.offset >= (left?.get(partition) ?? 0n)) left?.delete(partition);
       chunk.release();
     }
+  }
+
+  #transactions(stream: number): PartitionTransactions {
+    const { topic, observer, transactionBytesMax: bytesMax = transactionBytesMaxDefault } = this.#options;
+    return new PartitionTransactions({
+      stream,
+      bytesMax,
+      onDropped: ({ commitLsn }, changes) => observer?.brokenOff?.({ topic, commitLsn, changes }),
+    });
   }
 
   /** Never rejects. Errors that a retry cannot solve reach the consumer through the queue. */
@@ -283,6 +303,16 @@ export class KafkaLogReader implements ChangeLogReader {
     });
   }
 
+  /**
+   * Whether a transaction ends between the two positions. If none does, no reader gets further than `from` until the
+   * feed sends more, which it never does if its origin is lost.
+   */
+  async hasTransaction(between: { from: Positions; until: Positions; signal: AbortSignal }): Promise<boolean> {
+    for await (const { position } of this.read(between)) if (position !== null) return true;
+    between.signal.throwIfAborted();
+    return false;
+  }
+
   /** Does nothing, because the consumer stores offsets itself, in the transaction that applies the changes. */
   confirm(_stream: number, _position: Position): void {}
 
@@ -295,6 +325,14 @@ export class KafkaLogReader implements ChangeLogReader {
     this.#status.close();
   }
 }
+
+/** The last offset to read in each partition that has messages between the two positions. */
+const offsetsLeft = (from: Positions, until: Positions): Map<number, bigint> =>
+  new Map(
+    [...until]
+      .filter(([partition, end]) => offsetOf(end) > offsetOf(from.get(partition) ?? beforeAll))
+      .map(([partition, end]) => [partition, offsetOf(end)]),
+  );
 
 function accept(
   { partition, batches }: FetchedPartition,
@@ -328,7 +366,7 @@ function accept(
   }
 }
 
-/* Converts the fetched messages of a partition to batches of changes. */
+/* Converts the fetched messages of a partition to changes. */
 
 export interface FetchedMessage {
   readonly offset: bigint;
@@ -359,48 +397,16 @@ export const messagesOf = ({ firstOffset, records }: BatchOfMessages): FetchedMe
     };
   });
 
-/** The largest batch. A larger transaction is split into several batches. */
-const batchChangesMax = 1000;
-const batchBytesMax = 4 * 1024 * 1024;
-
-/**
- * `epoch` is the epoch of the leader that wrote the messages. Consecutive changes of one transaction become one batch.
- * Each message has a position, so each part of a transaction has one too.
- */
-export function* logBatches(
+/** `epoch` is the epoch of the leader that wrote the messages. */
+export function* decoded(
   messages: readonly FetchedMessage[],
   { stream, epoch, codec }: { stream: number; epoch: number; codec: ChangeCodec },
-): Generator<LogBatch, void, void> {
-  let first: DecodedChange | null = null;
-  let changes: Change[] = [];
-  let bytes = 0;
-  let position = -1n;
-  const batch = ({ origin, commitTimeMs, commitLsn }: DecodedChange): LogBatch => ({
-    origin,
-    stream,
-    changes,
-    position,
-    commitTimeMs,
-    commitLsn,
-    bytes,
-  });
-  for (const message of messages) {
-    const decoded = decode(message, stream, codec);
-    if (
-      first !== null &&
-      (decoded.commitLsn !== first.commitLsn || changes.length >= batchChangesMax || bytes >= batchBytesMax)
-    ) {
-      yield batch(first);
-      first = null;
-      changes = [];
-      bytes = 0;
-    }
-    first ??= decoded;
-    changes.push(decoded.change);
-    bytes += message.value!.length;
-    position = offsetPosition(message.offset, epoch);
-  }
-  if (first !== null) yield batch(first);
+): Generator<Message, void, void> {
+  for (const message of messages)
+    yield Object.assign(decode(message, stream, codec), {
+      position: offsetPosition(message.offset, epoch),
+      bytes: message.value!.length,
+    });
 }
 
 function decode(

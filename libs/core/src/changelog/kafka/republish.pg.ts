@@ -144,7 +144,8 @@ class Republishing {
     const changes = batch.changes.filter(({ kind }) => kinds.has(kind));
     await this.#refresh(changes.length > 0);
     const before = this.#inFlight.at(-1) ?? Promise.resolve();
-    const appended = changes.length === 0 ? Promise.resolve() : this.#writer!.append([{ ...batch, changes }]);
+    // A batch without changes may end a transaction, so the writer gets it too.
+    const appended = this.#writer!.append([{ ...batch, changes }]);
     const done = Promise.all([before, appended]).then(
       () => {
         if (batch.position !== null) this.#held.set(batch.stream, batch.position);

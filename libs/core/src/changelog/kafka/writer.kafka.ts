@@ -3,15 +3,15 @@
  * caller is notified when all changes are durable.
  */
 import type { CompressionAlgorithmSpecification } from '@platformatic/kafka';
-import { isDataChange, type Change, type LogBatch } from '../../model/changes/change.ts';
+import { isDataChange, type LogBatch } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { BackwardBytes } from '../encoding/backward-bytes.ts';
 import type { ChangeEncoder } from '../encoding/codec.ts';
-import type { Commit } from '../encoding/message.ts';
 import { writeBatchHeader, writeRecords, type Codec } from '../encoding/record-batch.ts';
 import type { ChangeLogWriter, HeldPositions } from '../port.ts';
 import { rowBytes, streamsOf } from '../stream-choice.ts';
+import { TransactionPlaces, type PlacedChange } from '../transaction-places.ts';
 import { AcknowledgedOffsets } from './acknowledged.ts';
 import {
   Retries,
@@ -59,6 +59,7 @@ export class KafkaLogWriter implements ChangeLogWriter {
   readonly #outstanding = new Set<Append>();
   readonly #lanes: readonly Lane[];
   readonly #acknowledged: AcknowledgedOffsets;
+  readonly #places = new TransactionPlaces();
   #failure: PgquorumError | null = null;
 
   /** Creates the topic if it is missing. */
@@ -91,13 +92,16 @@ export class KafkaLogWriter implements ChangeLogWriter {
     if (this.#failure !== null) return Promise.reject(this.#failure);
     const append = new Append();
     this.#outstanding.add(append);
-    for (const batch of batches) {
-      for (const change of batch.changes) {
-        for (const partition of streamsOf(change, this.#acknowledged.partitions)) {
+    const { partitions } = this.#acknowledged;
+    for (const given of batches) {
+      const batch = partitions === 1 ? given : { ...given, rowByRow: 'partitions' as const };
+      for (const { change, commit, place } of this.#places.place(batch, batch.changes)) {
+        for (const partition of streamsOf(change, partitions)) {
           append.left += 1;
           this.#lanes[partition % this.#lanes.length]!.add({
             change,
-            commit: batch,
+            commit,
+            place,
             partition,
             waiting: append,
           });
@@ -144,9 +148,7 @@ const requestMessagesMax = 500;
 /** The largest buffer that is kept for the next request. Only a large row needs a larger one. */
 const keptBytesMax = 1024 * 1024;
 
-export interface Item {
-  readonly change: Change;
-  readonly commit: Commit;
+export interface Item extends PlacedChange {
   readonly partition: number;
   readonly waiting: { held(): void };
 }
@@ -254,8 +256,10 @@ class Lane {
     for (const [partition, group] of groups) {
       const count = group.length;
       const before = bytes.length;
-      const content = (index: number) => codec.record(group[index]!.change, group[index]!.commit, originName);
-      writeRecords(bytes, count, content);
+      writeRecords(bytes, count, (index) => {
+        const { change, commit, place } = group[index]!;
+        return codec.record(change, commit, originName, place);
+      });
       if (compression !== 'none') {
         const records = await compressed(compression, bytes.view(before));
         bytes.rewind(before);
@@ -303,7 +307,7 @@ class Lane {
     if (!this.#options.signal.aborted) await this.#append(items.slice(half));
   }
 
-  /** Replaces a change that is too large for the topic. Readers of the gap copy the collection. */
+  /** Replaces a change that is too large for the topic. Readers of the gap copy the collection, so its transaction is not whole. */
   #gapOf(item: Item): Item {
     const { change } = item;
     if (!isDataChange(change))
@@ -311,7 +315,8 @@ class Lane {
     const reason =
       `a row of ${rowBytes(change)} bytes is larger than the topic ${this.#options.topic} accepts ` +
       '(max.message.bytes)';
-    return { ...item, change: { kind: 'gap', collection: change.collection, reason } };
+    const place = { ...item.place, rowByRow: item.place.rowByRow ?? 'size' };
+    return { ...item, place, change: { kind: 'gap', collection: change.collection, reason } };
   }
 
   async #prepareRetry(cause: KafkaError, left: readonly Part[]): Promise<void> {

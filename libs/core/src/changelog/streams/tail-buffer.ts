@@ -75,9 +75,16 @@ export class TailBuffer {
     const start = this.#start.get(stream) ?? (this.#start.has(stream) ? null : beforeAll);
     if (start !== null) return start;
     // If the first part of a transaction was evicted, the buffer is complete only after that transaction.
-    return (
-      this.#entries.find((batch) => batch.stream === stream && batch.position !== null)?.position ?? null
-    );
+    return this.endFrom(this.#first, stream);
+  }
+
+  /** @internal The next position of a stream from the entry with that number on. Null if it has not arrived yet. */
+  endFrom(at: number, stream: number): Position | null {
+    for (let index = Math.max(at - this.#first, 0); index < this.#entries.length; index += 1) {
+      const batch = this.#entries[index]!;
+      if (batch.stream === stream && batch.position !== null) return batch.position;
+    }
+    return null;
   }
 
   /** Whether the reader has to wait for a cursor before it adds more. */
@@ -157,6 +164,8 @@ export class TailBuffer {
 export class TailCursor {
   readonly #buffer: TailBuffer;
   readonly #held: Positions;
+  /** The streams in which it has returned a part of a transaction, but not its end. */
+  readonly #inside = new Set<number>();
   #at: number;
   #failure: Error | null = null;
 
@@ -186,11 +195,30 @@ export class TailCursor {
         await this.#buffer.change(signal);
         continue;
       }
+      const wanted = this.#wanted(batch);
       this.#at += 1;
       this.#buffer.moved();
-      if (batch.position === null || batch.position > (this.#held.get(batch.stream) ?? beforeAll))
-        return batch;
+      if (wanted !== null) return wanted;
     }
+  }
+
+  /**
+   * A transaction is returned with all its batches or not at all. Until its end has arrived, nobody can say whether the
+   * follower has it already. So it may come again, but never with a position before that of the follower.
+   */
+  #wanted(batch: LogBatch): LogBatch | null {
+    const { stream, position } = batch;
+    const held = this.#held.get(stream) ?? beforeAll;
+    if (position !== null) {
+      const isInside = this.#inside.delete(stream);
+      if (position > held) return batch;
+      return isInside ? { ...batch, position: held } : null;
+    }
+    if (this.#inside.has(stream)) return batch;
+    const end = this.#buffer.endFrom(this.#at, stream);
+    if (end !== null && end <= held) return null;
+    this.#inside.add(stream);
+    return batch;
   }
 
   leave(): void {

@@ -105,6 +105,11 @@ export interface WriteChange {
   readonly row: RowImage | null;
   /** Takes the place of `row` if columns are left out. The base is then a live row. */
   readonly delta?: RowDelta;
+  /**
+   * For consumers outside the cluster: a whole row for a delta or an operation. What the change left out was read from
+   * a later state of the row, so no node may store it.
+   */
+  readonly shown?: RowImage;
   /** Null if the key had no version on the origin. Absent if it is unknown, as for whole states. */
   readonly base?: Base | null;
   /** Null if equal to the version's clock. Operations on CRDT fields and whole states may have seen more. */
@@ -165,8 +170,9 @@ export type Position = bigint;
  * - size: the transaction is larger than a limit.
  * - partitions: its topic has several partitions, which have no common order.
  * - fetched: states were read again from the table, and may be newer than the transaction.
+ * - incomplete: the reader of a topic began in the middle of the transaction, as it may after a resync.
  */
-export type RowByRow = 'size' | 'partitions' | 'fetched';
+export type RowByRow = 'size' | 'partitions' | 'fetched' | 'incomplete';
 
 /**
  * The changes of one transaction of the origin, in commit order. A transaction is one batch with a position, or several

@@ -16,6 +16,16 @@ export const lacksRow = ({ row, version }: WriteChange): boolean => row === null
 
 export const isWholeRow = (row: RowDelta): row is RowImage => !row.values.includes(undefined);
 
+/** The whole row that consumers outside the cluster get. Null for a tombstone. */
+export const shownRow = ({ row, shown }: WriteChange): RowImage | null => row ?? shown ?? null;
+
+/** The columns of the shown row that were read from a later state. */
+export function laterColumns({ row, delta, shown }: WriteChange): string[] {
+  if (row !== null || shown === undefined) return [];
+  const { columns } = shown.table;
+  return columns.filter(({ isKey }, at) => !isKey && delta?.values[at] === undefined).map(({ name }) => name);
+}
+
 /** The state of a key on the target, as far as the rule needs it. */
 export interface DeltaTarget {
   /** The dot of the winner. Null if the key is absent or deleted, or if its row has vanished. */

@@ -627,8 +627,8 @@ export const settingsTable = {
   kafkaPartitions: setting(
     'PGQUORUM_KAFKA_PARTITIONS',
     integer(1, 1024),
-    8,
-    'Number of partitions of a new change topic.',
+    1,
+    'Number of partitions of a new change topic. Transactions arrive whole only with one partition.',
   ),
   kafkaReplication: setting(
     'PGQUORUM_KAFKA_REPLICATION',

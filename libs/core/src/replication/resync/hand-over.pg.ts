@@ -94,9 +94,16 @@ export async function waitForNoParkedChanges(
   );
 }
 
+const standingPolls = 5;
+
 export interface TopicApplied {
   /** The end of the topic, for each stream. */
   readonly positions: ReadonlyMap<number, bigint>;
+  /**
+   * Whether a transaction ends between these positions and the end. The topic of a lost node may end with a part of a
+   * transaction, which no node applies.
+   */
+  readonly hasTransactionAfter: (from: ReadonlyMap<number, bigint>) => Promise<boolean>;
   readonly signal: AbortSignal;
   /** Default: 30 s. */
   readonly withinMs?: number;
@@ -112,12 +119,13 @@ export interface TopicApplied {
 export async function hasAppliedTopic(
   node: Pick<ClusterNode, 'name' | 'number'>,
   others: readonly ClusterNode[],
-  { positions, signal, withinMs: limitMs = withinMs, onBehind }: TopicApplied,
+  { positions, hasTransactionAfter, signal, withinMs: limitMs = withinMs, onBehind }: TopicApplied,
 ): Promise<void> {
   await using sessions = new Sessions(others, connection);
   await settled(
     (await sessions.onAll()).map(async ({ name, client }) => {
       let isReported = false;
+      const stands = { at: '', polls: 0 };
       const isApplied = async (): Promise<boolean> => {
         const { rows } = await client.query<{ stream: number; position: string; lost: boolean }>(
           `select p.stream, p.position::text,
@@ -130,6 +138,11 @@ export async function hasAppliedTopic(
           ([stream, end]) => offsetOf(end) > offsetOf(at.get(stream) ?? beforeAll),
         );
         if (!behind || rows.some(({ lost }) => lost)) return true;
+        // The topic is asked once for each place where the node stands still.
+        const place = [...at].join();
+        stands.polls = place === stands.at ? stands.polls + 1 : 0;
+        stands.at = place;
+        if (stands.polls === standingPolls && !(await hasTransactionAfter(at))) return true;
         if (!isReported) onBehind?.(name);
         isReported = true;
         return false;

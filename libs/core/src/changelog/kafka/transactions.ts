@@ -1,0 +1,152 @@
+/**
+ * Collects the messages of one partition into the transactions of their origin. No I/O; it only keeps its own state.
+ *
+ * Record batches and fetches end anywhere, and so does a feed that crashes. The next feed begins at an earlier commit.
+ * So a part of a transaction may be followed by:
+ * - earlier transactions. The topic had them before the part, and they are skipped;
+ * - the same transaction, or some of its messages again. Each change counts once;
+ * - any other transaction. Then the end of the part never comes, and the part is dropped. Its origin has lost the
+ *   transaction, or had nothing left to send of it, or has a new slot, after which all nodes copy its rows.
+ *
+ * Invariant: a position is returned only at the end of a transaction, so a reader that continues from it gets whole
+ * transactions. No change is returned before the end of its transaction has arrived, unless it goes row by row because
+ * of its size.
+ */
+import type { Change, LogBatch, Position, RowByRow } from '../../model/changes/change.ts';
+import { eventId } from '../encoding/codec.ts';
+import type { Commit, DecodedChange } from '../encoding/message.ts';
+
+export interface TransactionsOptions {
+  readonly stream: number;
+  /** How many bytes of one transaction are held until its end. */
+  readonly bytesMax: number;
+  readonly onDropped?: (commit: Commit, changes: number) => void;
+}
+
+export interface Message extends DecodedChange {
+  readonly position: Position;
+  readonly bytes: number;
+}
+
+/** The largest batch. A larger transaction is split into several batches. */
+const batchChangesMax = 1000;
+const batchBytesMax = 4 * 1024 * 1024;
+/** Approximate memory of a decoded change, without its message. */
+const changeBytes = 400;
+/** A transaction takes its commit time a moment before it gets its LSN, so the two orders differ slightly. */
+const commitOrderSlackMs = 1000;
+
+interface Part {
+  readonly changes: Change[];
+  bytes: number;
+}
+
+/** A transaction whose end has not arrived. */
+class Open {
+  readonly commit: Commit;
+  rowByRow: RowByRow | undefined;
+  hasStart = false;
+  /** The position of the newest message. */
+  position: Position = -1n;
+  /** The changes that were not returned yet. */
+  parts: Part[] = [];
+  /** The memory of all changes so far. */
+  bytes = 0;
+  #next = 0;
+  /** The ids of the changes in `parts`. Null until a message comes out of turn. */
+  #ids: Set<string> | null = null;
+
+  constructor({ origin, commitLsn, commitTimeMs }: Commit) {
+    this.commit = { origin, commitLsn, commitTimeMs };
+  }
+
+  add({ change, place, position, bytes }: Message): void {
+    this.position = position;
+    this.hasStart ||= (place?.index ?? 0) === 0;
+    // A size ends the waiting, whatever other reason there was before.
+    const reason = place === undefined ? 'partitions' : place.rowByRow;
+    this.rowByRow = reason === 'size' ? reason : (this.rowByRow ?? reason);
+    if (this.#isRepeated(change, place?.index ?? 0)) return;
+    let part = this.parts.at(-1);
+    if (part === undefined || isFull(part)) this.parts.push((part = { changes: [], bytes: 0 }));
+    part.changes.push(change);
+    part.bytes += bytes;
+    this.bytes += bytes + changeBytes;
+  }
+
+  /** Compares ids and not indexes, because a feed that reads rows again may send other changes than the one before. */
+  #isRepeated(change: Change, index: number): boolean {
+    if (this.rowByRow === 'size' || this.rowByRow === 'partitions') return false;
+    if (index !== this.#next)
+      this.#ids ??= new Set(this.parts.flatMap(({ changes }) => changes.map((one) => eventId(one, this.commit))));
+    this.#next = index + 1;
+    if (this.#ids === null) return false;
+    const before = this.#ids.size;
+    return this.#ids.add(eventId(change, this.commit)).size === before;
+  }
+}
+
+const isFull = ({ changes, bytes }: Part): boolean => changes.length >= batchChangesMax || bytes >= batchBytesMax;
+
+const isSame = (one: Commit, other: Commit): boolean =>
+  one.commitLsn === other.commitLsn && one.origin === other.origin;
+
+/** The time tells a repetition from a new transaction of a database whose WAL has gone back. */
+const isEarlier = (one: Commit, other: Commit): boolean =>
+  one.origin === other.origin &&
+  one.commitLsn < other.commitLsn &&
+  one.commitTimeMs <= other.commitTimeMs + commitOrderSlackMs;
+
+export class PartitionTransactions {
+  readonly #options: TransactionsOptions;
+  #open: Open | null = null;
+
+  constructor(options: TransactionsOptions) {
+    this.#options = options;
+  }
+
+  /** Takes the next messages of the partition, and returns the batches that are ready. */
+  *take(messages: Iterable<Message>): Generator<LogBatch, void, void> {
+    for (const message of messages) {
+      if (this.#open !== null && !isSame(message, this.#open.commit)) {
+        if (this.#open.rowByRow !== 'partitions' && isEarlier(message, this.#open.commit)) continue;
+        yield* this.#leave(this.#open);
+      }
+      const open = (this.#open ??= new Open(message));
+      open.add(message);
+      if (open.bytes > this.#options.bytesMax && open.rowByRow !== 'partitions') open.rowByRow = 'size';
+      if (open.rowByRow === 'partitions' ? isFull(open.parts[0]!) : message.place?.last) yield* this.#end(open);
+      else if (open.rowByRow === 'size' && open.parts.length > 1) yield* this.#batches(open, open.parts.length - 1);
+    }
+    // Messages that stand alone share a batch only to save work. They wait for nothing.
+    if (this.#open?.rowByRow === 'partitions') yield* this.#end(this.#open);
+  }
+
+  /** Another transaction begins before this one has ended. */
+  *#leave(open: Open): Generator<LogBatch, void, void> {
+    // Parts of it may have been returned, and must not be taken for parts of the next transaction.
+    if (open.rowByRow === 'partitions' || open.rowByRow === 'size') return yield* this.#end(open);
+    this.#open = null;
+    const changes = open.parts.reduce((sum, part) => sum + part.changes.length, 0);
+    this.#options.onDropped?.(open.commit, changes);
+  }
+
+  *#end(open: Open): Generator<LogBatch, void, void> {
+    this.#open = null;
+    if (!open.hasStart) open.rowByRow ??= 'incomplete';
+    yield* this.#batches(open, open.parts.length, open.position);
+  }
+
+  /** Returns the first `count` parts. The last of them gets the position. */
+  *#batches(open: Open, count: number, position: Position | null = null): Generator<LogBatch, void, void> {
+    const { commit, rowByRow, parts } = open;
+    for (let left = count; left > 0; left -= 1)
+      yield {
+        ...commit,
+        ...parts.shift()!,
+        stream: this.#options.stream,
+        position: left === 1 ? position : null,
+        ...(rowByRow === undefined ? {} : { rowByRow }),
+      };
+  }
+}

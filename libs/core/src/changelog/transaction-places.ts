@@ -1,0 +1,45 @@
+/**
+ * Gives each change of one log its place in its transaction, for messages and events that are read one by one. No I/O;
+ * it only keeps its own state.
+ *
+ * The last batch of a transaction may have no change for the reader: capture had nothing left, or a filter removed it.
+ * So the last change of every other batch is held back until it is known whether another one follows.
+ *
+ * Invariant: the changes of a transaction are numbered from 0 without a gap, and exactly the final one is `last`.
+ */
+import type { Change, LogBatch, RowByRow } from '../model/changes/change.ts';
+import type { Commit, TransactionPlace } from './encoding/message.ts';
+
+export interface PlacedChange<C extends Change = Change> {
+  readonly change: C;
+  readonly commit: Commit;
+  readonly place: TransactionPlace;
+}
+
+/** Partitions have no common order, so each of their messages stands alone. */
+const alone: TransactionPlace = { index: 0, last: true, rowByRow: 'partitions' };
+
+export class TransactionPlaces<C extends Change = Change> {
+  #held: C | null = null;
+  #index = 0;
+  #rowByRow: RowByRow | undefined;
+
+  /** `changes` are those changes of the batch that the reader gets. Call this for every batch, also without any. */
+  place(batch: Omit<LogBatch, 'changes'>, changes: readonly C[]): PlacedChange<C>[] {
+    const ends = batch.position !== null;
+    const all = this.#held === null ? changes : [this.#held, ...changes];
+    const rowByRow = batch.rowByRow === 'partitions' ? batch.rowByRow : (this.#rowByRow ?? batch.rowByRow);
+    const isAlone = rowByRow === 'partitions';
+    const ready = ends || isAlone ? all : all.slice(0, -1);
+    const first = this.#index;
+    this.#held = all[ready.length] ?? null;
+    this.#index = ends ? 0 : first + ready.length;
+    this.#rowByRow = ends ? undefined : rowByRow;
+    const flag = rowByRow === undefined ? {} : { rowByRow };
+    return ready.map((change, at) => ({
+      change,
+      commit: batch,
+      place: isAlone ? alone : { index: first + at, last: ends && at === ready.length - 1, ...flag },
+    }));
+  }
+}
