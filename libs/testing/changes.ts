@@ -81,6 +81,18 @@ export const writeChanges = fc
     losers: [],
     requests: [],
   }));
+export const places = fc.option(
+  fc.record(
+    {
+      index: fc.nat(),
+      last: fc.boolean(),
+      rowByRow: fc.constantFrom('size', 'partitions', 'fetched', 'incomplete'),
+    },
+    { requiredKeys: ['index', 'last'] },
+  ),
+  { nil: undefined },
+);
+
 export const commits = fc.record({
   origin: fc.nat({ max: 32_767 }).map((number) => number as NodeNumber),
   commitTimeMs: fc.nat({ max: 2_000_000_000 }).map((seconds) => seconds * 1000 + 0.25),

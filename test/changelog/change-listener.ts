@@ -12,7 +12,9 @@ export interface ToldChange {
   readonly origin: string;
   readonly committedAt: string;
   readonly version: { readonly counter: string; readonly origin: string; readonly text: string };
+  readonly transaction: { readonly index: number; readonly last: boolean; readonly rowByRow?: string };
   readonly row: Record<string, unknown> | null;
+  readonly laterColumns?: readonly string[];
 }
 
 export interface Problem {

@@ -11,7 +11,8 @@ for (const streams of [1, 8]) {
       const writer = log.writer();
       return {
         collection,
-        write: (ops) => writer.append([source.batch(ops)]),
+        streams,
+        write: (ops) => writer.append(source.parts(ops)),
         openReader: async () => log.reader(),
         beginning: async () => new Map(),
         forget: async () => {

@@ -33,6 +33,7 @@ async function openWalLog(): Promise<ChangeLogHarness> {
   let writes = 0;
   return {
     collection,
+    streams: 1,
     write: async (ops) => {
       writes += 1;
       await writer.query('begin');

@@ -15,6 +15,7 @@ import { mixedHistory, type WriteOp } from './write-history.ts';
 /** The log of one origin. Each test gets a new one. */
 export interface ChangeLogHarness {
   readonly collection: string;
+  readonly streams: number;
   /** Writes one transaction on the origin. Resolves when the log has it durably. A key may occur only once. */
   write(ops: readonly WriteOp[]): Promise<void>;
   /** Returns a new reader. */
@@ -225,6 +226,32 @@ export function changeLogContract(
       const rest = await readWrites(3_001 - heldDots.size, held);
       expect(new Set([...heldDots, ...writesOf(rest).map(({ dot }) => dot)]).size).toBe(3_001);
     }, 120_000);
+
+    test('ends each transaction with its only position, or says that several streams go row by row', async () => {
+      // The large one needs several requests, fetches and batches.
+      const written = [3, 1, 1_200, 2].map((count, number) =>
+        Array.from({ length: count }, (_, at) => `t${number}-${at}`),
+      );
+      for (const keys of written) await log.write(keys.map((key) => ({ key, kind: 'put', size: 500 })));
+      const batches = await readWrites(written.flat().length, await log.beginning());
+      const filled = batches.filter((batch) => writesOf([batch]).length > 0);
+      if (log.streams > 1) {
+        for (const batch of filled)
+          expect([batch.rowByRow, typeof batch.position]).toEqual(['partitions', 'bigint']);
+        return;
+      }
+      const transactions: string[][] = [[]];
+      for (const batch of batches) {
+        transactions.at(-1)!.push(...writesOf([batch]).map(({ key }) => key));
+        if (batch.position !== null && transactions.at(-1)!.length > 0) transactions.push([]);
+      }
+      expect(transactions.map((keys) => keys.toSorted())).toEqual([
+        ...written.map((keys) => keys.toSorted()),
+        [],
+      ]);
+      expect(filled.filter(({ rowByRow }) => rowByRow !== undefined)).toEqual([]);
+      expect(new Set(filled.map(({ commitLsn }) => commitLsn)).size).toBe(written.length);
+    });
 
     test('goes on from what was confirmed', async () => {
       await log.write([{ key: 'a', kind: 'put' }]);

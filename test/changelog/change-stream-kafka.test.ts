@@ -71,6 +71,8 @@ describeWithKafka('streams of changes from Kafka', () => {
     await insert(1, ['e']);
     await first.until(21);
     expect(first.keys.toSorted()).toEqual([...ids, 'e'].toSorted());
+    for (const { transaction } of first.changes)
+      expect(transaction).toEqual({ index: 0, last: true, rowByRow: 'partitions' });
     await first.close();
     await gateway[Symbol.asyncDispose]();
     gateway = await start();

@@ -4,6 +4,7 @@
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import pg from 'pg';
+import { PgquorumClient } from '../../libs/client/index.ts';
 import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -17,7 +18,11 @@ let fresh: FreshNodes;
 let gateway: TestGateway;
 
 const start = () =>
-  startGateway({ nodes: fresh.nodes, cluster: fresh.cluster, env: { PGQUORUM_API_KEYS: key } });
+  startGateway({
+    nodes: fresh.nodes,
+    cluster: fresh.cluster,
+    env: { PGQUORUM_API_KEYS: key, PGQUORUM_TRANSACTION_BYTES_MAX: '65536' },
+  });
 const base = (one = gateway): string => `http://127.0.0.1:${one.gateway.httpPort}`;
 
 beforeAll(async () => {
@@ -91,6 +96,7 @@ test('changes by SQL and by HTTP on all nodes are sent with row and version, for
       origin: 'n1',
       committedAt: expect.stringMatching(/^\d{4}-.*Z$/),
       lsn: expect.stringMatching(/^[0-9A-F]+\/[0-9A-F]+$/),
+      transaction: { index: 0, last: false },
       version: {
         text: expect.stringMatching(/^1\.\d+$/),
         origin: 'n1',
@@ -110,6 +116,33 @@ test('changes by SQL and by HTTP on all nodes are sent with row and version, for
   ]);
   expect(of('c1')).toMatchObject([{ origin: 'n3', version: { origin: 'n3' } }]);
   expect(of('h')).toMatchObject([{ row: { id: 'h', embedding: [1, 2, 3], metadata: { t: 'é' } } }]);
+});
+
+test('a transaction ends at its last change of the collection, also if it goes on in others', async () => {
+  const client = new PgquorumClient({ url: base(), apiKey: key });
+  const from = await client.position('docs');
+  const both = (prefix: string, docs: number, others: number) =>
+    gateway.sql(
+      0,
+      `insert into docs (id, embedding) select '${prefix}' || i, '[1,2,3]' from generate_series(1, ${docs}) i;
+       insert into others (id, embedding) select '${prefix}' || i, '[1,2,3]' from generate_series(1, ${others}) i`,
+    );
+  await both('small', 2, 1);
+  // Too large for memory. Its last batches have only rows of the other collection.
+  await both('large', 1100, 2100);
+  await both('next', 1, 0);
+  const found = [];
+  for await (const transaction of client.transactions('docs', { from })) {
+    const { changes, position, rowByRow } = transaction;
+    found.push([changes.length, changes.at(-1)!.transaction.last, position !== null, rowByRow]);
+    if (changes[0]!.key === 'next1') break;
+  }
+  expect(found).toEqual([
+    [2, true, true, null],
+    [1000, false, false, 'size'],
+    [100, true, true, 'size'],
+    [1, true, true, null],
+  ]);
 });
 
 test('each operation on CRDT fields is an event of its own, though the version of the row stays', async () => {
@@ -258,6 +291,10 @@ test('gRPC streams the messages of the change log with positions', async () => {
     position: '',
     change: { operation: 1, origin: 'n1', collection: 'docs', key: ['g1'], version: { origin: 1 } },
   });
+  expect(messages.slice(1, 3)).toMatchObject([
+    { change: { transaction: { index: 0, last: false } } },
+    { change: { transaction: { index: 1, last: true } } },
+  ]);
   const { position } = messages[2]!;
   expect(position).toMatch(/^1~n1~/);
   const { row } = messages[2]!['change'] as {

@@ -40,6 +40,17 @@ export class BatchSource {
     };
   }
 
+  /** The same in three batches, as capture returns a transaction for which it reads rows again. The last one is empty. */
+  parts(ops: readonly WriteOp[]): LogBatch[] {
+    const batch = this.batch(ops);
+    const half = Math.ceil(ops.length / 2);
+    return [
+      { ...batch, changes: batch.changes.slice(0, half), position: null },
+      { ...batch, changes: batch.changes.slice(half), position: null },
+      { ...batch, changes: [] },
+    ];
+  }
+
   heartbeat(): LogBatch {
     return { ...this.batch([]), changes: [{ kind: 'heartbeat' }] };
   }

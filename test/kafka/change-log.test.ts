@@ -139,6 +139,7 @@ describeWithKafka('the topic of an origin', () => {
     for (const found of batches)
       expect(found).toMatchObject({
         origin: 1,
+        rowByRow: 'partitions',
         commitLsn: batch.commitLsn,
         commitTimeMs: batch.commitTimeMs,
       });
@@ -170,7 +171,9 @@ describeWithKafka('the writer', () => {
     // No broker accepts a request of this size.
     await writer.append([log.source.batch([{ key: 'larger', kind: 'put', size: 110_000_000 }])]);
     await writer.append([log.source.batch([{ key: 'b', kind: 'put' }])]);
-    const found = (await read(openReader(log), 4)).flatMap(({ changes }) => changes);
+    const batches = await read(openReader(log), 4);
+    expect(batches.map(({ rowByRow }) => rowByRow)).toEqual(['size', 'size', undefined]);
+    const found = batches.flatMap(({ changes }) => changes);
     const reason = expect.stringMatching(/^a row of \d+ bytes is larger than the topic/);
     const gap = { kind: 'gap', collection, reason };
     expect(found).toMatchObject([{ key: ['a'] }, gap, gap, { key: ['b'] }]);

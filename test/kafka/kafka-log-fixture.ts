@@ -9,9 +9,8 @@ import type { LogBatch } from '#core/model/changes/change.ts';
 import type { KafkaObserver } from '#core/changelog/kafka/client.kafka.ts';
 import type { Positions } from '#core/changelog/port.ts';
 import { KafkaLogReader } from '#core/changelog/kafka/reader.kafka.ts';
-import type { Codec } from '#core/changelog/encoding/record-batch.ts';
 import { changeCodec } from '#core/changelog/encoding/codec.ts';
-import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { KafkaLogWriter, type KafkaLogWriterOptions } from '#core/changelog/kafka/writer.kafka.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { sharedKafka } from '#testing/broker.kafka.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
@@ -39,7 +38,7 @@ export const newLog = async (): Promise<Log> => ({
 
 export async function openWriter(
   { kafka, topic, source }: Log,
-  extra: { observer?: KafkaObserver; compression?: Codec } = {},
+  extra: Partial<KafkaLogWriterOptions> = {},
 ): Promise<KafkaLogWriter> {
   const writer = await KafkaLogWriter.open({
     kafka,

@@ -21,6 +21,8 @@ import { eventually } from '#testing/wait.ts';
 import { topicName } from '#core/model/names.ts';
 import type { Epoch, ShardNumber } from '#core/model/versioning/version.ts';
 import type { HlcValue, NodeNumber } from '#core/model/clocks/dot.ts';
+import { BatchSource } from '../changelog/log-batches.ts';
+
 const kafka = await kafkaAvailable();
 const python =
   kafka.kind === 'available' ? await pythonWith('kafka', ['kafka-python', 'grpcio-tools']) : kafka;
@@ -32,10 +34,10 @@ const testWithPython = python.kind === 'available' ? test : test.skip;
 
 const text = readFileSync(join(projectRoot, 'docs/guides/kafka.md'), 'utf8');
 /** Returns the code of an example and its expected output. */
-function recipe(language: string): { code: string; expected: string[] } {
+function recipe(language: string, heading = '## Recipes'): { code: string; expected: string[] } {
   const found = new RegExp(
     `\`\`\`${language}\\n(import[\\s\\S]*?)\`\`\`\\s+prints\\s+\`\`\`\\n([\\s\\S]*?)\`\`\``,
-  ).exec(text)!;
+  ).exec(text.slice(text.indexOf(heading)))!;
   return { code: found[1]!, expected: found[2]!.trimEnd().split('\n') };
 }
 
@@ -121,19 +123,74 @@ class Origin {
   }
 }
 
-/** Runs an example while two nodes write, until it has printed as many lines as expected. */
-async function printed(
-  command: string,
-  args: readonly string[],
-  options: { cwd: string; lines: number },
-): Promise<string[]> {
-  const { brokers } = await sharedKafka();
-  const cluster = `r${randomBytes(4).toString('hex')}`;
+interface Example {
+  readonly cwd: string;
+  readonly lines: number;
+  /** Writes to the topics of a cluster. It calls `until` to start the example, and to wait for its lines. */
+  readonly write?: typeof writeOnTwoNodes;
+}
+
+async function writeOnTwoNodes(
+  brokers: string[],
+  cluster: string,
+  until: (lines: number) => Promise<unknown>,
+): Promise<void> {
   const tokyo = await Origin.open(brokers, cluster, 'tokyo', 1);
   const paris = await Origin.open(brokers, cluster, 'paris', 2);
-  await tokyo.write({ key: 'a', title: 'first', hlc: 200n });
+  try {
+    await tokyo.write({ key: 'a', title: 'first', hlc: 200n });
+    await until(1);
+    await paris.write({ key: 'a', title: 'older, and lost', hlc: 100n });
+    await paris.write({ key: 'b', title: 'second', hlc: 300n });
+    await until(2);
+    await tokyo.write({ key: 'a', hlc: 400n });
+  } finally {
+    await Promise.all([tokyo.close(), paris.close()]);
+  }
+}
+
+/** One feed crashes in the second transaction, the next in the third, which the last one does not have. */
+async function writeWithCrashes(brokers: string[], cluster: string): Promise<void> {
+  const source = new BatchSource();
+  const [a, b, e, g] = ['a', 'bcd', 'ef', 'g'].map((keys) =>
+    source.batch(keys.split('').map((key) => ({ key, kind: 'put' }))),
+  );
+  for (const batches of [[a!, { ...b!, position: null }], [a!, b!, { ...e!, position: null }], [g!]]) {
+    const writer = await KafkaLogWriter.open({
+      kafka: { brokers },
+      topic: topicName(cluster, 'tokyo'),
+      origin: source.origin,
+      originName: 'tokyo',
+      codec: changeCodec(),
+      settings: { partitions: 1 },
+    });
+    await writer.append(batches).finally(() => writer.close());
+  }
+}
+
+/** Runs an example while nodes write, until it has printed as many lines as expected. */
+async function printed(command: string, args: readonly string[], options: Example): Promise<string[]> {
+  const { brokers } = await sharedKafka();
+  const cluster = `r${randomBytes(4).toString('hex')}`;
+  let running: ReturnType<typeof start> | undefined;
+  const until = (count: number) =>
+    (running ??= start(command, args, { ...options, brokers, cluster })).until(count);
+  try {
+    await (options.write ?? writeOnTwoNodes)(brokers, cluster, until);
+    await until(options.lines);
+    return running!.lines();
+  } finally {
+    await running?.stop();
+  }
+}
+
+function start(
+  command: string,
+  args: readonly string[],
+  { cwd, brokers, cluster }: { cwd: string; brokers: string[]; cluster: string },
+) {
   const child = spawn(command, args, {
-    cwd: options.cwd,
+    cwd,
     env: {
       ...process.env,
       BROKERS: brokers.join(','),
@@ -159,31 +216,26 @@ async function printed(
     }).catch((cause: unknown) => {
       throw new Error(`${(cause as Error).message}: ${output}${errors.slice(-2000)}`, { cause });
     });
-  try {
-    await until(1);
-    await paris.write({ key: 'a', title: 'older, and lost', hlc: 100n });
-    await paris.write({ key: 'b', title: 'second', hlc: 300n });
-    await until(2);
-    await tokyo.write({ key: 'a', hlc: 400n });
-    await until(options.lines);
-    return lines();
-  } finally {
+  const stop = async (): Promise<void> => {
     child.kill('SIGKILL');
     await exited;
-    await Promise.all([tokyo.close(), paris.close()]);
-  }
+  };
+  return { lines, until, stop };
 }
 
 describeWithKafka('the recipes for consumers', () => {
-  test('in kafkajs', async () => {
-    const { code, expected } = recipe('js');
+  test.each([
+    ['in kafkajs', '### kafkajs', writeOnTwoNodes],
+    ['for whole transactions', '### Whole transactions', writeWithCrashes],
+  ])('%s', async (_, heading, write) => {
+    const { code, expected } = recipe('js', heading);
     // In the folder of the package, so that it finds kafkajs.
     const file = join(projectRoot, `.kafka-recipe-${process.pid}.mjs`);
     writeFileSync(file, code);
     try {
-      expect(await printed(process.execPath, [file], { cwd: projectRoot, lines: expected.length })).toEqual(
-        expected,
-      );
+      expect(
+        await printed(process.execPath, [file], { cwd: projectRoot, lines: expected.length, write }),
+      ).toEqual(expected);
     } finally {
       rmSync(file);
     }

@@ -2,11 +2,17 @@ import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
-import { commits, writeChanges } from '#testing/changes.ts';
+import { commits, places, writeChanges } from '#testing/changes.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import type { WriteChange } from '../../model/changes/change.ts';
 import { ChangeReader } from './change-reader.ts';
-import { ChangeMessages, type ChangeMessage, type Commit, type DecodedChange } from './message.ts';
+import {
+  ChangeMessages,
+  type ChangeMessage,
+  type Commit,
+  type DecodedChange,
+  type TransactionPlace,
+} from './message.ts';
 import { ProtoWriters } from './proto-writer.ts';
 import { changeProtoFile } from './codec.ts';
 
@@ -19,9 +25,9 @@ const messages = new ChangeMessages(schema);
 const writers = new ProtoWriters();
 const write = writers.of(parsed().lookupType('pgquorum.v1.Change'));
 
-function encoded(change: WriteChange, commit: Commit): Buffer {
+function encoded(change: WriteChange, commit: Commit, place?: TransactionPlace): Buffer {
   const into = new BackwardBytes(1024);
-  write(messages.message(change, commit, { id: '1:2.abc', originName: 'eü' }), into);
+  write(messages.message(change, commit, { id: '1:2.abc', originName: 'eü', place }), into);
   return Buffer.from(into.view());
 }
 const plain = (bytes: Buffer): DecodedChange =>
@@ -45,8 +51,9 @@ const readerOf = (change: WriteChange): ChangeReader => {
 describe('the reader of common changes', () => {
   test("reads what the schema's reader reads, and rows share the table that it was told of", () => {
     fc.assert(
-      fc.property(writeChanges, commits, (change, commit) => {
-        const bytes = encoded(change, commit);
+      fc.property(writeChanges, commits, places, (change, commit, place) => {
+        const bytes = encoded(change, commit, place);
+        expect(plain(bytes).place).toEqual(place);
         const found = readerOf(change).read(bytes);
         const common = change.version.crdt === null && change.row?.values.every((value) => value !== null);
         if (found === null) {

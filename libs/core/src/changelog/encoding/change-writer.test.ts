@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { BackwardBytes } from './backward-bytes.ts';
-import { commits, writeChanges as change } from '#testing/changes.ts';
+import { commits, places, writeChanges as change } from '#testing/changes.ts';
 import { ChangeWriter } from './change-writer.ts';
 import { ChangeMessages, type Commit } from './message.ts';
 import { ProtoWriters } from './proto-writer.ts';
@@ -25,14 +25,20 @@ describe('the writer of common changes', () => {
   test("writes what the schema's writer writes, byte for byte, whatever it has written before", () => {
     const writer = new ChangeWriter(schema, writers, messages);
     const list = fc.array(
-      fc.record({ change, commit: fc.nat({ max: 1 }), name: fc.nat({ max: 1 }), id: fc.string() }),
+      fc.record({
+        change,
+        commit: fc.nat({ max: 1 }),
+        name: fc.nat({ max: 1 }),
+        id: fc.string(),
+        place: places,
+      }),
       { minLength: 1, maxLength: 5 },
     );
     fc.assert(
       fc.property(list, fc.tuple(commits, commits), fc.constantFrom(1, 4096), (all, two, capacity) => {
         for (const one of all) {
           const commit: Commit = two[one.commit]!;
-          const about = { id: one.id, originName: ['eu', ''][one.name]! };
+          const about = { id: one.id, originName: ['eu', ''][one.name]!, place: one.place };
           expect(written((into) => writer.write(one.change, commit, about, into), capacity)).toBe(
             written((into) => writeChange(messages.message(one.change, commit, about), into), capacity),
           );

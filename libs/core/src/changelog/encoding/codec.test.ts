@@ -405,6 +405,14 @@ describe('changes that leave something out', () => {
     ['a base', { ...whole, base: { dot } }],
     ['a delta, in which a null is not an unchanged value', { ...whole, row: null, delta, base: { dot } }],
     ['an operation', { ...whole, row: null, seen: { 3: 14 }, base: { dot, seen: { 3: 13 } } }],
+    [
+      'a delta that is shown as a whole row',
+      { ...whole, row: null, delta, shown: whole.row!, base: { dot } },
+    ],
+    [
+      'an operation that is shown with a row',
+      { ...whole, row: null, shown: whole.row!, seen: { 3: 14 }, base: { dot, seen: { 3: 13 } } },
+    ],
   ])('a message keeps %s', (_, change) => {
     expect(roundTrip(change)).toStrictEqual(change);
     expect(roundTrip(change)).toStrictEqual(change); // the reader of common changes knows the table now

@@ -19,6 +19,19 @@ export const isWholeRow = (row: RowDelta): row is RowImage => !row.values.includ
 /** The whole row that consumers outside the cluster get. Null for a tombstone. */
 export const shownRow = ({ row, shown }: WriteChange): RowImage | null => row ?? shown ?? null;
 
+/**
+ * Gives a delta or an operation a whole row from the state that its key has now. `isLater` says whether the key has
+ * changed since. Returns null if that state has no values for it.
+ */
+export function withWholeRow(change: WriteChange, state: WriteChange, isLater: boolean): WriteChange | null {
+  if (state.row === null) return null;
+  const { delta, ...rest } = change;
+  if (delta === undefined) return isLater ? { ...change, shown: state.row } : state;
+  const row = fillDelta(delta, state.row);
+  if (row === null || !isWholeRow(row)) return null;
+  return isLater ? { ...change, shown: row } : { ...rest, row };
+}
+
 /** The columns of the shown row that were read from a later state. */
 export function laterColumns({ row, delta, shown }: WriteChange): string[] {
   if (row !== null || shown === undefined) return [];

@@ -1,0 +1,3 @@
+import { kafkaLogContract } from './kafka-log.ts';
+
+await kafkaLogContract(4);

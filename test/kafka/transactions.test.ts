@@ -1,0 +1,122 @@
+/** Transactions in a topic with one partition: what its messages say, and what its reader returns. */
+import { describe, expect, test } from '@jest/globals';
+import { CloudEventEncoder } from '#core/changelog/encoding/cloud-event.ts';
+import { changeCodec, changeType, type ChangeEncoder } from '#core/changelog/encoding/codec.ts';
+import { DebeziumEncoder } from '#core/changelog/encoding/debezium.ts';
+import { TopicConnection } from '#core/changelog/kafka/client.kafka.ts';
+import { fetchMessages } from '#core/changelog/kafka/fetch.kafka.ts';
+import { inspectTopic } from '#core/changelog/kafka/topic.kafka.ts';
+import type { LogBatch } from '#core/model/changes/change.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { beginning, keysOf, newLog, openReader, openWriter, read, type Log } from './kafka-log-fixture.ts';
+
+const availability = await kafkaAvailable();
+if (availability.kind === 'unavailable')
+  process.stderr.write(`skipped: transactions in Kafka (${availability.reason})\n`);
+const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+
+const settings = { partitions: 1 };
+const puts = (...keys: string[]) => keys.map((key) => ({ key, kind: 'put' as const }));
+/** All that the topic gets of a transaction whose feed crashes. */
+const begun = (batch: LogBatch): LogBatch => ({ ...batch, position: null });
+
+async function messagesIn({
+  kafka,
+  topic,
+}: Log): Promise<{ value: Buffer; headers: Record<string, string> }[]> {
+  const connection = new TopicConnection(kafka, topic);
+  const found: { value: Buffer; headers: Record<string, string> }[] = [];
+  const partitions = [{ partition: 0, offset: 0n, leaderEpoch: -1 }];
+  const asked = { topic, partitions, waitMs: 0, bytesMax: 2 ** 20, partitionBytesMax: 2 ** 20 };
+  try {
+    await inspectTopic(connection);
+    await connection.ask([0], async (leader, _, library) => {
+      const [fetched] = await fetchMessages(leader, asked, library);
+      for (const { value, headers } of fetched!.batches.flatMap(({ records }) => records))
+        found.push({ value: value!, headers: Object.fromEntries(headers.map((pair) => pair.map(String))) });
+    });
+  } finally {
+    connection.destroy();
+  }
+  return found;
+}
+
+const formats: [string, ChangeEncoder, (value: Buffer) => unknown][] = [
+  [
+    'protobuf',
+    changeCodec(),
+    (value) => changeType().toObject(changeType().decode(value), { defaults: true })['transaction'],
+  ],
+  [
+    'CloudEvents',
+    new CloudEventEncoder({ cluster: 'c', nameOf: String }),
+    (value) => JSON.parse(String(value)).data.transaction,
+  ],
+  [
+    'Debezium',
+    new DebeziumEncoder({ name: 'n', cluster: 'c', withSchema: false, tableOf: () => undefined }),
+    (value) => {
+      const { source } = JSON.parse(String(value));
+      return { index: source.tx_index, last: source.tx_last };
+    },
+  ],
+];
+
+describeWithKafka('a topic with one partition', () => {
+  test.each(formats)(
+    'says in %s where a transaction ends, also if its last batch is empty',
+    async (_, codec, placeIn) => {
+      const log = await newLog();
+      const writer = await openWriter(log, { settings, codec });
+      for (const part of log.source.parts(puts('a', 'b', 'c'))) await writer.append([part]);
+      await writer.append([{ ...log.source.batch(puts('d')), rowByRow: 'fetched' }]);
+      const messages = await messagesIn(log);
+      expect(messages.map(({ value }) => placeIn(value))).toMatchObject([
+        { index: 0, last: false },
+        { index: 1, last: false },
+        { index: 2, last: true },
+        { index: 0, last: true },
+      ]);
+      expect(
+        messages.map(({ headers }) => [headers['tx-index'], headers['tx-last'], headers['row-by-row']]),
+      ).toEqual([
+        ['0', undefined, undefined],
+        ['1', undefined, undefined],
+        ['2', 'true', undefined],
+        ['0', 'true', 'fetched'],
+      ]);
+    },
+  );
+
+  test('returns a transaction once and whole after its feed has crashed in it and gone back', async () => {
+    const log = await newLog();
+    const [first, second] = [log.source.batch(puts('a')), log.source.batch(puts('b', 'c', 'd'))];
+    const crashed = await openWriter(log, { settings });
+    await crashed.append([first, begun(second)]);
+    await crashed.close();
+    const reader = openReader(log);
+    const signal = new AbortController().signal;
+    const ask = async (from: typeof beginning) => {
+      const until = new Map([[0, (await reader.positions()).get(0)!.end]]);
+      return reader.hasTransaction({ from, until, signal });
+    };
+    const [before] = await read(reader, 1);
+    const held = new Map([[0, before!.position!]]);
+    // A node that has the first transaction has all that it can get, although the topic goes on.
+    expect([await ask(beginning), await ask(held)]).toEqual([true, false]);
+    await (await openWriter(log, { settings })).append([first, second]);
+    expect(await ask(held)).toBe(true);
+    const batches = await read(reader, 3, held);
+    expect(batches.map((batch) => [keysOf([batch]), batch.rowByRow])).toEqual([[['b', 'c', 'd'], undefined]]);
+  });
+
+  test('never returns a transaction whose end does not come', async () => {
+    const log = await newLog();
+    await (await openWriter(log, { settings })).append([begun(log.source.batch(puts('a', 'b', 'c')))]);
+    await (await openWriter(log, { settings })).append([log.source.batch(puts('d'))]);
+    const reported: number[] = [];
+    const reader = openReader(log, { observer: { brokenOff: ({ changes }) => reported.push(changes) } });
+    expect(keysOf(await read(reader, 1))).toEqual(['d']);
+    expect(reported).toEqual([2]);
+  });
+});

@@ -1,0 +1,119 @@
+/** Transactions arrive whole through Kafka, with the default number of partitions. */
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import pg from 'pg';
+import { changeCodec } from '#core/changelog/encoding/codec.ts';
+import { KafkaLogWriter } from '#core/changelog/kafka/writer.kafka.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { topicName } from '#core/model/names.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import { sharedKafka } from '#testing/broker.kafka.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
+import { kafkaAvailable } from '#testing/kafka-jars.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { readTopicToEnd } from '../../apps/replicator/src/change-log.ts';
+import { BatchSource } from '../changelog/log-batches.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
+
+const availability = await kafkaAvailable();
+if (availability.kind === 'unavailable')
+  process.stderr.write(`skipped: whole transactions through Kafka (${availability.reason})\n`);
+const describeWithKafka = availability.kind === 'available' ? describe : describe.skip;
+
+describeWithKafka('through Kafka', () => {
+  let fresh: FreshNodes;
+  let nodes: readonly ClusterNode[];
+  let brokers: string[];
+  let clients: [origin: pg.Client, target: pg.Client, locker: pg.Client];
+
+  const settingsOf = (more: Record<string, string> = {}) =>
+    settingsFor(fresh.nodes, fresh.cluster, { PGQUORUM_KAFKA_BROKERS: brokers.join(','), ...more });
+
+  async function replicate(more: Record<string, string> = {}): Promise<AsyncDisposable> {
+    const replicator = await startReplicator(
+      settingsOf(more),
+      createLogger({ app: 'test', level: 'silent' }),
+    );
+    return { [Symbol.asyncDispose]: () => replicator.close() };
+  }
+
+  beforeAll(async () => {
+    ({ brokers } = await sharedKafka());
+    fresh = await freshNodes({ count: 2 });
+    const listed = fresh.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
+    nodes = await foundCluster({ nodes: listed, cluster: fresh.cluster, log: 'kafka' });
+    await createCollection({
+      nodes: listed,
+      name: 'docs',
+      definition: { ...testDefinition, dimension: 768 },
+    });
+    const [origin, target] = listed.map(({ url }) => url);
+    clients = [new pg.Client(origin), new pg.Client(target), new pg.Client(target)];
+    for (const client of clients) await client.connect();
+  });
+
+  afterAll(async () => {
+    for (const client of clients) await client.end();
+    await fresh[Symbol.asyncDispose]();
+  });
+
+  const balances = async (): Promise<string> => {
+    const { rows } = await clients[1].query<{ all: string | null }>(
+      `select string_agg(metadata ->> 'balance', ' ' order by id) as all from docs`,
+    );
+    return rows[0]!.all ?? '';
+  };
+  const transfer = (from: string, to: string, amount: number) =>
+    clients[0].query(
+      `update docs set metadata = jsonb_build_object('balance', (metadata ->> 'balance')::int
+        + case id when $1 then -$3::int else $3::int end) where id in ($1, $2)`,
+      [from, to, amount],
+    );
+
+  test('a feed that is behind on busy rows tears no transfer, and neither does a row lock', async () => {
+    const [origin, , locker] = clients;
+    {
+      await using _ = await replicate();
+      await origin.query(
+        `insert into docs (id, embedding, metadata)
+         select id, (select array_agg(sin(n)) from generate_series(1, 768) n)::vector, '{"balance": 100}'
+         from unnest('{a,b,c}'::text[]) id`,
+      );
+      await eventually('the accounts have arrived', async () => (await balances()) === '100 100 100');
+    }
+    await transfer('a', 'b', 10);
+    await transfer('b', 'c', 30);
+    await locker.query(`begin; select from docs where id = 'c' for update`);
+    await using _ = await replicate();
+    await eventually(
+      'a change is parked',
+      async () => (await clients[1].query('select from pgquorum.parked')).rowCount! > 0,
+    );
+    await eventually('a transfer has arrived', async () => (await balances()) !== '100 100 100');
+    expect(await balances()).toBe('90 110 100');
+    await locker.query('rollback');
+    await eventually('both have arrived', async () => (await balances()) === '90 80 130');
+  });
+
+  test('a node is lost in the middle of a transaction: nothing of it is applied, and nobody waits for it', async () => {
+    const [origin, target] = nodes as [ClusterNode, ClusterNode];
+    const writer = await KafkaLogWriter.open({
+      kafka: { brokers },
+      topic: topicName(fresh.cluster, origin.name),
+      origin: origin.number,
+      originName: origin.name,
+      codec: changeCodec(),
+      settings: { partitions: 1 },
+    });
+    const batch = new BatchSource(origin.number).batch([{ key: 'a', kind: 'delete' }]);
+    const gap = { kind: 'gap', collection: 'docs', reason: 'never applied' } as const;
+    const begun = { ...batch, changes: [gap, ...batch.changes], commitLsn: 2n ** 60n, position: null };
+    await writer.append([begun]).finally(() => writer.close());
+    await using _ = await replicate({ PGQUORUM_REPLICATOR_NODES: target.name });
+    await readTopicToEnd({ settings: settingsOf() }, origin, [target], new AbortController().signal);
+    expect((await clients[1].query('select from pgquorum.pause')).rowCount).toBe(0);
+  });
+});
