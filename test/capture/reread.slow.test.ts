@@ -7,6 +7,7 @@ import { foundOn, foundTestCluster, openWal } from '#testing/cluster.pg.ts';
 import { startServers } from '#testing/servers.pg.ts';
 import { columnOf, SlotReading, startOf } from '#testing/slot-reading.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { laterColumns } from '#core/model/changes/delta.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
 
 const dimension = 1024; // 4 kB, so it is stored out of line, and the WAL of an update that does not change it lacks it
@@ -126,7 +127,7 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
   });
 });
 
-test('unchanged values that the WAL leaves out are re-read, and columns of two moments are never mixed', async () => {
+test('unchanged values that the WAL leaves out are re-read, and never pass for those of another moment', async () => {
   await using cluster = await foundTestCluster({ count: 2 });
   await cluster.create('docs', { dimension });
   await using reading = await SlotReading.start(cluster);
@@ -168,17 +169,12 @@ test('unchanged values that the WAL leaves out are re-read, and columns of two m
       at.writes.some((change) => change.key[0] === key && dotText(change.version.dot) === dot),
     ),
   );
-  // A re-read may already return later writes. Each write must still be followed by one delivery.
   await reading.until('as many deliveries as writes', (at) => at.writes.length === keys + writes);
   for (const change of reading.writes)
-    expect([change.key, metadataOf(change).vector]).toEqual([change.key, firstOf(change)]);
-  // Each dot must always have the same content.
-  const contents = new Map<string, string>();
-  for (const change of reading.writes) {
-    const content = JSON.stringify(metadataOf(change));
-    expect(contents.get(dotText(change.version.dot)) ?? content).toBe(content);
-    contents.set(dotText(change.version.dot), content);
-  }
+    if (change.row === null) expect(laterColumns(change)).toEqual(['embedding']);
+    else expect([change.key, metadataOf(change).vector]).toEqual([change.key, firstOf(change)]);
+  // Each write comes as itself, not as a later one.
+  expect(new Set(reading.writes.map(({ version }) => dotText(version.dot))).size).toBe(keys + writes);
 });
 
 test('reads an update again with a toasted text key, values without binary form, or another key type', async () => {
@@ -227,17 +223,19 @@ test('a re-read has the columns that came after the stream was last told of the 
     for (;;) {
       const batch = await batches.next();
       if (batch.done === true) throw new Error('the log has ended');
-      for (const change of batch.value.changes) if (change.kind === 'write') return change;
+      for (const change of batch.value.changes)
+        if (change.kind === 'write' && !change.version.deleted) return change;
     }
   };
   expect(firstOf(await nextWrite())).toBe(1);
-  // In the WAL, the first update comes before the new column. The state that is read for it already has the last write.
-  await cluster.query(0, `update docs set metadata = '{"n":1}'`);
+  // In the WAL, the first update comes before the new column. It changes the key, so it cannot be a delta. The state
+  // that is read for it already has the last write.
+  await cluster.query(0, `update docs set id = 'other'`);
   await cluster.query(0, 'alter table docs add note text');
   await cluster.query(0, `update docs set note = 'kept'`);
   const [last] = await cluster.query<{ dot: string }>(
     0,
-    `select origin || '.' || counter as dot from pgquorum.version_docs`,
+    `select origin || '.' || counter as dot from pgquorum.version_docs where id = 'other'`,
   );
   const read = await nextWrite();
   expect(dotText(read.version.dot)).toBe(last!.dot);

@@ -28,7 +28,8 @@ export class TransactionPlaces<C extends Change = Change> {
   place(batch: Omit<LogBatch, 'changes'>, changes: readonly C[]): PlacedChange<C>[] {
     const ends = batch.position !== null;
     const all = this.#held === null ? changes : [this.#held, ...changes];
-    const rowByRow = batch.rowByRow === 'partitions' ? batch.rowByRow : (this.#rowByRow ?? batch.rowByRow);
+    // A size tells readers not to hold the transaction, so no other reason replaces it.
+    const rowByRow = this.#rowByRow === 'size' ? 'size' : (batch.rowByRow ?? this.#rowByRow);
     const isAlone = rowByRow === 'partitions';
     const ready = ends || isAlone ? all : all.slice(0, -1);
     const first = this.#index;

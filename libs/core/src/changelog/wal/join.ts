@@ -52,6 +52,8 @@ export interface Reread {
   readonly version: Version;
   /** The key's `seen` must cover this clock. Null means the clock of its version. */
   readonly seen: Clock | null;
+  /** The delta or the operation that the WAL has, if only its whole row is wanted. */
+  readonly change?: WriteChange;
 }
 
 /** A conflict record, and the state that it has reached according to the WAL. */
@@ -242,9 +244,10 @@ export class TransactionJoin {
           this.dropped ? { ...entry, before: undefined } : entry,
           rows?.get(text),
         );
-        if (change === null || (!this.deltas && lacksRow(change)))
-          reread.push({ collection, key: entry.key, version: entry.version, seen: entry.seen });
-        else changes.push(change);
+        const { key, version, seen } = entry;
+        if (change === null) reread.push({ collection, key, version, seen });
+        else if (this.deltas || !lacksRow(change)) changes.push(change);
+        else reread.push({ collection, key, version, seen, change });
       }
     }
     changes.push(...this.conflicts.map(conflictChange));

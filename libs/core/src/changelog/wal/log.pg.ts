@@ -31,7 +31,7 @@ export interface WalOptions {
   readonly transactionBytesMax: number;
   /**
    * Set for a reader that has the earlier rows: it gets deltas and operations on CRDT fields as they are in the WAL
-   * (model/changes/delta.ts). For other readers the whole states of these keys are read from the tables.
+   * (model/changes/delta.ts). For other readers whole rows are read from the tables as well.
    */
   readonly deltas?: boolean;
   /** If set, `slot` is the name of a temporary copy of one of these slots. See SlotOptions. */

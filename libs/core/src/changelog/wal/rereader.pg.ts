@@ -2,6 +2,9 @@
  * Completes transactions for which the WAL is not enough, by reading from the origin's tables. One read serves many
  * consecutive transactions, so a reader that is far from its origin does not pay round trips for each of them.
  *
+ * Readers outside the cluster need whole rows, but the nodes that read the same topic need exactly what a transaction
+ * wrote. So a delta stays what it is and only gets a row to show. A later state takes its place only if the row is gone.
+ *
  * Invariant: transactions leave in the order in which they came, and about `bytesMax` of states are in memory at most.
  */
 import type pg from 'pg';
@@ -15,6 +18,7 @@ import {
   type RowByRow,
   type WriteChange,
 } from '../../model/changes/change.ts';
+import { shownRow, withWholeRow } from '../../model/changes/delta.ts';
 import { sameClock } from '../../model/clocks/clock.ts';
 import { sameDot, type NodeNumber } from '../../model/clocks/dot.ts';
 import { isPgquorumError } from '../../platform/errors/error.ts';
@@ -40,6 +44,8 @@ export interface RereaderOptions {
   readonly fallback: ReplicaFallback | null;
   readonly signal: AbortSignal;
   readonly bytesMax: number;
+  /** A transaction goes row by row if its states are larger than this together. */
+  readonly transactionBytesMax: number;
   /** How many keys are read in one statement. */
   readonly keysMax: number;
   /** Called with the bytes that were read, for the bandwidth limit. */
@@ -137,17 +143,20 @@ export class Rereader {
     const gaps = new Map(joined.gaps);
     let changes: Change[] = [...joined.changes];
     let bytes = changes.length === 0 ? 0 : joined.bytes;
+    let total = bytes;
     let rowByRow: RowByRow | undefined = joined.tooLarge ? 'size' : undefined;
     for (const [collection, wanted] of Map.groupBy(joined.reread, (one) => one.collection))
       try {
         let at = 0;
         for await (const found of queues.get(collection)!.take(wanted.length)) {
-          const states = found.filter((state) => state !== null);
+          const { states, isFetched } = changesOf(found, wanted.slice(at, at + found.length));
+          total += rowBytes(states);
+          if (total > this.#options.transactionBytesMax) rowByRow = 'size';
           if (changes.length > 0 && bytes + rowBytes(states) > this.#options.bytesMax) {
             yield this.#batch(transaction, { changes, bytes, position: null, rowByRow });
             [changes, bytes] = [[], 0];
           }
-          if (found.some((state, offset) => isNewer(state, wanted[at + offset]!))) rowByRow ??= 'fetched';
+          if (isFetched) rowByRow ??= 'fetched';
           at += found.length;
           changes.push(...states);
           bytes += rowBytes(states);
@@ -228,9 +237,26 @@ class StateQueue {
   }
 }
 
+/** Returns what is sent for the states that were read. `isFetched` says whether a later state is among it. */
+function changesOf(
+  found: readonly Found[],
+  wanted: readonly Reread[],
+): { states: WriteChange[]; isFetched: boolean } {
+  const states: WriteChange[] = [];
+  let isFetched = false;
+  for (const [at, state] of found.entries()) {
+    if (state === null) continue;
+    const { change } = wanted[at]!;
+    const isLater = isNewer(state, wanted[at]!);
+    const exact = change === undefined ? null : withWholeRow(change, state, isLater);
+    isFetched ||= exact === null && isLater;
+    states.push(exact ?? state);
+  }
+  return { states, isFetched };
+}
+
 /** Whether the key was written again since the transaction for which it was read. */
-const isNewer = (state: Found, { version, seen }: Reread): boolean =>
-  state !== null &&
+const isNewer = (state: WriteChange, { version, seen }: Reread): boolean =>
   !(
     sameDot(state.version.dot, version.dot) &&
     sameClock(state.seen ?? state.version.clock, seen ?? version.clock)
@@ -249,6 +275,7 @@ export const reasonOf = (cause: unknown): string =>
 
 const rowBytes = (changes: readonly WriteChange[]): number =>
   changes.reduce(
-    (sum, { row }) => (row?.values ?? []).reduce((bytes, value) => bytes + (value?.length ?? 0), sum),
+    (sum, change) =>
+      (shownRow(change)?.values ?? []).reduce((bytes, value) => bytes + (value?.length ?? 0), sum),
     0,
   );
