@@ -161,7 +161,7 @@ export function openWal(
   options: Partial<WalOptions> = {},
 ): WalChangeLog {
   return new WalChangeLog({
-    node: origin.address,
+    node: options.node ?? origin.address,
     origin: origin.number,
     slot: start.source.slot!,
     sole: options.sole ?? true,

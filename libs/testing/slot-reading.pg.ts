@@ -2,6 +2,7 @@
 import pg from 'pg';
 import { readStart, type EdgeStart } from '#core/changelog/progress.pg.ts';
 import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
+import { shownRow } from '#core/model/changes/delta.ts';
 import type { WalChangeLog, WalOptions } from '#core/changelog/wal/log.pg.ts';
 import { openWal, type TestCluster } from './cluster.pg.ts';
 import { eventually, type WaitOptions } from './wait.ts';
@@ -87,6 +88,8 @@ export class SlotReading implements AsyncDisposable {
   }
 }
 
-/** The bytes of a column in a returned row. */
-export const columnOf = (change: WriteChange, name: string): Buffer | null =>
-  change.row!.values[change.row!.table.columns.findIndex((column) => column.name === name)] ?? null;
+/** The bytes of a column in a returned row, as consumers get it. */
+export function columnOf(change: WriteChange, name: string): Buffer | null {
+  const { table, values } = shownRow(change)!;
+  return values[table.columns.findIndex((column) => column.name === name)] ?? null;
+}

@@ -54,7 +54,9 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
           'loop; end $$',
       );
       const client = await cluster.client(0);
-      await client.query(`set synchronous_commit = off; update docs set metadata = '{"n":${n}}'`);
+      await client.query(
+        `set synchronous_commit = off; update docs set metadata = '{"n":${n}}', embedding = '${vector(n)}'`,
+      );
       return versionNow();
     };
     const crash = async () => {
@@ -69,14 +71,14 @@ describe.each([18, 16] as const)('on Postgres %i', (major) => {
     expect((await versionNow()).n).toBe('1');
     await cluster.query(0, `update docs set metadata = '{"n":3}'`);
     expect(await versionNow()).toEqual({ dot: lost.dot, n: '3' });
-    // The same with a reader. When it re-reads the synchronous update, it also sees the asynchronous one.
+    // The same with a reader. When it re-reads the synchronous update, it sees the vector of the asynchronous one.
     const kept = await writeAsync(4);
     await using reading = await SlotReading.start(cluster);
     const read = await reading.until('the re-read', ({ writes }) =>
-      writes.find((change) => metadataOf(change).n === 4),
+      writes.find((change) => firstOf(change) === 4),
     );
     await crash();
-    expect(dotText(read.version.dot)).toBe(kept.dot);
+    expect(laterColumns(read)).toEqual(['embedding']);
     expect(await versionNow()).toEqual(kept);
   });
 

@@ -228,12 +228,18 @@ async function endOfTopic(
   const positions = await topicEndIfAny(topic.kafka, topic.topic);
   if (positions === null) return null;
   const hasTransactionAfter = async (from: Positions): Promise<boolean> => {
-    const reader = new KafkaLogReader({ ...topic, origin: node.number, codec: changeCodec(), transactionBytesMax });
+    const reader = new KafkaLogReader({
+      ...topic,
+      origin: node.number,
+      codec: changeCodec(),
+      transactionBytesMax,
+    });
+    const late = AbortSignal.timeout(10_000);
     try {
-      return await reader.hasTransaction({ from, until: positions, signal });
+      return await reader.hasTransaction({ from, until: positions, signal: AbortSignal.any([signal, late]) });
     } catch (cause) {
-      // The edge of the node finds that too, and says so in its progress.
-      if (isPgquorumError(cause) && cause.code === 'position_lost') return true;
+      // Without an answer the caller goes on waiting. An edge that has lost its position says so itself.
+      if (late.aborted || (isPgquorumError(cause) && cause.code === 'position_lost')) return true;
       throw cause;
     } finally {
       await reader.close();

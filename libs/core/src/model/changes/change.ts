@@ -159,7 +159,10 @@ export const isDataChange = (change: Change): change is DataChange =>
 /** The approximate memory that a change uses, for memory limits. */
 export const changeBytes = (change: DataChange): number =>
   change.kind === 'write'
-    ? ((change.delta ?? change.row)?.values ?? []).reduce((sum, value) => sum + (value?.length ?? 0), 200)
+    ? ((change.row ?? change.shown ?? change.delta)?.values ?? []).reduce(
+        (sum, value) => sum + (value?.length ?? 0),
+        200,
+      )
     : 200;
 
 /** A position in one stream of a log: an LSN in the WAL, an offset in Kafka. It only grows along a stream. */

@@ -94,8 +94,6 @@ export async function waitForNoParkedChanges(
   );
 }
 
-const standingPolls = 5;
-
 export interface TopicApplied {
   /** The end of the topic, for each stream. */
   readonly positions: ReadonlyMap<number, bigint>;
@@ -138,11 +136,11 @@ export async function hasAppliedTopic(
           ([stream, end]) => offsetOf(end) > offsetOf(at.get(stream) ?? beforeAll),
         );
         if (!behind || rows.some(({ lost }) => lost)) return true;
-        // The topic is asked once for each place where the node stands still.
+        // The topic is asked when the node stands still, and then rarely.
         const place = [...at].join();
         stands.polls = place === stands.at ? stands.polls + 1 : 0;
         stands.at = place;
-        if (stands.polls === standingPolls && !(await hasTransactionAfter(at))) return true;
+        if (stands.polls % 100 === 5 && !(await hasTransactionAfter(at))) return true;
         if (!isReported) onBehind?.(name);
         isReported = true;
         return false;
