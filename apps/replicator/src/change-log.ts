@@ -114,7 +114,7 @@ export async function openReader(
     origin: origin.number,
     codec: changeCodec(),
     generation: start.source.generation === '' ? null : start.source.generation,
-    transactionBytesMax: replication.settings.transactionBytesMax,
+    wholeBytesMax: replication.settings.wholeTransactionBytesMax,
     observer: observerOf(replication, 'reading'),
     pace,
   });
@@ -168,7 +168,7 @@ export function openTopic(
     origin: origin.number,
     codec: changeCodec(),
     generation,
-    transactionBytesMax: replication.settings.transactionBytesMax,
+    wholeBytesMax: replication.settings.wholeTransactionBytesMax,
     observer: observerOf(replication, 'publishing'),
   });
 }
@@ -223,7 +223,7 @@ async function endOfTopic(
   node: ClusterNode,
   signal: AbortSignal,
 ): Promise<TopicApplied | null> {
-  const { transactionBytesMax } = settings;
+  const wholeBytesMax = settings.wholeTransactionBytesMax;
   const topic = { kafka: kafkaAddress(settings), topic: topicName(settings.cluster, node.name) };
   const positions = await topicEndIfAny(topic.kafka, topic.topic);
   if (positions === null) return null;
@@ -232,7 +232,7 @@ async function endOfTopic(
       ...topic,
       origin: node.number,
       codec: changeCodec(),
-      transactionBytesMax,
+      wholeBytesMax,
     });
     const late = AbortSignal.timeout(10_000);
     try {

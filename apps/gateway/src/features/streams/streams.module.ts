@@ -53,7 +53,7 @@ function channelsOf(settings: Settings, nodes: Nodes): ChangeChannel[] {
           topic: topicName(cluster, node.name),
           origin: node,
           codec: changeCodec(),
-          transactionBytesMax,
+          wholeBytesMax: settings.wholeTransactionBytesMax,
         }),
   );
   return sources.map((source) => new ChangeChannel(source));

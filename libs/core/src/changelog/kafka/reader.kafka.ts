@@ -46,15 +46,15 @@ export interface KafkaLogReaderOptions {
   readonly generation?: string | null | undefined;
   /** How many bytes may be fetched ahead of the consumer. Default: 8 MiB. A single message may exceed the limit. */
   readonly bytesAheadMax?: number | undefined;
-  /** How many bytes of a transaction are held until its end. A larger one goes row by row. Default: 64 MiB. */
-  readonly transactionBytesMax?: number | undefined;
+  /** How many bytes of a transaction are held until its end. A larger one goes row by row. Default: 8 MiB. */
+  readonly wholeBytesMax?: number | undefined;
   readonly observer?: KafkaObserver | undefined;
   /** Limits the reading speed. Counts the fetched bytes in their compressed form. */
   readonly pace?: Pace | undefined;
 }
 
 const bytesAheadMaxDefault = 8 * 1024 * 1024;
-const transactionBytesMaxDefault = 64 * 1024 * 1024;
+const wholeBytesMaxDefault = 8 * 1024 * 1024;
 /** How long the broker waits if there is nothing new. An abort does not wait for it. */
 const fetchWaitMs = 500;
 const partitionBytesMax = 1024 * 1024;
@@ -141,14 +141,18 @@ export class KafkaLogReader implements ChangeLogReader {
     }
   }
 
-  async *#consume(queue: FetchQueue<Chunk>, left: Map<number, bigint> | null): AsyncGenerator<LogBatch, void, void> {
+  async *#consume(
+    queue: FetchQueue<Chunk>,
+    left: Map<number, bigint> | null,
+  ): AsyncGenerator<LogBatch, void, void> {
     const partitions = new Map<number, PartitionTransactions>();
     while (left?.size !== 0) {
       const chunk = await queue.take();
       if (chunk === null) return;
       const { partition, epoch, messages } = chunk.value;
       let transactions = partitions.get(partition);
-      if (transactions === undefined) partitions.set(partition, (transactions = this.#transactions(partition)));
+      if (transactions === undefined)
+        partitions.set(partition, (transactions = this.#transactions(partition)));
       yield* transactions.take(decoded(messages, { stream: partition, epoch, codec: this.#options.codec }));
       if (messages.at(-1)!.offset >= (left?.get(partition) ?? 0n)) left?.delete(partition);
       chunk.release();
@@ -156,7 +160,7 @@ export class KafkaLogReader implements ChangeLogReader {
   }
 
   #transactions(stream: number): PartitionTransactions {
-    const { topic, observer, transactionBytesMax: bytesMax = transactionBytesMaxDefault } = this.#options;
+    const { topic, observer, wholeBytesMax: bytesMax = wholeBytesMaxDefault } = this.#options;
     return new PartitionTransactions({
       stream,
       bytesMax,
@@ -307,7 +311,11 @@ export class KafkaLogReader implements ChangeLogReader {
    * Whether a transaction ends between the two positions. If none does, no reader gets further than `from` until the
    * feed sends more, which it never does if its origin is lost.
    */
-  async hasTransaction(between: { from: Positions; until: Positions; signal: AbortSignal }): Promise<boolean> {
+  async hasTransaction(between: {
+    from: Positions;
+    until: Positions;
+    signal: AbortSignal;
+  }): Promise<boolean> {
     for await (const { position } of this.read(between)) if (position !== null) return true;
     between.signal.throwIfAborted();
     return false;

@@ -116,8 +116,8 @@ test('a transaction of many changes waits for its end, and then comes in batches
 test('a transaction above the limit is not held, and is ended if it breaks off', () => {
   const begun = transaction(1, 5000).slice(0, 3500);
   const parts = Array.from({ length: 3 }, () => [1000, null, 'size']);
-  expect(shapes(read(begun, { bytesMax: 1_500_000 }).batches)).toEqual(parts);
-  expect(shapes(read([...begun, ...transaction(2, 1)], { bytesMax: 1_500_000 }).batches)).toEqual([
+  expect(shapes(read(begun, { bytesMax: 900_000 }).batches)).toEqual(parts);
+  expect(shapes(read([...begun, ...transaction(2, 1)], { bytesMax: 900_000 }).batches)).toEqual([
     ...parts,
     [500, 3499n, 'size'],
     [1, 3500n, undefined],

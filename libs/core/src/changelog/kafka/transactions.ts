@@ -12,7 +12,14 @@
  * transactions. No change is returned before the end of its transaction has arrived, unless it goes row by row because
  * of its size.
  */
-import type { Change, LogBatch, Position, RowByRow } from '../../model/changes/change.ts';
+import {
+  changeBytes,
+  isDataChange,
+  type Change,
+  type LogBatch,
+  type Position,
+  type RowByRow,
+} from '../../model/changes/change.ts';
 import { eventId } from '../encoding/codec.ts';
 import type { Commit, DecodedChange } from '../encoding/message.ts';
 
@@ -31,8 +38,6 @@ export interface Message extends DecodedChange {
 /** The largest batch. A larger transaction is split into several batches. */
 const batchChangesMax = 1000;
 const batchBytesMax = 4 * 1024 * 1024;
-/** Approximate memory of a decoded change, without its message. */
-const changeBytes = 400;
 /** A transaction takes its commit time a moment before it gets its LSN, so the two orders differ slightly. */
 const commitOrderSlackMs = 1000;
 
@@ -50,7 +55,7 @@ class Open {
   position: Position = -1n;
   /** The changes that were not returned yet. */
   parts: Part[] = [];
-  /** The memory of all changes so far. */
+  /** The size of all changes so far, counted as an edge counts it. */
   bytes = 0;
   #next = 0;
   /** The ids of the changes in `parts`. Null until a message comes out of turn. */
@@ -71,14 +76,16 @@ class Open {
     if (part === undefined || isFull(part)) this.parts.push((part = { changes: [], bytes: 0 }));
     part.changes.push(change);
     part.bytes += bytes;
-    this.bytes += bytes + changeBytes;
+    this.bytes += isDataChange(change) ? changeBytes(change) : bytes;
   }
 
   /** Compares ids and not indexes, because a feed that reads rows again may send other changes than the one before. */
   #isRepeated(change: Change, index: number): boolean {
     if (this.rowByRow === 'size' || this.rowByRow === 'partitions') return false;
     if (index !== this.#next)
-      this.#ids ??= new Set(this.parts.flatMap(({ changes }) => changes.map((one) => eventId(one, this.commit))));
+      this.#ids ??= new Set(
+        this.parts.flatMap(({ changes }) => changes.map((one) => eventId(one, this.commit))),
+      );
     this.#next = index + 1;
     if (this.#ids === null) return false;
     const before = this.#ids.size;
@@ -86,7 +93,8 @@ class Open {
   }
 }
 
-const isFull = ({ changes, bytes }: Part): boolean => changes.length >= batchChangesMax || bytes >= batchBytesMax;
+const isFull = ({ changes, bytes }: Part): boolean =>
+  changes.length >= batchChangesMax || bytes >= batchBytesMax;
 
 const isSame = (one: Commit, other: Commit): boolean =>
   one.commitLsn === other.commitLsn && one.origin === other.origin;
@@ -115,8 +123,10 @@ export class PartitionTransactions {
       const open = (this.#open ??= new Open(message));
       open.add(message);
       if (open.bytes > this.#options.bytesMax && open.rowByRow !== 'partitions') open.rowByRow = 'size';
-      if (open.rowByRow === 'partitions' ? isFull(open.parts[0]!) : message.place?.last) yield* this.#end(open);
-      else if (open.rowByRow === 'size' && open.parts.length > 1) yield* this.#batches(open, open.parts.length - 1);
+      if (open.rowByRow === 'partitions' ? isFull(open.parts[0]!) : message.place?.last)
+        yield* this.#end(open);
+      else if (open.rowByRow === 'size' && open.parts.length > 1)
+        yield* this.#batches(open, open.parts.length - 1);
     }
     // Messages that stand alone share a batch only to save work. They wait for nothing.
     if (this.#open?.rowByRow === 'partitions') yield* this.#end(this.#open);

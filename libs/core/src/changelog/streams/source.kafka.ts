@@ -13,7 +13,7 @@ export interface KafkaSourceOptions {
   readonly topic: string;
   readonly origin: { readonly name: string; readonly number: NodeNumber };
   readonly codec: ChangeCodec;
-  readonly transactionBytesMax: number;
+  readonly wholeBytesMax: number;
 }
 
 /** Counted in messages of one partition. */
@@ -50,14 +50,14 @@ export class KafkaSource implements ChangeSource {
   }
 
   open({ generation, positions: _from }: OriginPosition): Promise<ChangeLogReader> {
-    const { kafka, topic, origin, codec, transactionBytesMax } = this.#options;
+    const { kafka, topic, origin, codec, wholeBytesMax } = this.#options;
     return Promise.resolve(
       new KafkaLogReader({
         kafka,
         topic,
         origin: origin.number,
         codec,
-        transactionBytesMax,
+        wholeBytesMax,
         generation: generation === '' ? null : generation,
       }),
     );

@@ -3,7 +3,8 @@
  * requests all do that, so there is one count for the process, which its metrics read.
  */
 
-export type RowByRowReason = 'size' | 'partitions' | 'fetched' | 'constraint' | 'refused' | 'copy' | 'delivery';
+export type RowByRowReason =
+  'size' | 'partitions' | 'fetched' | 'incomplete' | 'constraint' | 'refused' | 'copy' | 'delivery';
 
 export interface RowByRowCount {
   /** The name of the node that received the changes. */
@@ -32,7 +33,7 @@ export const rowByRowMetric = {
   name: 'pgquorum_row_by_row_changes_total',
   help:
     'Changes that may have become visible apart from their transaction, or out of its order. The reason is size, ' +
-    'partitions, fetched, constraint, refused, copy or delivery.',
+    'partitions, fetched, incomplete, constraint, refused, copy or delivery.',
   labelNames: ['target', 'reason'] as const,
   collect(this: Counter): void {
     this.reset();
