@@ -140,7 +140,9 @@ function joined(messages: readonly Buffer[]): DataChange[] {
 function encoded(changes: readonly DataChange[], bytes: BackwardBytes): Buffer {
   bytes.rewind();
   const count = changes.length;
-  writeRecords(bytes, count, (at) => codec.record(changes[at]!, commit, 'n1', { index: at, last: at === count - 1 }));
+  writeRecords(bytes, count, (at) =>
+    codec.record(changes[at]!, commit, 'n1', { index: at, last: at === count - 1 }),
+  );
   writeBatchHeader(bytes, { count, recordBytes: bytes.length, timeMs: 0, codec: 'none' });
   const batch = bytes.view();
   stampBatch(batch, { producerId: 1n, epoch: 0, sequence: 0 }, kafka.crc32c);

@@ -40,7 +40,7 @@ export class BatchSource {
     };
   }
 
-  /** The same in three batches, as capture returns a transaction for which it reads rows again. The last one is empty. */
+  /** The same in three batches, as capture may return it if it reads rows again. The last one is empty. */
   parts(ops: readonly WriteOp[]): LogBatch[] {
     const batch = this.batch(ops);
     const half = Math.ceil(ops.length / 2);

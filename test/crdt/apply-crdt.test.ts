@@ -77,7 +77,7 @@ test('operations on three nodes at once add up, without a conflict', async () =>
   await expectAlike(cluster);
 });
 
-test('operations that a reader finds waiting are sent as one state of each key, and later ones again', async () => {
+test('operations that a reader finds waiting are sent one by one, in the order of their commits', async () => {
   await using cluster = await openCluster(2);
   await cluster.query(0, `insert into docs values ('a', '[1,2,3]'), ('b', '[1,2,3]')`);
   const count = (key: string) => cluster.query(0, `select pgquorum.counter_add('docs', $1, 'views')`, [key]);
@@ -92,9 +92,10 @@ test('operations that a reader finds waiting are sent as one state of each key, 
     await reading.until('all is read', ({ position }) => position >= BigInt(end!.at));
     return reading.writes.map(({ key }) => key[0]!);
   };
-  expect(await readAll()).toEqual(['a', 'b', 'a', 'b']);
+  const waiting = Array.from({ length: 21 }, () => ['a', 'b']).flat();
+  expect(await readAll()).toEqual(waiting);
   await count('b');
-  expect(await readAll()).toEqual(['a', 'b', 'a', 'b', 'b']);
+  expect(await readAll()).toEqual([...waiting, 'b']);
   await reading.stop();
   cluster.replicate();
   await settled(cluster);

@@ -2,7 +2,7 @@
 import type { OnApplicationShutdown, OnModuleDestroy } from '@nestjs/common';
 import type { StreamPosition } from '#core/changelog/streams/position.ts';
 import type { ChangeStep, ChangeStreams } from '#core/changelog/streams/streams.ts';
-import { TransactionPlaces, type PlacedChange } from '#core/changelog/transaction-places.ts';
+import { TransactionPlaces, type PlacedChange } from '#core/changelog/encoding/transaction-places.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { isDataChange, type DataChange } from '#core/model/changes/change.ts';

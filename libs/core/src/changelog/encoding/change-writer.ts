@@ -13,7 +13,13 @@ import type { Version } from '../../model/versioning/version.ts';
 import { BackwardBytes, SwappedElements } from './backward-bytes.ts';
 import type { Base, ColumnImage, RowImage, TableImage, WriteChange } from '../../model/changes/change.ts';
 import { toForm } from './column-value.ts';
-import { commitMessage, type ChangeMessages, type Commit, type Envelope, type TransactionPlace } from './message.ts';
+import {
+  commitMessage,
+  type ChangeMessages,
+  type Commit,
+  type Envelope,
+  type TransactionPlace,
+} from './message.ts';
 import { tagOf, type ProtoWriters, type WriteMessage } from './proto-writer.ts';
 
 /** Returns false and writes nothing if the form cannot represent the value exactly. */
@@ -58,16 +64,12 @@ export class ChangeWriter {
 
   /** False for whole states, deltas and operations, which the generic writer encodes. */
   static canWrite(change: WriteChange): boolean {
-    if (change.delta !== undefined || change.shown !== undefined || change.base?.seen !== undefined) return false;
+    if (change.delta !== undefined || change.shown !== undefined || change.base?.seen !== undefined)
+      return false;
     return change.seen === null && change.losers.length === 0 && change.requests.length === 0;
   }
 
-  write(
-    change: WriteChange,
-    commit: Commit,
-    { id, originName, place }: Envelope,
-    into: BackwardBytes,
-  ): void {
+  write(change: WriteChange, commit: Commit, { id, originName, place }: Envelope, into: BackwardBytes): void {
     const tags = this.#tags;
     if (change.base !== undefined) this.#base(change.base, into);
     if (place !== undefined) this.#place(place, into);
@@ -255,7 +257,11 @@ function tagsOf(schema: Root) {
       transaction: tag(change, 'transaction', 2),
       base: tag(change, 'base', 2),
     },
-    place: { index: tag(place, 'index', 0), last: tag(place, 'last', 0), rowByRow: tag(place, 'rowByRow', 0) },
+    place: {
+      index: tag(place, 'index', 0),
+      last: tag(place, 'last', 0),
+      rowByRow: tag(place, 'rowByRow', 0),
+    },
     base: { dot: tag(type('Base'), 'dot', 2) },
     dot: { origin: tag(type('Dot'), 'origin', 0), counter: tag(type('Dot'), 'counter', 0) },
     version: {

@@ -49,7 +49,13 @@ export class CloudEventEncoder implements ChangeEncoder {
       [
         'data',
         isGap
-          ? JSON.stringify({ op: 'gap', collection: change.collection, reason: change.reason, lsn: lsnText(commit.commitLsn), transaction: place })
+          ? JSON.stringify({
+              op: 'gap',
+              collection: change.collection,
+              reason: change.reason,
+              lsn: lsnText(commit.commitLsn),
+              transaction: place,
+            })
           : changeJson(change, { commit, origin: originName, nameOf, place }),
       ],
     ]);

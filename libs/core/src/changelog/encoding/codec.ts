@@ -20,7 +20,14 @@ import { lsnText } from '../lsn.ts';
 import { BackwardBytes } from './backward-bytes.ts';
 import { ChangeReader } from './change-reader.ts';
 import { ChangeWriter } from './change-writer.ts';
-import { ChangeMessages, type ChangeMessage, type Commit, type DecodedChange, type Envelope, type TransactionPlace } from './message.ts';
+import {
+  ChangeMessages,
+  type ChangeMessage,
+  type Commit,
+  type DecodedChange,
+  type Envelope,
+  type TransactionPlace,
+} from './message.ts';
 import { ProtoWriters, type WriteMessage } from './proto-writer.ts';
 import { SharedHeaders, type RecordContent } from './record-batch.ts';
 
@@ -143,7 +150,11 @@ export class ChangeHeaders {
     this.#contentType = contentType;
   }
 
-  of(change: Change, commit: Commit, { id, place }: Omit<Envelope, 'originName'>): Pick<RecordContent, 'headers' | 'shared'> {
+  of(
+    change: Change,
+    commit: Commit,
+    { id, place }: Omit<Envelope, 'originName'>,
+  ): Pick<RecordContent, 'headers' | 'shared'> {
     const operation = operationText(change);
     const collection = change.kind === 'heartbeat' ? null : change.collection;
     let last = this.#last;

@@ -116,8 +116,8 @@ export class DebeziumEncoder implements ChangeEncoder {
   }
 
   /**
-   * Debezium's fields, followed by the fields that order the writes of a key from several nodes, and by the place in the
-   * transaction. Debezium's own `transaction` stays null: it cannot mark an end without a topic of its own.
+   * Debezium's fields, followed by the fields that order the writes of a key from several nodes, and by the place in
+   * the transaction. Debezium's own `transaction` stays null: it cannot mark an end without a topic of its own.
    */
   #source(change: WriteChange, { commit, originName, table, place }: About): string {
     const { version, collection, shard } = change;

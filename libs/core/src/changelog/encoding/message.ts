@@ -191,9 +191,11 @@ export class ChangeMessages {
     return reason === undefined ? 0 : this.#reasons.number(reason);
   }
 
-  /** A reason that a later version has added is read as `fetched`: the rows of the transaction are right all the same. */
+  /** A reason that a later version has added is read as `fetched`, which needs no special treatment. */
   placeOf({ index, last, rowByRow }: NonNullable<ChangeMessage['transaction']>): TransactionPlace {
-    return rowByRow === 0 ? { index, last } : { index, last, rowByRow: this.#reasons.word(rowByRow, 'fetched') };
+    return rowByRow === 0
+      ? { index, last }
+      : { index, last, rowByRow: this.#reasons.word(rowByRow, 'fetched') };
   }
 
   message(change: Change, commit: Commit, { id, originName, place: at }: Envelope): Partial<ChangeMessage> {
@@ -419,7 +421,9 @@ function rowMessages(change: WriteChange): Partial<ChangeMessage> {
   if (row !== null) return { row: { columns: columnMessages(row) } };
   const later = shown === undefined || (delta ?? shown).table !== shown.table ? [] : laterColumns(change);
   if (later.length === 0) return delta === undefined ? {} : { delta: { columns: columnMessages(delta) } };
-  const values = shown!.values.map((value, at) => (delta?.values[at] === undefined ? value : delta.values[at]));
+  const values = shown!.values.map((value, at) =>
+    delta?.values[at] === undefined ? value : delta.values[at],
+  );
   return { row: { columns: columnMessages({ table: shown!.table, values }) }, laterColumns: later };
 }
 

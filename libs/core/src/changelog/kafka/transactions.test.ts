@@ -103,7 +103,7 @@ test('a reader that begins inside a transaction gets its rest, which says that i
   ]);
 });
 
-test('a transaction of many changes waits for its end, and then comes in batches of which the last has a position', () => {
+test('a transaction of many changes waits for its end, and only its last batch has a position', () => {
   const messages = transaction(1, 2500);
   expect(read(messages.slice(0, -1)).batches).toEqual([]);
   expect(shapes(read(messages).batches)).toEqual([

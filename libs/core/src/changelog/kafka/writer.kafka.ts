@@ -11,7 +11,7 @@ import type { ChangeEncoder } from '../encoding/codec.ts';
 import { writeBatchHeader, writeRecords, type Codec } from '../encoding/record-batch.ts';
 import type { ChangeLogWriter, HeldPositions } from '../port.ts';
 import { rowBytes, streamsOf } from '../stream-choice.ts';
-import { TransactionPlaces, type PlacedChange } from '../transaction-places.ts';
+import { TransactionPlaces, type PlacedChange } from '../encoding/transaction-places.ts';
 import { AcknowledgedOffsets } from './acknowledged.ts';
 import {
   Retries,
@@ -307,7 +307,7 @@ class Lane {
     if (!this.#options.signal.aborted) await this.#append(items.slice(half));
   }
 
-  /** Replaces a change that is too large for the topic. Readers of the gap copy the collection, so its transaction is not whole. */
+  /** Replaces a change that is too large for the topic. Readers of the gap copy the collection. */
   #gapOf(item: Item): Item {
     const { change } = item;
     if (!isDataChange(change))

@@ -3,7 +3,7 @@
  * consecutive transactions, so a reader that is far from its origin does not pay round trips for each of them.
  *
  * Readers outside the cluster need whole rows, but the nodes that read the same topic need exactly what a transaction
- * wrote. So a delta stays what it is and only gets a row to show. A later state takes its place only if the row is gone.
+ * wrote. So a delta stays what it is and only gets a row to show. A later state replaces it only if the row is gone.
  *
  * Invariant: transactions leave in the order in which they came, and about `bytesMax` of states are in memory at most.
  */

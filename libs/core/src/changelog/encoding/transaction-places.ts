@@ -7,8 +7,8 @@
  *
  * Invariant: the changes of a transaction are numbered from 0 without a gap, and exactly the final one is `last`.
  */
-import type { Change, LogBatch, RowByRow } from '../model/changes/change.ts';
-import type { Commit, TransactionPlace } from './encoding/message.ts';
+import type { Change, LogBatch, RowByRow } from '../../model/changes/change.ts';
+import type { Commit, TransactionPlace } from './message.ts';
 
 export interface PlacedChange<C extends Change = Change> {
   readonly change: C;

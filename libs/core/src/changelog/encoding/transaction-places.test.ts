@@ -1,7 +1,7 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import type { GapChange, LogBatch } from '../model/changes/change.ts';
-import type { NodeNumber } from '../model/clocks/dot.ts';
+import type { GapChange, LogBatch } from '../../model/changes/change.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { TransactionPlaces } from './transaction-places.ts';
 
 const change = (reason: string): GapChange => ({ kind: 'gap', collection: 'docs', reason });
