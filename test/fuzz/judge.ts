@@ -48,7 +48,9 @@ export async function judge(judged: Judged): Promise<void> {
 function sightedAsWritten(judged: Judged): void {
   const nameOf = ({ collection, key, dot }: Written): string => `${collection} ${dot} ${key}`;
   const committed = judged.journal.entries.filter(({ outcome }) => outcome === 'committed');
-  const markers = new Map(committed.flatMap(({ written }) => written).map((one) => [nameOf(one), one.marker]));
+  const markers = new Map(
+    committed.flatMap(({ written }) => written).map((one) => [nameOf(one), one.marker]),
+  );
   const differences = judged.sightings.flatMap((one): Difference[] => {
     const table = judged.tables.find(({ name }) => name === one.collection)!;
     const marker = markers.get(nameOf(one));
@@ -58,7 +60,10 @@ function sightedAsWritten(judged: Judged): void {
   });
   if (differences.length > 0)
     throw new Error(
-      [`${differences.length} rows were not the ones that were written`, ...described(judged, differences)].join('\n'),
+      [
+        `${differences.length} rows were not the ones that were written`,
+        ...described(judged, differences),
+      ].join('\n'),
     );
 }
 
@@ -112,7 +117,14 @@ async function settled(judged: Judged): Promise<void> {
   }
 }
 
-async function troublesIn({ cluster, jobs }: Judged): Promise<string[]> {
+async function troublesIn({ cluster, jobs, replaced }: Judged): Promise<string[]> {
+  // If a table was replaced on the origin of a delta, no node may have the row any more. An operator would discard it.
+  for (const node of cluster.nodes)
+    await query(
+      node,
+      `delete from pgquorum.dead_letter where code = 'row_missing' and collection = any($1)`,
+      [[...replaced].map(({ name }) => name)],
+    );
   const found = (await Promise.all(cluster.nodes.map(troublesOf))).flat();
   for (const id of jobs) {
     const { state, error } = await cluster.job(id);

@@ -112,7 +112,7 @@ export interface History {
 const hourMs = 3_600_000;
 const skewsMs = [0, hourMs, -24 * hourMs, -5, 3];
 
-/** Most histories have wide columns. They are added with random numbers of their own, so a seed keeps its plain one. */
+/** Most histories have wide columns. They are added to a plain history, with random numbers of their own. */
 export function makeHistory(seed: number): History {
   const plain = makePlainHistory(seed);
   const prng = new Prng(~seed);
@@ -151,7 +151,7 @@ function widened(prng: Prng, step: Step): Step {
 }
 
 /** A history in which no value is stored out of line, and no node is lost. */
-export function makePlainHistory(seed: number): History {
+function makePlainHistory(seed: number): History {
   const prng = new Prng(seed);
   const nodes = prng.between(2, 5);
   const keys = prng.between(1, 3);

@@ -6,6 +6,7 @@ import type { Reread } from '#core/changelog/wal/join.ts';
 import { isVisible, withRequest } from '#core/changelog/wal/reread.pg.ts';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import { dotText } from '#core/model/clocks/dot.ts';
+import { Waits } from '#core/replication/apply/parking/waits.ts';
 import type { NeededRow } from '#core/replication/apply/target/outcomes.ts';
 import type { Step } from './history.ts';
 import { keyOf, type Fault, type Sent } from './message.ts';
@@ -37,8 +38,17 @@ export interface Edge {
   readonly deadLetters: Transaction[];
 }
 
-const sharesKey = (one: Transaction, others: readonly Transaction[]): boolean =>
-  others.some(({ sent }) => sent.some((a) => one.sent.some((b) => keyOf(a.change) === keyOf(b.change))));
+/** Whether the transaction must wait behind one of these parked ones, by the production rule. */
+function isBehind(one: Transaction, parked: readonly Transaction[]): boolean {
+  if (parked.length === 0) return false;
+  const ordered = ({ sent }: Transaction, order: number) => ({
+    order,
+    changes: sent.map(({ change }) => change),
+  });
+  const waits = new Waits();
+  for (const [order, earlier] of parked.entries()) waits.hold(ordered(earlier, order));
+  return waits.passing([ordered(one, parked.length)]).length === 0;
+}
 
 export class Network {
   readonly edges: readonly Edge[];
@@ -81,7 +91,9 @@ export class Network {
 
   /** The counter of the origin up to which the target has applied everything. Parked changes are not applied. */
   appliedCounter(edge: Edge, purpose: 'purging' | 'quorum'): number {
-    const open = this.#faults.has(`parked-counts-for-${purpose}`) ? [] : [...edge.parked, ...edge.deadLetters];
+    const open = this.#faults.has(`parked-counts-for-${purpose}`)
+      ? []
+      : [...edge.parked, ...edge.deadLetters];
     const applied = Math.min(edge.stored, ...open.map(({ at }) => at));
     return this.#logs[edge.from.number - 1]![applied - 1]?.counter ?? 0;
   }
@@ -121,7 +133,7 @@ export class Network {
   deliver(edge: Edge, count: number, waits: boolean): void {
     const batch = edge.underWay.slice(0, count);
     if (batch.length === 0) return;
-    const isFree = batch.length > 1 && !batch.some((one) => sharesKey(one, edge.parked));
+    const isFree = batch.length > 1 && !batch.some((one) => isBehind(one, edge.parked));
     const all = batch.flatMap(({ sent }) => sent);
     const isApplied = isFree && this.#world.apply(edge, all).length === 0;
     for (const one of batch) {
@@ -137,7 +149,7 @@ export class Network {
     const shown = (): string =>
       `${edge.from.number} -> ${edge.to.number}: ` +
       transaction.sent.map(({ change }) => `${keyOf(change)} ${shownChange(change)}`).join(', ');
-    if (!sharesKey(transaction, edge.parked)) {
+    if (!isBehind(transaction, edge.parked)) {
       const needed = this.#world.apply(edge, transaction.sent);
       if (needed.length === 0) return true;
       if (waits && needed.every(({ baseUnseen }) => baseUnseen)) {
@@ -156,7 +168,7 @@ export class Network {
   unpark(edge: Edge, first: SimNode): void {
     if (!this.isReachable(edge.to)) return;
     const left: Transaction[] = [];
-    for (const one of edge.parked) if (sharesKey(one, left) || !this.#finish(edge, one, first)) left.push(one);
+    for (const one of edge.parked) if (isBehind(one, left) || !this.#finish(edge, one, first)) left.push(one);
     edge.parked = left;
   }
 
@@ -176,7 +188,9 @@ export class Network {
     }
     if (dead.length === 0) return true;
     this.#world.counts.deadLetters += 1;
-    this.#world.trace.push(`dead letter at ${edge.to.number}: ${dead.map(({ change }) => shownChange(change))}`);
+    this.#world.trace.push(
+      `dead letter at ${edge.to.number}: ${dead.map(({ change }) => shownChange(change))}`,
+    );
     edge.deadLetters.push({ at, sent: dead });
     return true;
   }
@@ -200,7 +214,8 @@ export class Network {
     const [first] = edge.underWay;
     const sent = [...(first?.sent ?? [])];
     if (step.reversed) sent.reverse();
-    for (const one of sent.slice(0, step.part)) this.#applyOrPark(edge, { at: first!.at, sent: [one] }, false);
+    for (const one of sent.slice(0, step.part))
+      this.#applyOrPark(edge, { at: first!.at, sent: [one] }, false);
     edge.underWay = [];
     edge.taken = Math.max(0, edge.stored - step.back);
     this.#world.trace.push(

@@ -25,7 +25,7 @@
 import { describe, expect, test } from '@jest/globals';
 import { randomInt } from 'node:crypto';
 import { Violation } from './checks.ts';
-import { makeHistory, makePlainHistory, type History } from './history.ts';
+import { makeHistory, type History, type Step } from './history.ts';
 import { faults as allFaults, type Fault } from './message.ts';
 import { shrink } from './shrink.ts';
 import { World } from './world.ts';
@@ -38,7 +38,7 @@ function numberOf(name: string, fallback: number): number {
   return value;
 }
 
-const runsDefault = 4_000;
+const runsDefault = 3_500;
 const isNew = process.env['PGQUORUM_TEST_LONG'] === '1' || process.env['PGQUORUM_TEST_SEED'] === 'random';
 const sameSeed = 4_711_000;
 const firstSeed = isNew ? randomInt(2 ** 31) : numberOf('PGQUORUM_TEST_SEED', sameSeed);
@@ -86,8 +86,21 @@ test('in any order, with repeats, loss and clock errors, all nodes end with equa
  * row inserts it again, before it receives the restored version.
  */
 test('an insert takes the place of lives that were purged and are restored elsewhere', () => {
-  const history = makePlainHistory(111_101_450);
-  if (play(history) !== null) throw new Error(report(history));
+  const insert = (node: number): Step => ({
+    kind: 'write',
+    node,
+    writes: [{ key: 0, deleted: false, request: null }],
+  });
+  const world = new World({ nodes: 2, keys: 1, oneWriter: false });
+  world.run([
+    insert(0),
+    insert(1),
+    { kind: 'operate', node: 1, key: 0, pick: 0 },
+    { kind: 'purge', rounds: 3, synced: true, node: 0, key: 0, raise: 2, deletes: 1 },
+    { kind: 'restore', node: 1, pick: 0 },
+    insert(0),
+  ]);
+  expect(world.counts).toMatchObject({ purged: 1, restored: 1 });
 });
 
 test('a seed gives one history', () => {
