@@ -38,6 +38,12 @@ const shapeSql = `select coalesce(jsonb_object_agg(a.attname, ${baseTypeNameSql(
   join pg_type t on t.oid = a.atttypid
   where c.name = $1 and a.attnum > 0 and not a.attisdropped`;
 
+/** A change that the current state of its key has not replaced. */
+export interface LeftChange extends ParkedChange {
+  /** The target has refused that state, for example because it needs a later change of another row. */
+  readonly isStateRefused: boolean;
+}
+
 export class DriftRecovery {
   readonly #options: ParkedDrainOptions;
   /** Flow -> the earliest time of the next attempt. */
@@ -53,9 +59,12 @@ export class DriftRecovery {
    */
   async recover(
     session: ApplySession,
-    { flow, parked }: { readonly flow: Pick<Flow, 'origin' | 'collection'>; readonly parked: readonly ParkedChange[] },
+    {
+      flow,
+      parked,
+    }: { readonly flow: Pick<Flow, 'origin' | 'collection'>; readonly parked: readonly ParkedChange[] },
     signal: AbortSignal,
-  ): Promise<readonly ParkedChange[] | null> {
+  ): Promise<readonly LeftChange[] | null> {
     const origin = this.#options.nodes.find(({ number }) => (number as number) === flow.origin);
     const name = `${flow.origin} ${flow.collection}`;
     if (origin === undefined || performance.now() < (this.#nextMs.get(name) ?? 0)) return null;
@@ -81,17 +90,20 @@ export class DriftRecovery {
     session: ApplySession,
     { origin, parked }: { readonly origin: ClusterNode; readonly parked: readonly ParkedChange[] },
     signal: AbortSignal,
-  ): Promise<ParkedChange[]> {
+  ): Promise<LeftChange[]> {
     const { collection } = parked[0]!.change;
     const keys = new Map(parked.map(({ change }) => [keyText(change.key), change.key]));
     const { cluster, target, logger } = this.#options;
     await using copy = await NodeCopy.open({ cluster, source: origin, target, logger, signal });
-    for await (const step of copy.keys(collection, [...keys.values()]))
+    const refused = new Set<string>();
+    for await (const step of copy.keys(collection, [...keys.values()])) {
+      for (const { key } of step.refused) refused.add(keyText(key));
       if (step.refused.length > 0)
         logger.warn(
           { collection, reason: step.refused[0]!.reason },
           'a row that was copied in place of parked changes was refused',
         );
+    }
     const seen = await this.#seen(session, collection, [...keys.values()]);
     const isDone = ({ change }: ParkedChange): boolean => {
       const here = seen.get(keyText(change.key)) ?? {};
@@ -110,7 +122,9 @@ export class DriftRecovery {
     }
     const { columns } = await session.catalog.table(collection);
     const names = new Set(columns.map(({ name }) => name));
-    return parked.filter((one) => !isDone(one)).map((one) => withColumns(one, names));
+    return parked
+      .filter((one) => !isDone(one))
+      .map((one) => ({ ...withColumns(one, names), isStateRefused: refused.has(keyText(one.change.key)) }));
   }
 
   async #sameShape(origin: ClusterNode, collection: string): Promise<boolean> {

@@ -250,8 +250,15 @@ export class TransactionDrain {
       round.signal,
     );
     if (left === null) return one;
+    // A current row may need a write that is parked behind these changes, so they must not stand in its way.
+    const refused = new Set(left.filter((row) => row.isStateRefused && columnsOf(row) !== null));
+    await loosen(round.session, [...refused]);
+    countRowByRow(this.#options.target.name, 'constraint', refused.size);
     const others = one.rows.filter(({ id }) => !ids.has(id));
-    return parkedTransaction(one.order, [...others, ...left.filter(({ id }) => ids.has(id))]);
+    return parkedTransaction(one.order, [
+      ...others,
+      ...left.filter((row) => ids.has(row.id) && !refused.has(row)),
+    ]);
   }
 }
 

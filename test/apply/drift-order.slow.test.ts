@@ -1,0 +1,33 @@
+/** Parked changes with outdated columns are replaced by the rows that their origin has now, which are out of order. */
+import { expect, test } from '@jest/globals';
+import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { attachAll } from '../attach/attaching.ts';
+import { deadLetters, ids, unpaused } from './set-aside.ts';
+import { commitEach } from './whole.ts';
+
+test('a row that was deleted after a change with an outdated column does not wait behind that change', async () => {
+  await using cluster = await foundTestCluster({ count: 2, originPrivileges: false });
+  await cluster.everywhere(`create table orders (id text primary key, total integer);
+    create table lines (id text primary key, of text references orders)`);
+  cluster.replicate();
+  for (const name of ['orders', 'lines']) await attachAll(cluster, name, { table: `public.${name}` });
+  await cluster.query(
+    0,
+    `insert into orders values ('gone'), ('kept'); insert into lines values ('l', 'gone')`,
+  );
+  await cluster.caughtUp();
+  await cluster.stopEdges();
+  // The tombstone of the order cannot be copied before its line is deleted, and that waits behind the update.
+  await commitEach(
+    cluster,
+    'update orders set total = 2',
+    'delete from lines',
+    `delete from orders where id = 'gone'`,
+  );
+  await cluster.everywhere('alter table orders alter total type bigint');
+  cluster.edge(0, 1);
+  await cluster.caughtUp();
+  await unpaused(cluster);
+  expect(await cluster.query(1, 'select id, total::int from orders')).toEqual([{ id: 'kept', total: 2 }]);
+  expect([await ids(cluster, 1, 'lines'), await deadLetters(cluster)]).toEqual([[], []]);
+});
