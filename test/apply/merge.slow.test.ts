@@ -252,7 +252,8 @@ test('a server without room for another replication origin gets the rows all the
   cluster.replicate({ lanes: 2 });
   await settled(cluster);
   await expectAlike(cluster);
-  const lanes = `select from pg_stat_activity where datname = current_database() and application_name like 'pgquorum apply%'`;
+  const lanes = `select from pg_stat_activity where datname = current_database()
+    and application_name like 'pgquorum apply%'`;
   expect(await cluster.query(1, lanes)).toHaveLength(2);
   expect(await cluster.asSuper(1, 'select from pg_replication_origin_status')).toHaveLength(1);
 });

@@ -56,7 +56,8 @@ test('a later run that holds a lock which an earlier one needs rolls back', asyn
   // The lock stands for a unique value. Without a timeout, only the later run can end the wait.
   const release = await stallFirstRun(
     cluster,
-    `perform set_config('lock_timeout', '0', true); if new.id in ('a1', 'b1') then perform pg_advisory_xact_lock(7); end if`,
+    `perform set_config('lock_timeout', '0', true);
+     if new.id in ('a1', 'b1') then perform pg_advisory_xact_lock(7); end if`,
   );
   await commitEach(cluster, insert('a', 100), insert('b', 100));
   cluster.edge(0, 1);
@@ -141,7 +142,8 @@ test('a key that is written all the time returns to the lanes after it was parke
   // The drain takes so long for each transaction that the next writes always arrive meanwhile.
   await cluster.query(
     1,
-    `create function public.slow() returns trigger language plpgsql as $$ begin perform pg_sleep(0.1); return null; end $$;
+    `create function public.slow() returns trigger language plpgsql as
+       $$ begin perform pg_sleep(0.1); return null; end $$;
      create trigger slow after delete on pgquorum.parked execute function public.slow()`,
   );
   const user = await holding(cluster, 'select from docs for update');

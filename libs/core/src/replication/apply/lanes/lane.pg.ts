@@ -444,8 +444,8 @@ const lockedSql = `select c.name from pgquorum.collection c where c.name = any($
 
 /**
  * Remembers tables that another session has locked or waits to lock. Each change of such a table would wait for the
- * lock, and the rest of the edge would wait behind it. For a short time their transactions are therefore parked without an
- * attempt to apply them.
+ * lock, and the rest of the edge would wait behind it. For a short time their transactions are therefore parked
+ * without an attempt to apply them.
  */
 export class LockedTables {
   readonly #until = new Map<string, number>();

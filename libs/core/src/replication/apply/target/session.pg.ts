@@ -68,7 +68,9 @@ export class ApplySession {
 
   private constructor(
     client: pg.Client,
-    facts: Pick<ApplySession, 'replicaRole' | 'localNumber' | 'pid' | 'statementMsMax'> & { readonly originName: string | null },
+    facts: Pick<ApplySession, 'replicaRole' | 'localNumber' | 'pid' | 'statementMsMax'> & {
+      readonly originName: string | null;
+    },
   ) {
     this.client = client;
     this.catalog = new TargetCatalog(client);
