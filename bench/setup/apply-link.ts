@@ -20,7 +20,9 @@ export interface ApplyLink extends Link {
   gather(changes: number): Promise<void>;
 }
 
-const { applyLanes, batchSize, syncIntervalMs, transactionBytesMax, wholeTransactionBytesMax } = loadSettings({});
+const { applyLanes, batchSize, syncIntervalMs, transactionBytesMax, wholeTransactionBytesMax } = loadSettings(
+  {},
+);
 
 export async function makeApplyLink(pair: Pair, table: string): Promise<ApplyLink> {
   const index = { type: 'none' } as const;
@@ -82,6 +84,7 @@ export async function readLog(origin: ClusterNode, start: EdgeStart, changes: nu
     slot: start.source.slot!,
     publication: start.source.publication,
     transactionBytesMax,
+    deltas: true,
   });
   const batches: LogBatch[] = [];
   let count = 0;

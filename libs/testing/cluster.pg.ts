@@ -126,6 +126,7 @@ export class TestEdge {
       openReader: (start) =>
         Promise.resolve(
           openWal(origin, start, {
+            deltas: true,
             ...overrides,
             onRowless: (_collection, keys) => void this.rowless.push(...keys),
           }),

@@ -345,3 +345,20 @@ test('gRPC does the same', async () => {
   await expect(client.call('Replication', 'DiscardDeadLetter', { id })).rejects.toMatchObject({ code: 5 });
   await alike('by gRPC');
 });
+
+test('the replay of a delta fetches its row, if the node no longer has the base', async () => {
+  const dimension = 768;
+  await cluster.create('wide', { dimension });
+  await cluster.query(1, `alter table wide add constraint small check ((metadata ->> 'n')::int < 10)`);
+  await cluster.query(0, `insert into wide values ('k', array_fill(1, array[${dimension}]))`);
+  await cluster.query(0, `update wide set metadata = '{"n": 50}'`);
+  const letter = await eventually('it is refused', async () => (await list('?collection=wide')).items[0]);
+  expect((await call('GET', `/v1/dead-letters/${letter.id}`)).body).toHaveProperty('payload.delta');
+  await cluster.query(1, `update wide set embedding = array_fill(2, array[${dimension}])`);
+  expect((await call('POST', `/v1/dead-letters/${letter.id}/replay`)).body).toMatchObject({
+    outcome: 'conflict',
+  });
+  await cluster.caughtUp();
+  const [one, two] = await cluster.states('wide');
+  expect(two).toEqual(one);
+});

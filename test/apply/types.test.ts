@@ -128,7 +128,7 @@ async function roundTrip(
     await cluster.query(0, `insert into docs values ('r${at}', '[1,2,3]', '{}', ${values})`);
   await cluster.caughtUp();
   await expectSame(cluster, list);
-  // The same as updates with re-reads, because values stored out of line did not change.
+  // The same as deltas, because values stored out of line did not change.
   await cluster.query(0, `update docs set metadata = '{"n":1}'`);
   await cluster.caughtUp();
   await expectSame(cluster, list);

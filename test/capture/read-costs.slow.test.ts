@@ -13,7 +13,7 @@ import { Scene } from '../membership/scene.ts';
 const long = process.env['PGQUORUM_TEST_LONG'] === '1';
 const rows = long ? 200_000 : 4000;
 
-/** Large enough to be stored out of line. After an update that does not change it, capture reads the row again. */
+/** Large enough to be stored out of line. An update that does not change it is a delta. */
 const wide = Array.from({ length: 600 }, (_, at) => at / 7);
 const wideKeys = Array.from({ length: 20 }, (_, at) => `w${at}`);
 /** Tables that grow with the number of writes. */

@@ -48,7 +48,7 @@ export function openWal(
     publication: start.source.publication,
     transactionBytesMax: settings.transactionBytesMax,
     pace,
-    ...(feeds ? { keepsBefore: true, fallback: elsewhereOf({ nodes, logger }, origin) } : {}),
+    ...(feeds ? { keepsBefore: true, fallback: elsewhereOf({ nodes, logger }, origin) } : { deltas: true }),
     onRowless: (collection, keys) =>
       logger.warn(
         { collection, keys: keys.length },

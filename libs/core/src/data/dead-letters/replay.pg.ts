@@ -99,7 +99,7 @@ export class DeadLetterReplay {
       number,
       change: (change.kind === 'write' ? states.get(change) : undefined) ?? change,
     }));
-    return this.#attemptAsGiven(session, letter, fetched);
+    return await this.#attemptAsGiven(session, letter, fetched);
   }
 
   async #attemptAsGiven(

@@ -325,7 +325,8 @@ class ParkedDrain {
         this.restartQuietTime();
         return true;
       case 'needs-row':
-        if (!this.applier.isAbsent(one, this.otherWithinMs)) return true;
+        // No node can get the change any more if its origin was removed, and the removal waits for it.
+        if (!this.applier.isAbsent(one, flow.ended ? 0 : this.otherWithinMs)) return true;
         return this.deadLetter(one, { ...obstacle, message: rowLost });
       case 'operator':
         // Other changes wait for those of a removed node, so store a dead letter at once. It can be replayed after the

@@ -1,0 +1,82 @@
+/** A delta that waits for a fetch has been read from the log, but it is not applied. */
+import { expect, test } from '@jest/globals';
+import { listCollections } from '#core/collections/catalog.pg.ts';
+import { isReached } from '#core/data/reads/token-reached.pg.ts';
+import type { Token } from '#core/data/writes/token.ts';
+import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
+import { arrivedSql } from '#core/replication/apply/transaction/statements.ts';
+import { markNow, waitForCatchUp } from '#core/replication/verify/catch-up.pg.ts';
+import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { expectAlike, parked, unpaused } from './set-aside.ts';
+
+const dimension = 768;
+
+test('a delta that waits for a fetch does not count for tokens, quorums, purging or hand-overs', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  await cluster.create('docs', { dimension });
+  await cluster.query(0, `insert into docs values ('k', array_fill(1, array[${dimension}]))`);
+  cluster.edge(0, 1);
+  await cluster.caughtUp();
+  await cluster.stopEdges();
+  await cluster.query(1, `update docs set embedding = array_fill(2, array[${dimension}])`);
+  await cluster.query(0, `update docs set metadata = '{"n": 1}'`);
+  const [origin, target] = [await cluster.client(0), await cluster.client(1)];
+  const marks = await markNow([{ node: cluster.nodes[0]!, client: origin }]);
+  const [dot] = await cluster.query<{ origin: number; counter: number }>(
+    0,
+    'select origin, counter::int from pgquorum.version_docs',
+  );
+  const session = await ApplySession.open({
+    node: cluster.nodes[1]!.address,
+    application: 'test',
+    originName: null,
+  });
+  const arrived = arrivedSql(await session.catalog.table('docs'));
+  await session.close();
+  const [collection] = await listCollections(target);
+  const token = (positions: Token['positions']): Token => ({ collection: 'docs', writes: [], positions });
+  const counted = async () => ({
+    tokenOfWrite: await isReached(target, collection!, token([]), [{ id: 'k', dot: dot! }]),
+    tokenOfPosition: await isReached(
+      target,
+      collection!,
+      token([{ origin: dot!.origin, position: marks[0]!.position }]),
+      [],
+    ),
+    quorum:
+      (await target.query<{ places: unknown }>(arrived, [['k'], [dot!.origin], [dot!.counter]])).rows[0]!
+        .places !== null,
+    // Purging, verification and all hand-overs wait for this.
+    caughtUp:
+      (
+        await waitForCatchUp(marks, [{ node: cluster.nodes[1]!, client: target }], {
+          collection: 'docs',
+          withinMs: 0,
+          signal: new AbortController().signal,
+        })
+      ).length === 0,
+  });
+
+  // The lock holds up the fetch, but not the change log.
+  await origin.query('begin; lock table docs');
+  cluster.edge(0, 1);
+  await cluster.caughtUp();
+  expect(await parked(cluster)).toBe(1);
+  expect(await counted()).toEqual({
+    tokenOfWrite: false,
+    tokenOfPosition: false,
+    quorum: false,
+    caughtUp: false,
+  });
+  await origin.query('rollback');
+  await unpaused(cluster);
+  expect(await counted()).toEqual({
+    tokenOfWrite: true,
+    tokenOfPosition: true,
+    quorum: true,
+    caughtUp: true,
+  });
+  cluster.edge(1, 0);
+  await cluster.caughtUp();
+  await expectAlike(cluster, 'docs');
+});
