@@ -355,6 +355,16 @@ export class TestCluster implements AsyncDisposable {
     await Promise.all(this.#edges.map((edge) => this.#caughtUp(edge, options)));
   }
 
+  /** Like `caughtUp`, and nothing is parked any more. Deltas and operations are parked until their rows are fetched. */
+  async applied(): Promise<void> {
+    await this.caughtUp();
+    for (const target of this.#drains.keys())
+      await eventually(
+        `nothing is parked on ${this.nodes[target]!.name}`,
+        async () => (await this.query(target, 'select from pgquorum.parked limit 1')).length === 0,
+      );
+  }
+
   async #caughtUp(edge: TestEdge, options: WaitOptions): Promise<void> {
     const origin = this.nodes.indexOf(edge.origin);
     const target = this.nodes.indexOf(edge.target);

@@ -137,8 +137,8 @@ async function roundTrip(
   await cluster.query(0, `update docs set metadata = '{"by":1}'`);
   await cluster.query(1, `update docs set metadata = '{"by":2}'`);
   cluster.replicate();
-  await cluster.caughtUp();
-  await cluster.caughtUp();
+  await cluster.applied();
+  await cluster.applied();
   await expectSame(cluster, list);
   const [one, two] = await cluster.states('docs');
   expect(two).toEqual(one);

@@ -19,7 +19,7 @@ async function openCluster(count: number): Promise<TestCluster> {
 }
 
 const settled = async (cluster: TestCluster) => {
-  for (let round = 0; round < 2; round += 1) await cluster.caughtUp();
+  for (let round = 0; round < 2; round += 1) await cluster.applied();
 };
 
 const values = async (cluster: TestCluster, place: number, key: string) =>
@@ -239,9 +239,9 @@ test('an operation that a dropped repeat of a request had seen is superseded on 
   await cluster.query(2, `delete from docs where id = 'k'`);
   // The first node gets the attempt before the delete that undoes the increment, and drops it.
   cluster.edge(1, 0);
-  await cluster.caughtUp();
+  await cluster.applied();
   cluster.edge(2, 0);
-  await cluster.caughtUp();
+  await cluster.applied();
   await cluster.stopEdges();
   cluster.replicate();
   await settled(cluster);

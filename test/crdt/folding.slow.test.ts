@@ -48,7 +48,7 @@ async function openCluster(keys: number): Promise<TestCluster> {
 }
 
 const settled = async (cluster: TestCluster) => {
-  for (let round = 0; round < 2; round += 1) await cluster.caughtUp();
+  for (let round = 0; round < 2; round += 1) await cluster.applied();
 };
 
 const count = async (
@@ -181,7 +181,7 @@ test('what a node has parked it has not seen, whatever its progress says', async
   for (const place of [0, 1]) await cluster.query(place, 'alter table docs add lang text');
   await cluster.query(0, `update docs set lang = 'en' where id = 'k0'`);
   await count(cluster, 0, one);
-  await settled(cluster);
+  await cluster.caughtUp();
   expect(await cluster.query(2, 'select from pgquorum.parked')).not.toEqual([]);
   for (let pass = 0; pass < 3; pass += 1) expect(await compactors.pass()).toBe(0);
   expect(await count(cluster, 2, one)).toBe(false);

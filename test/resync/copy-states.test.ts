@@ -49,23 +49,23 @@ test('an empty node gets rows, tombstones, CRDT fields, open losers and closed r
   await cluster.create('docs', { conflicts: { strategy: 'crdt', crdt: { hits: 'pn-counter' } } });
   const edges = [cluster.edge(0, 1), cluster.edge(1, 0)];
   await cluster.query(0, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 40) i`);
-  await cluster.caughtUp();
+  await cluster.applied();
   await cluster.query(
     0,
     `select pgquorum.counter_add('docs', 'k' || i, 'hits', i) from generate_series(1, 9) i`,
   );
   await cluster.query(1, `delete from docs where id in ('k1', 'k30', 'k31')`);
-  await cluster.caughtUp();
+  await cluster.applied();
   // Each node writes without having seen the other's write.
   for (const edge of edges) await edge.stop();
   for (const place of [0, 1])
     await cluster.query(place, `update docs set metadata = '{"by":${place}}' where id in ('k20', 'k21')`);
   cluster.edge(0, 1);
   cluster.edge(1, 0);
-  await cluster.caughtUp();
+  await cluster.applied();
   await cluster.query(0, `update docs set metadata = '{"seen":"both"}' where id = 'k21'`);
-  await cluster.caughtUp();
-  await cluster.caughtUp();
+  await cluster.applied();
+  await cluster.applied();
   expect(await cluster.state(2, 'docs')).toEqual([]);
   const steps = await copyAll(between(cluster, 0, 2));
   expect(sum(steps, 'read')).toBe(40);

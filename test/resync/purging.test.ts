@@ -185,7 +185,7 @@ test('an insert does not undo a purged deletion, even if another node had brough
   for (const key of ['k', 'l'])
     await cluster.query(1, `select pgquorum.counter_add('docs', $1, 'n', 5)`, [key]);
   await cluster.query(1, 'delete from docs');
-  await cluster.caughtUp();
+  await cluster.applied();
   const deleted = await written(cluster);
   await cluster.stopEdges();
   // Restores the rows like the call of the API.
@@ -198,7 +198,7 @@ test('an insert does not undo a purged deletion, even if another node had brough
   for (const key of ['k', 'l'])
     await cluster.query(0, `select pgquorum.counter_add('docs', $1, 'n', 1)`, [key]);
   cluster.replicate();
-  await cluster.caughtUp();
+  await cluster.applied();
   for (const place of [0, 1])
     expect(
       await cluster.query(place, `select id, pgquorum.crdt_get('docs', id) as fields from docs order by id`),

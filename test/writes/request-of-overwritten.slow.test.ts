@@ -19,7 +19,7 @@ async function repeatElsewhere(cluster: TestCluster, { crdt }: { crdt: boolean }
   });
   await cluster.query(0, `insert into docs values ('k', $1, '{}')`, [vector]);
   cluster.replicate();
-  await cluster.caughtUp();
+  await cluster.applied();
   await cluster.stopEdges();
   for (const place of [0, 1]) {
     const client = await cluster.client(place);
@@ -49,8 +49,8 @@ test.each([
     await using cluster = await foundTestCluster({ count: 3 });
     await repeatElsewhere(cluster, { crdt: false });
     cluster.replicate(overrides);
-    await cluster.caughtUp();
-    await cluster.caughtUp();
+    await cluster.applied();
+    await cluster.applied();
     for (const place of [0, 1, 2]) {
       expect(await openAt(cluster, place)).toEqual([]);
       expect(await heardAt(cluster, place)).toEqual([
@@ -71,7 +71,7 @@ test.each([false, true])(
     await repeatElsewhere(cluster, { crdt });
     // The third node gets the first attempt through its log, and the rest through a copy.
     cluster.edge(0, 2);
-    await cluster.caughtUp();
+    await cluster.applied();
     const options = {
       cluster: cluster.cluster,
       source: cluster.nodes[1]!,
