@@ -366,7 +366,7 @@ describe('operations on CRDT fields', () => {
 });
 
 describe('a fetch', () => {
-  test('takes the state from any node that has seen the write, and calls it absent only if all have answered', async () => {
+  test('asks any node that has seen the write, and calls it absent only if all have answered', async () => {
     await seed('docs', 'any');
     const delta = await write(a, tag('any', 1));
     expect(await fetchFrom([unreachable, b], delta)).toEqual({ states: [], absent: [] });

@@ -153,7 +153,8 @@ export class ResolvingCluster implements AsyncDisposable {
           place,
           `select line from (
              select 'row ' || t::text as line from ${name} t
-             union all select 'version ' || (to_jsonb(v) - 'applied' - 'unopposed' - 'seen' || jsonb_build_object('seen',
+             union all select 'version ' || (to_jsonb(v) - 'applied' - 'unopposed' - 'seen' ||
+             jsonb_build_object('seen',
              coalesce(v.seen, v.clock)))::text from pgquorum.version_${name} v
              union all select 'open ' || c.id from pgquorum.conflict c where c.collection = $1
              and c.state = 'open') l order by 1`,

@@ -166,7 +166,10 @@ class Reading {
   private transaction: OpenTransaction | null = null;
   /** The newest position that the stream has passed but not yet reported to the consumer. */
   private passed: Position | null = null;
-  /** The newest position that was returned, or that waits in the rereader. While the origin is idle, keepalives repeat it or may be behind it. */
+  /**
+   * The newest position that was returned, or that waits in the rereader. While the origin is idle, keepalives repeat
+   * it or may be behind it.
+   */
   private reached: Position;
 
   constructor(options: Reading['options']) {

@@ -1,6 +1,6 @@
 /**
- * Reads whole states again with SQL. This is needed if the WAL left out TOASTed values and the change cannot be a delta,
- * and for transactions that are too large for memory.
+ * Reads whole states again with SQL. This is needed if the WAL left out TOASTed values and the change cannot be a
+ * delta, and for transactions that are too large for memory.
  *
  * Row, version and open losers come from the snapshot of one statement, and are never mixed with anything else. Two
  * things could go wrong:
