@@ -164,7 +164,8 @@ async function writeWithCrashes(brokers: string[], cluster: string): Promise<voi
       codec: changeCodec(),
       settings: { partitions: 1 },
     });
-    await writer.append(batches).finally(() => writer.close());
+    await writer.append(batches);
+    await writer.close();
   }
 }
 

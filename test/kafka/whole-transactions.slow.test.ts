@@ -111,7 +111,8 @@ describeWithKafka('through Kafka', () => {
     const batch = new BatchSource(origin.number).batch([{ key: 'a', kind: 'delete' }]);
     const gap = { kind: 'gap', collection: 'docs', reason: 'never applied' } as const;
     const begun = { ...batch, changes: [gap, ...batch.changes], commitLsn: 2n ** 60n, position: null };
-    await writer.append([begun]).finally(() => writer.close());
+    await writer.append([begun]);
+    await writer.close();
     await using _ = await replicate({ PGQUORUM_REPLICATOR_NODES: target.name });
     await readTopicToEnd({ settings: settingsOf() }, origin, [target], new AbortController().signal);
     expect((await clients[1].query('select from pgquorum.pause')).rowCount).toBe(0);
