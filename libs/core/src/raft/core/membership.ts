@@ -89,7 +89,7 @@ export function changeMembership(from: Membership, { steps, way }: MembershipCha
 /** Applies steps that together add or remove at most one voter. */
 export function changeSingly(from: Membership, steps: readonly MembershipStep[]): ChangedMembership {
   if (isJoint(from)) return impossible('single-while-joint');
-  const changed = carryOut(from, steps);
+  const changed = applySteps(from, steps);
   if (changed.kind === 'impossible') return changed;
   const { voters } = changed.membership;
   const differing = [
@@ -106,7 +106,7 @@ export function enterJoint(
 ): ChangedMembership {
   if (isJoint(from)) return impossible('already-joint');
   if (from.voters.length === 0) return impossible('joint-without-voters');
-  return carryOut({ ...from, outgoing: from.voters, leavesJointItself }, steps);
+  return applySteps({ ...from, outgoing: from.voters, leavesJointItself }, steps);
 }
 
 export function leaveJoint(from: Membership): ChangedMembership {
@@ -120,7 +120,7 @@ export function leaveJoint(from: Membership): ChangedMembership {
   return { kind: 'changed', membership, removed: new Set(removed) };
 }
 
-function carryOut(from: Membership, steps: readonly MembershipStep[]): ChangedMembership {
+function applySteps(from: Membership, steps: readonly MembershipStep[]): ChangedMembership {
   const voters = new Set(from.voters);
   const learners = new Set(from.learners);
   const nextLearners = new Set(from.nextLearners);
