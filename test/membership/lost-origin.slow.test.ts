@@ -31,7 +31,8 @@ async function rowsOfThird(scene: Scene): Promise<string[]> {
 
 test('nothing that was acknowledged at QUORUM is lost with the origin of its deltas', async () => {
   await withServers({ count: 3 }, async (servers) => {
-    await using scene = await Scene.start({ log: 'wal', databases: 3, members: 3, servers, each: true });
+    const env = { PGQUORUM_VERIFY_ROWS_PER_S: '0' }; // a repair must not do the work of the fetch
+    await using scene = await Scene.start({ log: 'wal', databases: 3, members: 3, servers, each: true, env });
     const [first, , third] = scene.replicators;
     for (const replicator of scene.replicators) replicator.start();
     await scene.call('PUT', '/v1/collections/docs', { dimension, index: { type: 'none' } });
@@ -71,6 +72,15 @@ test('nothing that was acknowledged at QUORUM is lost with the origin of its del
     await servers.nodes[2]!.kill9();
     await third!.kill('SIGKILL');
     first!.start();
+    // The gateway may still be trying to deliver the patches itself. It gives up when it loses its connections.
+    await eventually('the gateway delivers nothing more', async () => {
+      const ended = await scene.query(
+        1,
+        `select pg_terminate_backend(pid) from pg_stat_activity
+          where starts_with(application_name, 'pgquorum gateway replication')`,
+      );
+      return ended.length === 0;
+    });
     await embed(losing);
     await user.query('commit');
     await user.end();
