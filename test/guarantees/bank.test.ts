@@ -1,0 +1,47 @@
+/** Transactions arrive whole, and in the order of their origin. bank.slow.test.ts adds crashes, distance and Kafka. */
+import { expect, test } from '@jest/globals';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { Bank, createBank, snapshotOf } from './bank/bank.ts';
+
+/** Runs each call in its own transaction on the first node. */
+async function write(cluster: TestCluster, ...calls: string[]): Promise<void> {
+  for (const call of calls) await cluster.query(0, `select ${call}`);
+  await cluster.caughtUp();
+}
+
+test('a row lock holds back its whole transaction, and the later ones of the same or linked tables', async () => {
+  await using cluster = await foundTestCluster({ count: 2, originPrivileges: true });
+  await createBank(cluster, { hnsw: false });
+  cluster.edge(0, 1);
+  await write(cluster, 'open_accounts(0)', 'place_order(0, 1)');
+  const holder = await cluster.client(1);
+  const shown = async () => {
+    const { faults, transfers } = await snapshotOf(cluster, 1);
+    const [lines] = await cluster.query(1, 'select count(*)::int from lines');
+    return { faults, transfers: transfers[0] ?? 0, lines: lines!['count'] };
+  };
+
+  await holder.query('begin; select from accounts where id = 1 for share');
+  await write(cluster, 'transfer(0, 0, 1, 30, false)', 'transfer(0, 2, 3, 5, false)', 'add_line(0, 7)');
+  // The order has nothing to do with the accounts, so its line passes.
+  expect(await shown()).toEqual({ faults: [], transfers: 0, lines: 2 });
+
+  await holder.query('select from orders for no key update');
+  await write(cluster, 'add_line(0, 7)', 'place_order(0, 0)', 'add_line(0, 0)');
+  expect(await shown()).toEqual({ faults: [], transfers: 0, lines: 2 });
+
+  await holder.query('commit');
+  await eventually('nothing is parked', async () => (await snapshotOf(cluster, 1)).parked === 0);
+  expect(await shown()).toEqual({ faults: [], transfers: 2, lines: 4 });
+});
+
+test('no snapshot has a wrong sum, an orphan or a gap while both nodes write and lock rows', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  await createBank(cluster, { hnsw: false });
+  cluster.replicate();
+  await using bank = await Bank.open(cluster, { homes: [0, 1] });
+  await bank.advance(40);
+  await bank.close();
+  expect(cluster.edges.flatMap(({ failures }) => failures)).toEqual([]);
+});
