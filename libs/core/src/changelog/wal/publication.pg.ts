@@ -63,7 +63,7 @@ export async function publishMissing(
 }
 
 /** How often a running stream checks. */
-const publicationCheckMs = 2000;
+export const publicationCheckMs = 2000;
 
 /** Reads only the catalog tables, in one MVCC snapshot. */
 const publishedSql = `select p.oid::text as publication, p.pubinsert and p.pubupdate as whole, t.relname as relation,
