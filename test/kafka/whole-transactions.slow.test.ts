@@ -98,6 +98,21 @@ describeWithKafka('through Kafka', () => {
     await eventually('both have arrived', async () => (await balances()) === '90 80 130');
   });
 
+  test('a transfer is whole although one of its accounts was closed before the feed read it', async () => {
+    const [origin, , locker] = clients;
+    await transfer('a', 'b', 10);
+    await origin.query('begin');
+    await transfer('a', 'c', 80);
+    await origin.query(`delete from docs where id = 'a'; commit`);
+    await locker.query(`begin; select from docs where id = 'c' for update`);
+    await using _ = await replicate();
+    await eventually('the transfer has arrived', async () => (await balances()) !== '90 80 130');
+    const seen = await balances();
+    await locker.query('rollback');
+    expect(seen).toBe('80 90 130');
+    await eventually('the account is closed', async () => (await balances()) === '90 210');
+  });
+
   test('a node is lost in the middle of a transaction: nothing of it is applied, and nobody waits for it', async () => {
     const [origin, target] = nodes as [ClusterNode, ClusterNode];
     const writer = await KafkaLogWriter.open({

@@ -11,7 +11,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import protobuf, { type Root, type Type } from 'protobufjs';
-import { keyText, type Change } from '../../model/changes/change.ts';
+import { keyText, type Change, type WriteChange } from '../../model/changes/change.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import { dotText } from '../../model/clocks/dot.ts';
 import { projectRoot } from '../../platform/config/project-root.ts';
@@ -94,9 +94,12 @@ export class ChangeCodec implements ChangeEncoder {
       key: messageKey(change),
       ...this.#headers.of(change, commit, envelope),
       writeValue: (into) => {
-        if (change.kind === 'write' && ChangeWriter.canWrite(change))
-          this.#writer.write(change, commit, envelope, into);
-        else this.#write(this.#messages.message(change, commit, envelope), into);
+        const original = change.kind === 'write' ? change.original : undefined;
+        if (change.kind === 'write' && original === undefined && ChangeWriter.canWrite(change))
+          return this.#writer.write(change, commit, envelope, into);
+        const message = this.#messages.message(change, commit, envelope);
+        if (original !== undefined) message.original = this.encode(original, commit, originName).value;
+        this.#write(message, into);
       },
     };
   }
@@ -109,10 +112,14 @@ export class ChangeCodec implements ChangeEncoder {
       );
     const common = this.#reader.read(value);
     if (common !== null) return common;
-    const decoded = this.#messages.change(this.#parse(value));
-    if (decoded.change.kind === 'write' && decoded.change.row !== null)
-      this.#reader.learn(decoded.change.row.table);
-    return decoded;
+    const message = this.#parse(value);
+    const decoded = this.#messages.change(message);
+    const { change } = decoded;
+    if (change.kind !== 'write') return decoded;
+    if (change.row !== null) this.#reader.learn(change.row.table);
+    if (message.original === undefined || message.original.length === 0) return decoded;
+    const original = this.decode(message.original, PROTOBUF).change as WriteChange;
+    return { ...decoded, change: { ...change, original } };
   }
 
   /** Returns a message as readable JSON: 64-bit numbers and enum names are strings, bytes are base64. */

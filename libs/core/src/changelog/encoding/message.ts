@@ -124,6 +124,7 @@ export interface ChangeMessage {
   reason: string;
   transaction?: { index: number; last: boolean; rowByRow: number } | null;
   laterColumns: string[];
+  original?: Buffer;
 }
 
 /**

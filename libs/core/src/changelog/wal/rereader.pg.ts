@@ -3,7 +3,8 @@
  * consecutive transactions, so a reader that is far from its origin does not pay round trips for each of them.
  *
  * Readers outside the cluster need whole rows, but the nodes that read the same topic need exactly what a transaction
- * wrote. So a delta stays what it is and only gets a row to show. A later state replaces it only if the row is gone.
+ * wrote. So a delta stays what it is and only gets a row to show. If the row is gone, consumers get its delete, and
+ * the delta travels inside that.
  *
  * Invariant: transactions leave in the order in which they came, and about `bytesMax` of states are in memory at most.
  */
@@ -250,7 +251,8 @@ function changesOf(
     const isLater = isNewer(state, wanted[at]!);
     const exact = change === undefined ? null : withWholeRow(change, state, isLater);
     isFetched ||= exact === null && isLater;
-    states.push(exact ?? state);
+    const isGone = change !== undefined && isLater && state.version.deleted;
+    states.push(exact ?? (isGone ? { ...state, original: change } : state));
   }
   return { states, isFetched };
 }

@@ -110,6 +110,11 @@ export interface WriteChange {
    * a later state of the row, so no node may store it.
    */
   readonly shown?: RowImage;
+  /**
+   * Set if this is a later delete, which consumers get because the row of a delta or an operation is gone. Nodes apply
+   * the original instead.
+   */
+  readonly original?: WriteChange;
   /** Null if the key had no version on the origin. Absent if it is unknown, as for whole states. */
   readonly base?: Base | null;
   /** Null if equal to the version's clock. Operations on CRDT fields and whole states may have seen more. */
@@ -159,7 +164,7 @@ export const isDataChange = (change: Change): change is DataChange =>
 /** The approximate memory that a change uses, for memory limits. */
 export const changeBytes = (change: DataChange): number =>
   change.kind === 'write'
-    ? ((change.row ?? change.shown ?? change.delta)?.values ?? []).reduce(
+    ? ((change.row ?? change.shown ?? change.delta ?? change.original?.delta)?.values ?? []).reduce(
         (sum, value) => sum + (value?.length ?? 0),
         200,
       )

@@ -85,8 +85,9 @@ export class TransactionQueue {
   add(batch: LogBatch): void {
     const { stream, position, origin, commitTimeMs, commitLsn } = batch;
     const open = this.#incomplete.get(stream) ?? { changes: [], bytes: 0, rowByRow: undefined };
-    for (const change of batch.changes) {
-      if (!isDataChange(change)) continue;
+    for (const received of batch.changes) {
+      if (!isDataChange(received)) continue;
+      const change = (received.kind === 'write' ? received.original : undefined) ?? received;
       open.changes.push(change);
       open.bytes += changeBytes(change);
     }
@@ -98,7 +99,11 @@ export class TransactionQueue {
     this.#incomplete.delete(stream);
     // A Kafka topic continues when its node takes another number. LSNs of the earlier number may belong to another WAL
     // and cannot be compared.
-    this.#mark(stream, { position, commitTimeMs, commitLsn: origin === this.#options.origin ? commitLsn : 0n });
+    this.#mark(stream, {
+      position,
+      commitTimeMs,
+      commitLsn: origin === this.#options.origin ? commitLsn : 0n,
+    });
   }
 
   #enter(open: Incomplete, commit: Commit): void {
@@ -106,7 +111,14 @@ export class TransactionQueue {
     if (changes.length === 0) return;
     if (rowByRow !== undefined) this.#options.onRowByRow(rowByRow, changes.length);
     const push = (some: readonly DataChange[], size: number, isWhole: boolean): number =>
-      this.#entries.push({ kind: 'transaction', order: this.#order++, changes: some, bytes: size, commit, isWhole });
+      this.#entries.push({
+        kind: 'transaction',
+        order: this.#order++,
+        changes: some,
+        bytes: size,
+        commit,
+        isWhole,
+      });
     if (isDivided(rowByRow)) for (const change of changes) push([change], changeBytes(change), false);
     else push(changes, bytes, true);
     this.#changes += changes.length;
