@@ -50,7 +50,8 @@ async function run({ log, writers, hnsw }: Combination, servers: Servers): Promi
   await createBank(cluster, { hnsw });
   await using regions = await Regions.of(servers.nodes.map(({ name, url, zone }) => ({ name, url, zone })));
   regions.shape({ roundTripMs: 4, jitterMs: 4 });
-  const kafka = log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') } : {};
+  const kafka: Record<string, string> =
+    log === 'kafka' ? { PGQUORUM_KAFKA_BROKERS: (await sharedKafka()).brokers.join(',') } : {};
   const replicators = servers.nodes.map((node) => {
     const env = {
       PGQUORUM_NODES: JSON.stringify(regions.seenFrom(node.name)),
