@@ -37,8 +37,8 @@ const change = {
   shard: tagOf(9, varint),
   version: tagOf(10, delimited),
   row: tagOf(11, delimited),
-  transaction: tagOf(17, delimited),
-  base: tagOf(30, delimited),
+  transaction: tagOf(32, delimited),
+  base: tagOf(34, delimited),
 } as const;
 const version = {
   rank: tagOf(1, varint),
