@@ -88,7 +88,14 @@ async function round(scenario: Scenario, servers: Servers): Promise<void> {
       table,
       merges.of(['all', 'only:n1', 'only:n2', 'only:n3']),
     );
-  await judge({ cluster, tables: attached, replaced: migrator.replaced, journal, sightings: sightings.all, jobs });
+  await judge({
+    cluster,
+    tables: attached,
+    replaced: migrator.replaced,
+    journal,
+    sightings: sightings.all,
+    jobs,
+  });
   say(
     `seed ${scenario.seed}: ${attached.length} tables attached, ${refused.length} refused; ` +
       JSON.stringify({

@@ -173,7 +173,11 @@ function toastStatementsOf(kind: ToastKind, choice: Choice, table: Table, mark: 
       ]);
     case 'replace and touch': {
       const { columns, values } = rowOf(choice, table, mark, key);
-      return [remove(key), `insert into ${target} (${columns.join(', ')}) values (${values.join(', ')})`, touch];
+      return [
+        remove(key),
+        `insert into ${target} (${columns.join(', ')}) values (${values.join(', ')})`,
+        touch,
+      ];
     }
     case 'move onto':
       return choice.of([

@@ -121,9 +121,13 @@ export function checkKey(world: World, node: SimNode, key: string): void {
   for (const record of node.recordsOf(key).values()) {
     if (isOperation(record.loser)) {
       hold(
-        world.ledger.of(key).values().some(({ row }) => row !== null && row === record.row),
+        world.ledger
+          .of(key)
+          .values()
+          .some(({ row }) => row !== null && row === record.row),
         where,
-        () => `G4: the record of operation ${dotText(record.loser.dot)} holds ${record.row}, which nobody wrote`,
+        () =>
+          `G4: the record of operation ${dotText(record.loser.dot)} holds ${record.row}, which nobody wrote`,
       );
       continue;
     }

@@ -189,7 +189,7 @@ export class Network {
     if (dead.length === 0) return true;
     this.#world.counts.deadLetters += 1;
     this.#world.trace.push(
-      `dead letter at ${edge.to.number}: ${dead.map(({ change }) => shownChange(change))}`,
+      `dead letter at ${edge.to.number}: ${dead.map(({ change }) => shownChange(change)).join()}`,
     );
     edge.deadLetters.push({ at, sent: dead });
     return true;

@@ -296,7 +296,11 @@ export class SimNode {
     const { delta, base, version } = write;
     if (!this.rows.has(key)) return write;
     const winner = this.versions.get(key)!.version;
-    if (this.#faults.has('operation-merged-early') && base?.seen !== undefined && sameDot(base.dot, winner.dot))
+    if (
+      this.#faults.has('operation-merged-early') &&
+      base?.seen !== undefined &&
+      sameDot(base.dot, winner.dot)
+    )
       return { ...write, base: { ...base, seen: winner.clock } };
     if (delta === undefined) return write;
     if (this.#faults.has('clock-in-place-of-base') && covers(version.clock, winner.dot))

@@ -122,8 +122,20 @@ function rowMessage({ key, oldKey, row, keeps }: RowEntry): Buffer {
 /** Version tables have replica identity full. */
 function versionMessage({ key, version, seen, before, unopposed: counter }: VersionEntry): Buffer {
   const valuesOf = (of: Version, more: Clock | null, unopposed: number | null): Value[] => [
-    ...[key, of.rank, of.epoch, of.hlc, of.dot.origin, of.dot.counter, of.clock, more],
-    ...[of.deleted, false, 0, of.request, of.crdt, unopposed],
+    key,
+    of.rank,
+    of.epoch,
+    of.hlc,
+    of.dot.origin,
+    of.dot.counter,
+    of.clock,
+    more,
+    of.deleted,
+    false,
+    0,
+    of.request,
+    of.crdt,
+    unopposed,
   ];
   const writer = new MessageWriter(before === null ? 'I' : 'U');
   if (before !== null) {

@@ -102,7 +102,9 @@ export class World {
       case 'write':
         return this.#write(step.node, step.writes);
       case 'operate':
-        return this.#write(step.node, [{ key: step.key, deleted: false, request: null, operation: step.pick }]);
+        return this.#write(step.node, [
+          { key: step.key, deleted: false, request: null, operation: step.pick },
+        ]);
       case 'restore':
       case 'resolve':
         return this.#call(step);
@@ -315,7 +317,9 @@ export class World {
     if (needed.length > 0) return needed;
     for (const entry of published) {
       this.counts.returned += 1;
-      this.trace.push(`${entry.key} at ${to.number}: ${dotText(entry.record.loser.dot)} was purged and came again`);
+      this.trace.push(
+        `${entry.key} at ${to.number}: ${dotText(entry.record.loser.dot)} was purged and came again`,
+      );
       this.#commit(to, [entry]);
     }
     for (const [key, list] of Map.groupBy(sent, ({ change }) => keyOf(change))) {
@@ -335,11 +339,19 @@ export class World {
   #merged(key: string, before: ModelState, list: readonly Sent[]): ModelState {
     let state: ModelState = {
       ...before,
-      heard: list.reduce((heard, { model }) => (model === null ? heard : union(heard, model.heard)), before.heard),
+      heard: list.reduce(
+        (heard, { model }) => (model === null ? heard : union(heard, model.heard)),
+        before.heard,
+      ),
     };
     for (const { model, omitsLosers = false } of list)
       if (model !== null)
-        state = merge(this.ledger, key, state, omitsLosers ? { ...model, live: union(model.live, state.live) } : model);
+        state = merge(
+          this.ledger,
+          key,
+          state,
+          omitsLosers ? { ...model, live: union(model.live, state.live) } : model,
+        );
     const closed = list.flatMap(({ change }) =>
       change.kind === 'conflict' && change.record.state !== 'open' ? [dotText(change.record.loser.dot)] : [],
     );

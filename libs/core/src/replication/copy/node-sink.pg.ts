@@ -189,7 +189,8 @@ export class NodeSink implements StateSink {
 
 const changesOf = (left: readonly Left[]): DataChange[] => left.map(({ change }) => change);
 
-const isTransient = ({ obstacle }: Left): boolean => obstacle.kind === 'retry' || obstacle.kind === 'too-slow';
+const isTransient = ({ obstacle }: Left): boolean =>
+  obstacle.kind === 'retry' || obstacle.kind === 'too-slow';
 
 const refusedState = ({ change: { key }, obstacle }: Left): RefusedState => ({
   key,

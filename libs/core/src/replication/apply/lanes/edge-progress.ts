@@ -55,7 +55,8 @@ export class EdgeProgress {
 
   /** Call this when everything before the marks is applied or parked. */
   reach(marks: Marks): void {
-    for (const [stream, reached] of marks) this.#pending.set(stream, advance(this.#pending.get(stream), reached));
+    for (const [stream, reached] of marks)
+      this.#pending.set(stream, advance(this.#pending.get(stream), reached));
   }
 
   count(changes: number): void {
@@ -74,7 +75,9 @@ export class EdgeProgress {
 
   get #idleMs(): number {
     const { idleProgressMs } = this.#options;
-    return performance.now() < this.#expeditedUntilMs ? Math.min(expedited.everyMs, idleProgressMs) : idleProgressMs;
+    return performance.now() < this.#expeditedUntilMs
+      ? Math.min(expedited.everyMs, idleProgressMs)
+      : idleProgressMs;
   }
 
   get #busyMs(): number {

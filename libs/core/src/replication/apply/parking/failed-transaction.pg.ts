@@ -53,7 +53,8 @@ export async function applyRowByRow<T extends { readonly change: DataChange }>(
   };
   const left = await pass(rows);
   // A row may have failed only because it was tried before the row that it refers to.
-  const mayPass = left.length < rows.length && left.some(({ obstacle }) => obstacle.kind === 'wait-for-other');
+  const mayPass =
+    left.length < rows.length && left.some(({ obstacle }) => obstacle.kind === 'wait-for-other');
   return mayPass ? pass(left.map(({ row }) => row)) : left;
 }
 

@@ -39,7 +39,10 @@ export async function parkHeld<T extends Ordered & { readonly commit: Commit }>(
   const numbers = new Map(inOrder.map((one, at) => [one, rows[at]!.number]));
   const items = inOrder.flatMap((one) => {
     const root = held.get(one)?.root ?? 0;
-    const place = { transaction: numbers.get(one)!, behind: typeof root === 'number' ? root : numbers.get(root)! };
+    const place = {
+      transaction: numbers.get(one)!,
+      behind: typeof root === 'number' ? root : numbers.get(root)!,
+    };
     return one.changes.map((change) => ({ change, commit: one.commit, ...place }));
   });
   await park(session, origin, items);
@@ -62,9 +65,11 @@ export async function storeBehind(session: ApplySession, { held }: Waits<ParkedT
 
 /** Takes changes out of their transaction. They stay parked, and nothing waits behind them any more. */
 export const loosen = (session: ApplySession, rows: readonly ParkedChange[]): Promise<unknown> =>
-  session.run('loosen', 'update pgquorum.parked set transaction = 0, behind = 0 where id = any($1::bigint[])', [
-    int8Array(rows.map(({ id }) => BigInt(id))),
-  ]);
+  session.run(
+    'loosen',
+    'update pgquorum.parked set transaction = 0, behind = 0 where id = any($1::bigint[])',
+    [int8Array(rows.map(({ id }) => BigInt(id)))],
+  );
 
 const isAttachedSql = (collection: string): string =>
   `jsonb_typeof(${collection}.definition -> 'attached') = 'object'`;

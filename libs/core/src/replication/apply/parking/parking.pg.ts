@@ -124,7 +124,11 @@ export async function storeDeadLetter(
 }
 
 /** Returns true if the collection was paused. */
-export async function resumeCollection(session: ApplySession, collection: string, origin: number): Promise<boolean> {
+export async function resumeCollection(
+  session: ApplySession,
+  collection: string,
+  origin: number,
+): Promise<boolean> {
   const sql = 'delete from pgquorum.pause where collection = $1 and origin = $2 and not missed';
   return (await session.run('resume', sql, [collection, origin])).rowCount !== 0;
 }
