@@ -4,7 +4,7 @@
  *
  *   npm test                 the daily run: under ten minutes on two cores
  *   npm run test:all         every test, once; searches are tested with 100,000 rows
- *   npm run test:rest        the files named *.slow.test.ts, which the daily run leaves out
+ *   npm run test:rest        the files named *.slow.test.ts, without the endurance tests
  *   npm run test:long        every test; random ones go on for hours and try all combinations
  *   npm run test:delayed     capture and apply, with random pauses before each statement
  *   npm test ddl kafka/      the test files whose path has one of these words
@@ -28,7 +28,22 @@ import { runWatching } from './watch.mjs';
 /** The name of a test file decides in which run it is. */
 const daily = '.*(?<!\\.slow)\\.test\\.ts$';
 /** The laws of the model run again, with five times as many histories. */
-const rest = '.*\\.(slow|property)\\.test\\.ts$';
+const slow = '.*\\.(slow|property)\\.test\\.ts$';
+/** These slow files run for minutes under load or with random faults. Only `test:all` and `test:long` include them. */
+const endurance = [
+  'api/fuzzer',
+  'gateway/starvation',
+  'guarantees/bank',
+  'guarantees/history',
+  'guarantees/mixed',
+  'guarantees/network-faults',
+  'leases/leases',
+  'leases/takeovers',
+  'shards/membership',
+  'shards/rebalance-kills',
+  'simulation/leases',
+];
+const rest = `(?!test/(${endurance.join('|')})\\.slow)${slow}`;
 /** `test:delayed` runs these files again with random pauses before each statement. The long form does so with more. */
 const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|changelog/feed)\\.test\\.ts$';
 const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|tidy)';
@@ -83,9 +98,9 @@ function runsOf() {
     isDelayed: true,
   };
   if (options.includes('--delayed')) return [again];
-  const of = (name) => ({ name, patterns: [{ daily, rest }[name]] });
+  const of = (name) => ({ name, patterns: [{ daily, slow, rest }[name]] });
   if (options.includes('--rest')) return [of('rest')];
-  return options.includes('--all') || isLong ? [of('daily'), of('rest'), again] : [of('daily')];
+  return options.includes('--all') || isLong ? [of('daily'), of('slow'), again] : [of('daily')];
 }
 
 /**
@@ -207,6 +222,8 @@ function report() {
   for (const what of tooLong) out(`too long: ${what}`);
   for (const name of all('failed')) out(`failed: ${name}`);
   if (isDaily) out('left for npm run test:rest: the files named *.slow.test.ts');
+  if (options.includes('--rest'))
+    out(`left out: endurance, which npm run test:long runs (${endurance.join(', ')})`);
   const passed = files.reduce((sum, file) => sum + file.passed, 0);
   out(`${passed} passed, ${all('failed').length} failed, ${all('skipped').length} skipped`);
   process.exitCode = all('failed').length > 0 ? 1 : 0;

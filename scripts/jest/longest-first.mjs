@@ -7,6 +7,8 @@ const longest = `
   containers/cluster guarantees/mixed leases/takeovers shards/membership simulation/leases guarantees/convergence
   cluster/unwritable-node gateway/starvation shards/rebalance-kills guarantees/failpoints-membership cluster/liveness
   cluster/control-plane health/control attach/foreign-clients shards/filling shards/cleaning cluster/witness
+  guarantees/bank fuzz/fuzz guarantees/failpoints-replication shards/removal shards/rebalance-automatic
+  gateway/far-nodes membership/add-node simulation/simulation
 `
   .trim()
   .split(/\s+/);
