@@ -111,9 +111,9 @@ async function putBack(log: LogName): Promise<void> {
 
     await second.stop();
     await copyFolder(copy, second.dataDir);
-    await second.start();
-    // These rows go into the dropped collection, which the node still has.
+    // A running replicator would replace the dropped collection before the next rows are written into it.
     await replicator.kill('SIGTERM');
+    await second.start();
     await write(second, 'reborn', 'late-');
     replicator.start();
     await eventually('it goes on under another number', async () => {
