@@ -13,7 +13,7 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { quoteTable, type TableName } from '../../postgres/identifier.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
-import { reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
+import { type ReconcileOptions, reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
 import { kMax } from './request.ts';
 import { scanMemoryMultiplier, scanTuplesMax } from './statement.ts';
 
@@ -179,7 +179,7 @@ export async function rebuildIndex(
   signal: AbortSignal,
 ): Promise<boolean> {
   await client.query(`update pgquorum.index_check set state = 'rebuilding' where index = $1`, [index]);
-  const options = { dropWithinMs: 1000, monitor: { node, cancelIfBlocking: signal } };
+  const options: ReconcileOptions = { dropWithinMs: 1000, monitor: { node, cancelIfBlocking: signal } };
   return reconcileIndexes(client, table, [{ kind: 'reindexed', name }], options).catch((cause: unknown) => {
     if (!hasCondition(cause, 'query_canceled', 'lock_not_available')) throw cause;
     return false;

@@ -27,7 +27,7 @@ export interface BuildMonitor {
   /** `done` counts the wanted indexes, with a fraction for the one that is being built. */
   readonly onProgress?: (done: number) => Promise<void>;
   /** The build is cancelled when somebody waits for one of its locks, or when this signal aborts. */
-  readonly giveWay?: AbortSignal;
+  readonly cancelIfBlocking?: AbortSignal;
 }
 
 export interface ReconcileOptions {
@@ -145,24 +145,23 @@ async function monitored(
   build: () => Promise<unknown>,
 ): Promise<unknown> {
   if (monitor === undefined) return build();
-  const { node, onProgress, giveWay } = monitor;
+  const { node, onProgress, cancelIfBlocking } = monitor;
   const { pid } = (await client.query<{ pid: number }>('select pg_backend_pid() as pid')).rows[0]!;
   const over = new AbortController();
   const { signal } = over;
   const poll = async (other: pg.Client): Promise<void> => {
-    if (giveWay !== undefined) await other.query(cancelSql, [pid, giveWay.aborted]);
+    if (cancelIfBlocking !== undefined) await other.query(cancelSql, [pid, cancelIfBlocking.aborted]);
     if (onProgress === undefined) return;
     const { share } = (await other.query<{ share: number | null }>(buildSql, [pid])).rows[0]!;
     if (share !== null && !signal.aborted) await onProgress(done + Math.round(1000 * share) / 1000);
   };
   const watch = async (): Promise<void> => {
-    await pause(monitorEveryMs, signal);
-    if (signal.aborted) return;
-    await withConnection(node, { application: 'pgquorum index monitor', answerWithinMs: 10_000 }, (other) =>
-      every({ everyMs: monitorEveryMs, signal }, () => poll(other)),
-    );
+    for (await pause(monitorEveryMs, signal); !signal.aborted; await pause(monitorEveryMs, signal))
+      await withConnection(node, { application: 'pgquorum index monitor', answerWithinMs: 10_000 }, (other) =>
+        every({ everyMs: monitorEveryMs, signal }, () => poll(other)),
+      ).catch(() => undefined); // the monitor connects again, and the build reports its own errors
   };
-  const watching = watch().catch(() => undefined); // the build continues, and its own connection reports errors
+  const watching = watch();
   try {
     return await build();
   } finally {
