@@ -41,7 +41,7 @@ export interface ConflictEntry {
 
 export type WalEntry = RowEntry | VersionEntry | ConflictEntry;
 
-/** Of a transaction, capture publishes only the last version of each key and the last state of each record. */
+/** For each transaction, capture publishes only the last version of a key and the last state of a record. */
 export function lastOfEach(entries: readonly WalEntry[]): (VersionEntry | ConflictEntry)[] {
   const last = new Map<string, VersionEntry | ConflictEntry>();
   for (const entry of entries) {

@@ -12,7 +12,7 @@ import type { Liveness } from './topology.ts';
 
 export interface LivenessSettings {
   readonly failureTimeoutMs: number;
-  /** Of the Raft group. The caller checks about as often. */
+  /** The time between two heartbeats of the Raft group. The caller checks liveness about as often. */
   readonly heartbeatIntervalMs: number;
 }
 
