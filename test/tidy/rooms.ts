@@ -17,6 +17,7 @@ export const rooms = [
   'schema',
   'shards',
   'membership',
+  'backup',
   'health',
   'data',
 ] as const;

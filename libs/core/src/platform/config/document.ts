@@ -3,6 +3,7 @@ import { z } from 'zod';
 import { wrapped } from '../wrapped.ts';
 import {
   accessSettings,
+  backupSettings,
   kafkaSecuritySettings,
   settingsTable,
   limitSettings,
@@ -53,6 +54,7 @@ function describe(entry: unknown): string {
 /** The parts of the table that have their own heading. All other settings come first. */
 const parts: Readonly<Record<string, object>> = {
   Replication: replicationSettings,
+  Backups: backupSettings,
   'Keys, tokens and TLS': accessSettings,
   'Limits of a gateway': limitSettings,
   'Access to Kafka': kafkaSecuritySettings,

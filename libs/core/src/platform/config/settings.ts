@@ -11,6 +11,7 @@ import { z } from 'zod';
 import { parse as parseYaml } from 'yaml';
 import { keysMistake } from '../access/api-key.ts';
 import { PgquorumError } from '../errors/error.ts';
+import { parsePlace, placeForm } from './backup-place.ts';
 import { placementKinds } from './placement-kinds.ts';
 import { levels } from './levels.ts';
 import { parseRoundTrips } from './round-trips.ts';
@@ -215,6 +216,44 @@ export const limitSettings = {
     5000,
     'How long a request may wait in the queue. Then it fails with overloaded.',
     { unit: 'ms' },
+  ),
+} as const;
+
+const backupPlace = z.string().refine((place) => parsePlace(place) !== null, `must be ${placeForm}`);
+
+export const backupSettings = {
+  backupTarget: setting(
+    'PGQUORUM_BACKUP_TARGET',
+    backupPlace,
+    undefined,
+    'Where backups go unless a request names a target: an absolute path, or `s3://bucket/prefix`. Gateways and ' +
+      'replicators need the same value. A request may also name a place below it.',
+  ),
+  backupAllowedTargets: setting(
+    'PGQUORUM_BACKUP_ALLOWED_TARGETS',
+    commaList.pipe(z.array(backupPlace)),
+    undefined,
+    'Comma-separated list of further places that a request may name as a target, with all places below them.',
+  ),
+  backupS3Addressing: setting(
+    'PGQUORUM_BACKUP_S3_ADDRESSING',
+    z.enum(['host', 'path']),
+    'host',
+    'Whether requests to S3 name the bucket in the host or in the path. Most servers that you run yourself need ' +
+      '`path`. Endpoint, region and credentials come from the variables and files of the AWS SDK.',
+  ),
+  backupRecipients: setting(
+    'PGQUORUM_BACKUP_RECIPIENTS',
+    commaList.pipe(z.array(z.string().regex(/^age1[a-z0-9]+$/, 'must be a public key of age: age1…'))),
+    undefined,
+    'Comma-separated list of public keys of `age`. If set, backups are encrypted, and the private key of any of ' +
+      'them can read them.',
+  ),
+  backupIdentityFile: setting(
+    'PGQUORUM_BACKUP_IDENTITY_FILE',
+    text(),
+    undefined,
+    'File with private keys of `age`, as `age-keygen` writes it. Only restoring an encrypted backup needs it.',
   ),
 } as const;
 
@@ -682,6 +721,7 @@ export const settingsTable = {
     'Algorithm that assigns shards to nodes. All processes must use the same value.',
   ),
   ...replicationSettings,
+  ...backupSettings,
   resolversDir: setting(
     'PGQUORUM_RESOLVERS_DIR',
     text(),
@@ -750,6 +790,7 @@ type UnsetKey =
   | 'kafkaReplication'
   | Exclude<keyof typeof kafkaSecuritySettings, 'kafkaTls'>
   | Exclude<keyof typeof accessSettings, 'jwtClaim'>
+  | Exclude<keyof typeof backupSettings, 'backupS3Addressing'>
   | 'rateLimitPerS'
   | 'rateLimitBurst'
   | 'replicatorNodes'

@@ -749,6 +749,56 @@ export const errorCodes = {
     'A table differs between nodes',
     'The detail names the table and the column. Alter the table, so that it is the same on all nodes.',
   ),
+  // backup targets
+  backup_target_not_allowed: entry(
+    403,
+    'PERMISSION_DENIED',
+    false,
+    'The settings do not allow this backup target',
+    'Name a place in PGQUORUM_BACKUP_TARGET or PGQUORUM_BACKUP_ALLOWED_TARGETS, or below one of them.',
+  ),
+  backup_target_refused: entry(
+    502,
+    'FAILED_PRECONDITION',
+    false,
+    'The backup target refuses access',
+    'Check the rights on the folder, or the bucket and the credentials for S3. The detail has the cause.',
+  ),
+  backup_target_unreachable: entry(
+    503,
+    'UNAVAILABLE',
+    true,
+    'The backup target does not answer',
+    'Check the endpoint of S3 and the network, or the disk of the folder. The detail has the cause.',
+  ),
+  backup_target_full: entry(
+    507,
+    'RESOURCE_EXHAUSTED',
+    false,
+    'The backup target is full',
+    'Free some space, keep fewer backups, or choose another target.',
+  ),
+  backup_file_missing: entry(
+    422,
+    'FAILED_PRECONDITION',
+    false,
+    'A file of the backup is missing',
+    'Put back a copy of the file that the detail names, or use another backup.',
+  ),
+  backup_damaged: entry(
+    422,
+    'FAILED_PRECONDITION',
+    false,
+    'A file of the backup is damaged',
+    'Put back a copy of the file that the detail names, or use another backup.',
+  ),
+  backup_key_missing: entry(
+    422,
+    'FAILED_PRECONDITION',
+    false,
+    'The backup is encrypted for a key that this server does not have',
+    'Put the private key into PGQUORUM_BACKUP_IDENTITY_FILE, for the replicators.',
+  ),
   // the embedded cluster
   postgres_missing: entry(
     500,

@@ -1,0 +1,56 @@
+/** The only way to a backup target. A caller of the API can name a place, but only the settings can allow it. */
+import {
+  isWithin,
+  parsePlace,
+  placeForm,
+  placeText,
+  type Place,
+} from '../../platform/config/backup-place.ts';
+import type { Settings } from '../../platform/config/settings.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { Encryption } from './encryption.ts';
+import { FolderStorage } from './folder.ts';
+import { BackupTarget } from './target.ts';
+
+/** `Settings` fits. A test needs only `{ backupTarget }`. */
+export type TargetSettings = Partial<
+  Pick<
+    Settings,
+    'backupTarget' | 'backupAllowedTargets' | 'backupRecipients' | 'backupIdentityFile' | 'backupS3Addressing'
+  >
+>;
+
+/**
+ * Opens `wanted`, or else PGQUORUM_BACKUP_TARGET. It creates nothing and sends no request, and the target needs no
+ * closing. Throws `backup_target_not_allowed`.
+ */
+export async function openTarget(settings: TargetSettings, wanted?: string | null): Promise<BackupTarget> {
+  const { place, allowed } = allowedPlace(settings, wanted ?? settings.backupTarget);
+  const encryption = new Encryption(settings.backupRecipients ?? [], settings.backupIdentityFile);
+  const text = placeText(place);
+  if (place.bucket !== null) throw new PgquorumError('not_supported', `${text} is not a folder`);
+  return new BackupTarget(text, await FolderStorage.open(text, placeText(allowed)), encryption);
+}
+
+function allowedPlace(settings: TargetSettings, text: string | undefined): { place: Place; allowed: Place } {
+  const refuse = (detail: string) => new PgquorumError('backup_target_not_allowed', detail);
+  if (text === undefined)
+    throw refuse(
+      'no backup target is set. Set PGQUORUM_BACKUP_TARGET to a folder or to s3://bucket/prefix, for gateways and ' +
+        'replicators',
+    );
+  const place = parsePlace(text);
+  // The text is not repeated, because an address of another form may contain a password.
+  if (place === null) throw refuse(`a backup target must be ${placeForm}`);
+  const [allowed] = [settings.backupTarget ?? [], settings.backupAllowedTargets ?? []]
+    .flat()
+    .flatMap((one) => parsePlace(one) ?? [])
+    .filter((one) => isWithin(place, one))
+    .sort((a, b) => b.parts.length - a.parts.length);
+  if (allowed === undefined)
+    throw refuse(
+      `the settings do not allow the backup target ${placeText(place)}. Add it to ` +
+        'PGQUORUM_BACKUP_ALLOWED_TARGETS, for gateways and replicators',
+    );
+  return { place, allowed };
+}
