@@ -1,0 +1,64 @@
+/**
+ * A hold keeps retention from removing a backup that somebody reads or writes. It is a small file in the folder of the
+ * backup, because the reader may be another cluster. Its holder rewrites it all the time, so the hold of a process that
+ * has died runs out.
+ *
+ * A reader takes the hold first, and then reads the manifest. Retention removes the manifest first, and then looks for
+ * holds again. So a reader that has got the manifest keeps all files.
+ */
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import { pause } from '../../platform/loops.ts';
+import type { BackupTarget, Cancellable } from './target.ts';
+
+const renewEveryMs = 60_000;
+/** Longer than the pauses of a job, and than any difference between the clocks of a server and of the storage. */
+export const holdLastsMs = 30 * 60_000;
+
+export const holdsFolder = (id: string): string => `${id}/holds`;
+
+/** Disposing only stops the renewals. So a job that has failed keeps the backup until it runs again. */
+export interface Hold extends AsyncDisposable {
+  /** Call it when the work is done. It never rejects. */
+  release(): Promise<void>;
+}
+
+/**
+ * `holder` is the id of a job. A target that cannot be written gives no hold, and no error: a restore must work with
+ * credentials that may only read, and from a full disk.
+ */
+export async function holdBackup(target: BackupTarget, id: string, holder: string): Promise<Hold> {
+  const name = `${holdsFolder(id)}/${holder}`;
+  const ended = new AbortController();
+  const renew = () =>
+    target.write(name, `${new Date().toISOString()}\n`, { plain: true, signal: ended.signal });
+  await renew().catch((cause: unknown) => {
+    if (!isPgquorumError(cause) || !['backup_target_refused', 'backup_target_full'].includes(cause.code))
+      throw cause;
+  });
+  const renewing = (async () => {
+    for (;;) {
+      await pause(renewEveryMs, ended.signal);
+      if (ended.signal.aborted) return;
+      // The next renewal may succeed. If the target stays away, the work of the holder fails with that error.
+      await renew().catch(() => undefined);
+    }
+  })();
+  const stop = (): Promise<void> => {
+    ended.abort();
+    return renewing;
+  };
+  return {
+    async release() {
+      await stop();
+      // A hold that stays runs out by itself.
+      await target.remove(name).catch(() => undefined);
+    },
+    [Symbol.asyncDispose]: stop,
+  };
+}
+
+export async function isHeld(target: BackupTarget, id: string, options: Cancellable = {}): Promise<boolean> {
+  for await (const { modifiedAt } of target.list(holdsFolder(id), options))
+    if (modifiedAt.getTime() > Date.now() - holdLastsMs) return true;
+  return false;
+}
