@@ -1,4 +1,5 @@
 /** All operations of the gateway. A new file in features/ is entered here. */
+import { backupOperations } from './features/backups.ts';
 import { collectionOperations } from './features/collections.ts';
 import { conflictOperations } from './features/conflicts.ts';
 import { controlOperations } from './features/control.ts';
@@ -25,6 +26,7 @@ export const api = {
   ...controlOperations,
   ...leaseOperations,
   ...shardOperations,
+  ...backupOperations,
   ...statusOperations,
   ...jobOperations,
   ...gatewayOperations,

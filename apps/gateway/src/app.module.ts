@@ -1,6 +1,7 @@
 /** The application: a module for each feature, on top of the core. */
 import { Module, type DynamicModule } from '@nestjs/common';
 import { CoreModule, type AppParts } from './core.module.ts';
+import { BackupsModule } from './features/backups.ts';
 import { CollectionsModule } from './features/collections.ts';
 import { ConflictsModule } from './features/conflicts.ts';
 import { ControlModule } from './features/control.ts';
@@ -25,6 +26,7 @@ export const features = [
   ControlModule,
   LeasesModule,
   ShardsModule,
+  BackupsModule,
   StatusModule,
   JobsModule,
 ];

@@ -3,6 +3,7 @@
  * acknowledges or reads on may be lost.
  */
 import { Socket } from 'node:net';
+import type { ConnectionOptions } from 'node:tls';
 import { callbackify } from 'node:util';
 import pg from 'pg';
 import type { NodeAddress } from '../platform/config/settings.ts';
@@ -132,6 +133,31 @@ export function clientConfig(node: Pick<NodeAddress, 'url'>, options: ConnectOpt
 export function loginOf({ url }: Server): { readonly role: string; readonly database: string } {
   const { user: role = '', database = '' } = new pg.Client(url);
   return { role, database };
+}
+
+/** The variables that make a program of Postgres connect as the driver does, and check the server as strictly. */
+export function libpqVariables({ url }: Server): Record<string, string> {
+  const { host, port, user, password, database, ssl } = new pg.Client(url);
+  const given = new URLSearchParams(url.slice(url.indexOf('?') + 1));
+  const tls = ssl as boolean | ConnectionOptions;
+  const { rejectUnauthorized, checkServerIdentity } = typeof tls === 'object' ? tls : {};
+  const checks = checkServerIdentity === undefined ? 'verify-full' : 'verify-ca';
+  const variables = {
+    PGHOST: host,
+    PGPORT: String(port),
+    PGUSER: user,
+    PGPASSWORD: password,
+    PGDATABASE: database,
+    PGSSLMODE: !tls ? 'disable' : rejectUnauthorized === false ? 'require' : checks,
+    PGSSLROOTCERT: rejectUnauthorized === false ? null : given.get('sslrootcert'),
+    PGSSLCERT: given.get('sslcert'),
+    PGSSLKEY: given.get('sslkey'),
+    PGSSLNEGOTIATION: given.get('sslnegotiation'),
+    PGOPTIONS: given.get('options'),
+  };
+  return Object.fromEntries(
+    Object.entries(variables).filter((entry): entry is [string, string] => !!entry[1]),
+  );
 }
 
 /** Throws `node_unreachable` if the database at the address is not the expected node. */

@@ -547,6 +547,27 @@ export const errorCodes = {
     'There is no such job',
     'List the jobs with GET /v1/jobs. A job is deleted a week after it has ended.',
   ),
+  backup_not_found: entry(
+    404,
+    'NOT_FOUND',
+    false,
+    'There is no such backup',
+    'List the backups of the target with GET /v1/backups.',
+  ),
+  pg_dump_missing: entry(
+    500,
+    'FAILED_PRECONDITION',
+    false,
+    'The replicator has no pg_dump that is new enough',
+    'Install the client programs of Postgres where the replicators run, or set PGQUORUM_PG_BIN to their folder.',
+  ),
+  pg_dump_failed: entry(
+    500,
+    'INTERNAL',
+    false,
+    'A client program of Postgres has failed',
+    'The detail has its message. It connects to the node as the replicator does, with the same role and TLS settings.',
+  ),
   job_finished: entry(
     409,
     'FAILED_PRECONDITION',

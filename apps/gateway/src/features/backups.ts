@@ -1,0 +1,43 @@
+/** Serves the operations on backups. Replicators do the work; a gateway only reads manifests. */
+import { Controller, Inject, Module } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { listBackups } from '#core/backup/format/backups.ts';
+import { backupView } from '#core/backup/format/manifest.ts';
+import { backupJob } from '#core/backup/take/backup-job.ts';
+import { openTarget } from '#core/backup/targets/open.ts';
+import { verifyBackupJob } from '#core/backup/verify/verify-job.ts';
+import { JobBoard } from '#core/data/jobs/board.pg.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { pageOf } from '#core/platform/requests/short-list.ts';
+import { settingsToken } from '../core.module.ts';
+import { Serves } from '../serving/decorators.ts';
+
+@Controller()
+export class BackupsController {
+  constructor(
+    @Inject(JobBoard) private readonly jobs: JobBoard,
+    @Inject(settingsToken) private readonly settings: Settings,
+  ) {}
+
+  @Serves(api.createBackup)
+  async create({ collections, target }: Input<'createBackup'>): Promise<Result<'createBackup'>> {
+    const { place } = await openTarget(this.settings, target);
+    return { job: await this.jobs.start(backupJob.request({ target: place, collections })) };
+  }
+
+  @Serves(api.listBackups)
+  async list({ target, ...page }: Input<'listBackups'>): Promise<Result<'listBackups'>> {
+    const opened = await openTarget(this.settings, target);
+    const { backups, damaged } = await listBackups(opened);
+    return { ...pageOf(backups.map(backupView), page, ({ id }) => id), target: opened.place, damaged };
+  }
+
+  @Serves(api.verifyBackup)
+  async verify({ id, target, restore = false }: Input<'verifyBackup'>): Promise<Result<'verifyBackup'>> {
+    const { place } = await openTarget(this.settings, target);
+    return { job: await this.jobs.start(verifyBackupJob.request({ target: place, backup: id, restore })) };
+  }
+}
+
+@Module({ controllers: [BackupsController] })
+export class BackupsModule {}

@@ -1,0 +1,164 @@
+/**
+ * The layout of a backup, and its manifest. Pure.
+ *
+ *     <id>/manifest.json                          written last: it alone makes the folder a backup
+ *     <id>/dumps/<collection>/<node>/toc.dat      with rows.dat.gz, a dump in the directory format of pg_dump
+ *     <id>/dumps/<collection>/<node>/rows.dat.gz
+ *     <id>/dumps/<collection>/<node>/<table>.copy.gz    versions, conflicts, requests, unfolded, horizons
+ *     <id>/changes/<node>/                        the archive (backup/archive/)
+ *
+ * All data files are in the text format of `copy`, compressed with gzip. Everything that was read from one node is from
+ * one snapshot.
+ */
+import { z } from 'zod';
+import type { CollectionDefinition, CollectionTable } from '../../collections/definition.ts';
+
+/** The time at which the backup began, and a random part. Ids sort by time. */
+export const backupIdPattern = /^\d{8}T\d{9}Z-[0-9a-f]{6}$/;
+
+export const backupId = (at: Date, randomHex: string): string =>
+  `${at.toISOString().replaceAll(/[-:.]/g, '')}-${randomHex}`;
+
+export const manifestName = (id: string): string => `${id}/manifest.json`;
+
+/** The folder that `pg_restore` is given. */
+export const dumpFolder = (id: string, collection: string, node: string): string =>
+  `${id}/dumps/${collection}/${node}`;
+
+/** The tables of pgquorum that hold rows of all collections. A dump has the rows of its collection. */
+export const sharedTables = {
+  conflicts: 'pgquorum.conflict',
+  requests: 'pgquorum.request',
+  unfolded: 'pgquorum.unfolded',
+  horizons: 'pgquorum.horizon',
+} as const;
+export type SharedPart = keyof typeof sharedTables;
+export type DumpPart = 'rows' | 'versions' | SharedPart;
+
+const count = z.int().min(0);
+const simpleName = z.string().regex(/^[a-z][a-z0-9_-]*$/);
+/** A name in the target, with the id. A manifest cannot lead a reader out of the target. */
+const fileName = z.string().regex(/^(?!.*\.\.)\w[\w./-]*$/);
+const isObject = (value: unknown): boolean => typeof value === 'object' && value !== null;
+
+/** Size and checksum are those that the target returned when the file was written. */
+const fileSchema = z.object({ name: fileName, bytes: count, sha256: z.string() });
+
+const copiedSchema = z.object({
+  file: fileName,
+  /** In the order of the file. Generated columns are left out. */
+  columns: z.array(z.string()),
+  rows: count,
+  /** A sum over the rows that does not depend on their order (take/copy-table.pg.ts). A restore must have the same. */
+  digest: count,
+  /** The digest covers so many of the first columns. The others may differ after a restore. */
+  digestColumns: count,
+});
+
+const dumpSchema = z.object({
+  node: simpleName,
+  /**
+   * The shards of which the node was a replica in the snapshot. Each shard is in at least one dump. A dump has all rows
+   * of its node, also those of other shards: shards that were moving, and writes that it had not handed over yet.
+   */
+  shards: z.array(count),
+  /** The file toc.dat. */
+  toc: fileName,
+  rows: copiedSchema,
+  versions: copiedSchema,
+  conflicts: copiedSchema,
+  requests: copiedSchema,
+  unfolded: copiedSchema,
+  horizons: copiedSchema,
+  openConflicts: count,
+});
+
+const collectionSchema = z.object({
+  name: simpleName,
+  epoch: count,
+  table: z.custom<CollectionTable>(isObject),
+  definition: z.custom<CollectionDefinition>(isObject),
+  /** The rows of each shard are counted once. */
+  rows: count,
+  /**
+   * Statements that complete the table, but need other tables or roles: foreign keys, grants, policies and rules.
+   * They are not in the dump, because `pg_restore` would fail on them in an empty database.
+   */
+  additions: z.array(z.string()),
+  /**
+   * A collection held in parts has a dump of each dumped node. The others have one of the first node, or also one of
+   * each if there is an archive: a transaction over several collections is whole only on the node that wrote it.
+   */
+  dumps: z.array(dumpSchema).min(1),
+});
+
+const nodeSchema = z.object({
+  name: simpleName,
+  number: count,
+  /**
+   * The position of the snapshot in the node's WAL, as a decimal number. With an archive it is exact: the archive has
+   * the transactions that commit from here on. Without one, it is the end of the WAL when the snapshot was taken.
+   */
+  position: z.string().regex(/^\d+$/),
+  /** The time of the snapshot, by the node's clock. */
+  at: z.iso.datetime(),
+  postgres: z.string(),
+});
+
+export const manifestSchema = z.object({
+  format: z.literal(1),
+  id: z.string().regex(backupIdPattern),
+  cluster: z.string(),
+  startedAt: z.iso.datetime(),
+  finishedAt: z.iso.datetime(),
+  /** False if the request named the collections. */
+  isOfAll: z.boolean(),
+  /** Whether the schedule made it. */
+  isScheduled: z.boolean(),
+  /** Whether the changes after the snapshots are archived. */
+  hasArchive: z.boolean(),
+  /** All numbers that were ever given to a node of the cluster. */
+  nodeNumbers: z.array(count),
+  /** The dumped nodes. The first one has a dump of every collection. */
+  nodes: z.array(nodeSchema).min(1),
+  collections: z.array(collectionSchema),
+  /** All files but the manifest and the archive. */
+  files: z.array(fileSchema),
+  /** Reasons why the backup may lack writes that were made before it. */
+  warnings: z.array(z.string()),
+});
+
+export type Manifest = z.infer<typeof manifestSchema>;
+export type BackupNode = z.infer<typeof nodeSchema>;
+export type BackupCollection = z.infer<typeof collectionSchema>;
+export type Dump = z.infer<typeof dumpSchema>;
+export type CopiedTable = z.infer<typeof copiedSchema>;
+export type BackupFile = z.infer<typeof fileSchema>;
+
+/** A backup as lists and the result of the job show it. */
+export interface BackupView {
+  readonly id: string;
+  readonly cluster: string;
+  /** The time of the earliest snapshot. */
+  readonly at: string;
+  readonly finishedAt: string;
+  readonly bytes: number;
+  readonly collections: readonly { readonly name: string; readonly rows: number }[];
+  readonly nodes: readonly string[];
+  readonly scheduled: boolean;
+  readonly archive: boolean;
+  readonly warnings: readonly string[];
+}
+
+export const backupView = (manifest: Manifest): BackupView => ({
+  id: manifest.id,
+  cluster: manifest.cluster,
+  at: manifest.nodes.map(({ at }) => at).toSorted()[0]!,
+  finishedAt: manifest.finishedAt,
+  bytes: manifest.files.reduce((sum, { bytes }) => sum + bytes, 0),
+  collections: manifest.collections.map(({ name, rows }) => ({ name, rows })),
+  nodes: manifest.nodes.map(({ name }) => name),
+  scheduled: manifest.isScheduled,
+  archive: manifest.hasArchive,
+  warnings: manifest.warnings,
+});

@@ -1,0 +1,113 @@
+/**
+ * Makes the table of contents for one table out of that of the whole database. `pg_restore` must be able to restore it
+ * into an empty database without an error. So it has the schema, extensions, types and functions that the table needs,
+ * and nothing of pgquorum, no owner and no tablespace. Pure.
+ */
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
+import { sections, type Toc, type TocEntry } from './toc.ts';
+
+/** pg_restore adds `.gz` if there is no file of this name. */
+export const rowsFile = 'rows.dat';
+
+const sessionKinds = ['ENCODING', 'STDSTRINGS', 'SEARCHPATH'];
+/** The tags of these entries begin with the name of their table. They may depend on other tables too. */
+const taggedKinds = [
+  'DEFAULT',
+  'CONSTRAINT',
+  'CHECK CONSTRAINT',
+  'FK CONSTRAINT',
+  'TRIGGER',
+  'RULE',
+  'POLICY',
+];
+const partKinds = ['INDEX', 'ROW SECURITY', 'STATISTICS', 'SEQUENCE'];
+const noteKinds = ['COMMENT', 'ACL', 'SEQUENCE OWNED BY'];
+
+const isOurs = ({ kind, create }: TocEntry): boolean =>
+  kind === 'TRIGGER' && create!.includes(' EXECUTE FUNCTION pgquorum.');
+
+function needsOthers({ kind, create }: TocEntry): boolean {
+  if (kind !== 'FK CONSTRAINT') return kind === 'POLICY' || kind === 'RULE' || kind === 'ACL';
+  return !create!.includes(` REFERENCES ${/^ALTER TABLE ONLY (.+)\n/.exec(create!)?.[1]}(`);
+}
+
+function partsOf(table: TocEntry, entries: readonly TocEntry[]): TocEntry[] {
+  const isPart = ({ kind, tag, schema, needs }: TocEntry): boolean =>
+    needs.includes(table.id) &&
+    (partKinds.includes(kind) ||
+      (taggedKinds.includes(kind) && schema === table.schema && tag.startsWith(`${table.tag} `)));
+  const parts = [table, ...entries.filter((entry) => isPart(entry) && !isOurs(entry))];
+  const described = new Set(parts.filter((part) => !needsOthers(part)).map(({ id }) => id));
+  const notes = entries.filter(
+    ({ kind, needs }) =>
+      noteKinds.includes(kind) && needs.length > 0 && needs.every((id) => described.has(id)),
+  );
+  return [...parts, ...notes];
+}
+
+/** The dumps of several tables may need the same type, so it is no error if the object exists. */
+function asShared(entry: TocEntry): TocEntry {
+  if (entry.create === null || entry.kind === 'EXTENSION' || entry.section !== sections.beforeRows)
+    return { ...entry, drop: null };
+  const body =
+    `begin execute ${quoteText(entry.create)}; exception ` +
+    'when duplicate_schema or duplicate_object or duplicate_function or duplicate_table then null; end';
+  let tag = '$shared$';
+  while (body.includes(tag)) tag = `${tag.slice(0, -1)}_$`;
+  return { ...entry, create: `DO ${tag}${body}${tag};\n`, drop: null };
+}
+
+function rowsEntry(table: TocEntry, id: number, columns: readonly string[]): TocEntry {
+  const name = quoteTable({ schema: table.schema!, name: table.tag });
+  return {
+    ...table,
+    id,
+    catalog: '0',
+    kind: 'TABLE DATA',
+    section: sections.rows,
+    create: null,
+    drop: null,
+    copy: `COPY ${name} (${columns.map(quoteName).join(', ')}) FROM stdin;\n`,
+    accessMethod: null,
+    relationKind: 0,
+    needs: [table.id],
+    file: rowsFile,
+  };
+}
+
+/** `columns` are those of the data file. `additions` are the statements that were left out (manifest.ts). */
+export function tableDump(
+  database: Toc,
+  name: TableName,
+  columns: readonly string[],
+): { readonly toc: Toc; readonly additions: string[] } {
+  const { entries } = database;
+  const table = entries.find(
+    ({ kind, schema, tag }) => kind === 'TABLE' && schema === name.schema && tag === name.name,
+  );
+  if (table === undefined)
+    throw new PgquorumError('pg_dump_failed', `pg_dump has left out the table ${quoteTable(name)}`);
+  const { own = [], left = [] } = Object.groupBy(partsOf(table, entries), (part) =>
+    needsOthers(part) ? 'left' : 'own',
+  );
+  const byId = new Map(entries.map((entry) => [entry.id, entry]));
+  const kept = new Set(own.map(({ id }) => id));
+  for (const id of kept) for (const need of byId.get(id)?.needs ?? []) kept.add(need);
+  const chosen = entries.flatMap((entry) => {
+    const { id, kind, tag, needs } = entry;
+    if (sessionKinds.includes(kind) || own.includes(entry)) return [entry];
+    if (kind === 'SEQUENCE SET') return needs.some((need) => kept.has(need)) ? [entry] : [];
+    return kept.has(id) && !(kind === 'SCHEMA' && tag === 'public') ? [asShared(entry)] : [];
+  });
+  const rows = rowsEntry(table, entries.reduce((most, { id }) => Math.max(most, id), 0) + 1, columns);
+  const rowsAt = chosen.findIndex(({ section }) => section > sections.beforeRows);
+  const ids = new Set(chosen.map(({ id }) => id));
+  const all = chosen.toSpliced(rowsAt === -1 ? chosen.length : rowsAt, 0, rows).map((entry) => ({
+    ...entry,
+    owner: '',
+    tablespace: entry.tablespace === null ? null : '',
+    needs: entry.needs.filter((id) => ids.has(id)),
+  }));
+  return { toc: { ...database, entries: all }, additions: left.map(({ create }) => create!.trim()) };
+}

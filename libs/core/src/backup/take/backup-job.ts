@@ -1,0 +1,25 @@
+/** The job `backup`. Gateways and the schedule start it, and backup-work.pg.ts runs it. Pure. */
+import { defineJob } from '../../jobs/job.ts';
+import type { BackupView, Manifest } from '../format/manifest.ts';
+
+export interface BackupJob {
+  readonly arguments: {
+    /** The replicator checks it against its own settings again. */
+    readonly target: string;
+    /** Undefined: all collections. */
+    readonly collections?: readonly string[] | undefined;
+    readonly scheduled?: boolean;
+    /** Also begins an archive of the changes after the snapshot. */
+    readonly archive?: boolean;
+  };
+  readonly unit: 'rows';
+  readonly checkpoint: {
+    /** Each attempt has its own id, and removes the files of the attempt before it. */
+    readonly id: string;
+    /** Set when all other files are written. */
+    readonly manifest?: Manifest;
+  };
+  readonly result: BackupView & { readonly target: string };
+}
+
+export const backupJob = defineJob<BackupJob>({ kind: 'backup', unit: 'rows', rollsBack: true });

@@ -1,0 +1,120 @@
+/** Finds and runs pg_dump and pg_restore. They get the address in their environment, which other users cannot read. */
+import { execFile } from 'node:child_process';
+import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { getCACertificates } from 'node:tls';
+import { promisify } from 'node:util';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { libpqVariables, type Server } from '../../postgres/connect.pg.ts';
+
+export interface Program {
+  readonly file: string;
+  readonly major: number;
+}
+
+const execute = promisify(execFile);
+const outputBytesMax = 256 * 1024 * 1024;
+
+/** Variables such as PGSERVICE would lead the program to another server than the driver. */
+const inherited = (): NodeJS.ProcessEnv => ({
+  ...Object.fromEntries(
+    Object.entries(process.env).filter(([name]) => !/^(PG|AWS_)/.test(name) || name === 'PGPASSFILE'),
+  ),
+  LC_ALL: 'C',
+});
+
+/** The folders of Debian, Red Hat and Homebrew. Each has several versions. */
+async function usualFolders(): Promise<string[]> {
+  const below = async (parent: string, pattern: RegExp) =>
+    (await readdir(parent).catch(() => []))
+      .filter((name) => pattern.test(name))
+      .map((name) => join(parent, name, 'bin'));
+  return [
+    ...(await below('/usr/lib/postgresql', /^\d+$/)),
+    ...(await below('/usr', /^pgsql-\d+$/)),
+    ...(await below('/opt/homebrew/opt', /^(postgresql|libpq)/)),
+  ];
+}
+
+async function probe(file: string): Promise<Program[]> {
+  const { stdout } = await execute(file, ['--version'], { env: inherited() }).catch(() => ({ stdout: '' }));
+  const major = /\(PostgreSQL\) (\d+)/.exec(stdout)?.[1];
+  return major === undefined ? [] : [{ file, major: Number(major) }];
+}
+
+/**
+ * Returns the oldest program that is at least as new as `major`, because a pg_restore cannot read the archive of a
+ * newer pg_dump. If `pgBin` is set, no other folder is tried. Throws `pg_dump_missing`.
+ */
+export async function findProgram(
+  name: 'pg_dump' | 'pg_restore',
+  { pgBin, major }: { readonly pgBin?: string | undefined; readonly major: number },
+): Promise<Program> {
+  const files =
+    pgBin === undefined
+      ? [...(await usualFolders()).map((folder) => join(folder, name)), name]
+      : [join(pgBin, name)];
+  const found = (await Promise.all(files.map(probe))).flat().toSorted((a, b) => a.major - b.major);
+  const fitting = found.find((one) => one.major >= major);
+  if (fitting !== undefined) return fitting;
+  const newest = found.at(-1);
+  const where = pgBin === undefined ? 'in the PATH of the replicator' : `in PGQUORUM_PG_BIN (${pgBin})`;
+  const problem =
+    newest === undefined
+      ? `there is no ${name} ${where}`
+      : `${newest.file} has version ${newest.major}, which is too old for Postgres ${major}`;
+  throw new PgquorumError(
+    'pg_dump_missing',
+    `${problem}. Install ${name} ${major} or newer (Debian: postgresql-client-${major}) where the replicators run, ` +
+      'or set PGQUORUM_PG_BIN to its folder',
+  );
+}
+
+export interface ProgramOptions {
+  readonly server: Server;
+  readonly args: readonly string[];
+  readonly signal?: AbortSignal;
+}
+
+const temporaryTrouble =
+  /statement timeout|lock timeout|could not obtain lock|snapshot|too many|Connection refused|timeout expired|server closed|terminating connection|database system is/;
+
+/** Returns the output. Throws `pg_dump_failed`, or `not_ready` if another attempt may succeed. */
+export async function runProgram(
+  { file }: Program,
+  { server, args, signal }: ProgramOptions,
+): Promise<Buffer> {
+  const env = {
+    ...inherited(),
+    ...libpqVariables(server),
+    PGAPPNAME: 'pgquorum backup',
+    PGCONNECT_TIMEOUT: '30',
+  };
+  await using trust = await defaultTrust(env);
+  try {
+    const options = { env: trust.env, signal, encoding: 'buffer', maxBuffer: outputBytesMax } as const;
+    return (await execute(file, ['--no-password', ...args], options)).stdout;
+  } catch (cause) {
+    signal?.throwIfAborted();
+    const { stderr, message } = cause as Error & { stderr?: Buffer };
+    // Later lines may quote rows.
+    const said = /error: (.*)/.exec(String(stderr))?.[1] ?? message.split('\n')[0]!;
+    throw new PgquorumError(
+      temporaryTrouble.test(said) ? 'not_ready' : 'pg_dump_failed',
+      `${file} failed on node ${server.name ?? 'unnamed'}: ${said}`,
+    );
+  }
+}
+
+/** If the address names no certificates, the driver trusts those of Node.js. libpq needs them in a file. */
+async function defaultTrust(env: NodeJS.ProcessEnv): Promise<AsyncDisposable & { env: NodeJS.ProcessEnv }> {
+  if (env['PGSSLMODE'] !== 'verify-full' || env['PGSSLROOTCERT'] !== undefined)
+    return { env, [Symbol.asyncDispose]: () => Promise.resolve() };
+  const folder = await mkdtemp(join(tmpdir(), 'pgquorum-trust-'));
+  await writeFile(join(folder, 'root.crt'), getCACertificates().join('\n'));
+  return {
+    env: { ...env, PGSSLROOTCERT: join(folder, 'root.crt') },
+    [Symbol.asyncDispose]: () => rm(folder, { recursive: true, force: true }),
+  };
+}

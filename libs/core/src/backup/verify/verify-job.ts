@@ -1,0 +1,23 @@
+/** The job `verify-backup`. It fails with `backup_damaged` or `backup_file_missing` if the backup is not good. Pure. */
+import { defineJob } from '../../jobs/job.ts';
+
+export interface BackupVerified {
+  readonly backup: string;
+  readonly target: string;
+  /** The files that were checked, with those of the archive. */
+  readonly files: number;
+  readonly bytes: number;
+  /** The last moment that the archive reaches. Null without an archive. */
+  readonly archivedUntil: string | null;
+  /** The collections that were restored and compared. Null if that was not asked for. */
+  readonly restored: readonly { readonly name: string; readonly rows: number }[] | null;
+}
+
+export interface VerifyBackupJob {
+  readonly arguments: { readonly target: string; readonly backup: string; readonly restore: boolean };
+  readonly unit: 'bytes';
+  readonly checkpoint: null;
+  readonly result: BackupVerified;
+}
+
+export const verifyBackupJob = defineJob<VerifyBackupJob>({ kind: 'verify-backup', unit: 'bytes' });
