@@ -26,6 +26,13 @@ export const anchorSlot = (cluster: string, origin: NodeNumber): string =>
 export const followSlot = (cluster: string, origin: NodeNumber, suffix: string): string =>
   `${slotPrefix(cluster)}${origin}_f_${suffix}`;
 
+/** The slot on `origin` that the archive of one backup reads (backup/archive/). `suffix` is in hex. */
+export const archiveSlot = (cluster: string, origin: NodeNumber, suffix: string): string =>
+  `${slotPrefix(cluster)}${origin}_a_${suffix}`;
+
+/** A regular expression for the names of all archive slots, in JavaScript and in SQL. */
+export const archiveSlotPattern = '^pgquorum_.+_[0-9]+_a_[0-9a-f]+$';
+
 export const topicName = (cluster: string, originName: string): string => `pgquorum.${cluster}.${originName}`;
 
 /**

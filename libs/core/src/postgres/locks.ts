@@ -69,6 +69,8 @@ export const locks = {
   imports: (collection: string): string => keyOf('imports into', collection),
   /** For the job that builds indexes of a collection, on the node where it builds them. */
   indexes: (collection: string): string => keyOf('indexes of', collection),
+  /** For the backup that has begun the archive with this slot, until the backup is whole or has failed. */
+  archive: (slot: string): string => keyOf('archive', slot),
   /** For the reader of a replication slot, on the connection that reads it. */
   slot: (name: string): string => keyOf('slot', name),
   /** For creating or dropping the slot that keeps changes for streams. */

@@ -25,17 +25,27 @@ export interface NewSlot {
 export const reportEveryMs = 3000;
 
 export async function createSlot(client: pg.Client, slot: string, wait: SlotWait): Promise<NewSlot> {
-  const backend = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
-  const { pid } = backend.rows[0]!;
-  const done = new AbortController();
-  const watching = watch(pid, wait, done.signal);
-  try {
-    const { rows } = await client.query<{ lsn: string; position: string }>(
+  const { rows } = await watchSlotCreation(client, wait, () =>
+    client.query<{ lsn: string; position: string }>(
       `select lsn::text, (lsn - '0/0'::pg_lsn)::bigint::text as position
         from pg_create_logical_replication_slot($1, 'pgoutput')`,
       [slot],
-    );
-    return { lsn: rows[0]!.lsn, position: BigInt(rows[0]!.position) };
+    ),
+  );
+  return { lsn: rows[0]!.lsn, position: BigInt(rows[0]!.position) };
+}
+
+/** `create` creates a slot on the connection `client`. */
+export async function watchSlotCreation<T>(
+  client: pg.Client,
+  wait: SlotWait,
+  create: () => Promise<T>,
+): Promise<T> {
+  const backend = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
+  const done = new AbortController();
+  const watching = watch(backend.rows[0]!.pid, wait, done.signal);
+  try {
+    return await create();
   } finally {
     done.abort();
     await watching;

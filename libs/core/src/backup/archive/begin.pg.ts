@@ -1,0 +1,119 @@
+/**
+ * Begins the archive of a backup on one node. The slot is created with an exported snapshot, in which the backup reads
+ * its dumps. So each transaction is either in the dumps or in the archive.
+ *
+ * The caller never has to clean up. It holds a lock until it is done or killed. After that, the node's replicator keeps
+ * the archive if the backup has a manifest, and otherwise drops the slot (keeper.pg.ts).
+ */
+import { randomBytes } from 'node:crypto';
+import type pg from 'pg';
+import { lsnFromText } from '../../changelog/lsn.ts';
+import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
+import { watchSlotCreation, type SlotWait } from '../../changelog/wal/create-slot.pg.ts';
+import type { Position } from '../../model/changes/change.ts';
+import { archiveSlot } from '../../model/names.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { closeClient, connect, withConnection } from '../../postgres/connect.pg.ts';
+import { quoteName, quoteText } from '../../postgres/identifier.ts';
+import { locks } from '../../postgres/locks.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
+import { readShapes } from './shape.pg.ts';
+
+export interface ArchiveRequest extends Omit<SlotWait, 'node'> {
+  readonly cluster: string;
+  readonly node: ClusterNode;
+  /** The id of the backup. It must be a backup of all collections. */
+  readonly backup: string;
+  /** `BackupTarget.place`. */
+  readonly place: string;
+}
+
+/** Dispose of it after the manifest is written, or when the backup has failed. */
+export interface BegunArchive extends AsyncDisposable {
+  /** For `set transaction snapshot` and `pg_dump --snapshot`. It is valid until this object is disposed of. */
+  readonly snapshot: string;
+  /** `position` and `at` belong into the manifest. */
+  readonly position: Position;
+  readonly at: Date;
+}
+
+const application = 'pgquorum archive snapshot';
+
+export async function beginArchive(request: ArchiveRequest): Promise<BegunArchive> {
+  const { cluster, node, backup, place } = request;
+  const slot = archiveSlot(cluster, node.number, randomBytes(4).toString('hex'));
+  // This connection understands only simple queries, and its next one would end the exported snapshot.
+  const holder = await connect(node.address, { application, replication: true });
+  try {
+    await requireConfirmedOn(holder, node, request.signal);
+    await holder.query('set idle_in_transaction_session_timeout = 0');
+    await holder.query(`select pg_advisory_lock(${locks.archive(quoteText(slot))})`);
+    await holder.query(
+      `insert into pgquorum.archive (slot, backup, place, number)
+        values (${[slot, backup, place].map(quoteText).join(', ')}, ${node.number})`,
+    );
+    const { snapshot, position } = await createExporting(holder, slot, request);
+    const at = await withConnection(node.address, { application, answerWithinMs: 60_000 }, (client) =>
+      describe(client, { slot, snapshot, position }),
+    );
+    return { snapshot, position, at, [Symbol.asyncDispose]: () => closeClient(holder) };
+  } catch (cause) {
+    await closeClient(holder);
+    throw cause;
+  }
+}
+
+async function createExporting(
+  holder: pg.Client,
+  slot: string,
+  request: ArchiveRequest,
+): Promise<{ snapshot: string; position: Position }> {
+  try {
+    const { rows } = await watchSlotCreation(holder, { ...request, node: request.node.address }, () =>
+      holder.query<{ consistent_point: string; snapshot_name: string }>(
+        `CREATE_REPLICATION_SLOT ${quoteName(slot)} LOGICAL pgoutput EXPORT_SNAPSHOT`,
+      ),
+    );
+    return { snapshot: rows[0]!.snapshot_name, position: lsnFromText(rows[0]!.consistent_point) };
+  } catch (cause) {
+    if (!hasCondition(cause, 'configuration_limit_exceeded')) throw cause;
+    throw new PgquorumError(
+      'not_ready',
+      `node ${request.node.name} has no free replication slot for the archive. Raise max_replication_slots; ` +
+        '"pgquorum doctor" says how many are needed',
+      { cause },
+    );
+  }
+}
+
+/** Records the tables as the snapshot shows them. Returns a time that no commit in the snapshot is later than. */
+async function describe(
+  client: pg.Client,
+  {
+    slot,
+    snapshot,
+    position,
+  }: { readonly slot: string; readonly snapshot: string; readonly position: Position },
+): Promise<Date> {
+  const { rows } = await client.query<{ at: Date }>(
+    `select date_trunc('milliseconds', clock_timestamp()) + interval '1 millisecond' as at`,
+  );
+  const { at } = rows[0]!;
+  const { tables, marks } = await transactionWith(client, { isolation: 'repeatable read' }, async () => {
+    await client.query(`set transaction snapshot ${quoteText(snapshot)}`);
+    return readShapes(client);
+  });
+  const updated = await client.query(
+    `update pgquorum.archive set tables = $2, marks = $3, first_position = $4, position = $4, first_at = $5,
+      reached_at = $5 where slot = $1`,
+    [slot, JSON.stringify(tables), JSON.stringify(marks), String(position), at],
+  );
+  if (updated.rowCount === 0)
+    throw new PgquorumError(
+      'node_unreachable',
+      `the connection that holds the snapshot of slot ${slot} was lost`,
+    );
+  return at;
+}

@@ -1,0 +1,178 @@
+/**
+ * The files of an archive, under `<backup>/changes/<node>/`. Pure.
+ *
+ * A file is compressed with gzip and holds messages `pgquorum.v1.Change`, each after its length in four bytes. A
+ * message is one row as the node wrote it: a row of a collection, of its version table, or of pgquorum.conflict. Rows
+ * and versions are not joined, so a transaction of any size passes in little memory. A heartbeat message ends each
+ * transaction, with the position and the time of its commit.
+ *
+ * The name of a file says where it begins and ends, so a listing shows every gap.
+ */
+import { changeCodec, PROTOBUF } from '../../changelog/encoding/codec.ts';
+import type { Change, KeyTexts, Position, RowDelta } from '../../model/changes/change.ts';
+import { isWholeRow } from '../../model/changes/delta.ts';
+import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
+import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
+
+/** A commit of the archived node, or its snapshot. A restore can stop there. */
+export interface Mark {
+  /** The end of the commit in the node's WAL. */
+  readonly position: Position;
+  /** The latest commit time up to here, by the node's clock. It never decreases along an archive. */
+  readonly timeMs: number;
+}
+
+/** A place in an archive: after the commit at `position`, and after so many rows of the next transaction. */
+export interface Cursor {
+  readonly position: Position;
+  readonly rows: number;
+}
+
+export const isBefore = (a: Cursor, b: Cursor): boolean =>
+  a.position < b.position || (a.position === b.position && a.rows < b.rows);
+
+export interface ArchiveFile {
+  readonly name: string;
+  readonly from: Cursor;
+  /** A file that ends inside a transaction has no commit. */
+  readonly to: Cursor;
+  /** The time of the mark at `to.position`. */
+  readonly timeMs: number;
+}
+
+export const archiveFolder = (backup: string, node: string): string => `${backup}/changes/${node}`;
+
+const cursorText = ({ position, rows }: Cursor): string =>
+  `${position.toString(16).padStart(16, '0')}.${String(rows).padStart(10, '0')}`;
+
+/** Names sort by their beginning. */
+export const fileName = (folder: string, { from, to, timeMs }: Omit<ArchiveFile, 'name'>): string =>
+  `${folder}/${cursorText(from)}-${cursorText(to)}-${Math.round(timeMs * 1000)}.gz`;
+
+/** Returns null for a file of somebody else. */
+export function parseFileName(name: string): ArchiveFile | null {
+  const parts = /\/([\da-f]{16})\.(\d{10})-([\da-f]{16})\.(\d{10})-(\d+)\.gz$/.exec(name);
+  if (parts === null) return null;
+  const cursor = (at: number): Cursor => ({
+    position: BigInt(`0x${parts[at]}`),
+    rows: Number(parts[at + 1]),
+  });
+  return { name, from: cursor(1), to: cursor(3), timeMs: Number(parts[5]) / 1000 };
+}
+
+export interface Chain {
+  /** The files that follow each other from the start, up to the last commit. They may overlap. */
+  readonly files: readonly ArchiveFile[];
+  readonly end: Mark;
+  /** The first file that does not connect to the earlier ones. */
+  readonly afterGap: ArchiveFile | null;
+}
+
+/**
+ * `listed` is in the order of the names. Files overlap if a writer that was thought to be gone has finished one more.
+ * Both then have the same rows, because they are from the same WAL.
+ */
+export function chainOf(listed: readonly ArchiveFile[], start: Mark): Chain {
+  const files: ArchiveFile[] = [];
+  let reached: Cursor = { position: start.position, rows: 0 };
+  let afterGap: ArchiveFile | null = null;
+  for (const file of listed) {
+    if (!isBefore(reached, file.to)) continue;
+    if (isBefore(reached, file.from)) {
+      afterGap = file;
+      break;
+    }
+    files.push(file);
+    reached = file.to;
+  }
+  while (files.length > 0 && files.at(-1)!.to.rows > 0) files.pop();
+  const last = files.at(-1);
+  return { files, end: last ? { position: last.to.position, timeMs: last.timeMs } : start, afterGap };
+}
+
+export const conflictsLabel = 'pgquorum.conflict';
+export const versionsLabel = (collection: string): string => `pgquorum.version_${collection}`;
+
+export type ArchiveEntry =
+  | {
+      readonly kind: 'row';
+      /** `row.table.collection` is the name of a collection, a `versionsLabel`, or `conflictsLabel`. */
+      readonly row: RowDelta;
+      /** The key that the row had before this write. Values that are left out are those of the row with that key. */
+      readonly formerKey: KeyTexts;
+    }
+  | { readonly kind: 'commit'; readonly mark: Mark };
+
+/** The version of a row follows in a message of its own. */
+const noVersion: Version = {
+  rank: 0,
+  epoch: 0n as Epoch,
+  hlc: 0n as HlcValue,
+  dot: { origin: 0 as NodeNumber, counter: 0 },
+  clock: {},
+  deleted: false,
+  request: null,
+  crdt: null,
+};
+const noCommit = { origin: 0 as NodeNumber, commitLsn: 0n, commitTimeMs: 0 };
+const lengthBytes = 4;
+
+function changeOf({ row, formerKey }: ArchiveEntry & { kind: 'row' }): Change {
+  return {
+    kind: 'write',
+    collection: row.table.collection,
+    key: formerKey,
+    shard: 0 as ShardNumber,
+    version: noVersion,
+    ...(isWholeRow(row) ? { row } : { row: null, delta: row }),
+    seen: null,
+    losers: [],
+    requests: [],
+  };
+}
+
+export function encodeEntry(entry: ArchiveEntry): Buffer {
+  const { value } =
+    entry.kind === 'row'
+      ? changeCodec().encode(changeOf(entry), noCommit, '')
+      : changeCodec().encode(
+          { kind: 'heartbeat' },
+          { ...noCommit, commitLsn: entry.mark.position, commitTimeMs: entry.mark.timeMs },
+          '',
+        );
+  const frame = Buffer.allocUnsafe(lengthBytes + value.length);
+  frame.writeUInt32BE(value.length);
+  value.copy(frame, lengthBytes);
+  return frame;
+}
+
+function decodeEntry(message: Buffer): ArchiveEntry {
+  const { change, commitLsn, commitTimeMs } = changeCodec().decode(message, PROTOBUF);
+  return change.kind === 'write'
+    ? { kind: 'row', row: change.row ?? change.delta!, formerKey: change.key }
+    : { kind: 'commit', mark: { position: commitLsn, timeMs: commitTimeMs } };
+}
+
+/** Decodes the uncompressed bytes of a file. Bytes after the last whole message are ignored. */
+export async function* decodeEntries(chunks: AsyncIterable<Buffer>): AsyncGenerator<ArchiveEntry[]> {
+  let held: Buffer[] = [];
+  let heldBytes = 0;
+  let neededBytes = lengthBytes;
+  for await (const chunk of chunks) {
+    held.push(chunk);
+    heldBytes += chunk.length;
+    if (heldBytes < neededBytes) continue;
+    const bytes = Buffer.concat(held);
+    const entries: ArchiveEntry[] = [];
+    let at = 0;
+    for (;;) {
+      neededBytes = lengthBytes + (bytes.length - at < lengthBytes ? 0 : bytes.readUInt32BE(at));
+      if (bytes.length - at < neededBytes) break;
+      entries.push(decodeEntry(bytes.subarray(at + lengthBytes, at + neededBytes)));
+      at += neededBytes;
+    }
+    held = [bytes.subarray(at)];
+    heldBytes = bytes.length - at;
+    yield entries;
+  }
+}

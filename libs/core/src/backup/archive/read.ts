@@ -1,0 +1,164 @@
+/**
+ * Reads the archive of one node of a backup. It needs only the target, and no node.
+ *
+ * Invariant: whatever is returned follows the snapshot without a gap, and each row comes once. A missing or damaged
+ * file is an error that names the last moment that can still be restored.
+ */
+import { pipeline } from 'node:stream';
+import { createGunzip } from 'node:zlib';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { BackupTarget } from '../targets/target.ts';
+import {
+  archiveFolder,
+  chainOf,
+  decodeEntries,
+  isBefore,
+  parseFileName,
+  type ArchiveEntry,
+  type ArchiveFile,
+  type Chain,
+  type Cursor,
+  type Mark,
+} from './files.ts';
+
+export interface ArchiveSource {
+  readonly target: BackupTarget;
+  /** The id of the backup. */
+  readonly backup: string;
+  /** The node and its snapshot, as the manifest has them. */
+  readonly node: { readonly name: string; readonly position: string; readonly at: string };
+  readonly signal?: AbortSignal;
+}
+
+export interface ArchiveReach {
+  /** The snapshot. */
+  readonly first: Mark;
+  /** The last mark that can be restored. */
+  readonly last: Mark;
+  /** Describes a gap after `last`, if later files exist. */
+  readonly gap: string | null;
+}
+
+const snapshotOf = ({ node }: ArchiveSource): Mark => ({
+  position: BigInt(node.position),
+  timeMs: Date.parse(node.at),
+});
+
+const timeText = (timeMs: number): string => new Date(Math.ceil(timeMs)).toISOString();
+
+export async function listArchive({ target, backup, node, signal }: ArchiveSource): Promise<ArchiveFile[]> {
+  const files: ArchiveFile[] = [];
+  for await (const { name } of target.list(archiveFolder(backup, node.name), { signal })) {
+    const file = parseFileName(name);
+    if (file !== null) files.push(file);
+  }
+  return files;
+}
+
+const readChain = async (source: ArchiveSource): Promise<Chain> =>
+  chainOf(await listArchive(source), snapshotOf(source));
+
+const gapText = ({ target }: ArchiveSource, { end, afterGap }: Chain): string | null =>
+  afterGap &&
+  `the archive has a gap: a file before ${target.place}/${afterGap.name} is missing. This backup reaches only ` +
+    `to ${timeText(end.timeMs)}`;
+
+const missing = (what: string): PgquorumError =>
+  new PgquorumError(
+    'backup_file_missing',
+    `${what}. Put the file back, restore to an earlier moment, or use another backup`,
+  );
+
+/** Lists the files, and reads none. A backup without an archive reaches only its snapshot. */
+export async function archiveReach(source: ArchiveSource): Promise<ArchiveReach> {
+  const chain = await readChain(source);
+  return { first: snapshotOf(source), last: chain.end, gap: gapText(source, chain) };
+}
+
+/**
+ * The last mark that is not later than the time. `Infinity` asks for the newest mark. For a time before the snapshot,
+ * this is the snapshot. Throws `backup_file_missing` if the time lies in or after a gap.
+ */
+export async function markBefore(source: ArchiveSource, timeMs: number): Promise<Mark> {
+  const chain = await readChain(source);
+  const later = chain.files.findIndex((file) => file.timeMs > timeMs);
+  if (later === -1) {
+    if (chain.afterGap !== null && timeMs > Math.ceil(chain.end.timeMs))
+      throw missing(gapText(source, chain)!);
+    return chain.end;
+  }
+  const before = chain.files[later - 1];
+  let mark = before ? { position: before.to.position, timeMs: before.timeMs } : snapshotOf(source);
+  for await (const entries of readFile(source, chain.files[later]!, { position: mark.position, rows: 0 }))
+    for (const entry of entries)
+      if (entry.kind === 'commit' && entry.mark.timeMs <= timeMs) mark = entry.mark;
+  return mark;
+}
+
+/**
+ * The node's transactions from the snapshot up to the mark, in the order of their commits and in pieces of any size.
+ * Damage may show only at the end of a file, so nothing of the result may be used before the iteration has ended.
+ */
+export async function* readArchive(
+  source: ArchiveSource,
+  mark: Mark,
+): AsyncGenerator<readonly ArchiveEntry[]> {
+  let reached: Cursor = { position: snapshotOf(source).position, rows: 0 };
+  if (mark.position === reached.position) return;
+  const chain = await readChain(source);
+  for (const file of chain.files) {
+    let isAtMark = false;
+    for await (const entries of readFile(source, file, reached)) {
+      if (isAtMark) continue;
+      const last = entries.findIndex((one) => one.kind === 'commit' && one.mark.position === mark.position);
+      isAtMark = last !== -1;
+      yield isAtMark ? entries.slice(0, last + 1) : entries;
+    }
+    if (isAtMark) return;
+    reached = file.to;
+  }
+  throw missing(
+    gapText(source, chain) ??
+      `the archive in ${source.target.place}/${archiveFolder(source.backup, source.node.name)} lacks the file ` +
+        `with the commit of ${timeText(mark.timeMs)}`,
+  );
+}
+
+/** Reads every file. Throws `backup_file_missing`, `backup_damaged` or `backup_key_missing`. */
+export async function checkArchive(source: ArchiveSource): Promise<{ files: number; last: Mark }> {
+  const chain = await readChain(source);
+  if (chain.afterGap !== null) throw missing(gapText(source, chain)!);
+  for (const file of chain.files) for await (const _entries of readFile(source, file, file.to));
+  return { files: chain.files.length, last: chain.end };
+}
+
+/** Returns the entries after the cursor, and checks that the file ends where its name says. */
+async function* readFile(
+  { target, signal }: ArchiveSource,
+  file: ArchiveFile,
+  after: Cursor,
+): AsyncGenerator<ArchiveEntry[]> {
+  const damaged = (how: string, cause?: unknown): PgquorumError =>
+    new PgquorumError(
+      'backup_damaged',
+      `${target.place}/${file.name} is damaged: ${how}. Put back a copy of the file, restore to an earlier ` +
+        'moment, or use another backup',
+      { cause },
+    );
+  const plain = createGunzip({ chunkSize: 256 * 1024 });
+  pipeline(target.read(file.name, { signal }), plain, () => undefined); // an error reaches the reader of `plain`
+  let at = file.from;
+  try {
+    for await (const entries of decodeEntries(plain))
+      yield entries.filter((entry) => {
+        at = entry.kind === 'row' ? { ...at, rows: at.rows + 1 } : { position: entry.mark.position, rows: 0 };
+        return isBefore(after, at);
+      });
+  } catch (cause) {
+    signal?.throwIfAborted();
+    if (isPgquorumError(cause) && cause.code.startsWith('backup_')) throw cause;
+    throw damaged(`it cannot be decoded (${(cause as Error).message})`, cause);
+  }
+  if (at.position !== file.to.position || at.rows !== file.to.rows)
+    throw damaged('it does not end where its name says');
+}

@@ -1,0 +1,205 @@
+/**
+ * Brings copies of a node's tables from the snapshot of a backup to a mark of its archive. It repeats the node's own
+ * writes, so it merges nothing and asks no node. A value that the WAL left out is taken from the previous row.
+ */
+import type pg from 'pg';
+import { readKeyText } from '../../changelog/wal/values.ts';
+import { namesObjectsSql } from '../../collections/type-name.ts';
+import { keyText, type KeyTexts, type RowDelta, type TableImage } from '../../model/changes/change.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { quoteName } from '../../postgres/identifier.ts';
+import { SendBuffer } from '../../postgres/send-buffer.ts';
+import { binaryRows } from '../../replication/apply/target/copy-format.ts';
+import { runCopy } from '../../replication/apply/target/copy-statement.pg.ts';
+import { conflictsLabel, versionsLabel, type Mark } from './files.ts';
+import { readArchive, type ArchiveSource } from './read.ts';
+
+/**
+ * The tables that hold the dump of one collection, as quoted names. Each has a unique index on its key (`id` for the
+ * conflicts), and no other unique index, foreign key or trigger. Collections may share the table of conflicts.
+ */
+export interface ReplayTables {
+  readonly collection: string;
+  readonly keyColumns: readonly string[];
+  readonly rows: string;
+  readonly versions: string;
+  readonly conflicts: string;
+}
+
+const heldBytesMax = 8 * 1024 * 1024;
+/** Approximate memory of a row, without its values. */
+const rowBytes = 600;
+
+/**
+ * Changes of other collections are skipped. After an error the tables are in no defined state. `onMark` reports the
+ * progress.
+ */
+export async function replayArchive(
+  client: pg.Client,
+  source: ArchiveSource,
+  mark: Mark,
+  collections: readonly ReplayTables[],
+  onMark?: (reached: Mark) => void,
+): Promise<void> {
+  const byLabel = new Map<string, TableReplay>();
+  for (const { collection, keyColumns, rows, versions, conflicts } of collections) {
+    byLabel.set(collection, new TableReplay(client, rows, keyColumns));
+    byLabel.set(versionsLabel(collection), new TableReplay(client, versions, keyColumns));
+    byLabel.set(`${conflictsLabel} ${collection}`, new TableReplay(client, conflicts, ['id']));
+  }
+  let heldBytes = 0;
+  const flush = async (): Promise<void> => {
+    for (const table of byLabel.values()) await table.flush();
+    heldBytes = 0;
+  };
+  for await (const entries of readArchive(source, mark))
+    for (const entry of entries) {
+      if (entry.kind === 'commit') onMark?.(entry.mark);
+      else heldBytes += byLabel.get(labelOf(entry.row))?.add(entry.row, entry.formerKey) ?? 0;
+      if (heldBytes > heldBytesMax) await flush();
+    }
+  await flush();
+  // The WAL of a slot has no deletes. Their tombstones stand for them.
+  for (const { collection, keyColumns, rows, versions } of collections) {
+    if (!byLabel.get(versionsLabel(collection))!.wasWritten) continue;
+    const same = keyColumns.map(quoteName).map((name) => `r.${name} = v.${name}`);
+    await client.query(`delete from ${rows} r using ${versions} v where v.deleted and ${same.join(' and ')}`);
+  }
+}
+
+function labelOf({ table, values }: RowDelta): string {
+  if (table.collection !== conflictsLabel) return table.collection;
+  const collection = values[table.columns.findIndex(({ name }) => name === 'collection')];
+  return `${conflictsLabel} ${collection?.toString('utf8')}`;
+}
+
+interface HeldRow {
+  readonly values: RowDelta['values'];
+  /** The key of the row in the table that has the values that are left out. */
+  readonly formerKey: KeyTexts;
+}
+
+interface Column {
+  readonly name: string;
+  readonly type: string;
+  /** Its values are the names of catalog objects, as text. */
+  readonly named: boolean;
+}
+
+const columnsSql = `select a.attname as name, format_type(a.atttypid, a.atttypmod) as type,
+  ${namesObjectsSql('t')} as named from pg_attribute a join pg_type t on t.oid = a.atttypid
+  where a.attrelid = $1::regclass and a.attnum > 0 and not a.attisdropped`;
+
+const stage = 'pg_temp.pgquorum_replayed';
+const buffer = new SendBuffer();
+
+/** Collects the last write of each key, and writes them with one statement. */
+class TableReplay {
+  readonly #client: pg.Client;
+  readonly #table: string;
+  readonly #keyColumns: readonly string[];
+  readonly #held = new Map<string, HeldRow>();
+  /** The columns of a table never change within an archive. */
+  #image: TableImage | null = null;
+  #keyAt: readonly number[] = [];
+  #columns: readonly Column[] | null = null;
+
+  constructor(client: pg.Client, table: string, keyColumns: readonly string[]) {
+    this.#client = client;
+    this.#table = table;
+    this.#keyColumns = keyColumns;
+  }
+
+  get wasWritten(): boolean {
+    return this.#image !== null;
+  }
+
+  /** Returns the memory that the row takes. */
+  add({ table, values }: RowDelta, formerKey: KeyTexts): number {
+    if (this.#image === null) {
+      this.#image = table;
+      this.#keyAt = this.#keyColumns.map((key) => table.columns.findIndex(({ name }) => name === key));
+    }
+    const key = keyText(this.#keyAt.map((at) => readKeyText(table.columns[at]!.type, values[at]!)));
+    const former = values.includes(undefined) ? this.#held.get(keyText(formerKey)) : undefined;
+    // The values are copied, because a slice would keep a whole piece of the file in memory.
+    const own = values.map((value, at) =>
+      value === undefined ? former?.values[at] : value && Buffer.from(value),
+    );
+    this.#held.set(key, { values: own, formerKey: former?.formerKey ?? formerKey });
+    return own.reduce((sum, value) => sum + (value?.length ?? 0), rowBytes);
+  }
+
+  async flush(): Promise<void> {
+    if (this.#held.size === 0) return;
+    const client = this.#client;
+    const columns = (this.#columns ??= await this.#readColumns());
+    // `case` turns a domain into its base type, which allows the null that stands for a value that is left out.
+    const staged = columns.map(({ name, named }, at) =>
+      named ? `null::text as c${at}` : `case when true then ${quoteName(name)} end as c${at}`,
+    );
+    const former = this.#keyAt.map((_, at) => `null::text as k${at}`);
+    await client.query(
+      `create table ${stage} as select ${[...staged, ...former].join(', ')}, null::text as kept from ${this.#table}
+        with no data`,
+    );
+    const rows = [...this.#held.values()].map(({ values, formerKey }) => {
+      const isDelta = values.includes(undefined);
+      const kept = values.map((value) => (value === undefined ? 'k' : '-')).join('');
+      const more = [...formerKey, kept].map((text) => (isDelta ? Buffer.from(text, 'utf8') : null));
+      return [...values.map((value) => value ?? null), ...more];
+    });
+    await runCopy(client, {
+      text: `copy ${stage} from stdin (format binary)`,
+      data: binaryRows(rows),
+      buffer,
+    });
+    await this.#write(columns);
+    await client.query(`drop table ${stage}`);
+    this.#held.clear();
+  }
+
+  async #write(columns: readonly Column[]): Promise<void> {
+    const names = columns.map(({ name }) => quoteName(name));
+    const keys = this.#keyAt.map((at) => names[at]!);
+    const same = this.#keyAt.map((at, place) => `p.${names[at]} = s.k${place}::${columns[at]!.type}`);
+    const joined = `${stage} s left join lateral (
+      select * from ${this.#table} p where s.kept is not null and ${same.join(' and ')} limit 1) p on true`;
+    const lacking = await this.#client.query<{ key: string }>(
+      `select s.k0 as key from ${joined} where s.kept is not null and p.${keys[0]} is null limit 1`,
+    );
+    if (lacking.rows.length > 0)
+      throw this.#damaged(
+        `it changes the row with key ${lacking.rows[0]!.key}, which the dump does not have`,
+      );
+    const values = columns.map(
+      ({ type, named }, at) =>
+        `case when substr(s.kept, ${at + 1}, 1) = 'k' then p.${names[at]} else s.c${at}${named ? `::${type}` : ''} end`,
+    );
+    const others = names.filter((name) => !keys.includes(name)).map((name) => `${name} = excluded.${name}`);
+    await this.#client.query(
+      `insert into ${this.#table} (${names.join(', ')}) overriding system value select ${values.join(', ')}
+        from ${joined} on conflict (${keys.join(', ')})
+        do ${others.length === 0 ? 'nothing' : `update set ${others.join(', ')}`}`,
+    );
+  }
+
+  /** In the order of the archived values. */
+  async #readColumns(): Promise<Column[]> {
+    const { rows } = await this.#client.query<Column>(columnsSql, [this.#table]);
+    return this.#image!.columns.map(({ name }) => {
+      const column = rows.find((one) => one.name === name);
+      if (column === undefined)
+        throw this.#damaged(`it has the column ${name}, which the dump does not have`);
+      return column;
+    });
+  }
+
+  #damaged(how: string): PgquorumError {
+    return new PgquorumError(
+      'backup_damaged',
+      `the archive of ${this.#image!.collection} does not fit its dump: ${how}. Restore to an earlier moment, or ` +
+        'use another backup',
+    );
+  }
+}

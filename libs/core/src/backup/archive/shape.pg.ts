@@ -1,0 +1,106 @@
+/**
+ * The tables that an archive follows, as they were in the snapshot of its backup. The WAL of a slot has no DDL, and
+ * nothing of a table that is not published. So the archive compares these shapes with the node all the time.
+ */
+import type pg from 'pg';
+import { columnsMarkSql } from '../../collections/columns-mark.ts';
+import { baseTypeNameSql, namesObjectsSql } from '../../collections/type-name.ts';
+import { publicationName } from '../../model/names.ts';
+
+export interface ArchivedColumn {
+  readonly name: string;
+  readonly type: string;
+  /** The type as SQL names it, if its values are oids of catalog objects. The archive has their names instead. */
+  readonly named: string | null;
+}
+
+export interface ArchivedTable {
+  readonly oid: number;
+  readonly kind: 'rows' | 'versions' | 'conflicts';
+  /** Empty for the conflicts. */
+  readonly collection: string;
+  readonly keyColumns: readonly string[];
+  readonly columns: readonly ArchivedColumn[];
+}
+
+/** Texts that change when something happens to a collection. */
+interface CollectionMarks {
+  /** Its tables, their columns, and their membership in the publication. */
+  readonly tables: string;
+  /** Changes whenever a column is altered in any way. */
+  readonly columnRows: string | null;
+  /** Changes when the table is rewritten. */
+  readonly file: string | null;
+  readonly definition: string;
+}
+
+export interface Marks {
+  /** The publication, and pgquorum's own tables in it. */
+  readonly publication: string | null;
+  readonly collections: Readonly<Record<string, CollectionMarks>>;
+}
+
+const memberSql = (relation: string): string =>
+  `(select m.oid from pg_publication_rel m join pg_publication p on p.oid = m.prpubid
+    where p.pubname = '${publicationName}' and m.prrelid = ${relation})`;
+
+const versionsOidSql = `(select v.oid from pg_class v where v.relnamespace = 'pgquorum'::regnamespace
+  and v.relname = ('version_' || c.name)::name)`;
+
+export const marksSql = `jsonb_build_object(
+  'publication', (select concat_ws(' ', p.oid, p.pubinsert, p.pubupdate, ${memberSql(`'pgquorum.conflict'::regclass`)},
+    ${memberSql(`'pgquorum.heartbeat'::regclass`)}, ${columnsMarkSql(`'pgquorum.conflict'::regclass`)})
+    from pg_publication p where p.pubname = '${publicationName}'),
+  'collections', (select coalesce(jsonb_object_agg(c.name, jsonb_build_object(
+    'tables', concat_ws(' ', ${columnsMarkSql('c.relation')}, ${memberSql('c.relation')},
+      ${columnsMarkSql(versionsOidSql)}, ${memberSql(versionsOidSql)}),
+    'columnRows', (select sum(a.xmin::text::bigint)::text from pg_attribute a
+      where a.attrelid = c.relation and a.attnum > 0),
+    'file', (select r.relfilenode::text from pg_class r where r.oid = c.relation),
+    'definition', encode(sha256(convert_to(c.definition::text, 'UTF8')), 'hex'))), '{}') from pgquorum.collection c))`;
+
+const tablesSql = `select r.oid::bigint::float8 as oid, r.kind, r.collection, r.key_columns as "keyColumns",
+  (select coalesce(jsonb_agg(jsonb_build_object('name', a.attname, 'type', ${baseTypeNameSql('t')},
+      'named', case when ${namesObjectsSql('t')} then format_type(a.atttypid, null) end) order by a.attnum), '[]')
+    from pg_attribute a join pg_type t on t.oid = a.atttypid
+    where a.attrelid = r.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '') as columns
+  from (
+    select c.relation::oid as oid, 'rows' as kind, c.name as collection, c.key_columns from pgquorum.collection c
+    union all select ${versionsOidSql}, 'versions', c.name, c.key_columns from pgquorum.collection c
+    union all select 'pgquorum.conflict'::regclass::oid, 'conflicts', '', '{id}'
+  ) r`;
+
+/** Call this in the snapshot of the backup. */
+export async function readShapes(client: pg.Client): Promise<{ tables: ArchivedTable[]; marks: Marks }> {
+  const tables = await client.query<ArchivedTable>(tablesSql);
+  const marks = await client.query<{ marks: Marks }>(`select ${marksSql} as marks`);
+  return { tables: tables.rows, marks: marks.rows[0]!.marks };
+}
+
+export interface Drift {
+  readonly reason: string;
+  /** If true, later changes no longer fit the dump. Otherwise the archive continues until a new backup exists. */
+  readonly ends: boolean;
+}
+
+/** Returns the gravest difference, or null. */
+export function driftOf(before: Marks, now: Marks): Drift | null {
+  if (now.publication !== before.publication)
+    return { reason: `the publication ${publicationName} was changed`, ends: true };
+  const drifts = Object.keys({ ...before.collections, ...now.collections }).flatMap((name): Drift[] => {
+    const [old, present] = [before, now].map(({ collections }) =>
+      Object.hasOwn(collections, name) ? collections[name] : undefined,
+    );
+    if (old === undefined) return [{ reason: `collection ${name} was created`, ends: false }];
+    if (present === undefined) return [{ reason: `collection ${name} was dropped`, ends: false }];
+    const isAltered = present.columnRows !== old.columnRows;
+    if (present.tables !== old.tables || (isAltered && present.file !== old.file))
+      return [
+        { reason: `the table of collection ${name} was altered, replaced or not published`, ends: true },
+      ];
+    if (isAltered || present.definition !== old.definition)
+      return [{ reason: `the definition of collection ${name} was changed`, ends: false }];
+    return [];
+  });
+  return drifts.find(({ ends }) => ends) ?? drifts[0] ?? null;
+}
