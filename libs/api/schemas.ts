@@ -180,6 +180,7 @@ const progress = z
     total: z.number().nullable(),
     unit: z.string(),
     secondsLeft: z.int().optional().describe('Estimated from how fast it went lately, while the job runs.'),
+    perSecond: z.number().optional().describe('How fast it went lately, in units per second.'),
   })
   .meta({ id: 'JobProgress' });
 export const jobState = choice(jobStates).meta({ id: 'JobState' });

@@ -2,6 +2,7 @@ import { parseArgs } from 'node:util';
 import type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
 import { readArguments, type RunCommand } from '../command.ts';
 import { openLeaseStore } from '../cluster.ts';
+import { tableText } from '../text.ts';
 
 const options = { prefix: { type: 'string' }, json: { type: 'boolean' } } as const;
 const limit = 1000;
@@ -32,8 +33,5 @@ function asText(items: readonly LeaseInfo[]): string {
       waiting.join(', '),
     ]),
   ];
-  const widths = rows[0]!.map((_, at) => rows.reduce((most, row) => Math.max(most, row[at]!.length), 0));
-  const lineOf = (row: readonly string[]): string =>
-    row.map((cell, at) => cell.padEnd(widths[at]!)).join('  ');
-  return rows.map((row) => `${lineOf(row).trimEnd()}\n`).join('');
+  return tableText(rows);
 }

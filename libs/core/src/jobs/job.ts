@@ -32,6 +32,8 @@ export interface JobProgress {
   readonly unit: string;
   /** Estimated from how fast it went lately. Only set while the job runs. */
   readonly secondsLeft?: number;
+  /** How fast it went lately. Set together with `secondsLeft`. */
+  readonly perSecond?: number;
 }
 
 /** The types of one kind of job. All values are stored as JSON. */
@@ -172,7 +174,7 @@ export interface JobView {
 
 const progressOf = ({ state, progress }: Job): JobProgress => {
   if (state === 'running') return progress;
-  const { secondsLeft: _, ...others } = progress;
+  const { secondsLeft: _, perSecond: __, ...others } = progress;
   return others;
 };
 

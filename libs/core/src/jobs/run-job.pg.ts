@@ -217,6 +217,7 @@ class JobRun {
     this.#reportedAt = now;
     const { done, total = null, unit } = progress;
     const secondsLeft = total === null ? null : this.#timeLeft.seconds(done, total, now);
+    const speed = secondsLeft === null ? {} : { secondsLeft, perSecond: this.#timeLeft.perSecond };
     await this.#client.query(
       `update pgquorum.job j set progress = $2::jsonb || jsonb_build_object('furthest', n.furthest),
         updated_at = clock_timestamp(), checkpoint = coalesce(n.checkpoint, j.checkpoint),
@@ -232,7 +233,7 @@ class JobRun {
        where j.id = $1 and j.state = 'running'`,
       [
         this.#options.id,
-        JSON.stringify({ done, total, unit, ...(secondsLeft === null ? {} : { secondsLeft }) }),
+        JSON.stringify({ done, total, unit, ...speed }),
         checkpoint === undefined ? null : JSON.stringify(checkpoint),
         done,
       ],

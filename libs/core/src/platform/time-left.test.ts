@@ -6,6 +6,7 @@ test('nothing is said before anything is done, then the time follows the rate', 
   expect(left.seconds(10, 110, 0)).toBeNull();
   expect(left.seconds(10, 110, 1000)).toBeNull();
   expect(left.seconds(20, 110, 1000)).toBe(9);
+  expect(left.perSecond).toBe(10);
   expect(left.seconds(110, 110, 9000)).toBe(0);
 });
 

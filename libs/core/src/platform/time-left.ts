@@ -12,6 +12,8 @@ export class TimeLeft {
   #older: Mark | null = null;
   #newer: Mark | null = null;
   #lastDone = 0;
+  /** The speed that the last call of `seconds` has found. Null until some progress was measured. */
+  perSecond: number | null = null;
 
   /** Returns null until some progress was measured. `done` and `total` have the same unit. */
   seconds(done: number, total: number, nowMs: number): number | null {
@@ -23,6 +25,7 @@ export class TimeLeft {
       this.#newer = { done, atMs: nowMs };
     }
     const gone = done - this.#older.done;
+    this.perSecond = gone > 0 ? (1000 * gone) / Math.max(1, nowMs - this.#older.atMs) : null;
     if (gone <= 0) return null;
     return Math.ceil((Math.max(0, total - done) * (nowMs - this.#older.atMs)) / gone / 1000);
   }

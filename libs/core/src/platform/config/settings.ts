@@ -625,11 +625,21 @@ export const settingsTable = {
     '.pgquorum',
     'Folder with the data of the embedded cluster: nodes, logs, cluster.json.',
   ),
+  url: setting(
+    'PGQUORUM_URL',
+    z.url({ protocol: /^https?$/ }),
+    undefined,
+    'Address of the gateway for commands such as `pgquorum backup`. Default: that of the embedded cluster, or the ' +
+      'HTTP port of this machine.',
+  ),
+  apiKey: setting('PGQUORUM_API_KEY', text(), undefined, 'The key that these commands send to the gateway.', {
+    secret: true,
+  }),
   pgBin: setting(
     'PGQUORUM_PG_BIN',
     text(),
     undefined,
-    'Folder with the Postgres programs (initdb, postgres) for the embedded nodes.',
+    'Folder with the Postgres programs: initdb and postgres for embedded and throw-away nodes, pg_dump for backups.',
   ),
   pgMajor: setting(
     'PGQUORUM_PG_MAJOR',
@@ -784,6 +794,8 @@ type UnsetKey =
   | 'dnsServers'
   | 'zone'
   | 'metricsPort'
+  | 'url'
+  | 'apiKey'
   | 'pgBin'
   | 'roundTripMs'
   | 'kafkaBrokers'
