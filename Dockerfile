@@ -1,6 +1,8 @@
-# One image for the gateway and the replicators: they differ in their command. The base is an argument, so that a
+# One image for the gateway and the replicators: they differ in their command. The bases are arguments, so that a
 # mirror, a hardened image or one made without any registry can be used: docker build --build-arg NODE_IMAGE=… .
 ARG NODE_IMAGE=node:24-bookworm-slim
+# Backups need its pg_dump, which must be at least as new as the nodes. A trial restore needs its server and pgvector.
+ARG POSTGRES_IMAGE=pgvector/pgvector:pg18
 
 FROM ${NODE_IMAGE} AS manifest
 WORKDIR /app
@@ -18,8 +20,12 @@ COPY apps apps
 COPY scripts/bundle.mjs scripts/
 RUN npx tsc -p tsconfig.build.json && node scripts/bundle.mjs
 
-FROM ${NODE_IMAGE}
-ENV NODE_ENV=production
+FROM ${POSTGRES_IMAGE}
+COPY --from=manifest /usr/local/bin/node /usr/local/bin/node
+RUN useradd --uid 1000 --create-home node \
+ && install --directory --owner node --mode 700 /var/backups/pgquorum \
+ && ln -s "$(dirname "$(readlink -f "$(command -v postgres)")")" /usr/local/postgres-bin
+ENV NODE_ENV=production PGQUORUM_PG_BIN=/usr/local/postgres-bin
 WORKDIR /app
 COPY package.json ./
 COPY --from=modules /app/node_modules node_modules
@@ -31,4 +37,5 @@ COPY --from=build /app/dist dist
 USER node
 EXPOSE 8080 50051
 STOPSIGNAL SIGTERM
+ENTRYPOINT []
 CMD ["node", "dist/apps/gateway/src/main.js"]

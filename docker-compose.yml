@@ -57,6 +57,7 @@ x-settings: &settings
      {"name": "n2", "zone": "z2", "url": "postgres://pgquorum:${ROLE_PASSWORD}@n2:5432/pgquorum"},
      {"name": "n3", "zone": "z3", "url": "postgres://pgquorum:${ROLE_PASSWORD}@n3:5432/pgquorum"}]
   PGQUORUM_KAFKA_BROKERS: kafka:9092
+  PGQUORUM_BACKUP_TARGET: /var/backups/pgquorum
   PGQUORUM_LOG_LEVEL: ${PGQUORUM_LOG_LEVEL:-info}
 
 # All have the same image, but each under its own name: builds that run at the same time must not share a name.
@@ -66,6 +67,10 @@ x-application: &application
     context: .
     args:
       NODE_IMAGE: ${NODE_IMAGE:-node:24-bookworm-slim}
+      POSTGRES_IMAGE: ${PGQUORUM_PG_IMAGE:-pgvector/pgvector:pg18}
+  # Any replicator may make a backup, and the gateway lists them.
+  volumes:
+    - backups:/var/backups/pgquorum
   depends_on:
     n1: { condition: service_healthy }
     n2: { condition: service_healthy }
@@ -201,3 +206,4 @@ volumes:
   n2:
   n3:
   kafka:
+  backups:

@@ -68,6 +68,9 @@ export const routes = {
   getRebalanceMode: { method: 'GET', path: '/v1/cluster/rebalance/mode', repeatable: true },
   setRebalanceMode: { method: 'PUT', path: '/v1/cluster/rebalance/mode', repeatable: true },
   listHotShards: { method: 'GET', path: '/v1/cluster/hot-shards', repeatable: true },
+  createBackup: { method: 'POST', path: '/v1/backups', repeatable: false },
+  listBackups: { method: 'GET', path: '/v1/backups', repeatable: true },
+  verifyBackup: { method: 'POST', path: '/v1/backups/{id}/verify', repeatable: false },
   listNodes: { method: 'GET', path: '/v1/cluster/nodes', repeatable: true },
   getHealth: { method: 'GET', path: '/v1/cluster/health', repeatable: true },
   listJobs: { method: 'GET', path: '/v1/jobs', repeatable: true },
@@ -285,6 +288,23 @@ export class LeasesCalls extends Calls {
   }
 }
 
+export class BackupsCalls extends Calls {
+  /** Makes a backup, while everybody goes on writing. */
+  create(body: Api.BackupRequest = {}, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.createBackup, {}, { body }), options);
+  }
+
+  /** The backups in a target, newest first. */
+  list(query: Api.BackupQuery = {}, options?: CallOptions): Promise<Api.BackupPage> {
+    return this.transport.json(requestTo(routes.listBackups, {}, { query }), options);
+  }
+
+  /** Checks the files of a backup and of its archive, and restores it on trial if asked to. */
+  verify(id: string, body: Api.BackupVerifyRequest = {}, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.verifyBackup, { id }, { body }), options);
+  }
+}
+
 export class JobsCalls extends Calls {
   /** Jobs, newest first. */
   list(query: Api.JobQuery = {}, options?: CallOptions): Promise<Api.JobPage> {
@@ -309,6 +329,7 @@ export class Groups {
   readonly replication: ReplicationCalls;
   readonly cluster: ClusterCalls;
   readonly leases: LeasesCalls;
+  readonly backups: BackupsCalls;
   readonly jobs: JobsCalls;
 
   constructor(transport: Transport) {
@@ -318,6 +339,7 @@ export class Groups {
     this.replication = new ReplicationCalls(transport);
     this.cluster = new ClusterCalls(transport);
     this.leases = new LeasesCalls(transport);
+    this.backups = new BackupsCalls(transport);
     this.jobs = new JobsCalls(transport);
   }
 }

@@ -143,6 +143,8 @@ export interface JobProgress {
   readonly unit: string;
   /** Estimated from how fast it went lately, while the job runs. */
   readonly secondsLeft?: number;
+  /** How fast it went lately, in units per second. */
+  readonly perSecond?: number;
 }
 
 export interface AttachRequest {
@@ -1078,6 +1080,59 @@ export interface HotShard {
   readonly collection: string;
   /** The average of reads and writes of the other shards of the collection. */
   readonly othersPerSecond: number;
+}
+
+export interface BackupRequest {
+  /** Default: all collections. */
+  readonly collections?: readonly string[];
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+}
+
+export interface BackupQuery {
+  readonly limit?: number;
+  /** The `nextCursor` of the previous page. */
+  readonly cursor?: string;
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+}
+
+export interface BackupPage {
+  readonly items: readonly Backup[];
+  readonly nextCursor?: string;
+  readonly target: string;
+  /** The ids of backups whose manifest cannot be read. */
+  readonly damaged: readonly string[];
+}
+
+export interface Backup {
+  readonly id: string;
+  readonly cluster: string;
+  /** The time of the snapshot. */
+  readonly at: string;
+  readonly finishedAt: string;
+  /** The size of the files, without the archive. */
+  readonly bytes: number;
+  readonly collections: readonly BackupCollection[];
+  /** The nodes that were dumped. */
+  readonly nodes: readonly string[];
+  readonly scheduled: boolean;
+  /** Whether the changes after the snapshot are archived. */
+  readonly archive: boolean;
+  /** Reasons why the backup may lack writes that were made before it. */
+  readonly warnings: readonly string[];
+}
+
+export interface BackupCollection {
+  readonly name: string;
+  readonly rows: number;
+}
+
+export interface BackupVerifyRequest {
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+  /** Also restores into throw-away nodes, and compares. */
+  readonly restore?: boolean;
 }
 
 export interface NodePage {

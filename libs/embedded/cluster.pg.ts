@@ -30,6 +30,8 @@ export class EmbeddedCluster {
   readonly #stopping = new AbortController();
   readonly #repairs = new Map<EmbeddedNode, Promise<void>>();
   #nodes: EmbeddedNode[] = [];
+  /** The folder of the programs, once the nodes are started. Undefined if they run in Docker. */
+  pgBin: string | undefined;
 
   constructor(options: ClusterOptions) {
     this.#options = options;
@@ -48,6 +50,7 @@ export class EmbeddedCluster {
     const nodesFolder = join(folder.serverFolder, 'nodes');
     const installation = await this.#installation(nodesFolder);
     signal.throwIfAborted();
+    this.pgBin = installation.folder;
     print(`Postgres ${installation.version} from ${installation.source}`);
     this.#nodes = places.map(({ name, zone }) => {
       const account = serverAccount(join(nodesFolder, name, 'data'));

@@ -18,6 +18,7 @@ export interface DataFolder {
   /** Contains the nodes and the cached Postgres. This is `root`, unless the account of the servers cannot enter it. */
   readonly serverFolder: string;
   readonly logs: string;
+  readonly backups: string;
   readonly lockFile: string;
   readonly clusterFile: string;
   readonly childrenFile: string;
@@ -28,6 +29,7 @@ export function dataFolderPaths(path: string): Omit<DataFolder, 'serverFolder'> 
   return {
     root,
     logs: join(root, 'logs'),
+    backups: join(root, 'backups'),
     lockFile: join(root, 'lock'),
     clusterFile: join(root, 'cluster.json'),
     childrenFile: join(root, 'children.json'),

@@ -85,7 +85,8 @@ export async function testImage(kind: ImageKind): Promise<string> {
 /** Builds pgquorum's own image from its Dockerfile. Docker's cache provides the layers that did not change. */
 export async function projectImage(): Promise<string> {
   const image = 'pgquorum-test/pgquorum:latest';
-  await build({ context: projectRoot, image, args: { NODE_IMAGE: await testImage('node') } });
+  const args = { NODE_IMAGE: await testImage('node'), POSTGRES_IMAGE: await testImage('postgres') };
+  await build({ context: projectRoot, image, args });
   return image;
 }
 

@@ -19,7 +19,7 @@ import {
 import { freePorts, isPortFree } from '#embedded/ports.ts';
 import { testServerSettings } from '#embedded/server-settings.ts';
 import { PostgresServer } from '#embedded/server.ts';
-import { guardWhileAlive } from './guard.ts';
+import { guardWhileAlive } from '#embedded/guard.ts';
 import { isPortTaken, majorsOf, type TestNode } from './servers.pg.ts';
 import { copyTemplate, templateFor, type TestMajor } from './template.pg.ts';
 import { sharedInTestRun, testRunPid } from './test-run.ts';

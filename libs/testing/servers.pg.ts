@@ -19,7 +19,7 @@ import { testServerSettings } from '#embedded/server-settings.ts';
 import { processesIn, signal } from '#embedded/process.ts';
 import { PostgresServer, type StopMode } from '#embedded/server.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { Guard } from './guard.ts';
+import { Guard } from '#embedded/guard.ts';
 import { copyTemplate, templateFor, type Template, type TestMajor } from './template.pg.ts';
 
 export interface ServersOptions {

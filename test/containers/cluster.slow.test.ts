@@ -98,6 +98,16 @@ const agreeMsMax = 300_000;
     await agree(['by-gateway']);
   });
 
+  test('make a backup with the pg_dump of their image', async () => {
+    const { job } = (await call('POST', '/v1/backups', {})) as { job: { id: string } };
+    await soon(async () =>
+      expect(await call('GET', `/v1/jobs/${job.id}`)).toMatchObject({
+        state: 'done',
+        result: { collections: [{ name: 'items', rows: 1 }] },
+      }),
+    );
+  });
+
   test.each(servers)('carry a write by SQL on %s to the other nodes', async (server) => {
     const id = `by-sql-on-${server}`;
     await cluster.execute(

@@ -120,7 +120,10 @@ describe('docker-compose.yml', () => {
   });
 
   test('keeps what must outlive a container on volumes of its own', () => {
-    const volumes = services.flatMap(([, one]) => one.volumes).filter((volume) => !volume.startsWith('.'));
+    const shared = 'backups:/var/backups/pgquorum';
+    const own = services.flatMap(([, one]) => one.volumes).filter((volume) => !volume.startsWith('.'));
+    expect(own.filter((volume) => volume === shared)).toHaveLength(4);
+    const volumes = [shared, ...own.filter((volume) => volume !== shared)];
     expect(volumes.map((volume) => volume.split(':')[0]!).toSorted((a, b) => a.localeCompare(b))).toEqual(
       Object.keys(file.volumes).toSorted((a, b) => a.localeCompare(b)),
     );
@@ -198,8 +201,8 @@ describe('the Dockerfile', () => {
   test('names no base image except through an argument', () => {
     const stages = words('FROM').map(([, , name]) => name);
     const bases = words('FROM').map(([base]) => base);
-    expect(bases.filter((base) => base !== '${NODE_IMAGE}' && !stages.includes(base))).toEqual([]);
-    expect(words('ARG')).toEqual([[`NODE_IMAGE=${officialImages.node}`]]);
+    expect(bases.filter((base) => !/^\$\{\w+_IMAGE}$/.test(base!) && !stages.includes(base))).toEqual([]);
+    expect(words('ARG')).toEqual([[`NODE_IMAGE=${officialImages.node}`], [`POSTGRES_IMAGE=${officialImages.postgres}`]]);
   });
 
   test('ends as a plain user that is told to stop by SIGTERM', () => {

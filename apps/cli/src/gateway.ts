@@ -61,7 +61,10 @@ export async function followJob<Result>(client: PgquorumClient, started: Started
   };
   process.once('SIGINT', cancel);
   try {
-    return (await client.jobs.wait(started, { onProgress, deadlineMs: foreverMs })).result as Result;
+    const { id, result } = await client.jobs.wait(started, { onProgress, deadlineMs: foreverMs });
+    if (result === undefined)
+      throw new PgquorumError('permission_denied', `job ${id} is done, but its result needs a key with topology:read`);
+    return result as Result;
   } finally {
     process.off('SIGINT', cancel);
     stderr.write(clear);

@@ -26,6 +26,15 @@ const commands: readonly Command[] = [
     load: async () => (await import('./commands/doctor.ts')).doctor,
   },
   {
+    name: 'backup',
+    about: 'makes a backup of all or some collections; `list` lists the backups, `verify` checks one',
+    usage:
+      '[--collection <name>]... [--target <place>] [--json]\n' +
+      'pgquorum backup list [--target <place>] [--json]\n' +
+      'pgquorum backup verify [<id>] [--restore] [--target <place>] [--json]',
+    load: async () => (await import('./commands/backup.ts')).backup,
+  },
+  {
     name: 'leases',
     about: 'lists the leases that are held',
     usage: '[--prefix <text>] [--json]',

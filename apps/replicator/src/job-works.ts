@@ -1,6 +1,10 @@
 /** The work of each kind of job. */
 import { attachJob } from '#core/schema/attach/attach-progress.ts';
 import { attachWork } from '#core/schema/attach/attach-job.pg.ts';
+import { backupJob } from '#core/backup/take/backup-job.ts';
+import { backupWork } from '#core/backup/take/backup-work.pg.ts';
+import { verifyBackupJob } from '#core/backup/verify/verify-job.ts';
+import { verifyBackupWork } from '#core/backup/verify/verify-work.pg.ts';
 import { bulkDecisionJob, bulkDecisionWork } from '#core/data/conflicts/bulk-decision.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
 import { indexJob, indexWork } from '#core/schema/ddl/index-job.pg.ts';
@@ -22,6 +26,7 @@ import {
 import { preflightJob, preflightWork } from '#core/membership/preflight/preflight.pg.ts';
 import { syncJob, syncWork } from '#core/replication/resync/sync-job.pg.ts';
 import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
+import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
 import { deleteTopicsOf, readTopicToEnd } from './change-log.ts';
 import type { Replication } from './tokens.ts';
 
@@ -38,6 +43,8 @@ export function jobWorks(r: Replication): JobWorks {
   return {
     ...addReplicaJob.runBy(addReplicaWork(needs)),
     ...attachJob.runBy(attachWork({ cluster, logger, paces })),
+    ...backupJob.runBy(backupWork({ settings, logger })),
+    ...verifyBackupJob.runBy(verifyBackupWork({ settings, logger, startNode: throwAwayNodes(settings) })),
     ...ddlJob.runBy(ddlWork),
     ...importIndexJob.runBy(importIndexWork),
     ...indexJob.runBy(indexWork),

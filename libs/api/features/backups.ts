@@ -44,7 +44,7 @@ export const backupOperations = operations('backups', {
     http: 'POST /v1/backups',
     rpc: 'Backups/CreateBackup',
     client: 'backups.create',
-    needs: ['cluster:admin'],
+    needs: ['backups:admin'],
     audit: { action: 'backups.create', fields: ['collections', 'target'] },
     body: z
       .strictObject({
@@ -60,7 +60,7 @@ export const backupOperations = operations('backups', {
     http: 'GET /v1/backups',
     rpc: 'Backups/ListBackups',
     client: 'backups.list',
-    needs: seesCluster,
+    needs: ['backups:admin', ...seesCluster],
     topology: true,
     query: shortPageQuery.extend({ target: backupTarget }).meta({ id: 'BackupQuery' }),
     answers: answer(
@@ -79,7 +79,7 @@ export const backupOperations = operations('backups', {
     http: 'POST /v1/backups/{id}/verify',
     rpc: 'Backups/VerifyBackup',
     client: 'backups.verify',
-    needs: ['cluster:admin'],
+    needs: ['backups:admin'],
     audit: { action: 'backups.verify', fields: ['id', 'target', 'restore'] },
     params: z.object({ id: backupId }),
     body: z

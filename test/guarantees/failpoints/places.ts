@@ -4,7 +4,7 @@
  */
 import { failpoints, type Failpoint } from '#core/platform/faults/failpoint.ts';
 
-type Place = 'wal' | 'kafka' | 'attach' | 'purge' | 'join' | 'leave' | 'shards';
+type Place = 'wal' | 'kafka' | 'attach' | 'purge' | 'join' | 'leave' | 'shards' | 'backup';
 
 const placeOf: Readonly<Record<Failpoint, Place>> = {
   'source-announced': 'wal',
@@ -43,6 +43,10 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'purge-tombstones-deleted': 'purge',
   'collections-committed': 'wal',
   'ddl-committed': 'attach',
+  'backup-snapshot-taken': 'backup',
+  'backup-file-written': 'backup',
+  'backup-files-written': 'backup',
+  'backup-manifest-written': 'backup',
 };
 
 export const failpointsOf = (place: Place): Failpoint[] => failpoints.filter((one) => placeOf[one] === place);

@@ -59,6 +59,13 @@ function withFarElections(settings: Settings): Settings {
   return { ...settings, electionTimeoutMinMs: minMs + moreMs, electionTimeoutMaxMs: maxMs + moreMs };
 }
 
+/** Backups need no setting: they go to the data folder, with the programs of the embedded nodes. */
+const withBackups = (settings: Settings, folder: DataFolder, servers: EmbeddedCluster | undefined): Settings => ({
+  ...settings,
+  backupTarget: settings.backupTarget ?? folder.backups,
+  pgBin: settings.pgBin ?? servers?.pgBin,
+});
+
 async function openRegions(
   settings: Settings,
   nodes: readonly NodeAddress[],
@@ -109,7 +116,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
       // The cluster was opened with the real addresses, because it stores them.
       regions = await openRegions(settings, listed);
       applications = new Applications({
-        settings,
+        settings: withBackups(settings, folder, servers),
         folder,
         listed,
         regions,

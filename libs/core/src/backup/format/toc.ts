@@ -103,7 +103,7 @@ function readEntry(reader: Reader, version: number, format: number): TocEntry {
   reader.text(); // "with oids", which is always false
   const needs: number[] = [];
   for (let need = reader.text(); need !== null; need = reader.text()) needs.push(Number(need));
-  if (format !== formats.custom) return { ...entry, needs, file: reader.text() };
+  if (format !== formats.custom) return { ...entry, needs, file: reader.text() || null };
   reader.at += 1 + offsetBytes;
   return { ...entry, needs, file: null };
 }
@@ -131,6 +131,6 @@ export const writeToc = ({ version, head, entries }: Toc): Buffer =>
       int(entry.section),
       ...[entry.create, entry.drop, entry.copy, entry.schema, entry.tablespace, entry.accessMethod].map(text),
       ...(version >= 16 ? [int(entry.relationKind)] : []),
-      ...[entry.owner, 'false', ...entry.needs.map(String), null, entry.file].map(text),
+      ...[entry.owner, 'false', ...entry.needs.map(String), null, entry.file ?? ''].map(text),
     ]),
   ]);

@@ -2,6 +2,8 @@
 import { defineJob } from '../../jobs/job.ts';
 import type { BackupView, Manifest } from '../format/manifest.ts';
 
+export type BackupResult = BackupView & { readonly target: string };
+
 export interface BackupJob {
   readonly arguments: {
     /** The replicator checks it against its own settings again. */
@@ -19,7 +21,8 @@ export interface BackupJob {
     /** Set when all other files are written. */
     readonly manifest?: Manifest;
   };
-  readonly result: BackupView & { readonly target: string };
+  /** Null for the run that cleans up after a cancellation. Nobody sees that result. */
+  readonly result: BackupResult | null;
 }
 
 export const backupJob = defineJob<BackupJob>({ kind: 'backup', unit: 'rows', rollsBack: true });

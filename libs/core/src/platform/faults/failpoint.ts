@@ -42,6 +42,10 @@ export const failpoints = [
   'purge-tombstones-deleted', // tombstones are deleted on one node
   'collections-committed', // a change of the collections is committed on one node
   'ddl-committed', // a statement for all nodes is committed on one node
+  'backup-snapshot-taken', // a backup has a snapshot, and no file yet
+  'backup-file-written', // it has some files
+  'backup-files-written', // it has all files, and no manifest
+  'backup-manifest-written', // it is whole, its job does not say so yet
 ] as const;
 export type Failpoint = (typeof failpoints)[number];
 

@@ -1,6 +1,6 @@
 /**
  * The two ends of a copy of whole states. Joining, resync, moving shards and repair copy from one node to another
- * (copy.pg.ts). There is no backup yet: it would be another sink, and a restore would be another source.
+ * (copy.pg.ts).
  */
 import type { DataChange, KeyTexts, StatePlace } from '../../model/changes/change.ts';
 

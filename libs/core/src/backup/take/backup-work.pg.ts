@@ -1,0 +1,146 @@
+/**
+ * Runs the job `backup`. A snapshot ends with its connection, so a job that was interrupted begins again under a new
+ * id, and removes what it had written. The manifest is stored in the checkpoint before it is written to the target. So
+ * a runner that has lost the job cannot write a manifest for files that the next runner removes.
+ */
+import { randomBytes } from 'node:crypto';
+import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import { pause } from '../../platform/loops.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { beginArchive } from '../archive/begin.pg.ts';
+import { removeBackup } from '../format/backups.ts';
+import { backupId, backupView, manifestName, type BackupCollection, type Manifest } from '../format/manifest.ts';
+import { holdBackup } from '../targets/hold.ts';
+import { openTarget, type TargetSettings } from '../targets/open.ts';
+import type { BackupTarget } from '../targets/target.ts';
+import type { BackupJob } from './backup-job.ts';
+import { chooseNodes } from './choose-nodes.pg.ts';
+import { DumpWriter, planDumps, rowsToRead, warningsOf, type PlannedCollection } from './dump.pg.ts';
+import { openSnapshot, type NodeSnapshot } from './snapshot.pg.ts';
+
+export interface BackupNeeds {
+  readonly settings: TargetSettings & { readonly cluster: string; readonly pgBin?: string | undefined };
+  readonly logger: Logger;
+  /** How long a backup waits for replication before it goes on with a warning. */
+  readonly catchUpWithinMs?: number;
+}
+
+interface Attempt extends BackupNeeds {
+  readonly job: JobHandle<BackupJob>;
+  readonly home: JobNode;
+  readonly nodes: readonly JobNode[];
+  readonly target: BackupTarget;
+  readonly id: string;
+  readonly startedAt: Date;
+}
+
+const reportEveryMs = 250;
+
+export const backupWork =
+  (needs: BackupNeeds): JobWork<BackupJob> =>
+  async (job, place) => {
+    const target = await openTarget(needs.settings, job.arguments.target);
+    const resultOf = (manifest: Manifest) => ({ ...backupView(manifest), target: target.place });
+    const earlier = job.checkpoint;
+    if (earlier?.manifest !== undefined && (await hasFiles(target, earlier.manifest))) {
+      await writeManifest(target, earlier.manifest);
+      return resultOf(earlier.manifest);
+    }
+    if (earlier !== null) await removeBackup(target, earlier.id);
+    if (job.isRollback) return null;
+    const startedAt = new Date();
+    const id = backupId(startedAt, randomBytes(3).toString('hex'));
+    await job.report({ done: 0, unit: 'rows' }, { id });
+    try {
+      return resultOf(await takeBackup({ ...needs, ...place, job, target, id, startedAt }));
+    } catch (cause) {
+      await removeBackup(target, id).catch((err: unknown) =>
+        needs.logger.warn({ err, backup: id }, 'the files of a backup that has failed could not be removed'),
+      );
+      throw cause;
+    }
+  };
+
+async function hasFiles(target: BackupTarget, { id, files }: Manifest): Promise<boolean> {
+  const present = new Set<string>();
+  for await (const { name } of target.list(id)) present.add(name);
+  return files.every(({ name }) => present.has(name));
+}
+
+/** The manifest is not encrypted, so that gateways and retention can read it without the private key. */
+async function writeManifest(target: BackupTarget, manifest: Manifest): Promise<void> {
+  await target.write(manifestName(manifest.id), `${JSON.stringify(manifest, null, 2)}\n`, { plain: true });
+  failpoint('backup-manifest-written');
+}
+
+async function takeBackup(attempt: Attempt): Promise<Manifest> {
+  const { job, target, id, settings, catchUpWithinMs = 15_000 } = attempt;
+  const { collections, scheduled = false } = job.arguments;
+  const hasArchive = job.arguments.archive === true && collections === undefined;
+  const failure = new AbortController();
+  const signal = AbortSignal.any([job.signal, failure.signal]);
+  await using held = new AsyncDisposableStack();
+  held.adopt(await holdBackup(target, id, job.id), (hold) => hold.release());
+  try {
+    const choice = await chooseNodes({ ...attempt, collections, catchUpWithinMs, signal });
+    const { cluster, pgBin } = settings;
+    const onWaiting = (what: string) => attempt.logger.info({ backup: id }, `a backup waits: ${what}`);
+    const snapshots: NodeSnapshot[] = [];
+    for (const node of choice.nodes) {
+      const request = { cluster, node, backup: id, place: target.place, signal, onWaiting };
+      const exportSnapshot = hasArchive ? async () => held.use(await beginArchive(request)) : undefined;
+      snapshots.push(held.use(await openSnapshot({ node, collections, exportSnapshot, pgBin, signal })));
+    }
+    const planned = await planDumps(snapshots, { allEverywhere: hasArchive });
+    const writer = new DumpWriter(target, id, { failure, signal });
+    const dumped = await writeDumps(planned, writer, job);
+    const manifest: Manifest = {
+      format: 1,
+      id,
+      cluster,
+      startedAt: attempt.startedAt.toISOString(),
+      finishedAt: new Date().toISOString(),
+      isOfAll: collections === undefined,
+      isScheduled: scheduled,
+      hasArchive,
+      nodeNumbers: choice.nodeNumbers,
+      nodes: snapshots.map(({ node }) => node),
+      collections: dumped,
+      files: writer.files.toSorted((a, b) => (a.name < b.name ? -1 : 1)),
+      warnings: [...choice.warnings, ...planned.flatMap((one, at) => warningsOf(one, dumped[at]!))],
+    };
+    await job.reportLast({ done: writer.rowsRead, total: writer.rowsRead, unit: 'rows' }, { id, manifest });
+    failpoint('backup-files-written');
+    await writeManifest(target, manifest);
+    return manifest;
+  } catch (cause) {
+    // The first error has closed the sessions, which causes further ones.
+    signal.throwIfAborted();
+    throw cause;
+  }
+}
+
+async function writeDumps(
+  planned: readonly PlannedCollection[],
+  writer: DumpWriter,
+  job: JobHandle<BackupJob>,
+): Promise<BackupCollection[]> {
+  const expected = rowsToRead(planned);
+  const over = new AbortController();
+  const reporting = (async () => {
+    for (; !over.signal.aborted; await pause(reportEveryMs, over.signal)) {
+      const done = writer.rowsRead;
+      await job.report({ done, total: Math.max(done, expected), unit: 'rows' });
+    }
+    // If a report fails, the job has lost its lock or is cancelled. Its signal then ends the dumps.
+  })().catch(() => undefined);
+  try {
+    const dumped: BackupCollection[] = [];
+    for (const one of planned) dumped.push(await writer.write(one));
+    return dumped;
+  } finally {
+    over.abort();
+    await reporting;
+  }
+}

@@ -1,0 +1,121 @@
+/**
+ * Chooses the nodes that a backup dumps. It first waits for replication, so that the backup has the writes that were
+ * acknowledged before it began. A backup is needed most when something is wrong, so a node that lags or is away gives a
+ * warning and no error.
+ */
+import { newestTopology } from '../../cluster/control/store.pg.ts';
+import { numbersOf, type DecidedCollection } from '../../cluster/topology/topology.ts';
+import type { JobNode } from '../../jobs/job.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { markNow, waitForCatchUp } from '../../replication/verify/catch-up.pg.ts';
+
+export interface ChoiceOptions {
+  readonly home: JobNode;
+  readonly nodes: readonly JobNode[];
+  /** Undefined: all. */
+  readonly collections: readonly string[] | undefined;
+  readonly catchUpWithinMs: number;
+  readonly signal: AbortSignal;
+}
+
+export interface Choice {
+  /** The first node has all collections. Others follow only if a collection is held in parts. */
+  readonly nodes: readonly JobNode[];
+  readonly nodeNumbers: number[];
+  readonly warnings: string[];
+}
+
+interface Survey {
+  readonly node: JobNode;
+  /** Why the node cannot be dumped. */
+  readonly refusals: PgquorumError[];
+  readonly warnings: string[];
+}
+
+export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
+  const { home, nodes, collections, catchUpWithinMs: withinMs, signal } = options;
+  await using sessions = new Sessions(nodes, { application: 'pgquorum backup', answerWithinMs: 30_000 });
+  const live = await sessions.onLive();
+  const topology = await newestTopology(live.map(({ node }) => node));
+  const wanted = [...topology.collections.values()].filter(
+    ({ name, live }) => live !== null && (collections?.includes(name) ?? true),
+  );
+  const unknown = collections?.find((name) => !wanted.some((one) => one.name === name));
+  if (unknown !== undefined) throw new PgquorumError('collection_not_found', `collection ${unknown}`);
+  const marks = (await settled(live.map((one) => markNow([one]).catch(withoutMark)))).flat();
+  const behind = await waitForCatchUp(marks, live, { collection: '', withinMs, signal });
+  const surveys = await settled(live.map((one) => survey(one, wanted, behind)));
+  const fit = surveys
+    .filter(({ refusals }) => refusals.length === 0)
+    .toSorted(
+      (a, b) =>
+        a.warnings.length - b.warnings.length ||
+        Number(b.node.name === home.name) - Number(a.node.name === home.name),
+    );
+  if (fit.length === 0) throw surveys[0]!.refusals[0]!;
+  const isInParts = wanted.some(({ live }) => live!.definition.replicationFactor !== undefined);
+  const chosen = isInParts ? fit : fit.slice(0, 1);
+  const unmarked = nodes.filter(({ name }) => !marks.some(({ origin }) => origin.name === name));
+  return {
+    nodes: chosen.map(({ node }) => node),
+    nodeNumbers: [...topology.nodes.values()].flatMap(numbersOf).toSorted((a, b) => a - b),
+    warnings: [
+      ...unmarked.map(({ name }) => `${name} was down or read-only: writes that it had not sent may be missing`),
+      ...chosen.flatMap(({ warnings }) => warnings),
+    ],
+  };
+}
+
+/** A node that is read-only, or whose disk is full, cannot write a mark. It can still be dumped. */
+function withoutMark(cause: unknown): never[] {
+  if (isPgquorumError(cause) || sqlStateOf(cause) !== null) return [];
+  throw cause;
+}
+
+interface NodeFacts {
+  readonly isJoining: boolean;
+  readonly isResyncing: boolean;
+  readonly epochs: Record<string, number> | null;
+  readonly changed: Record<string, string> | null;
+  readonly waiting: string[];
+}
+
+const factsSql = `select n.joining_since is not null as "isJoining",
+  exists (select from pgquorum.resync) as "isResyncing",
+  (select jsonb_object_agg(c.name, coalesce(r.epoch, 0)) from pgquorum.collection c
+   left join pgquorum.reconciled r on r.collection = c.name where not c.refill) as epochs,
+  (select jsonb_object_agg(t.collection, t.change) from pgquorum.changed_table t
+   where t.change in ('dropped', 'renamed', 'replaced')) as changed,
+  array(select p.collection from pgquorum.pause p union select d.collection from pgquorum.dead_letter d
+    union select k.collection from pgquorum.parked k where k.at < clock_timestamp() - interval '10 seconds') as waiting
+  from pgquorum.node n`;
+
+async function survey(
+  { name, node, client }: Session<JobNode>,
+  wanted: readonly DecidedCollection[],
+  behind: readonly [string, string][],
+): Promise<Survey> {
+  const { isJoining, isResyncing, epochs, changed, waiting } = (await client.query<NodeFacts>(factsSql)).rows[0]!;
+  const refusals = wanted.flatMap(({ name: collection, epoch }) => {
+    if (isJoining || epochs?.[collection] !== epoch)
+      return [new PgquorumError('not_ready', `node ${name} does not have collection ${collection} yet`)];
+    if (!Object.hasOwn(changed ?? {}, collection)) return [];
+    const detail =
+      `the table of collection ${collection} was ${changed![collection]} on node ${name}, and no other node can be ` +
+      'dumped: put the table back, or name the other collections';
+    return [new PgquorumError('table_changed', detail)];
+  });
+  const warnings = [
+    ...behind
+      .filter(([, target]) => target === name)
+      .map(([origin]) => `${name} had not applied the latest writes of ${origin}`),
+    ...(isResyncing ? [`${name} was still copying writes that it had missed`] : []),
+    ...wanted
+      .filter((one) => waiting.includes(one.name))
+      .map((one) => `${name} had changes of ${one.name} that it could not apply`),
+  ];
+  return { node, refusals, warnings };
+}

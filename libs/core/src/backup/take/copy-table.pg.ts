@@ -1,0 +1,84 @@
+/**
+ * Reads the parts of a dump with `copy`, and computes their digests on the way. A backup and the comparison after a
+ * restore read in the same way, so equal rows give equal digests.
+ */
+import type { Readable } from 'node:stream';
+import { crc32 } from 'node:zlib';
+import type pg from 'pg';
+import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { copyOut } from '../../postgres/driver/copy-out.pg.ts';
+import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { sharedTables, type CopiedTable, type DumpPart } from '../format/manifest.ts';
+
+export type PartShape = Pick<CopiedTable, 'columns' | 'digestColumns'>;
+
+/** A restore keeps these columns of a version as they are. */
+const lastingColumns = ['hlc', 'origin', 'counter', 'deleted', 'crdt'];
+
+function relationOf(table: CollectionTable, part: DumpPart): string {
+  if (part === 'rows') return quoteTable(tableNameOf(table));
+  return part === 'versions' ? versionTable(table) : sharedTables[part];
+}
+
+export async function shapeOf(client: pg.Client, table: CollectionTable, part: DumpPart): Promise<PartShape> {
+  const { rows } = await client.query<{ name: string }>(
+    `select a.attname as name from pg_attribute a
+     where a.attrelid = $1::regclass and a.attnum > 0 and not a.attisdropped and a.attgenerated = ''
+     order by a.attnum`,
+    [relationOf(table, part)],
+  );
+  const columns = rows.map(({ name }) => name);
+  if (part !== 'versions') return { columns, digestColumns: columns.length };
+  const first = [...table.key.map(({ name }) => name), ...lastingColumns];
+  return { columns: [...new Set([...first, ...columns])], digestColumns: first.length };
+}
+
+const tab = 9;
+const digestModulus = 2 ** 48;
+
+/** The number and the digest of the rows that have been read so far. */
+export class Tally {
+  rows = 0;
+  digest = 0;
+
+  add(row: Buffer, { columns, digestColumns }: PartShape): void {
+    let end = row.length;
+    if (digestColumns < columns.length) {
+      end = 0;
+      for (let left = digestColumns; left > 0; end++) if (row[end] === tab) left -= 1;
+    }
+    this.rows += 1;
+    this.digest = (this.digest + crc32(end === row.length ? row : row.subarray(0, end))) % digestModulus;
+  }
+}
+
+export function readPart(
+  client: pg.Client,
+  { table, part, shape, tally }: { table: CollectionTable; part: DumpPart; shape: PartShape; tally: Tally },
+): Readable {
+  const columns = shape.columns.map(quoteName).join(', ');
+  const relation = relationOf(table, part);
+  const source =
+    part in sharedTables
+      ? `(select ${columns} from ${relation} where collection = ${quoteText(table.collection)})`
+      : `${relation} (${columns})`;
+  return copyOut(client, `copy ${source} to stdout`, (row) => tally.add(row, shape));
+}
+
+export async function countOpenConflicts(client: pg.Client, collection: string): Promise<number> {
+  const { rows } = await client.query<{ count: number }>(
+    `select count(*)::float8 as count from pgquorum.conflict c where c.collection = $1 and c.state = 'open'`,
+    [collection],
+  );
+  return rows[0]!.count;
+}
+
+/** Reading may take hours, and the text of a value must not depend on the settings of the role. */
+export async function prepareReading(client: pg.Client): Promise<void> {
+  await client.query(
+    `select set_config('search_path', 'pg_catalog', false), set_config(s.name, '0', false) from pg_settings s
+     where s.name in ('statement_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout');
+     set tcp_keepalives_idle = 10; set tcp_keepalives_interval = 5; set tcp_keepalives_count = 3`,
+  );
+}

@@ -1,0 +1,195 @@
+/** Decides which collection is dumped from which snapshot, and writes the dumps. No row touches a local disk. */
+import { pipeline } from 'node:stream';
+import { createGzip } from 'node:zlib';
+import type pg from 'pg';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { tableNameOf } from '../../collections/definition.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import { settled } from '../../postgres/settled.ts';
+import { endOfRows } from '../format/backups.ts';
+import {
+  dumpFolder,
+  type BackupCollection,
+  type BackupFile,
+  type CopiedTable,
+  type Dump,
+  type DumpPart,
+} from '../format/manifest.ts';
+import { rowsFile, tableDump } from '../format/table-dump.ts';
+import { writeToc } from '../format/toc.ts';
+import type { BackupTarget, Content } from '../targets/target.ts';
+import { countOpenConflicts, readPart, shapeOf, Tally } from './copy-table.pg.ts';
+import type { NodeSnapshot } from './snapshot.pg.ts';
+
+/** What one snapshot has of a collection. */
+interface Holding {
+  readonly snapshot: NodeSnapshot;
+  /** The shards of which the node is a replica. */
+  readonly shards: number[];
+  readonly rowsByShard: Readonly<Record<number, number>>;
+  /** How many `alter table` of the collection the node has run. */
+  readonly statements: number;
+}
+
+export interface PlannedCollection {
+  readonly collection: CollectionRow;
+  readonly holdings: readonly Holding[];
+  /** By the versions, with each shard counted once. */
+  readonly rows: number;
+}
+
+async function holdingOf(snapshot: NodeSnapshot, { name, table }: CollectionRow): Promise<Holding> {
+  const { rows } = await snapshot.sessions[0].query<Omit<Holding, 'snapshot'>>(
+    `select array(select r.shard from pgquorum.shard_role r where r.collection = $1 and r.role = 'replica'
+        order by r.shard) as shards,
+      (select coalesce(jsonb_object_agg(s.shard, s.count), '{}')
+       from (select v.shard, count(*) from ${versionTable(table)} v where not v.deleted group by v.shard) s)
+        as "rowsByShard",
+      coalesce((select r.statements from pgquorum.reconciled r where r.collection = $1), 0) as statements`,
+    [name],
+  );
+  return { snapshot, ...rows[0]! };
+}
+
+/**
+ * The snapshots are taken one after the other. A shard that moved in between may have no replica in any of them. Then
+ * this throws a temporary error, as it does if all replicas of a shard are down.
+ */
+export async function planDumps(
+  snapshots: readonly NodeSnapshot[],
+  { allEverywhere }: { readonly allEverywhere: boolean },
+): Promise<PlannedCollection[]> {
+  const planned: PlannedCollection[] = [];
+  for (const collection of snapshots[0]!.collections) {
+    const { name, epoch, definition } = collection;
+    const isEverywhere = allEverywhere || definition.replicationFactor !== undefined;
+    const having = (isEverywhere ? snapshots : snapshots.slice(0, 1)).filter(({ collections }) =>
+      collections.some((one) => one.name === name && one.epoch === epoch),
+    );
+    const holdings = await settled(having.map((snapshot) => holdingOf(snapshot, collection)));
+    const other = holdings.find(({ statements }) => statements !== holdings[0]!.statements);
+    if (other !== undefined)
+      throw new PgquorumError(
+        'not_ready',
+        `the table of ${name} is being altered: it differs between nodes ${snapshots[0]!.node.name} and ` +
+          other.snapshot.node.name,
+      );
+    let rows = 0;
+    for (let shard = 0; shard < definition.shards; shard++) {
+      const replica = holdings.find(({ shards }) => shards.includes(shard));
+      if (replica === undefined)
+        throw new PgquorumError(
+          'replicas_unavailable',
+          `no replica of shard ${shard} of collection ${name} could be dumped: start its nodes, or name the other ` +
+            'collections',
+        );
+      rows += replica.rowsByShard[shard] ?? 0;
+    }
+    planned.push({ collection, holdings, rows });
+  }
+  return planned;
+}
+
+const rowsIn = ({ rowsByShard }: Holding): number => Object.values(rowsByShard).reduce((a, b) => a + b, 0);
+
+export const rowsToRead = (planned: readonly PlannedCollection[]): number =>
+  planned.flatMap(({ holdings }) => holdings.map(rowsIn)).reduce((a, b) => a + b, 0);
+
+/** Row-level security may hide rows, and somebody may have deleted rows while the triggers were disabled. */
+export const warningsOf = ({ holdings }: PlannedCollection, { name, dumps }: BackupCollection): string[] =>
+  dumps.flatMap(({ node, rows }, at) => {
+    const missing = rowsIn(holdings[at]!) - rows.rows;
+    return missing > 0 ? [`${node} showed ${missing} rows of ${name} fewer than it has versions`] : [];
+  });
+
+/** The fastest level. Embeddings hardly shrink more at higher ones, which take several times as long. */
+const compression = { level: 1, chunkSize: 256 * 1024 };
+
+async function* withEnd(rows: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
+  yield* rows;
+  yield endOfRows;
+}
+
+export class DumpWriter {
+  readonly files: BackupFile[] = [];
+  readonly #target: BackupTarget;
+  readonly #id: string;
+  readonly #failure: AbortController;
+  readonly #signal: AbortSignal;
+  readonly #tallies: Tally[] = [];
+
+  /** The first error aborts `failure`, and with it `signal`, so that everything else ends too. */
+  constructor(target: BackupTarget, id: string, ending: { failure: AbortController; signal: AbortSignal }) {
+    this.#target = target;
+    this.#id = id;
+    this.#failure = ending.failure;
+    this.#signal = ending.signal;
+  }
+
+  get rowsRead(): number {
+    return this.#tallies.reduce((sum, { rows }) => sum + rows, 0);
+  }
+
+  async write({ collection, holdings, rows }: PlannedCollection): Promise<BackupCollection> {
+    const written = [];
+    for (const holding of holdings) written.push(await this.#dump(collection, holding));
+    const { name, epoch, table, definition } = collection;
+    const dumps = written.map(({ dump }) => dump);
+    // A table that is being attached has rows without versions.
+    const counted = definition.replicationFactor === undefined ? dumps[0]!.rows.rows : rows;
+    return { name, epoch, table, definition, rows: counted, additions: written[0]!.additions, dumps };
+  }
+
+  async #dump(
+    collection: CollectionRow,
+    { snapshot, shards }: Holding,
+  ): Promise<{ dump: Dump; additions: string[] }> {
+    const node = snapshot.node.name;
+    const folder = dumpFolder(this.#id, collection.name, node);
+    const [first, second] = snapshot.sessions;
+    const copy = (client: pg.Client, part: DumpPart) =>
+      this.#copy(client, { collection, part, folder }).catch((cause: unknown) => {
+        this.#failure.abort(cause);
+        throw cause;
+      });
+    const copyOthers = async () => ({
+      versions: await copy(second, 'versions'),
+      conflicts: await copy(second, 'conflicts'),
+      requests: await copy(second, 'requests'),
+      unfolded: await copy(second, 'unfolded'),
+      horizons: await copy(second, 'horizons'),
+      openConflicts: await countOpenConflicts(second, collection.name),
+    });
+    const [rows, others] = await settled([copy(first, 'rows'), copyOthers()]);
+    const { toc, additions } = tableDump(snapshot.toc, tableNameOf(collection.table), rows.columns);
+    const dump = { node, shards, toc: `${folder}/toc.dat`, rows, ...others };
+    await this.#store(dump.toc, writeToc(toc));
+    return { dump, additions };
+  }
+
+  async #copy(
+    client: pg.Client,
+    { collection: { table }, part, folder }: { collection: CollectionRow; part: DumpPart; folder: string },
+  ): Promise<CopiedTable> {
+    const file = part === 'rows' ? `${folder}/${rowsFile}.gz` : `${folder}/${part}.copy.gz`;
+    const shape = await shapeOf(client, table, part);
+    const tally = new Tally();
+    if (part === 'rows') this.#tallies.push(tally);
+    const rows = readPart(client, { table, part, shape, tally });
+    // The last stream throws the errors of all.
+    const compressed = pipeline(rows, withEnd, createGzip(compression), () => undefined);
+    try {
+      await this.#store(file, compressed);
+    } finally {
+      compressed.destroy();
+    }
+    return { file, ...shape, rows: tally.rows, digest: tally.digest };
+  }
+
+  async #store(name: string, content: Content): Promise<void> {
+    this.files.push({ name, ...(await this.#target.write(name, content, { signal: this.#signal })) });
+    failpoint('backup-file-written');
+  }
+}

@@ -1,0 +1,172 @@
+/**
+ * The snapshot of one node, with locks on the tables that are dumped.
+ *
+ * `truncate` and some forms of `alter table` ignore snapshots: afterwards, an older snapshot sees an empty table. The
+ * locks prevent them, but can only be taken after the snapshot, because the creation of a replication slot waits for a
+ * statement that waits for a lock. So the tables are compared with their present state once they are locked.
+ *
+ * All locks are taken at the beginning, also those of pg_dump. A session that asked for one later could wait behind an
+ * `alter table` that waits for this backup, and the server would not see that deadlock.
+ */
+import type pg from 'pg';
+import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { tableNameOf } from '../../collections/definition.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import type { JobNode } from '../../jobs/job.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import { quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { msSql } from '../../postgres/time.ts';
+import { begin, rollBack } from '../../postgres/transaction.pg.ts';
+import type { BackupNode } from '../format/manifest.ts';
+import { readToc, type Toc } from '../format/toc.ts';
+import { prepareReading } from './copy-table.pg.ts';
+import { findProgram, runProgram } from './programs.ts';
+
+export interface Exported {
+  readonly snapshot: string;
+  readonly position: bigint;
+  readonly at: Date;
+}
+
+export interface SnapshotOptions {
+  readonly node: JobNode;
+  /** Undefined: all collections that the node has in the snapshot. */
+  readonly collections: readonly string[] | undefined;
+  /** Exports the snapshot of an archive. Without it, an ordinary transaction exports one. */
+  readonly exportSnapshot?: (() => Promise<Exported>) | undefined;
+  readonly pgBin: string | undefined;
+  readonly signal: AbortSignal;
+}
+
+export interface NodeSnapshot extends AsyncDisposable {
+  readonly node: BackupNode;
+  readonly collections: readonly CollectionRow[];
+  /** The definitions of the tables, and of all types and functions of the database. */
+  readonly toc: Toc;
+  /** Two sessions in the snapshot, so that rows and versions are read side by side. */
+  readonly sessions: readonly [pg.Client, pg.Client];
+}
+
+const lockWithinMs = 10_000;
+const snapshotOptions = {
+  isolation: 'repeatable read',
+  access: 'read only',
+  settings: { lock_timeout: lockWithinMs },
+} as const;
+
+/** The sessions are closed when the signal aborts. Throws `not_ready` if a table has changed meanwhile. */
+export async function openSnapshot(options: SnapshotOptions): Promise<NodeSnapshot> {
+  const { node, signal, pgBin } = options;
+  const clients: pg.Client[] = [];
+  const close = async (): Promise<void> => void (await Promise.all(clients.splice(0).map(closeClient)));
+  const open = async (): Promise<pg.Client> => {
+    const client = await connect(node.address, { application: 'pgquorum backup' });
+    clients.push(client);
+    signal.throwIfAborted();
+    await prepareReading(client);
+    return client;
+  };
+  signal.addEventListener('abort', () => void close(), { once: true });
+  try {
+    const [control, ...sessions] = [await open(), await open(), await open()] as const;
+    const { rows } = await control.query<{ version: string }>(`select current_setting('server_version') as version`);
+    const postgres = rows[0]!.version;
+    const program = await findProgram('pg_dump', { pgBin, major: parseInt(postgres) });
+    const { snapshot, position, at } = await (options.exportSnapshot?.() ?? exportFrom(control));
+    failpoint('backup-snapshot-taken');
+    for (const client of sessions) {
+      await begin(client, snapshotOptions);
+      await client.query(`set transaction snapshot ${quoteText(snapshot)}`);
+    }
+    const collections = (await listCollections(sessions[0])).filter(
+      ({ name }) => options.collections?.includes(name) ?? true,
+    );
+    if (options.exportSnapshot === undefined) await rollBack(control);
+    await lockTables(node, { control, sessions }, collections);
+    await closeClient(control);
+    const args = await dumpArguments(sessions[0], collections);
+    return {
+      node: { name: node.name, number: node.number, position: String(position), at: at.toISOString(), postgres },
+      collections,
+      toc: readToc(await runProgram(program, { server: node.address, args, signal })),
+      sessions,
+      [Symbol.asyncDispose]: close,
+    };
+  } catch (cause) {
+    await close();
+    throw cause;
+  }
+}
+
+async function exportFrom(client: pg.Client): Promise<Exported> {
+  await begin(client, snapshotOptions);
+  const { rows } = await client.query<{ snapshot: string; position: string; atMs: number }>(
+    `select pg_export_snapshot() as snapshot, (pg_current_wal_insert_lsn() - '0/0')::text as position,
+      ${msSql('clock_timestamp()')} as "atMs"`,
+  );
+  const { snapshot, position, atMs } = rows[0]!;
+  return { snapshot, position: BigInt(position), at: new Date(atMs) };
+}
+
+const tablesOf = (collections: readonly CollectionRow[]): string[] =>
+  collections.flatMap(({ table }) => [quoteTable(tableNameOf(table)), versionTable(table)]);
+
+const storageSql = `select c.oid, c.relname, c.relnamespace, c.relfilenode,
+  array(select concat_ws(' ', a.attname, a.atttypid, a.atttypmod, a.attgenerated) from pg_attribute a
+    where a.attrelid = c.oid order by a.attnum) as columns
+  from pg_class c where c.oid = any($1::regclass[]) order by c.oid`;
+
+async function lockTables(
+  { name }: JobNode,
+  { control, sessions }: Pick<NodeSnapshot, 'sessions'> & { readonly control: pg.Client },
+  collections: readonly CollectionRow[],
+): Promise<void> {
+  if (collections.length === 0) return;
+  const tables = tablesOf(collections);
+  const again = (cause?: unknown) =>
+    new PgquorumError('not_ready', `a table was being changed on node ${name}: the backup begins again`, { cause });
+  try {
+    for (const client of sessions) await client.query(`lock table ${tables.join(', ')} in access share mode; set local lock_timeout = 0`);
+  } catch (cause) {
+    throw hasCondition(cause, 'lock_not_available', 'undefined_table', 'invalid_schema_name') ? again(cause) : cause;
+  }
+  const storageBy = async (client: pg.Client) => JSON.stringify((await client.query(storageSql, [tables])).rows);
+  if ((await storageBy(sessions[0])) !== (await storageBy(control))) throw again();
+}
+
+/**
+ * With `--table`, pg_dump would leave out the types and functions that a table needs. So all other relations are
+ * excluded by name. The role of pgquorum may have no right to read them.
+ */
+const otherRelationsSql = `with dumped as (select t.oid::oid from unnest($1::regclass[]) t(oid))
+  select n.nspname as schema, c.relname as name from pg_class c join pg_namespace n on n.oid = c.relnamespace
+  where c.relkind in ('r', 'p', 'v', 'm', 'f', 'S') and n.nspname !~ '^(pg_|information_schema$|pgquorum$)'
+  and c.oid not in (
+    select d.oid from dumped d
+    union select p.objid from pg_depend p join dumped d on d.oid = p.refobjid
+    where p.classid = 'pg_class'::regclass and p.refclassid = 'pg_class'::regclass
+    union select p.refobjid from pg_depend p join pg_attrdef f on f.oid = p.objid join dumped d on d.oid = f.adrelid
+    where p.classid = 'pg_attrdef'::regclass and p.refclassid = 'pg_class'::regclass)`;
+
+async function dumpArguments(client: pg.Client, collections: readonly CollectionRow[]): Promise<string[]> {
+  const tables = collections.map(({ table }) => quoteTable(tableNameOf(table)));
+  const others = await client.query<{ schema: string; name: string }>(otherRelationsSql, [tables]);
+  const { rows } = await client.query<{ snapshot: string }>('select pg_export_snapshot() as snapshot');
+  return [
+    '--format=custom',
+    '--compress=0',
+    '--encoding=UTF8',
+    `--snapshot=${rows[0]!.snapshot}`,
+    `--lock-wait-timeout=${lockWithinMs}`,
+    '--exclude-schema=pgquorum',
+    '--no-blobs',
+    '--no-publications',
+    '--no-subscriptions',
+    '--no-security-labels',
+    ...others.rows.map((other) => `--exclude-table=${quoteTable(other)}`),
+    ...tables.map((table) => `--exclude-table-data=${table}`),
+  ];
+}

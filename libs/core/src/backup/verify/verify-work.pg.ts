@@ -1,0 +1,64 @@
+/** Runs the job `verify-backup`. It changes nothing in the cluster. */
+import type { JobWork } from '../../jobs/job.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { archiveReach, checkArchive, listArchive, type ArchiveSource } from '../archive/read.ts';
+import { readManifest } from '../format/backups.ts';
+import { backupView } from '../format/manifest.ts';
+import { holdBackup } from '../targets/hold.ts';
+import { openTarget, type TargetSettings } from '../targets/open.ts';
+import { restoreOnTrial, type StartThrowAwayNode } from './trial.pg.ts';
+import type { VerifyBackupJob } from './verify-job.ts';
+
+export interface VerifyNeeds {
+  readonly settings: TargetSettings;
+  readonly startNode: StartThrowAwayNode;
+  readonly logger: Logger;
+}
+
+export const verifyBackupWork =
+  ({ settings, startNode, logger }: VerifyNeeds): JobWork<VerifyBackupJob> =>
+  async (job) => {
+    const { signal } = job;
+    const { backup, restore } = job.arguments;
+    const target = await openTarget(settings, job.arguments.target);
+    // A hold would create the folder of a backup that does not exist.
+    await readManifest(target, backup);
+    const hold = await holdBackup(target, backup, job.id);
+    try {
+      const manifest = await readManifest(target, backup);
+      const { bytes } = backupView(manifest);
+      let done = 0;
+      for (const file of manifest.files) {
+        await target.check(file.name, file, { signal });
+        await job.report({ done: (done += file.bytes), total: bytes, unit: 'bytes' });
+      }
+      const archives = [];
+      for (const node of manifest.hasArchive ? manifest.nodes : [])
+        archives.push(await verifyArchive({ target, backup, node, signal }));
+      const untilMs = Math.min(...archives.map(({ timeMs }) => timeMs));
+      return {
+        backup,
+        target: target.place,
+        files: archives.reduce((sum, { files }) => sum + files, manifest.files.length),
+        bytes,
+        archivedUntil: manifest.hasArchive ? new Date(untilMs).toISOString() : null,
+        restored: restore ? await restoreOnTrial(manifest, { target, startNode, logger, signal }) : null,
+      };
+    } finally {
+      await hold.release();
+    }
+  };
+
+/** Without the private key, the names of the files still show whether the archive has a gap. */
+async function verifyArchive(source: ArchiveSource): Promise<{ files: number; timeMs: number }> {
+  try {
+    const { files, last } = await checkArchive(source);
+    return { files, timeMs: last.timeMs };
+  } catch (cause) {
+    if (!isPgquorumError(cause) || cause.code !== 'backup_key_missing') throw cause;
+    const { last, gap } = await archiveReach(source);
+    if (gap !== null) throw new PgquorumError('backup_file_missing', gap);
+    return { files: (await listArchive(source)).length, timeMs: last.timeMs };
+  }
+}
