@@ -13,6 +13,7 @@ create table pgquorum.archive (
   reached_at timestamptz,
   last_position bigint,
   whole_at timestamptz,
+  until_at timestamptz,
   nodes text[] collate "C",
   in_parts boolean not null default false,
   outdated text collate "C",
@@ -30,6 +31,7 @@ comment on column pgquorum.archive.last_position is
   'Set when a table was altered: the last position at which it was known to be as in the backup.';
 comment on column pgquorum.archive.whole_at is
   'The first moment that the backup can restore on all its nodes. Null while it has no manifest.';
+comment on column pgquorum.archive.until_at is 'The first moment of a later backup. This archive ends there.';
 comment on column pgquorum.archive.nodes is 'All nodes that the backup has dumped.';
 comment on column pgquorum.archive.outdated is 'Why a new backup is needed, although this archive may continue.';
 comment on column pgquorum.archive.ended is 'Why this archive cannot continue. Its slot is dropped.';

@@ -2567,6 +2567,103 @@ CREATE FUNCTION pgquorum.writer_turn_key(of_collection text) RETURNS bigint
 COMMENT ON FUNCTION pgquorum.writer_turn_key(of_collection text) IS 'The key of the advisory lock that writers of a leased collection share. A hand-over takes it alone.';
 
 --
+-- Name: archive; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.archive (
+    slot text NOT NULL COLLATE pg_catalog."C",
+    backup text NOT NULL COLLATE pg_catalog."C",
+    place text NOT NULL COLLATE pg_catalog."C",
+    number smallint NOT NULL,
+    tables jsonb,
+    marks jsonb,
+    first_position bigint,
+    first_at timestamp with time zone,
+    "position" bigint,
+    reached_at timestamp with time zone,
+    last_position bigint,
+    whole_at timestamp with time zone,
+    until_at timestamp with time zone,
+    nodes text[] COLLATE pg_catalog."C",
+    in_parts boolean DEFAULT false NOT NULL,
+    outdated text COLLATE pg_catalog."C",
+    ended text COLLATE pg_catalog."C",
+    error text COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE archive; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.archive IS 'The archives that read the WAL of this node. A row stays until the archive of a later backup has taken over.';
+
+--
+-- Name: COLUMN archive.number; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.number IS 'The number that this node had when the archive began.';
+
+--
+-- Name: COLUMN archive.tables; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.tables IS 'The archived tables and their columns. Null until the slot exists.';
+
+--
+-- Name: COLUMN archive.marks; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.marks IS 'Texts that change when these tables are altered or not published.';
+
+--
+-- Name: COLUMN archive."position"; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive."position" IS 'The target has all commits up to here. The slot is never further.';
+
+--
+-- Name: COLUMN archive.last_position; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.last_position IS 'Set when a table was altered: the last position at which it was known to be as in the backup.';
+
+--
+-- Name: COLUMN archive.whole_at; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.whole_at IS 'The first moment that the backup can restore on all its nodes. Null while it has no manifest.';
+
+--
+-- Name: COLUMN archive.until_at; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.until_at IS 'The first moment of a later backup. This archive ends there.';
+
+--
+-- Name: COLUMN archive.nodes; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.nodes IS 'All nodes that the backup has dumped.';
+
+--
+-- Name: COLUMN archive.outdated; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.outdated IS 'Why a new backup is needed, although this archive may continue.';
+
+--
+-- Name: COLUMN archive.ended; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.ended IS 'Why this archive cannot continue. Its slot is dropped.';
+
+--
+-- Name: COLUMN archive.error; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.archive.error IS 'The last failure, until a file is written again.';
+
+--
 -- Name: change_anchor; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -4396,6 +4493,13 @@ CREATE TABLE pgquorum.watched (
 --
 
 COMMENT ON TABLE pgquorum.watched IS 'The state of each node (origin = target) and edge in the last event about it. So each change of state makes one event, whichever process notices it.';
+
+--
+-- Name: archive archive_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.archive
+    ADD CONSTRAINT archive_pkey PRIMARY KEY (slot);
 
 --
 -- Name: change_anchor change_anchor_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

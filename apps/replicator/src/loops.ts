@@ -11,6 +11,7 @@ import { watchReplication } from '#core/health/watch/watch.pg.ts';
 import { witnessesOf, type TopologyNode } from '#core/cluster/topology/topology.ts';
 import { runCompactor } from '#core/replication/folding/compactor.pg.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
+import { archiveChanges } from './archive.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
 import { runHousekeeping } from './housekeeping.ts';
 import { checkIndexes } from './indexes.ts';
@@ -209,6 +210,13 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     when: ({ log, settings }) =>
       log === 'wal' && settings.walBudgetBytes > 0 && settings.walBudgetPolicy === 'release',
     run: releaseWal,
+  },
+  {
+    name: 'archive',
+    alone: true,
+    everyMs: (settings) => Math.min(1000, settings.archiveIntervalMs),
+    does: 'copies its changes to the backup target, while it has the slot of a scheduled backup',
+    run: archiveChanges,
   },
   {
     name: 'housekeeping',

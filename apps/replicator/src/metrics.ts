@@ -7,6 +7,7 @@ export class ReplicationMetrics {
   readonly openConflicts: Gauge<'node' | 'collection'>;
   readonly batchSeconds: Histogram<'origin' | 'target'>;
   readonly fed: Counter<'origin'>;
+  readonly archived: Counter<'node'>;
   readonly published: Counter<'origin' | 'format'>;
   readonly resolved: Counter<'node' | 'collection'>;
   readonly resolverFailures: Counter<'node' | 'collection'>;
@@ -46,6 +47,7 @@ export class ReplicationMetrics {
       labelNames: ['origin'],
       registers,
     });
+    this.archived = archivedCounter(registry);
     this.published = publishedCounter(registry);
     this.resolved = new Counter({
       name: 'pgquorum_conflicts_resolved_total',
@@ -149,6 +151,14 @@ function edgeMetrics(registry: Registry) {
     }),
   };
 }
+
+const archivedCounter = (registry: Registry): Counter<'node'> =>
+  new Counter({
+    name: 'pgquorum_archive_bytes_total',
+    help: 'Compressed bytes of changes that were written to the backup target.',
+    labelNames: ['node'],
+    registers: [registry],
+  });
 
 const batchHistogram = (registry: Registry): Histogram<'origin' | 'target'> =>
   new Histogram({

@@ -4,7 +4,7 @@
  */
 import { failpoints, type Failpoint } from '#core/platform/faults/failpoint.ts';
 
-type Place = 'wal' | 'kafka' | 'attach' | 'purge' | 'join' | 'leave' | 'shards' | 'backup';
+type Place = 'archive' | 'wal' | 'kafka' | 'attach' | 'purge' | 'join' | 'leave' | 'shards' | 'backup';
 
 const placeOf: Readonly<Record<Failpoint, Place>> = {
   'source-announced': 'wal',
@@ -16,6 +16,10 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'apply-commit-sent': 'wal',
   'apply-committed': 'wal',
   'apply-kept-aside': 'wal',
+  'archive-part-written': 'archive',
+  'archive-file-written': 'archive',
+  'archive-position-stored': 'archive',
+  'archive-slot-dropped': 'archive',
   'resync-slot-noted': 'wal',
   'resync-position-kept': 'wal',
   'resync-chunk-merged': 'wal',

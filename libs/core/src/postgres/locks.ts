@@ -41,6 +41,8 @@ export type NodeLockName =
   /** Checks vector indexes. */
   | 'indexes'
 
+  /** Writes the node's changes to the archives of backups. */
+  | 'archive'
   /** Runs custom resolvers. */
   | 'resolvers'
   /** Removes shards that the node does not hold, and replaces lost replicas. */

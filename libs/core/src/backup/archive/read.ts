@@ -46,7 +46,12 @@ const snapshotOf = ({ node }: ArchiveSource): Mark => ({
 
 const timeText = (timeMs: number): string => new Date(Math.ceil(timeMs)).toISOString();
 
-export async function listArchive({ target, backup, node, signal }: ArchiveSource): Promise<ArchiveFile[]> {
+export async function listArchive({
+  target,
+  backup,
+  node,
+  signal,
+}: Omit<ArchiveSource, 'node'> & { readonly node: { readonly name: string } }): Promise<ArchiveFile[]> {
   const files: ArchiveFile[] = [];
   for await (const { name } of target.list(archiveFolder(backup, node.name), { signal })) {
     const file = parseFileName(name);

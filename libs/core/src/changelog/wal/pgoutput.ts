@@ -93,8 +93,13 @@ export class Tuple {
 }
 
 export type PgoutputMessage =
-  | { readonly kind: 'begin'; readonly commitLsn: bigint; readonly commitTimeMs: number }
-  | { readonly kind: 'commit'; readonly endLsn: bigint }
+  | {
+      readonly kind: 'begin';
+      readonly commitLsn: bigint;
+      readonly commitTimeMs: number;
+      readonly xid: number;
+    }
+  | { readonly kind: 'commit'; readonly endLsn: bigint; readonly commitTimeMs: number }
   | { readonly kind: 'relation'; readonly relation: Relation }
   | { readonly kind: 'type'; readonly oid: number; readonly name: string }
   | { readonly kind: 'row'; readonly relationId: number; readonly tuple: Tuple }
@@ -102,6 +107,9 @@ export type PgoutputMessage =
 
 /** Milliseconds from 1970 to 2000, where Postgres's timestamps start. */
 const postgresEpochMs = 946_684_800_000;
+
+const readTimeMs = (message: Buffer, at: number): number =>
+  postgresEpochMs + Number(message.readBigInt64BE(at)) / 1000;
 
 const ignored: PgoutputMessage = { kind: 'ignored' };
 
@@ -115,10 +123,11 @@ export function parsePgoutput(message: Buffer): PgoutputMessage {
       return {
         kind: 'begin',
         commitLsn: message.readBigUInt64BE(1),
-        commitTimeMs: postgresEpochMs + Number(message.readBigInt64BE(9)) / 1000,
+        commitTimeMs: readTimeMs(message, 9),
+        xid: message.readUInt32BE(17),
       };
-    case 0x43: // C: flags, commit LSN, end LSN
-      return { kind: 'commit', endLsn: message.readBigUInt64BE(10) };
+    case 0x43: // C: flags, commit LSN, end LSN, time
+      return { kind: 'commit', endLsn: message.readBigUInt64BE(10), commitTimeMs: readTimeMs(message, 18) };
     case 0x52: // R
       return { kind: 'relation', relation: parseRelation(message) };
     case 0x59: // Y

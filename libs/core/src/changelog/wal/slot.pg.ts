@@ -52,6 +52,8 @@ export interface SlotOptions {
   readonly confirmed?: Pick<ClusterNode, 'name' | 'number'> | undefined;
   /** If set, the slot also keeps the WAL before `from` until something is confirmed. */
   readonly keepsBefore?: boolean | undefined;
+  /** If set, the stream also has the writes that replication applied. */
+  readonly withApplied?: boolean | undefined;
   readonly aheadBytesMax?: number;
   readonly statusIntervalMs?: number;
   readonly beginsWithinMs?: number;
@@ -173,7 +175,7 @@ export class SlotStream {
     await this.copySlot(client);
     await this.lock(client);
     await this.checkSlot(client);
-    this.skipsMarked = await maySkipMarked(client);
+    this.skipsMarked = this.options.withApplied !== true && (await maySkipMarked(client));
     const options = [`proto_version '1'`, `publication_names '${publicationName}'`, `binary 'true'`];
     // If appliers may mark their writes, the server need not decode what replication applied. This only saves work: the
     // versions of such writes have `applied` set anyway.

@@ -8,6 +8,7 @@ import { invalid, oneOf } from '../../platform/requests/fields.ts';
 import type { NameOfNode } from '../../model/versioning/version-view.ts';
 
 export const eventTypes = [
+  'backup',
   'conflict',
   'dead-letter',
   'difference',

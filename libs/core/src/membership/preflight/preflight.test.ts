@@ -125,10 +125,17 @@ test('with the WAL each other node needs a slot and a sender, with Kafka the fee
     as: 'superuser',
     restart: true,
   });
-  expect(said(inspections, 'kafka')).toEqual([]);
-  expect(
-    said([node(1, { slots: { used: 9, ours: 2 }, walSenders: { used: 9, ours: 2 } }), node(2), node(3)]),
-  ).toEqual([]);
+  const ours = (count: number) => ({ slots: { used: 9, ours: count }, walSenders: { used: 9, ours: count } });
+  expect(said([node(1, ours(2)), node(2), node(3)], 'kafka')).toEqual([]);
+  expect(said([node(1, ours(3)), node(2), node(3)])).toEqual([]);
+});
+
+test('a node without two more slots and senders for the archive of backups gets a warning', () => {
+  const used = (count: number) => ({ slots: { used: count, ours: 0 }, walSenders: { used: count, ours: 0 } });
+  const warnings = ['warning n1 max_replication_slots', 'warning n1 max_wal_senders'];
+  expect(said([node(1, used(7)), node(2), node(3)])).toEqual(warnings);
+  expect(said([node(1, used(9)), node(2), node(3)], 'kafka')).toEqual(warnings);
+  expect(said([node(1, used(6)), node(2), node(3)])).toEqual([]);
 });
 
 test('a large table that is read as a whole again and again gets advice to index its metadata', () => {

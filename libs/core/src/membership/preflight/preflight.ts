@@ -602,6 +602,9 @@ const settingRules: readonly Rule[] = [
 /** A node needs one slot and one WAL sender for each process that reads from it. */
 const readersOf = (nodes: number, { log }: PreflightNeeds): number => (log === 'kafka' ? 1 : nodes - 1);
 
+/** The archive of a backup needs one more. It overlaps with that of the next backup. */
+const ofArchives = 2;
+
 const room =
   (check: 'max_replication_slots' | 'max_wal_senders', of: 'slots' | 'walSenders', what: string): Rule =>
   (inspection, needs, nodes) => {
@@ -609,7 +612,16 @@ const room =
     const max = numberOf(inspection, check);
     const need = readersOf(nodes, needs);
     const left = max - (used - ours);
-    if (left >= need) return [];
+    if (left >= need + ofArchives) return [];
+    const fix = afterRestart(`alter system set ${check} = '${used - ours + need + 5}'`);
+    if (left >= need)
+      return [
+        finding(inspection, check, 'warning', {
+          seen: `${max} ${what}: ${left - need} are left for the archive of backups, which needs ${ofArchives}`,
+          why: 'scheduled backups fail without them: each reads the changes until the next one has taken over',
+          fix,
+        }),
+      ];
     return [
       finding(inspection, check, 'error', {
         seen: `${max} ${what}: others use ${used - ours}, ${left} are left, and pgquorum needs ${need}`,
@@ -617,7 +629,7 @@ const room =
           needs.log === 'kafka'
             ? 'the replicator that fills the topic needs one'
             : 'each other node needs one to read changes',
-        fix: afterRestart(`alter system set ${check} = '${used - ours + need + 5}'`),
+        fix,
       }),
     ];
   };

@@ -732,6 +732,22 @@ export const settingsTable = {
   ),
   ...replicationSettings,
   ...backupSettings,
+  archiveIntervalMs: setting(
+    'PGQUORUM_ARCHIVE_INTERVAL_MS',
+    integer(50, 30_000),
+    15_000,
+    'How often the archive writes the latest changes to the backup target. If all nodes are lost, about so much of ' +
+      'the last writes is lost with them.',
+    { unit: 'ms' },
+  ),
+  archiveWalBytesMax: setting(
+    'PGQUORUM_ARCHIVE_WAL_BYTES_MAX',
+    integer(1, 1e15),
+    8 * 2 ** 30,
+    'How much WAL may wait on a node to be archived, for example while the backup target is down. Beyond that, the ' +
+      'archive ends, the node frees the WAL, and a new backup begins.',
+    { unit: 'bytes' },
+  ),
   resolversDir: setting(
     'PGQUORUM_RESOLVERS_DIR',
     text(),

@@ -15,6 +15,10 @@ export const failpoints = [
   'apply-commit-sent', // … the commit was sent, its answer is unknown
   'apply-committed', // the transaction is committed, but not yet acknowledged to the log
   'apply-kept-aside', // a change was parked or became a dead letter, its batch continues
+  'archive-part-written', // a file has the beginning of a large transaction
+  'archive-file-written', // a file is in the target, its position is not stored yet
+  'archive-position-stored', // its position is stored, the slot is not advanced yet
+  'archive-slot-dropped', // the slot of an archive is dropped, its row does not say why
   'resync-slot-noted', // a slot was recreated, its position is not stored yet
   'resync-position-kept', // its position is stored, nothing is copied yet
   'resync-chunk-merged', // some keys are copied, the cursor is still the old one

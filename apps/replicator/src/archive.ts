@@ -1,0 +1,18 @@
+/** The loop that writes the archives of a node. */
+import { runArchives } from '#core/backup/archive/keeper.pg.ts';
+import type { Schedule } from '#core/platform/loops.ts';
+import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import type { Replication } from './tokens.ts';
+
+export const archiveChanges =
+  ({ settings, logger, metrics }: Replication) =>
+  (schedule: Schedule, node: ClusterNode): Promise<void> =>
+    runArchives(
+      {
+        node,
+        settings,
+        logger: logger.child({ node: node.name }),
+        onFile: (bytes) => metrics.archived.inc({ node: node.name }, bytes),
+      },
+      schedule,
+    );

@@ -1,0 +1,104 @@
+/** Turns the rows that a slot sends into entries of an archive. It reads no table, and holds no row. */
+import type pg from 'pg';
+import { Tuple, type Relation } from '../../changelog/wal/pgoutput.ts';
+import { readKeyText } from '../../changelog/wal/values.ts';
+import type { TableImage } from '../../model/changes/change.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { conflictsLabel, versionsLabel, type ArchiveEntry } from './files.ts';
+import type { ArchivedTable } from './shape.pg.ts';
+
+interface Followed {
+  readonly table: ArchivedTable;
+  readonly image: TableImage;
+  readonly keyAt: readonly number[];
+  /** False if the replica identity is another index. The WAL then does not show whether a row had another key. */
+  readonly showsFormerKey: boolean;
+  readonly hasNamed: boolean;
+}
+
+const namesMax = 10_000;
+
+const labelOf = ({ kind, collection }: ArchivedTable): string =>
+  ({ rows: collection, versions: versionsLabel(collection), conflicts: conflictsLabel })[kind];
+
+const cannot = (why: string): PgquorumError => new PgquorumError('position_lost', why);
+
+export class RowDecoder {
+  readonly #client: pg.Client;
+  readonly #tables: readonly ArchivedTable[];
+  readonly #followed = new Map<number, Followed>();
+  /** The names of catalog objects, by type and oid. */
+  readonly #names = new Map<string, Buffer>();
+  /** Collections for which the current transaction has a row of unknown former key, and those with a tombstone. */
+  readonly #unsure = new Set<string>();
+  readonly #deleting = new Set<string>();
+
+  constructor(client: pg.Client, tables: readonly ArchivedTable[]) {
+    this.#client = client;
+    this.#tables = tables;
+  }
+
+  /** Tables that the snapshot did not have are left out, also if they have the name of one that it had. */
+  describe(relation: Relation): void {
+    const table = this.#tables.find(({ oid }) => oid === relation.id);
+    if (table === undefined) return;
+    const names = ({ columns }: Relation | ArchivedTable) => JSON.stringify(columns.map(({ name }) => name));
+    if (names(relation) !== names(table)) throw cannot(`the columns of ${labelOf(table)} were changed`);
+    const keyAt = table.keyColumns.map((key) => table.columns.findIndex(({ name }) => name === key));
+    const columns = table.columns.map(({ name, type }, at) => ({ name, type, isKey: keyAt.includes(at) }));
+    this.#followed.set(relation.id, {
+      table,
+      image: { collection: labelOf(table), columns },
+      keyAt,
+      showsFormerKey: keyAt.every((at) => relation.columns[at]!.isKey),
+      hasNamed: table.columns.some(({ named }) => named !== null),
+    });
+  }
+
+  /** Returns null for a row that is not archived. Waits only if it must ask the node for a name. */
+  decode(relationId: number, tuple: Tuple): ArchiveEntry | Promise<ArchiveEntry> | null {
+    const followed = this.#followed.get(relationId);
+    if (followed === undefined) return null;
+    const { table, image, keyAt, showsFormerKey } = followed;
+    const values = tuple.values();
+    if (values === null) throw cannot(`a column of ${image.collection} has a type without a binary format`);
+    if (tuple.incomplete && !showsFormerKey) this.#unsure.add(table.collection);
+    if (table.kind === 'versions' && isOwnTombstone(image, values)) this.#deleting.add(table.collection);
+    const former = showsFormerKey && tuple.before instanceof Tuple ? tuple.before : tuple;
+    const formerKey = keyAt.map((at) => readKeyText(image.columns[at]!.type, former.at(at) as Buffer));
+    const entry: ArchiveEntry = { kind: 'row', row: { table: image, values }, formerKey };
+    return followed.hasNamed ? this.#putNames(table, values).then(() => entry) : entry;
+  }
+
+  /** A row that gets another key leaves a tombstone. Without one, every row of the transaction has kept its key. */
+  commit(): void {
+    for (const collection of this.#unsure)
+      if (this.#deleting.has(collection))
+        throw cannot(
+          `a row of ${collection} may have got another key, which the WAL does not show, because the replica ` +
+            'identity of the table is not its primary key',
+        );
+    this.#unsure.clear();
+    this.#deleting.clear();
+  }
+
+  /** The same oid means another object in the database that is restored into. */
+  async #putNames({ columns }: ArchivedTable, values: (Buffer | null | undefined)[]): Promise<void> {
+    for (const [at, { named }] of columns.entries()) {
+      const value = values[at];
+      if (named === null || !value) continue;
+      const key = `${named} ${value.toString('hex')}`;
+      if (this.#names.size > namesMax) this.#names.clear();
+      if (!this.#names.has(key)) {
+        const { rows } = await this.#client.query<{ name: string }>(`select $1::${named}::text as name`, [value]);
+        this.#names.set(key, Buffer.from(rows[0]!.name, 'utf8'));
+      }
+      values[at] = this.#names.get(key);
+    }
+  }
+}
+
+function isOwnTombstone({ columns }: TableImage, values: readonly (Buffer | null | undefined)[]): boolean {
+  const isSet = (column: string): boolean => values[columns.findIndex(({ name }) => name === column)]?.[0] === 1;
+  return isSet('deleted') && !isSet('applied');
+}

@@ -1,0 +1,159 @@
+/**
+ * Looks after the archives of all nodes for the schedule. It says when only a new backup can keep the archive going,
+ * and tells older archives when a newer one has taken over.
+ */
+import { backoffMs } from '../../platform/backoff.ts';
+import type { Settings } from '../../platform/config/settings.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import type { Sessions } from '../../postgres/sessions.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { endArchive, overBudget } from './keeper.pg.ts';
+import {
+  archiveFactsSql,
+  backupArchives,
+  type BackupArchive,
+  type NodeArchives,
+} from './state.ts';
+
+export interface WatchOptions {
+  readonly nodes: readonly ClusterNode[];
+  readonly sessions: Sessions<ClusterNode>;
+  readonly settings: Pick<Settings, 'archiveWalBytesMax' | 'archiveIntervalMs' | 'failureTimeoutMs'>;
+  readonly logger: Logger;
+}
+
+export interface ArchiveNeeds {
+  /** Why a new backup must begin now, or null. */
+  readonly newBackup: string | null;
+  /** The backups whose archive is still written. */
+  readonly archiving: readonly string[];
+}
+
+interface Surveyed extends NodeArchives {
+  readonly isJoining: boolean;
+  /** It has no recent heartbeat, so its replicator is gone, or it cannot write. */
+  readonly isSilent: boolean;
+}
+
+/** A node or a replicator that only restarts must not cause a backup. It may be away for so many intervals. */
+const patienceIntervals = 2;
+const pauseMaxMs = 10 * 60_000;
+
+const surveySql = `select n.joining_since is not null as "isJoining",
+  not exists (select from pgquorum.heartbeat h where h.number = n.number
+    and h.at > clock_timestamp() - $1::float8 * interval '1 millisecond') as "isSilent",
+  (select coalesce(json_agg(found), '[]') from (${archiveFactsSql}) found) as archives from pgquorum.node n`;
+
+export class ArchiveWatch {
+  readonly #options: WatchOptions;
+  /** A reason that may pass by itself, and since when it holds. */
+  #awaited: { readonly reason: string; readonly sinceMs: number } | null = null;
+  /** Nodes that a backup lacks, and the first such backup. If the next one lacks them too, they cannot be dumped. */
+  #lacking = new Map<string, string>();
+  /** The last backup that had to be replaced, and how many had to be in a row. */
+  #asked: { readonly backup: string | undefined; readonly atMs: number; readonly times: number } | null = null;
+
+  constructor(options: WatchOptions) {
+    this.#options = options;
+  }
+
+  async round(): Promise<ArchiveNeeds> {
+    const nodes = await Promise.all(this.#options.nodes.map(({ name }) => this.#survey(name)));
+    const all = backupArchives(nodes);
+    await this.#handOver(all);
+    await this.#limitUnread(all);
+    return {
+      newBackup: this.#paced(this.#whyNewBackup(all[0], nodes), all[0]?.backup),
+      archiving: all.flatMap(({ backup, parts }) => (parts.some(({ ended }) => ended === null) ? backup : [])),
+    };
+  }
+
+  /** If one archive after the other ends at once, the nodes must not be dumped without a pause. */
+  #paced(reason: string | null, backup: string | undefined): string | null {
+    if (reason === null) return null;
+    const nowMs = performance.now();
+    const last = this.#asked;
+    if (last !== null && last.backup === backup) return reason;
+    const times = last === null || nowMs - last.atMs > 2 * pauseMaxMs ? 0 : last.times;
+    const firstMs = this.#options.settings.archiveIntervalMs / 4;
+    if (times > 0 && nowMs - last!.atMs < backoffMs({ firstMs, maxMs: pauseMaxMs }, times - 1)) return null;
+    this.#asked = { backup, atMs: nowMs, times: times + 1 };
+    return reason;
+  }
+
+  #whyNewBackup(newest: BackupArchive | undefined, nodes: readonly Surveyed[]): string | null {
+    const certain = newest && (newest.broken ?? newest.parts.find(({ outdated }) => outdated)?.outdated);
+    if (certain) return certain;
+    if (newest === undefined && nodes.every(({ archives }) => archives !== null)) return 'no archive is running';
+    const lacking = newest && this.#lackingNode(newest, nodes);
+    if (lacking) return `node ${lacking} is not archived, but may hold shards`;
+    const reason = whyStalled(newest, nodes);
+    if (reason !== this.#awaited?.reason)
+      this.#awaited = reason === null ? null : { reason, sinceMs: performance.now() };
+    const patienceMs = patienceIntervals * this.#options.settings.archiveIntervalMs;
+    return this.#awaited !== null && performance.now() - this.#awaited.sinceMs > patienceMs ? reason : null;
+  }
+
+  #lackingNode({ backup, parts, wholeMs }: BackupArchive, nodes: readonly Surveyed[]): string | undefined {
+    if (wholeMs === null) return undefined;
+    const dumped = parts.find(({ inParts }) => inParts)?.nodes;
+    const lacking = nodes.filter(
+      ({ name, isSilent, isJoining }) => !isSilent && !isJoining && dumped?.includes(name) === false,
+    );
+    this.#lacking = new Map(lacking.map(({ name }) => [name, this.#lacking.get(name) ?? backup]));
+    return lacking.find(({ name }) => this.#lacking.get(name) === backup)?.name;
+  }
+
+  /** An older archive continues up to the first moment of the newer backup, so that no moment falls between them. */
+  async #handOver(all: readonly BackupArchive[]): Promise<void> {
+    const at = all.findIndex(({ wholeMs, broken, away }) => wholeMs !== null && !broken && away.length === 0);
+    if (at === -1) return;
+    for (const { node, slot, untilMs } of all.slice(at + 1).flatMap(({ parts }) => parts))
+      if (untilMs === null)
+        await this.#on(node, (client) =>
+          client.query('update pgquorum.archive set until_at = $2 where slot = $1', [
+            slot,
+            new Date(all[at]!.wholeMs!),
+          ]),
+        );
+  }
+
+  /** The replicator of the node may be gone, and nobody else would drop its slot. */
+  async #limitUnread(all: readonly BackupArchive[]): Promise<void> {
+    const { settings, logger } = this.#options;
+    for (const archive of all.flatMap(({ parts }) => parts)) {
+      const reason = archive.isRead ? null : overBudget(archive, settings.archiveWalBytesMax);
+      if (reason !== null) await this.#on(archive.node, (client) => endArchive(client, archive, reason, logger));
+    }
+  }
+
+  async #survey(name: string): Promise<Surveyed> {
+    const found = await this.#on(name, (client) =>
+      client.query<Omit<Surveyed, 'name'>>(surveySql, [this.#options.settings.failureTimeoutMs]),
+    );
+    return { name, isJoining: false, isSilent: true, archives: null, ...found?.rows[0] };
+  }
+
+  /** Returns null if the node does not answer. */
+  async #on<T>(node: string, work: (client: Client) => Promise<T>): Promise<T | null> {
+    const { sessions } = this.#options;
+    try {
+      return await work(await sessions.on(node));
+    } catch (cause) {
+      if (!isUnreachable(cause)) throw cause;
+      await sessions.close(node);
+      return null;
+    }
+  }
+}
+
+type Client = Parameters<typeof endArchive>[0];
+
+/** A target that fails is no reason, because a new backup would meet the same target. */
+function whyStalled(newest: BackupArchive | undefined, nodes: readonly Surveyed[]): string | null {
+  if (newest === undefined) return 'no node that answers has an archive';
+  const archived = [...newest.away, ...newest.parts.map(({ node }) => node)];
+  const silent = nodes.find(({ name, isSilent }) => isSilent && archived.includes(name));
+  return silent === undefined ? null : `node ${silent.name} or its replicator is gone, with backup ${newest.backup}`;
+}

@@ -1,0 +1,304 @@
+/**
+ * Copies the changes of one node from the slot of an archive to its target. keeper.pg.ts starts and stops it.
+ *
+ * Invariants: a file is durable before its position is stored on the node, and that position is stored before the slot
+ * is advanced. The files decide where writing continues, so a kill at any point loses and repeats nothing. The writer
+ * holds about two files in memory, whatever the size of a transaction.
+ */
+import { setImmediate as yieldToOthers } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import { gzip } from 'node:zlib';
+import type pg from 'pg';
+import { lsnText } from '../../changelog/lsn.ts';
+import { parsePgoutput, type PgoutputMessage } from '../../changelog/wal/pgoutput.ts';
+import { SlotStream } from '../../changelog/wal/slot.pg.ts';
+import type { Position } from '../../model/changes/change.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { manifestName } from '../format/manifest.ts';
+import type { BackupTarget } from '../targets/target.ts';
+import { RowDecoder } from './decoder.pg.ts';
+import { archiveFolder, chainOf, encodeEntry, fileName, type Cursor, type Mark } from './files.ts';
+import { listArchive } from './read.ts';
+import type { ArchivedTable } from './shape.pg.ts';
+
+/** A moment at which the tables were found to be as in the backup. */
+export interface Checked {
+  /** The end of the WAL just before. */
+  readonly position: Position;
+  /** The snapshot of the check, as `pg_current_snapshot` prints it. */
+  readonly snapshot: string;
+}
+
+/** Admits only commits that the last check has seen. A later one may have altered a table. */
+export class Frontier {
+  #position: Position;
+  /** A commit is in the WAL a moment before others can see it. */
+  #isSeen: (xid: number) => boolean = () => true;
+  #isFinal = false;
+  #wake: (() => void) | null = null;
+
+  constructor(position: Position) {
+    this.#position = position;
+  }
+
+  get position(): Position {
+    return this.#position;
+  }
+
+  advance({ position, snapshot }: Checked): void {
+    const [, next, ...running] = snapshot
+      .match(/\d+/g)!
+      .map((xid) => Number(BigInt.asUintN(32, BigInt(xid))));
+    this.#position = position;
+    // The difference is taken in 32 bits, because transaction ids wrap around.
+    this.#isSeen = (xid) => ((xid - next!) | 0) < 0 && !running.includes(xid);
+    this.#wake?.();
+  }
+
+  /** A table was changed somewhere after this position. */
+  endAt(position: Position): void {
+    this.#position = position;
+    this.#isFinal = true;
+    this.#wake?.();
+  }
+
+  /** Waits until it is known whether the transaction may be archived. */
+  async admits(
+    { commitLsn, xid }: { commitLsn: Position; xid: number },
+    signal: AbortSignal,
+  ): Promise<boolean> {
+    while (commitLsn >= this.#position || !this.#isSeen(xid)) {
+      if (this.#isFinal) return false;
+      signal.throwIfAborted();
+      const { promise, resolve } = Promise.withResolvers<void>();
+      const wake = (this.#wake = () => resolve());
+      signal.addEventListener('abort', wake);
+      await promise;
+      signal.removeEventListener('abort', wake);
+    }
+    return true;
+  }
+}
+
+export interface WriterOptions {
+  readonly node: ClusterNode;
+  readonly client: pg.Client;
+  readonly target: BackupTarget;
+  readonly backup: string;
+  readonly slot: string;
+  readonly tables: readonly ArchivedTable[];
+  readonly snapshot: Mark;
+  /** The mark that the node has stored. The target may be further. */
+  readonly stored: Mark;
+  readonly frontier: Frontier;
+  /** Whether the backup is known to have a manifest. */
+  readonly isWhole: () => boolean;
+  readonly intervalMs: number;
+  /** The uncompressed size from which a file is written, also inside a transaction. */
+  readonly fileBytes: number;
+  readonly onFile: (bytes: number) => void;
+  readonly signal: AbortSignal;
+}
+
+const compress = promisify(gzip);
+/** The files are listed once in so many intervals, to find a gap. */
+const intervalsPerCheck = 4;
+/** Replication runs in the same process, and must get its turn. */
+const messagesPerTurn = 200;
+const lastFileWithinMs = 2000;
+
+const lost = (why: string): PgquorumError => new PgquorumError('position_lost', why);
+
+class Frames {
+  list: Buffer[] = [];
+  bytes = 0;
+
+  add(frame: Buffer): void {
+    this.list.push(frame);
+    this.bytes += frame.length;
+  }
+}
+
+export class ArchiveWriter {
+  readonly #options: WriterOptions;
+  readonly #decoder: RowDecoder;
+  readonly #stream: SlotStream;
+  /** The last commit that was read. */
+  #mark: Mark;
+  /** The last commit that the target had when this writer began. */
+  #archived: Mark;
+  /** The end of the last file. */
+  #written: Cursor;
+  /** Whole transactions that are in no file yet, and the rows of the open one. */
+  #committed = new Frames();
+  #open = new Frames();
+  #writtenAtMs = performance.now();
+  #checkedAtMs = performance.now();
+
+  constructor(options: WriterOptions) {
+    const { node, client, slot, tables, stored } = options;
+    this.#options = options;
+    this.#decoder = new RowDecoder(client, tables);
+    this.#mark = this.#archived = stored;
+    this.#written = { position: stored.position, rows: 0 };
+    this.#stream = new SlotStream({
+      node: node.address,
+      slot,
+      from: stored.position,
+      publication: null,
+      sole: true,
+      confirmed: node,
+      withApplied: true,
+      statusIntervalMs: 2000,
+    });
+  }
+
+  /** Resolves at the end of a final frontier. Throws `position_lost` if the archive can never continue. */
+  async run(): Promise<void> {
+    const { target, signal } = this.#options;
+    const { end, unfinished } = await this.#check();
+    this.#archived = end;
+    this.#written = { position: end.position, rows: 0 };
+    for (const name of unfinished) await target.remove(name, { signal });
+    const close = (): void => void this.#stream.close();
+    signal.addEventListener('abort', close);
+    try {
+      signal.throwIfAborted();
+      await this.#stream.open();
+      await this.#copy();
+      await this.#flush();
+    } catch (cause) {
+      // The node may be gone for good. If this fails too, the next writer reads these commits again.
+      await this.#writeCommitted(AbortSignal.timeout(lastFileWithinMs)).catch(() => undefined);
+      throw cause;
+    } finally {
+      signal.removeEventListener('abort', close);
+      await this.#stream.close();
+    }
+  }
+
+  async #copy(): Promise<void> {
+    const { signal, frontier, intervalMs, fileBytes } = this.#options;
+    for (let count = 1; ; count += 1) {
+      const sent = this.#stream.poll() ?? (await this.#stream.next(signal));
+      signal.throwIfAborted();
+      const message = sent?.kind === 'data' ? parsePgoutput(sent.message) : null;
+      if (message?.kind === 'begin' && !(await frontier.admits(message, signal))) return;
+      const pending = message && this.#take(message);
+      if (pending) await pending;
+      if (this.#open.bytes >= fileBytes) await this.#writeOpen();
+      else if (this.#committed.bytes >= fileBytes || performance.now() - this.#writtenAtMs >= intervalMs)
+        await this.#flush();
+      if (count % messagesPerTurn === 0) await yieldToOthers();
+    }
+  }
+
+  #take(message: PgoutputMessage): Promise<void> | undefined {
+    if (message.kind === 'relation') this.#decoder.describe(message.relation);
+    if (message.kind === 'commit') return this.#commit(message.endLsn, message.commitTimeMs);
+    if (message.kind !== 'row' || this.#mark.position < this.#archived.position) return undefined;
+    const entry = this.#decoder.decode(message.relationId, message.tuple);
+    if (entry instanceof Promise) return entry.then((named) => this.#open.add(encodeEntry(named)));
+    if (entry !== null) this.#open.add(encodeEntry(entry));
+    return undefined;
+  }
+
+  #commit(position: Position, commitTimeMs: number): Promise<void> | undefined {
+    this.#decoder.commit();
+    const isArchived = this.#mark.position < this.#archived.position;
+    const timeMs = Math.max(this.#mark.timeMs, Math.round(commitTimeMs * 1000) / 1000);
+    this.#mark = { position, timeMs };
+    if (isArchived) return position < this.#archived.position ? undefined : this.#rejoin();
+    for (const frame of this.#open.list) this.#committed.add(frame);
+    this.#committed.add(encodeEntry({ kind: 'commit', mark: this.#mark }));
+    this.#open = new Frames();
+    return undefined;
+  }
+
+  /** The last commit in the target must be a commit of this node. A restored database may have another history. */
+  async #rejoin(): Promise<void> {
+    if (this.#mark.position !== this.#archived.position || this.#mark.timeMs !== this.#archived.timeMs)
+      throw this.#otherHistory(this.#archived);
+    await this.#store();
+  }
+
+  #otherHistory({ position }: Mark): PgquorumError {
+    return lost(`the database was restored: it lacks the archived commit at ${lsnText(position)}`);
+  }
+
+  async #flush(): Promise<void> {
+    this.#writtenAtMs = performance.now();
+    if (await this.#writeCommitted(this.#options.signal)) await this.#store();
+    if (performance.now() - this.#checkedAtMs >= intervalsPerCheck * this.#options.intervalMs)
+      await this.#check();
+  }
+
+  async #writeCommitted(signal: AbortSignal): Promise<boolean> {
+    const frames = this.#committed;
+    if (frames.bytes === 0) return false;
+    this.#committed = new Frames();
+    await this.#write(frames, { position: this.#mark.position, rows: 0 }, signal);
+    return true;
+  }
+
+  /** The beginning of a large transaction gets files of its own, so that every other file ends with a commit. */
+  async #writeOpen(): Promise<void> {
+    await this.#flush();
+    const frames = this.#open;
+    this.#open = new Frames();
+    const to = { position: this.#written.position, rows: this.#written.rows + frames.list.length };
+    await this.#write(frames, to, this.#options.signal);
+    failpoint('archive-part-written');
+  }
+
+  async #write({ list, bytes }: Frames, to: Cursor, signal: AbortSignal): Promise<void> {
+    const { target, backup, node, onFile } = this.#options;
+    const file = { from: this.#written, to, timeMs: this.#mark.timeMs };
+    const content = await compress(Buffer.concat(list, bytes), { level: 1 });
+    await target.write(fileName(archiveFolder(backup, node.name), file), content, { signal });
+    this.#written = to;
+    onFile(content.length);
+  }
+
+  async #store(): Promise<void> {
+    const { client, slot } = this.#options;
+    const { position, timeMs } = this.#mark;
+    failpoint('archive-file-written');
+    await client.query(
+      `update pgquorum.archive set position = $2, error = null,
+        reached_at = timestamptz 'epoch' + $3::float8 * interval '1 microsecond' where slot = $1 and position < $2`,
+      [slot, String(position), Math.round(timeMs * 1000)],
+    );
+    failpoint('archive-position-stored');
+    this.#stream.confirm(position);
+  }
+
+  /** Compares the files with what this node knows of them. `unfinished` are the files of a transaction without end. */
+  async #check(): Promise<{ end: Mark; unfinished: string[] }> {
+    const { target, backup, node, client, snapshot, isWhole, signal } = this.#options;
+    if (isWhole() && (await target.readWhole(manifestName(backup), { signal })) === null)
+      throw lost(`the manifest of the backup is missing in ${target.place}`);
+    const files = await listArchive({ target, backup, node, signal });
+    const { end, afterGap } = chainOf(files, snapshot);
+    if (afterGap !== null || end.position < this.#written.position)
+      throw lost(
+        `a file of the archive is missing in ${target.place}, so the backup reaches only to ` +
+          new Date(end.timeMs).toISOString(),
+      );
+    const { rows } = await client.query<{ has: boolean }>(
+      'select pg_current_wal_insert_lsn() >= $1::pg_lsn as has',
+      [lsnText(end.position)],
+    );
+    if (!rows[0]!.has) throw this.#otherHistory(end);
+    this.#checkedAtMs = performance.now();
+    return {
+      end,
+      unfinished: files
+        .filter(({ to }) => to.position === end.position && to.rows > 0)
+        .map(({ name }) => name)
+        .toReversed(),
+    };
+  }
+}
