@@ -289,6 +289,7 @@ test('there is a method for every route', async () => {
     () => client.backups.create({ collections: ['docs'] }),
     () => client.backups.list(),
     () => client.backups.verify('20260101T000000000Z-000000'),
+    () => client.backups.restore({ dryRun: true }),
     () => client.jobs.list(),
     () => client.jobs.get(id),
     () => client.jobs.cancel(id),

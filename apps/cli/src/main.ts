@@ -35,6 +35,14 @@ const commands: readonly Command[] = [
     load: async () => (await import('./commands/backup.ts')).backup,
   },
   {
+    name: 'restore',
+    about: 'restores a backup, to its newest state or to a moment; it asks before it overwrites rows',
+    usage:
+      "[--to '<time>' | --to '10 minutes ago' | --to snapshot] [--collection <name>]... [--as <name>] " +
+      '[--backup <id>] [--target <place>] [--dry-run] [--yes] [--json]',
+    load: async () => (await import('./commands/restore.ts')).restore,
+  },
+  {
     name: 'leases',
     about: 'lists the leases that are held',
     usage: '[--prefix <text>] [--json]',

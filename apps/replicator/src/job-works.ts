@@ -24,6 +24,8 @@ import {
   type ShardJobSettings,
 } from '#core/shards/moves/jobs.pg.ts';
 import { preflightJob, preflightWork } from '#core/membership/preflight/preflight.pg.ts';
+import { restoreJob } from '#core/backup/restore/restore-job.ts';
+import { restoreWork } from '#core/backup/restore/restore.pg.ts';
 import { syncJob, syncWork } from '#core/replication/resync/sync-job.pg.ts';
 import { verifyJob, verifyWork } from '#core/replication/verify/verify-job.pg.ts';
 import { throwAwayNodes } from '#embedded/throw-away.pg.ts';
@@ -64,6 +66,7 @@ export function jobWorks(r: Replication): JobWorks {
     ...rebalanceJob.runBy(rebalanceWork(shards)),
     ...takeShardsJob.runBy(takeShardsWork(shards)),
     ...bulkDecisionJob.runBy(bulkDecisionWork(settings)),
+    ...restoreJob.runBy(restoreWork({ settings, logger })),
     ...syncJob.runBy(syncWork()),
     ...verifyJob.runBy(verifyWork({ cluster, logger, paces })),
   };

@@ -91,4 +91,38 @@ export const backupOperations = operations('backups', {
     bodyOptional: true,
     answers: accepted,
   },
+  restoreBackup: {
+    summary: 'Restores a backup, to its newest state or to a moment.',
+    guide: 'operating/restore.md',
+    http: 'POST /v1/restores',
+    rpc: 'Backups/RestoreBackup',
+    client: 'backups.restore',
+    needs: ['cluster:admin'],
+    audit: { action: 'backups.restore', fields: ['backup', 'target', 'to', 'collections', 'as', 'dryRun'] },
+    body: z
+      .strictObject({
+        backup: backupId.optional().describe('Default: the backup that comes closest to the moment.'),
+        target: backupTarget,
+        to: z
+          .strictObject({
+            time: filters.text
+              .optional()
+              .describe(
+                'A time with its zone, such as `2026-12-20 14:05 UTC`, or one like `10 minutes ago`.',
+              ),
+            snapshot: z.boolean().optional().describe('The snapshot of the backup, without its archive.'),
+          })
+          .meta({ id: 'RestoreMoment' })
+          .optional()
+          .describe('Default: the newest state.'),
+        collections: z.array(filters.collection).min(1).optional().describe('Default: all of the backup.'),
+        as: filters.collection.optional().describe('Restores one collection under this name.'),
+        dryRun: z
+          .boolean()
+          .optional()
+          .describe('Reports what the restore would change, and changes nothing.'),
+      })
+      .meta({ id: 'RestoreRequest' }),
+    answers: accepted,
+  },
 });

@@ -4,7 +4,7 @@
  */
 import { failpoints, type Failpoint } from '#core/platform/faults/failpoint.ts';
 
-type Place = 'archive' | 'wal' | 'kafka' | 'attach' | 'purge' | 'join' | 'leave' | 'shards' | 'backup';
+type Place = 'archive' | 'wal' | 'kafka' | 'attach' | 'purge' | 'join' | 'leave' | 'shards' | 'backup' | 'restore';
 
 const placeOf: Readonly<Record<Failpoint, Place>> = {
   'source-announced': 'wal',
@@ -40,6 +40,7 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'shard-keys-cleaned': 'shards',
   'backfill-agreed': 'attach',
   'backfill-committed': 'attach',
+  'restore-committed': 'restore',
   'job-checkpointed': 'attach',
   'job-worked': 'attach',
   'purge-horizon-raised': 'purge',

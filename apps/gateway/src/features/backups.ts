@@ -3,6 +3,8 @@ import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { listBackups } from '#core/backup/format/backups.ts';
 import { backupView } from '#core/backup/format/manifest.ts';
+import { parseTo } from '#core/backup/restore/moment.ts';
+import { restoreJob } from '#core/backup/restore/restore-job.ts';
 import { backupJob } from '#core/backup/take/backup-job.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
 import { verifyBackupJob } from '#core/backup/verify/verify-job.ts';
@@ -36,6 +38,17 @@ export class BackupsController {
   async verify({ id, target, restore = false }: Input<'verifyBackup'>): Promise<Result<'verifyBackup'>> {
     const { place } = await openTarget(this.settings, target);
     return { job: await this.jobs.start(verifyBackupJob.request({ target: place, backup: id, restore })) };
+  }
+
+  @Serves(api.restoreBackup)
+  async restore({
+    target,
+    to: moment,
+    ...request
+  }: Input<'restoreBackup'>): Promise<Result<'restoreBackup'>> {
+    const to = moment === undefined ? undefined : parseTo(moment, Date.now());
+    const { place } = await openTarget(this.settings, target);
+    return { job: await this.jobs.start(restoreJob.request({ ...request, to, target: place })) };
   }
 }
 

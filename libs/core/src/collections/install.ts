@@ -58,7 +58,18 @@ export const installStatements = (
   ownRole: string,
   epoch: number,
 ): string[] => [
-  ...watchStatements(table, definition, ownRole, epoch),
+  createVersionsSql(table, epoch),
+  ...versionIndexStatements(table),
+  ...adoptStatements(table, definition, ownRole),
+];
+
+/** The part of `installStatements` for a table that has its version table already. */
+export const adoptStatements = (
+  table: CollectionTable,
+  definition: CollectionDefinition,
+  ownRole: string,
+): string[] => [
+  ...watchStatements(table, definition, ownRole),
   `insert into pgquorum.collection (name, table_schema, table_name, key_columns, definition, shards, relation)
     values (${quoteText(table.collection)}, ${quoteText(table.schema)}, ${quoteText(table.table)}, array[${table.key
       .map((column) => quoteText(column.name))
@@ -89,28 +100,27 @@ export const reinstallStatements = (
   `update pgquorum.collection set lowest_hlc = (select coalesce(max(v.hlc), 0) + 1 from ${versionTable(table)} v)
     where name = ${quoteText(table.collection)}`,
   ...unwatchStatements(table),
-  ...watchStatements(table, definition, ownRole, epoch),
+  createVersionsSql(table, epoch),
+  ...versionIndexStatements(table),
+  ...watchStatements(table, definition, ownRole),
   `update pgquorum.collection set relation = ${relationSql(table)}, refill = true
     where name = ${quoteText(table.collection)}`,
   recordPublished(table),
 ];
 
-function watchStatements(
-  given: CollectionTable,
-  definition: CollectionDefinition,
-  ownRole: string,
-  epoch: number,
-): string[] {
-  const table = { ...given, key: given.key.map((column) => ({ ...column, type: widestType(column.type) })) };
-  const version = versionTable(table);
-  const keys = table.key.map((column) => quoteName(column.name)).join(', ');
-  const collationOf = ({ type, collation }: KeyColumn): string => {
-    if (collation !== undefined) return ` collate ${collation}`;
-    return type === 'text' ? ' collate "C"' : '';
-  };
-  return [
-    `create table ${version} (
-  ${table.key.map((column) => `${quoteName(column.name)} ${column.type}${collationOf(column)} not null`).join(',\n  ')},
+const widened = (table: CollectionTable): CollectionTable => ({
+  ...table,
+  key: table.key.map((column) => ({ ...column, type: widestType(column.type) })),
+});
+
+function keyColumnSql({ name, type, collation = type === 'text' ? '"C"' : undefined }: KeyColumn): string {
+  return `${quoteName(name)} ${type}${collation === undefined ? '' : ` collate ${collation}`} not null`;
+}
+
+/** Creates the version table without its indexes, so that a restore can load it fast. */
+export const createVersionsSql = (table: CollectionTable, epoch: number, name = versionTable(table)): string =>
+  `create table ${name} (
+  ${widened(table).key.map(keyColumnSql).join(',\n  ')},
   rank smallint not null,
   epoch bigint not null default ${versionEpoch(epoch)},
   hlc bigint not null,
@@ -123,16 +133,29 @@ function watchStatements(
   shard integer not null,
   request uuid,
   crdt jsonb,
-  unopposed bigint,
-  constraint ${quoteName(`version_${table.collection}_pkey`)} primary key (${keys})${keyLimit(table)}
-) with (fillfactor = 50)`,
+  unopposed bigint${keyLimit(widened(table))}
+) with (fillfactor = 50)`;
+
+/** The first statement adds the primary key. */
+export function versionIndexStatements(table: CollectionTable): [string, string] {
+  const version = versionTable(table);
+  const keys = table.key.map((column) => quoteName(column.name)).join(', ');
+  return [
+    `alter table ${version} add constraint ${quoteName(`version_${table.collection}_pkey`)} primary key (${keys})`,
+    `create index ${quoteName(`version_${table.collection}_shard`)} on ${version} (shard, ${keys})`,
+  ];
+}
+
+function watchStatements(given: CollectionTable, definition: CollectionDefinition, ownRole: string): string[] {
+  const table = widened(given);
+  const version = versionTable(table);
+  return [
     `comment on table ${version} is
       'Versions and tombstones of collection ${table.collection}. Only pgquorum writes this table.'`,
     `comment on column ${version}.unopposed is
       'The counter of the last operation on CRDT fields that found no open conflict of its key.'`,
     // The WAL then has the version that each write replaced, which is its base (changelog/wal/join.ts).
     `alter table ${version} replica identity full`,
-    `create index ${quoteName(`version_${table.collection}_shard`)} on ${version} (shard, ${keys})`,
     ...versionTriggerStatements(table),
     ...triggerStatements({ ...table, ...definedInTable(definition) }, definition.conflicts, ownRole),
     `alter publication pgquorum add table ${quoteTable({ schema: table.schema, name: table.table })}, ${version}`,

@@ -26,6 +26,8 @@ export type CollectionChange =
       readonly replicas: readonly (readonly string[])[];
       /** Set if it takes the place of a collection of this name, whose changes must not enter it. */
       readonly epoch?: number;
+      /** The restore that has loaded its tables. */
+      readonly restore?: string;
     }
   | { readonly kind: 'change-collection'; readonly definition: CollectionDefinition }
   | { readonly kind: 'alter-table'; readonly statement: DecidedStatement }
@@ -77,6 +79,7 @@ function created(
     table,
     definition,
     replicas,
+    restore,
     epoch = next.epoch,
   }: Extract<CollectionChange, { kind: 'create-collection' }>,
 ): DecidedCollection {
@@ -109,7 +112,8 @@ function created(
     replicas: names,
     next: null,
   }));
-  return { ...next, epoch, live: { table, definition, statements: [], map } };
+  const live = { table, definition, statements: [], map, ...(restore === undefined ? {} : { restore }) };
+  return { ...next, epoch, live };
 }
 
 /** The new entry has the index of its command as its epoch. */
@@ -154,6 +158,7 @@ function refuseLeaving(topology: Topology, names: readonly string[]): void {
 export function describeCollectionCommand(command: CollectionCommand | ShardCommand): string {
   switch (command.kind) {
     case 'create-collection':
+      if (command.restore !== undefined) return `restore collection ${command.name}`;
       return `${command.definition.attached === undefined ? 'create' : 'attach'} collection ${command.name}`;
     case 'change-collection':
       return `change the definition of collection ${command.name}`;

@@ -36,7 +36,7 @@ export type NodeCommand =
       readonly zone?: string;
       readonly role?: 'voter' | 'learner';
     }
-  /** Reserves a number for a node that has no unused spare number. */
+  /** Reserves a number for a node that cannot use its spare number. Numbers that it skips are never given out. */
   | { readonly kind: 'draw-number'; readonly name: string; readonly number: number }
   /** The node writes under this number now, and gets a new spare number if it needs one. */
   | {
@@ -77,7 +77,7 @@ export function changedNodes(topology: Topology, command: NodeCommand): Topology
     case 'describe-node':
       return [described(topology, node, command)];
     case 'draw-number':
-      if (command.number !== nextNumber(topology))
+      if (command.number < nextNumber(topology))
         throw new PgquorumError('not_ready', `number ${command.number} was given to another node: try again`);
       return [{ ...node, highest: command.number }];
     case 'renumber-node':

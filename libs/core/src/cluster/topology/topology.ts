@@ -65,6 +65,8 @@ export interface LiveCollection {
   readonly statements: readonly DecidedStatement[];
   /** Empty if every node holds every shard. */
   readonly map: ShardMap;
+  /** The restore that has loaded its tables (schema/create/loaded.pg.ts). */
+  readonly restore?: string;
 }
 
 /** Stays after a drop, because changes of the dropped collection may arrive at any later time. */

@@ -152,6 +152,13 @@ export const errorCodes = {
     'The collection exists with a different definition',
     'Read its definition with GET /v1/collections/{name}, or choose another name.',
   ),
+  restore_refused: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The backup cannot be restored into this cluster as it was asked',
+    'The detail says what stands in the way. A restore under another name, with `as`, changes no existing row.',
+  ),
   table_exists: entry(
     409,
     'ALREADY_EXISTS',

@@ -39,6 +39,7 @@ export const failpoints = [
   'shard-keys-cleaned', // some keys are deleted from the old replica
   'backfill-agreed', // attached table: other nodes have the versions of equal rows, this node has not committed them
   'backfill-committed', // a batch has its versions, the job's checkpoint is older
+  'restore-committed', // one node has committed restored rows, the job's checkpoint may be older
   'job-checkpointed', // a job's checkpoint is stored
   'job-worked', // a job's work is done, its row does not say so yet
   'purge-horizon-raised', // a horizon is raised on one node

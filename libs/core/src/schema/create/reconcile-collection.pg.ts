@@ -15,6 +15,7 @@ import {
   type TextSearch,
 } from '../../collections/definition.ts';
 import {
+  adoptStatements,
   dropStatements,
   detachStatements,
   installStatements,
@@ -32,6 +33,7 @@ import type { DecidedCollection, LiveCollection } from '../../cluster/topology/t
 import { reconcileIndexes } from '../indexes/reconcile.pg.ts';
 import { wantedIndexes } from '../indexes/wanted.ts';
 import { runAll, tableLike, additionsOf, createAddition } from '../tables/own-tables.pg.ts';
+import { dropLoaded, openLoaded, readLoaded } from './loaded.pg.ts';
 import { keepLosers } from '../tables/losers-table.pg.ts';
 import { sessionRole } from '../../postgres/rights.pg.ts';
 import { createdWhileAbsent } from '../../changelog/resync-state.pg.ts';
@@ -162,9 +164,15 @@ async function create(client: pg.Client, decided: Live, context: ReconcileContex
   const { node, when } = context;
   let ran = live.statements.length;
   try {
-    if (definition.attached === undefined) ran = await createTable(client, decided, context);
-    else if (when !== 'joining') await refuseRows(client, decided, node);
-    await runAll(client, installStatements(table, definition, await sessionRole(client), epoch));
+    const role = await sessionRole(client);
+    if (await takeLoaded(client, decided, context)) {
+      ran = 0;
+      await runAll(client, adoptStatements(table, definition, role));
+    } else {
+      if (definition.attached === undefined) ran = await createTable(client, decided, context);
+      else if (when !== 'joining') await refuseRows(client, decided, node);
+      await runAll(client, installStatements(table, definition, role, epoch));
+    }
   } catch (cause) {
     throw explainFailure(cause, node, live);
   }
@@ -178,6 +186,21 @@ async function create(client: pg.Client, decided: Live, context: ReconcileContex
       [name],
     );
   return ran;
+}
+
+/** Returns true if a restore has loaded the tables of this collection here. Drops those of any other restore. */
+async function takeLoaded(client: pg.Client, decided: Live, { node, when }: ReconcileContext): Promise<boolean> {
+  const { name, epoch, live } = decided;
+  const loaded = await readLoaded(client, name);
+  if (loaded !== null && loaded.restore === live.restore && loaded.epoch === epoch) {
+    await openLoaded(client, loaded);
+    return true;
+  }
+  // An empty table would pass for the restored one, and no other node has rows to copy yet.
+  if (when === 'now' && live.restore !== undefined)
+    throw new PgquorumError('not_ready', `node ${node} no longer has the restored rows of ${name}`);
+  if (loaded !== null) await dropLoaded(client, name, loaded);
+  return false;
 }
 
 /** If it can, this copies the table of another node, because users may have added columns there. */

@@ -1,0 +1,299 @@
+/**
+ * Restores collections that the cluster does not have, with their versions, conflicts, CRDT fields and requests.
+ *
+ * Each node loads all of them in one transaction, before the tables are published. So no row travels between the nodes,
+ * and a failure leaves nothing. When all nodes have committed, the cluster decides on each collection, and the nodes
+ * take the loaded tables (schema/create/loaded.pg.ts). A node that is down copies the rows when it returns.
+ */
+import type pg from 'pg';
+import { collectionNamed, nextNumber, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
+import { readCollection } from '../../collections/catalog.pg.ts';
+import { definedInTable, ownTable, tableNameOf, type CollectionTable } from '../../collections/definition.ts';
+import { versionEpoch } from '../../collections/epoch.ts';
+import { indexName, indexParts, nextIndexName } from '../../collections/indexes.ts';
+import { createVersionsSql, versionIndexStatements } from '../../collections/install.ts';
+import { keyColumnsSql } from '../../collections/row-address.ts';
+import { isKeyedSql, keyTextSql, versionTable } from '../../collections/trigger.ts';
+import { jobWaits, type JobNode } from '../../jobs/job.ts';
+import { conflictColumns } from '../../model/changes/conflict-record.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Session } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { attempt } from '../../postgres/transaction.pg.ts';
+import { changing } from '../../schema/create/change.pg.ts';
+import { dropLoaded, markLoaded, readLoaded } from '../../schema/create/loaded.pg.ts';
+import { failedOn } from '../../schema/ddl/nodes.pg.ts';
+import { countVectors, reconcileIndexes } from '../../schema/indexes/reconcile.pg.ts';
+import { wantedIndexes } from '../../schema/indexes/wanted.ts';
+import { inspectTable } from '../../schema/tables/inspect-table.pg.ts';
+import { keySequences } from '../../schema/tables/key-sequences.ts';
+import { runAll } from '../../schema/tables/own-tables.pg.ts';
+import type { BackupCollection } from '../format/manifest.ts';
+import type { Stage } from './merge-stages.pg.ts';
+import type { PlannedCollection } from './restore-job.ts';
+import { advanceSequences, usedNumbers } from './sequences.pg.ts';
+import { loadStages, tableSql, tocOf, type StageSource, type Wanted } from './stage.pg.ts';
+import { copyScript, originalScript, type TableScript } from './table-script.ts';
+
+export interface Creation extends NonNullable<PlannedCollection['created']> {
+  readonly name: string;
+  readonly source: BackupCollection;
+  readonly table: CollectionTable;
+  readonly epoch: number;
+}
+
+export interface Loading {
+  /** The id of the restore. */
+  readonly restore: string;
+  readonly source: StageSource;
+  readonly warn: (warning: string) => void;
+}
+
+export function creationOf(
+  { name, created }: PlannedCollection,
+  source: BackupCollection,
+  topology: Topology,
+): Creation {
+  const { definition } = created!;
+  const { schema, table, key } = source.table;
+  const attached = { collection: name, schema, table: name === source.name ? table : name, key };
+  return {
+    ...created!,
+    name,
+    source,
+    table:
+      definition.attached === undefined
+        ? ownTable(name, definition)
+        : { ...attached, ...definedInTable(definition) },
+    epoch: collectionNamed(topology, name).epoch,
+  };
+}
+
+export async function isLoaded(
+  client: pg.Client,
+  { name, epoch }: Creation,
+  restore: string,
+): Promise<boolean> {
+  const loaded = await readLoaded(client, name);
+  return loaded?.restore === restore && loaded.epoch === epoch;
+}
+
+/** Throws if the node has a table of that name. Changes nothing. */
+export async function checkFree(
+  { name: node, client }: Session<JobNode>,
+  { name, table }: Creation,
+): Promise<void> {
+  if ((await readCollection(client, name)) !== null)
+    throw jobWaits(`node ${node} has not dropped the earlier collection ${name} yet`);
+  const { rows } = await client.query(
+    `select from pg_class c join pg_namespace n on n.oid = c.relnamespace where n.nspname = $1 and c.relname = $2`,
+    [table.schema, table.table],
+  );
+  if (rows.length > 0 && (await readLoaded(client, name)) === null)
+    throw new PgquorumError(
+      'table_exists',
+      `node ${node} has a relation ${tableSql(table)} that is not a collection. Attach it, and the restore overwrites ` +
+        'its rows. Or drop it, or restore under another name',
+    );
+}
+
+/** Must run in a transaction with `loadSettings`. Returns the number of rows of each shard, by collection. */
+export async function loadOnNode(
+  { name: node, client }: Session<JobNode>,
+  creations: readonly Creation[],
+  loading: Loading,
+): Promise<Map<string, number[]>> {
+  const scripts: TableScript[] = [];
+  const wanted: Wanted[] = [];
+  for (const creation of creations) {
+    const { name, source, table, replicas, epoch } = creation;
+    const left = await readLoaded(client, name);
+    if (left !== null) await dropLoaded(client, name, left);
+    const script = await scriptOf(creation, loading.source);
+    await runAll(client, [...script.before, createVersionsSql(table, epoch)]);
+    const key =
+      script.primaryKey ?? `alter table ${tableSql(table)} add primary key (${keyColumnsSql(table)})`;
+    const into = {
+      rows: tableSql(table),
+      versions: versionTable(table),
+      keys: [key, versionIndexStatements(table)[0]],
+    };
+    const shards = replicas.flatMap((names, shard) => (names.includes(node) ? [shard] : []));
+    scripts.push(script);
+    wanted.push({ collection: source, into, shards: replicas.length === 0 ? undefined : shards });
+  }
+  const stages = await loadStages(client, loading.source, wanted);
+  const counts = new Map<string, number[]>();
+  for (const [at, creation] of creations.entries()) {
+    counts.set(creation.name, await takeEpoch(client, creation, stages[at]!));
+    await keepRecords(client, creation, stages[at]!, loading.source);
+    await completeTable(client, creation, scripts[at]!);
+  }
+  for (const creation of creations)
+    if (creation.name === creation.source.name) await addReferences(client, creation, { ...loading, node });
+  return counts;
+}
+
+async function scriptOf({ name, source, table }: Creation, from: StageSource): Promise<TableScript> {
+  const toc = await tocOf(from, source);
+  // The indexes of the definition are built for the rows of each node. The dump may also lack them, during an import.
+  const ofDefinition =
+    source.definition.attached === undefined
+      ? [nextIndexName(source.table), ...indexParts.map((part) => indexName(source.table, part))]
+      : [];
+  return name === source.name
+    ? originalScript(toc, ofDefinition)
+    : copyScript(toc, tableSql(table), ofDefinition);
+}
+
+/**
+ * Gives all versions the epoch that the collection has in this cluster. A winner that had won only by its epoch gets a
+ * later time than its losers. Returns the number of rows of each shard, which the same scan yields.
+ */
+async function takeEpoch(client: pg.Client, { table, epoch }: Creation, stage: Stage): Promise<number[]> {
+  const wanted = versionEpoch(epoch);
+  const { rows } = await client.query<{ shard: number; rows: number; differs: boolean }>(
+    `select v.shard, (count(*) filter (where not v.deleted))::float8 as rows, bool_or(v.epoch <> ${wanted}) as differs
+     from ${stage.versions} v group by v.shard`,
+  );
+  if (rows.some(({ differs }) => differs))
+    await runAll(client, [
+      `update ${stage.versions} v set hlc = l.hlc + 1 from (select c.key, max(c.loser_hlc) as hlc
+         from ${stage.conflicts} c where c.state = 'open' group by c.key) l
+       where l.key = ${keyTextSql(table, 'v.')} and l.hlc >= v.hlc and exists (select from ${stage.conflicts} c
+         where c.key = l.key and c.state = 'open' and c.loser_epoch < v.epoch and c.loser_hlc >= v.hlc)`,
+      // An update of all rows would leave the table twice as large.
+      `alter table ${stage.versions} alter column epoch type bigint using ${wanted}`,
+    ]);
+  await client.query(`update ${stage.conflicts} set loser_epoch = ${wanted} where loser_epoch <> ${wanted}`);
+  const byShard = Array.from({ length: table.shards }, () => 0);
+  for (const one of rows) byShard[one.shard] = one.rows;
+  return byShard;
+}
+
+/** The SQL form of `conflictId`, for the collection $1. */
+const conflictIdSql = String.raw`encode(substr(sha256(convert_to($1::text, 'UTF8') || '\x00'::bytea ||
+  convert_to(c.key, 'UTF8') || '\x00'::bytea || convert_to(c.loser_origin || '.' || c.loser_counter, 'UTF8')),
+  1, 16), 'hex')::uuid`;
+
+/** Writes the collection's rows of the tables that all collections share. `applied` keeps them from being sent. */
+async function keepRecords(
+  client: pg.Client,
+  creation: Creation,
+  stage: Stage,
+  from: StageSource,
+): Promise<void> {
+  const { name, table, definition } = creation;
+  const columns = conflictColumns.filter((column) => column !== 'id' && column !== 'collection').join(', ');
+  const statements = [
+    `insert into pgquorum.conflict (id, collection, ${columns}, applied, found_at)
+     select ${conflictIdSql}, $1, ${columns}, true, c.found_at from ${stage.conflicts} c`,
+    `insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock, at)
+     select $1, r.key, r.request, r.origin, r.counter, r.hlc, r.clock, r.at from ${stage.requests} r`,
+    `insert into pgquorum.unfolded (collection, key) select $1, u.key from ${stage.unfolded} u`,
+  ];
+  // The archive has no requests. The last write of each key names its own.
+  if (
+    from.manifest.nodes.some((node) => (from.marks[node.name]?.position ?? node.position) !== node.position)
+  ) {
+    const hasFields = definition.conflicts.strategy === 'crdt';
+    const sinceMs = Date.parse(from.manifest.startedAt) - 3_600_000;
+    statements.push(`insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock)
+      select $1, ${keyTextSql(table, 'v.')}, v.request, v.origin, v.counter, v.hlc, ${hasFields ? 'v.clock' : 'null'}
+      from ${stage.versions} v where v.hlc >> 16 > ${sinceMs}
+      and ${hasFields ? 'v.request is not null' : isKeyedSql('v.request')}`);
+  }
+  for (const statement of statements) await client.query(`${statement} on conflict do nothing`, [name]);
+}
+
+async function completeTable(client: pg.Client, creation: Creation, { after }: TableScript): Promise<void> {
+  const { source, table } = creation;
+  const name = tableNameOf(table);
+  await runAll(client, [versionIndexStatements(table)[1], ...after]);
+  const vectors = await countVectors(client, creation);
+  await reconcileIndexes(client, name, wantedIndexes(creation, vectors), { inTransaction: true });
+  // Tombstones count too: the key of a deleted row is not given out again.
+  const used = await usedNumbers(client, name, [
+    { name: tableSql(table), columns: source.dumps[0]!.rows.columns },
+    { name: versionTable(table), columns: table.key.map((column) => column.name) },
+  ]);
+  await advanceSequences(client, used, 0);
+}
+
+/**
+ * Adds what needs other tables or roles. A failure is a warning, because the rows matter more. The rows may violate a
+ * foreign key, since each node checks only its own writes. The key then holds for new writes.
+ */
+async function addReferences(
+  client: pg.Client,
+  { name, source }: Creation,
+  { node, warn }: Loading & { readonly node: string },
+): Promise<void> {
+  for (const statement of source.additions) {
+    const failure = await attempt(client, () => client.query(statement));
+    if (failure === null) continue;
+    const unchecked = statement.replace(/;$/, ' NOT VALID');
+    const isAdded =
+      statement.includes(' FOREIGN KEY (') && (await attempt(client, () => client.query(unchecked))) === null;
+    const what = isAdded ? 'a foreign key was added as NOT VALID' : 'run this statement by hand';
+    warn(`${name}: ${what}: ${statement.replaceAll(/\s+/g, ' ')} ${failedOn(node, failure)}`);
+  }
+}
+
+/** Ends the loading on nodes that all have their transaction open. Each gets its own share of the keys' sequences. */
+export async function finishLoading(
+  open: readonly Session<JobNode>[],
+  creation: Creation,
+  restore: string,
+): Promise<void> {
+  const { table, epoch } = creation;
+  const inspected = await settled(
+    open.map(({ name, client }) => inspectTable(client, name, tableNameOf(table))),
+  );
+  for (const { node, statement } of keySequences(inspected).statements ?? [])
+    await open.find(({ name }) => name === node)!.client.query(statement);
+  for (const { client } of open) await markLoaded(client, table, { restore, epoch });
+}
+
+/** `nodes` have loaded the collection. The others follow as nodes do that were down. */
+export async function decideCreation(
+  nodes: readonly JobNode[],
+  { name, table, definition, replicas, epoch }: Creation,
+  restore: string,
+): Promise<void> {
+  await changing(
+    { nodes: nodes.map(({ address }) => address), name, by: `restore ${restore}` },
+    async (change) => {
+      if (change.decided.live !== null || change.decided.epoch !== epoch)
+        throw new PgquorumError(
+          'collection_exists',
+          `somebody created collection ${name} during the restore`,
+        );
+      await change.make({ kind: 'create-collection', table, definition, replicas, restore });
+    },
+  );
+}
+
+/**
+ * Purging waits for the writes of present nodes only, so it would never remove a tombstone that has seen a write of the
+ * old cluster. When every node has the restored states, it has all writes that the old numbers will ever make here.
+ */
+export async function closeOldNumbers(
+  client: pg.Client,
+  { name, table }: Creation,
+  { topology, numbers }: { readonly topology: Topology; readonly numbers: readonly number[] },
+): Promise<void> {
+  const usable = presentNodes(topology).flatMap(({ number, spare, highest }) => [number, spare, highest]);
+  const closed = numbers.filter((number) => number < nextNumber(topology) && !usable.includes(number));
+  if (closed.length === 0) return;
+  await client.query(
+    `insert into pgquorum.horizon as h (collection, shard, hlc, clock)
+     select $1, s.shard, 0, $3::jsonb from generate_series(0, $2 - 1) s(shard)
+     on conflict (collection, shard) do update set clock = pgquorum.clock_join(h.clock, excluded.clock)`,
+    [
+      name,
+      table.shards,
+      JSON.stringify(Object.fromEntries(closed.map((one) => [one, Number.MAX_SAFE_INTEGER]))),
+    ],
+  );
+}

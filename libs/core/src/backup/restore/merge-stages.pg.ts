@@ -1,0 +1,153 @@
+/**
+ * Merges the states that two nodes had of a collection, as replication would have. For almost all keys one side has
+ * seen everything that the other has, and SQL takes that side. Only the keys with concurrent writes pass through
+ * `mergeStates`.
+ */
+import type pg from 'pg';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { keyColumnsSql } from '../../collections/row-address.ts';
+import { keyTextSql } from '../../collections/trigger.ts';
+import { keyText, type ConflictRecord } from '../../model/changes/change.ts';
+import { advancesSql, conflictColumns, conflictId, recordToJson } from '../../model/changes/conflict-record.ts';
+import type { Clock } from '../../model/clocks/clock.ts';
+import { dotText, sameDot } from '../../model/clocks/dot.ts';
+import { conflictKind, mergeStates, type KeyState } from '../../model/versioning/merge.ts';
+import { versionFrom, type ShardNumber, type Version, type VersionFields } from '../../model/versioning/version.ts';
+import { quoteName, quoteText } from '../../postgres/identifier.ts';
+import { runAll } from '../../schema/tables/own-tables.pg.ts';
+import type { BackupCollection, DumpPart } from '../format/manifest.ts';
+
+/** The tables that hold the parts of a dump, as SQL names them. */
+export type Stage = Readonly<Record<DumpPart, string>>;
+
+interface Sides {
+  readonly from: Stage;
+  readonly into: Stage;
+}
+
+interface Side extends Pick<Version, 'clock' | 'deleted' | 'request' | 'crdt'> {
+  readonly fields: VersionFields;
+  readonly seen: Clock;
+}
+
+interface Concurrent {
+  readonly key: string[];
+  readonly shard: ShardNumber;
+  readonly ours: Side;
+  readonly theirs: Side;
+  readonly ourRow: string | null;
+  readonly theirRow: string | null;
+}
+
+/** Each key comes with two rows, which may be large. */
+const keysAtOnce = 20;
+const merged = 'pg_temp.restore_merged';
+const taken = 'pg_temp.restore_taken';
+
+export const sameKeySql = (table: CollectionTable, a: string, b: string): string =>
+  `(${keyColumnsSql(table, `${a}.`)}) = (${keyColumnsSql(table, `${b}.`)})`;
+
+const seenSql = (alias: string): string => `coalesce(${alias}.seen, ${alias}.clock)`;
+const includesSql = (a: string, b: string): string =>
+  `(${seenSql(a)} = ${seenSql(b)} or pgquorum.clock_includes(${seenSql(a)}, ${seenSql(b)}))`;
+const orderSql = (alias: string): string =>
+  `(${['rank', 'epoch', 'hlc', 'origin', 'counter'].map((name) => `${alias}.${name}`).join(', ')})`;
+
+export async function mergeStage(client: pg.Client, collection: BackupCollection, sides: Sides): Promise<void> {
+  const { table, definition, dumps } = collection;
+  const { from, into } = sides;
+  const keys = keyColumnsSql(table);
+  const columns = dumps[0]!.rows.columns.map(quoteName).join(', ');
+  const conflicts = conflictColumns.join(', ');
+  await client.query(`insert into ${into.conflicts} as c (${conflicts}, applied, found_at)
+    select ${conflicts}, true, found_at from ${from.conflicts} on conflict (id) do update
+    set state = excluded.state, state_hlc = excluded.state_hlc, state_origin = excluded.state_origin,
+      decided_by = excluded.decided_by, reason = excluded.reason where ${advancesSql('excluded', 'c')}`);
+  await mergeConcurrent(client, collection, sides);
+  await runAll(client, [
+    // The winner of a merge is the greater winner. Operations on CRDT fields add to `seen` and keep the winner.
+    `create table ${taken} as select ${keyColumnsSql(table, 'f.')} from ${from.versions} f
+      left join ${into.versions} v on ${sameKeySql(table, 'v', 'f')} where v.hlc is null
+      or ${orderSql('f')} > ${orderSql('v')} or ${includesSql('f', 'v')} and not ${includesSql('v', 'f')}`,
+    ...[into.rows, into.versions].map((name) => `delete from ${name} where (${keys}) in (select * from ${taken})`),
+    `insert into ${into.rows} (${columns}) overriding system value select ${columns} from ${from.rows}
+      where (${keys}) in (select * from ${taken})`,
+    `insert into ${into.versions} select * from ${from.versions} where (${keys}) in (select * from ${taken})`,
+    `update ${into.versions} v set seen = nullif(m.seen, v.clock), crdt = m.crdt from ${merged} m
+      where m.key = ${keyTextSql(table, 'v.')}`,
+    ...(['requests', 'unfolded'] as const).map((part) => `insert into ${into[part]} select * from ${from[part]}`),
+    `drop table ${taken}, ${merged}`,
+  ]);
+  if (definition.conflicts.strategy !== 'vector-clock')
+    await client.query(`update ${into.conflicts} c set state = 'superseded', state_hlc = v.hlc, state_origin = v.origin
+      from ${into.versions} v where c.state = 'open' and c.key = ${keyTextSql(table, 'v.')}
+      and (v.clock ->> c.loser_origin::text)::bigint >= c.loser_counter`);
+}
+
+function concurrentSql({ table, dumps }: BackupCollection, { from, into }: Sides): string {
+  const side = (v: string): string => `jsonb_build_object('fields', jsonb_build_array(${v}.rank, ${v}.epoch::text,
+    ${v}.hlc::text, ${v}.origin, ${v}.counter::text), 'clock', ${v}.clock, 'seen', ${seenSql(v)},
+    'deleted', ${v}.deleted, 'request', ${v}.request, 'crdt', ${v}.crdt)`;
+  const { columns } = dumps[0]!.rows;
+  const row = (rows: string): string => `(select jsonb_object(array[${columns.map(quoteText).join(', ')}],
+    array[${columns.map((name) => `r.${quoteName(name)}::text collate "C"`).join(', ')}])::text
+    from ${rows} r where ${sameKeySql(table, 'r', 'v')})`;
+  const key = table.key.map(({ name }) => `v.${quoteName(name)}::text`).join(', ');
+  return `select jsonb_build_array(${key}) as key, v.shard, ${side('v')} as ours, ${side('f')} as theirs,
+      ${row(into.rows)} as "ourRow", ${row(from.rows)} as "theirRow"
+    from ${into.versions} v join ${from.versions} f on ${sameKeySql(table, 'v', 'f')}
+    where not ${includesSql('v', 'f')} and not ${includesSql('f', 'v')}`;
+}
+
+/** The open losers are left out. They never win, and their records are merged already. */
+const stateOf = (side: Side, row: string | null): KeyState<string | null> => ({
+  winner: { version: versionFrom(side.fields, side), row },
+  seen: side.seen,
+  losers: [],
+});
+
+/** Records the new losers. Leaves what each key has seen, and its CRDT fields, in the table `merged`. */
+async function mergeConcurrent(client: pg.Client, collection: BackupCollection, sides: Sides): Promise<void> {
+  const columns = conflictColumns.join(', ');
+  await client.query(`create table ${merged} (key text collate "C", seen jsonb, crdt jsonb)`);
+  await client.query(`declare restore_concurrent no scroll cursor for ${concurrentSql(collection, sides)}`);
+  for (;;) {
+    const { rows } = await client.query<Concurrent>(`fetch ${keysAtOnce} from restore_concurrent`);
+    if (rows.length === 0) break;
+    const results = rows.map((one) => mergeKey(collection.name, one));
+    await client.query(`insert into ${merged} select * from jsonb_populate_recordset(null::${merged}, $1)`, [
+      JSON.stringify(results.map(({ state }) => state)),
+    ]);
+    await client.query(
+      `insert into ${sides.into.conflicts} (${columns}, applied) select ${columns}, true
+       from jsonb_populate_recordset(null::pgquorum.conflict, $1) on conflict do nothing`,
+      [JSON.stringify(results.flatMap(({ records }) => records.map(recordToJson)))],
+    );
+  }
+  await client.query('close restore_concurrent');
+}
+
+function mergeKey(collection: string, { key, shard, ours, theirs, ourRow, theirRow }: Concurrent) {
+  const { winner, seen, losers } = mergeStates(stateOf(ours, ourRow), stateOf(theirs, theirRow));
+  const { dot, hlc, crdt } = winner!.version;
+  const records = losers
+    .filter(({ version }) => !sameDot(version.dot, dot))
+    .map(
+      ({ version, row }): ConflictRecord => ({
+        id: conflictId(collection, keyText(key), version.dot),
+        collection,
+        key,
+        shard,
+        kind: conflictKind(winner!.version, version),
+        loser: version,
+        row,
+        winner: { dot, hlc },
+        state: 'open',
+        stateHlc: hlc,
+        stateOrigin: dot.origin,
+        decidedBy: 'lww',
+        reason: `${dotText(dot)} is greater by rank, epoch, time, node and counter`,
+      }),
+    );
+  return { state: { key: keyText(key), seen, crdt }, records };
+}

@@ -1,0 +1,57 @@
+/**
+ * Gives the nodes of an empty cluster numbers above all that a backup knows. The restored versions keep their dots, and
+ * no new write can get one of them, or one that the old cluster drew after the restored moment.
+ *
+ * This only begins the change. The replicator of each node finishes it, as it does for a node that was restored from a
+ * physical backup (membership/identity/), and then restarts its loops. That ends the run of the job, and the next run
+ * finds the work done.
+ */
+import { TopologyStore } from '../../cluster/control/store.pg.ts';
+import type { PeerIdentity } from '../../cluster/control/adopt.pg.ts';
+import { nextNumber, nodeNamed } from '../../cluster/topology/topology.ts';
+import { jobWaits, type JobNode } from '../../jobs/job.ts';
+import { startRenumbering } from '../../membership/identity/renumber.pg.ts';
+import { until } from '../../platform/loops.ts';
+import { settled } from '../../postgres/settled.ts';
+import type { Session } from '../../postgres/sessions.pg.ts';
+
+const finishWithinMs = 30_000;
+const reason = 'the cluster is being restored from a backup';
+
+/** `open` has a session on every node. */
+export async function takeNumbersAbove(
+  highest: number,
+  open: readonly Session<JobNode>[],
+  signal: AbortSignal,
+): Promise<void> {
+  await using store = new TopologyStore(open.map(({ node }) => node));
+  const drawn = [];
+  for (const { name, client } of open) {
+    const { rows } = await client.query<PeerIdentity>(
+      'select n.name, n.number, n.spare, n.zone from pgquorum.node n where n.number <= $1 and n.former is null',
+      [highest],
+    );
+    if (rows[0] === undefined) continue;
+    const number = Math.max(highest + 1, nextNumber(await store.read()));
+    await store.propose({ kind: 'draw-number', name, number });
+    drawn.push({ client, own: rows[0], number });
+  }
+  // The spare number is retired too, so that the node gets a new one.
+  await settled(
+    drawn.map(({ client, own, number }) =>
+      startRenumbering(client, own, { number, former: own.spare === null ? [] : [own.spare], reason }),
+    ),
+  );
+  const isDone = async (): Promise<boolean> => {
+    const topology = await store.read();
+    for (const { name, node, client } of open) {
+      if (node.number <= highest || nodeNamed(topology, name)?.number !== node.number) return false;
+      // A resync that is still running would copy all restored rows once more.
+      const busy = await client.query(`select from pgquorum.source s where s.state <> 'ready'`);
+      if (busy.rows.length > 0) return false;
+    }
+    return true;
+  };
+  if (!(await until(isDone, { everyMs: 100, withinMs: finishWithinMs, signal })))
+    throw jobWaits('the nodes are taking new numbers: every node needs a running replicator for that');
+}

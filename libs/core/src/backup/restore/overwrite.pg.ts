@@ -1,0 +1,233 @@
+/**
+ * Makes collections that exist equal to their stages. These are ordinary writes of one node: the triggers give them
+ * versions that have seen everything here, and replication takes them to all replicas. Only rows that differ are
+ * written, so repeating it writes nothing.
+ *
+ * One statement writes all collections. Foreign keys are checked at its end, so the order of tables does not matter.
+ */
+import type pg from 'pg';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { tableNameOf } from '../../collections/definition.ts';
+import { isUsersTriggerSql } from '../../collections/guard-trigger.ts';
+import { keyColumnsSql } from '../../collections/row-address.ts';
+import { keyTextSql, shardSql, versionTable } from '../../collections/trigger.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { quoteName, quoteText } from '../../postgres/identifier.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { begin, rollBack } from '../../postgres/transaction.pg.ts';
+import type { ExistingColumn, ExistingTable } from '../../schema/tables/existing-table.ts';
+import { inspectTable } from '../../schema/tables/inspect-table.pg.ts';
+import { runAll } from '../../schema/tables/own-tables.pg.ts';
+import type { BackupCollection } from '../format/manifest.ts';
+import { sameKeySql, type Stage } from './merge-stages.pg.ts';
+import type { RowCounts } from './restore-job.ts';
+import { usedNumbers, type UsedNumber } from './sequences.pg.ts';
+import { tableSql } from './stage.pg.ts';
+
+export interface Overwriting {
+  readonly source: BackupCollection;
+  readonly live: CollectionRow;
+  /** The shards that this node writes. Undefined: all. */
+  readonly shards: readonly number[] | undefined;
+  readonly stage: Stage;
+}
+
+export interface Difference extends Overwriting {
+  /** A temporary table with the keys that differ. */
+  readonly keys: string;
+  readonly counts: RowCounts & { readonly rows: number };
+  /** The columns that both sides have, each with its value in the staged row `r`. */
+  readonly columns: readonly (ExistingColumn & { readonly value: string })[];
+  /** Whether a row can be deleted and inserted again without any effect on other rows or columns. */
+  readonly isReplaceable: boolean;
+  readonly used: readonly UsedNumber[];
+  readonly warnings: readonly string[];
+}
+
+const isSet = ({ live }: Overwriting, { name, identity }: ExistingColumn): boolean =>
+  identity !== 'a' && !live.table.key.some((column) => column.name === name);
+
+/** Must run in a transaction with `loadSettings`. It only reads the collection. */
+export async function findDifference(client: pg.Client, overwriting: Overwriting): Promise<Difference> {
+  const { source, live, stage } = overwriting;
+  const { name, table } = live;
+  if (keyColumnsSql(table) !== keyColumnsSql(source.table))
+    throw new PgquorumError('restore_refused', `${name} has another key than in the backup: restore under another name`);
+  const existing = (await inspectTable(client, '', tableNameOf(table))).table!;
+  const dumped = source.dumps[0]!.rows.columns;
+  const columns = await commonColumns(client, existing, stage);
+  const keys = `${stage.rows}_keys`;
+  await client.query(`create table ${keys} as ${differingKeysSql({ ...overwriting, columns })}; analyze ${keys}`);
+  const { rows } = await client.query<Difference['counts'] & { kept: number }>(
+    `select ${['inserted', 'updated', 'deleted', 'kept']
+      .map((step) => `(count(*) filter (where k.__step = '${step}'))::float8 as ${step}`)
+      .join(', ')}, (select count(*)::float8 from ${stage.rows} r where ${isWrittenSql(overwriting, 'r')}) as rows
+     from ${keys} k`,
+  );
+  const { kept, ...counts } = rows[0]!;
+  const stored = existing.columns.filter(({ generated }) => generated === '').map((column) => column.name);
+  const added = stored.filter((column) => !dumped.includes(column));
+  const dropped = dumped.filter((column) => !stored.includes(column));
+  const warnings = [
+    ...added.map((column) => `${name}: the backup has no column ${column}; restored rows keep it, or get its default`),
+    ...dropped.map((column) => `${name}: the table no longer has the column ${column}, so it is not restored`),
+    ...(kept > 0 ? [`${name}: ${kept} rows are not restored, because their keys have a later embedding model now`] : []),
+  ];
+  const staged = [{ name: stage.rows, columns: dumped }];
+  const used = counts.inserted > 0 ? await usedNumbers(client, tableNameOf(table), staged) : [];
+  const isReplaceable = added.length === 0 && existing.referencedBy.length === 0;
+  return { ...overwriting, keys, counts, columns, isReplaceable, used, warnings };
+}
+
+async function commonColumns(client: pg.Client, existing: ExistingTable, stage: Stage): Promise<Difference['columns']> {
+  const { rows } = await client.query<{ name: string; type: string }>(
+    `select a.attname as name, format_type(a.atttypid, a.atttypmod) as type from pg_attribute a
+     where a.attrelid = $1::regclass and a.attnum > 0 and not a.attisdropped`,
+    [stage.rows],
+  );
+  return existing.columns.flatMap((column) => {
+    const staged = rows.find(({ name }) => name === column.name);
+    if (staged === undefined || column.generated !== '') return [];
+    return { ...column, value: `r.${quoteName(column.name)}${staged.type === column.type ? '' : `::text::${column.type}`}` };
+  });
+}
+
+const isWrittenSql = ({ live, shards }: Overwriting, alias: string): string =>
+  shards === undefined ? 'true' : `(${shardSql(live.table, `${alias}.`)}) = any('{${shards.join()}}'::integer[])`;
+
+const fieldsSql = ({ live }: Overwriting, state: string): string =>
+  `pgquorum.crdt_values(coalesce(${state}, '{}'), ${quoteText(JSON.stringify(live.definition.conflicts.crdt))})`;
+
+/**
+ * `__step` says what happens to the key, and `__fields` whether its CRDT fields differ. The rank of a key never goes
+ * down, and must not name another model than that of its embedding. So a key with a later model is kept.
+ */
+function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>): string {
+  const { live, stage, columns } = overwriting;
+  const { table, definition } = live;
+  const { crdt, models } = definition.conflicts;
+  const first = quoteName(table.key[0]!.name);
+  const compared = columns.filter((column) => isSet(overwriting, column));
+  // This compares the stored bytes, so it works for every type, and is exact where `=` is not.
+  const differs =
+    compared.length === 0
+      ? 'false'
+      : `row(${compared.map(({ name }) => `t.${quoteName(name)}`).join(', ')})::record
+        *<> row(${compared.map(({ value }) => value).join(', ')})::record`;
+  const present = `case when t.${first} is not null then v.crdt end`;
+  const fields =
+    crdt === undefined
+      ? 'false'
+      : `s.crdt is distinct from ${present} and ${fieldsSql(overwriting, 's.crdt')} <> ${fieldsSql(overwriting, present)}`;
+  const versions =
+    crdt === undefined && models === undefined
+      ? ''
+      : `left join ${stage.versions} s on ${sameKeySql(table, 's', 'r')}
+        left join ${versionTable(table)} v on ${sameKeySql(table, 'v', 'r')}`;
+  const keys = table.key.map(({ name }) => quoteName(name)).map((name) => `coalesce(t.${name}, r.${name}) as ${name}`);
+  return `select * from (
+    select ${keys.join(', ')}, ${fields} as __fields, case when r.${first} is null then 'deleted'
+      ${models === undefined ? '' : `when v.rank > s.rank then 'kept'`}
+      when t.${first} is null then 'inserted' else 'updated' end as __step
+    from ${stage.rows} r full join ${tableSql(table)} t on ${sameKeySql(table, 't', 'r')} ${versions}
+    where r.${first} is null or t.${first} is null or ${differs} or ${fields}
+  ) k where ${isWrittenSql(overwriting, 'k')}`;
+}
+
+/** Users wait behind the locks that the transaction has, so it does not wait long for further ones. */
+const writeSettings = { lock_timeout: '10s' };
+
+/** Begins a transaction and writes. The caller commits. */
+export async function writeDifferences(client: pg.Client, all: readonly Difference[]): Promise<void> {
+  const differences = all.filter(({ counts }) => counts.inserted + counts.updated + counts.deleted > 0);
+  await begin(client, { settings: writeSettings });
+  try {
+    await write(client, differences, false);
+  } catch (cause) {
+    // Rows that have exchanged unique values cannot be updated one after the other.
+    if (!hasCondition(cause, 'unique_violation', 'exclusion_violation')) throw cause;
+    await rollBack(client);
+    await begin(client, { settings: writeSettings });
+    await write(client, differences, true);
+  }
+}
+
+async function write(client: pg.Client, differences: readonly Difference[], replaces: boolean): Promise<void> {
+  if (differences.length === 0) return;
+  const enabling = await disableUsersTriggers(client, differences);
+  const steps = differences.map((one) => stepsOf(one, replaces && one.isReplaceable));
+  // Each part waits for the one before it, so a unique value is free before another row takes it.
+  const parts = (['remove', 'update', 'insert'] as const)
+    .flatMap((kind) => steps.flatMap((step) => step[kind] ?? []))
+    .map((part, at) => `step_${at} as (${part(at === 0 ? 'true' : `(select count(*) from step_${at - 1}) >= 0`)} returning 1)`);
+  await client.query(`with ${parts.join(', ')} select count(*) from step_${parts.length - 1}`);
+  for (const one of differences) await restoreVersionParts(client, one);
+  if (enabling.length > 0) await runAll(client, ['set constraints all immediate', ...enabling]);
+}
+
+type Step = (after: string) => string;
+
+function stepsOf(difference: Difference, replaces: boolean): Record<'remove' | 'update' | 'insert', Step | null> {
+  const { live, stage, keys, columns } = difference;
+  const { table } = live;
+  const target = tableSql(table);
+  const among = (step: string): string => `k.__step in ('${step}'${replaces ? `, 'updated'` : ''})`;
+  const staged = `${stage.rows} r join ${keys} k on ${sameKeySql(table, 'k', 'r')}`;
+  const set = columns.filter((one) => isSet(difference, one)).map(({ name, value }) => `${quoteName(name)} = ${value}`);
+  return {
+    remove: (after) =>
+      `delete from ${target} t using ${keys} k where ${after} and ${among('deleted')} and ${sameKeySql(table, 'k', 't')}`,
+    update:
+      replaces || set.length === 0
+        ? null
+        : (after) => `update ${target} t set ${set.join(', ')} from ${staged}
+          where ${after} and k.__step = 'updated' and ${sameKeySql(table, 'k', 't')}`,
+    // A row that a user has inserted since the comparison counts as written after the restore.
+    insert: (after) => `insert into ${target} (${columns.map(({ name }) => quoteName(name)).join(', ')})
+      overriding system value select ${columns.map(({ value }) => value).join(', ')} from ${staged}
+      where ${after} and ${among('inserted')} on conflict (${keyColumnsSql(table)}) do nothing`,
+  };
+}
+
+/**
+ * A trigger of a user would change the restored rows, or repeat what it did when they were first written. Other
+ * sessions never see it disabled: their writes wait for the commit. Returns the statements that enable it again.
+ */
+async function disableUsersTriggers(client: pg.Client, differences: readonly Difference[]): Promise<string[]> {
+  const { rows } = await client.query<{ disable: string; enable: string }>(
+    `select format('alter table %s disable trigger %I', g.tgrelid::regclass, g.tgname) as disable,
+       format('alter table %s enable %s trigger %I', g.tgrelid::regclass,
+         case g.tgenabled when 'A' then 'always' end, g.tgname) as enable
+     from pg_trigger g where g.tgrelid = any($1::text[]::regclass[]) and g.tgenabled in ('O', 'A')
+       and ${isUsersTriggerSql} order by g.tgrelid, g.tgname`,
+    [differences.map(({ live }) => tableSql(live.table))],
+  );
+  await runAll(client, rows.map(({ disable }) => disable));
+  return rows.map(({ enable }) => enable);
+}
+
+/**
+ * Gives the new versions the model and the CRDT fields of the backup. No operation can lower a g-counter. So the fields
+ * begin a new life, as after a delete and an insert, and then get their values.
+ */
+async function restoreVersionParts(client: pg.Client, difference: Difference): Promise<void> {
+  const { live, stage, keys } = difference;
+  const { name, table, definition } = live;
+  const { crdt, models } = definition.conflicts;
+  const versions = `${versionTable(table)} v`;
+  const staged = `${keys} k join ${stage.versions} s on ${sameKeySql(table, 's', 'k')}`;
+  const isWritten = `${sameKeySql(table, 'v', 'k')} and not v.deleted and v.xmin = pg_current_xact_id()::xid`;
+  if (models !== undefined)
+    await client.query(`update ${versions} set rank = s.rank from ${staged}
+      where ${isWritten} and s.rank > v.rank and s.rank <= ${models.length}`);
+  if (crdt === undefined) return;
+  await client.query(`update ${versions} set crdt = jsonb_build_object(v.origin || '.' || v.counter, '{}'::jsonb)
+    from ${keys} k where ${isWritten} and k.__fields`);
+  await client.query(
+    `with wanted as materialized (
+       select ${keyTextSql(table, 'v.')} as key, ${fieldsSql(difference, 's.crdt')} as fields
+       from ${staged}, ${versions} where ${isWritten} and k.__fields)
+     select count(a.counter) from wanted w, pgquorum.crdt_assign($1, w.key, w.fields) a`,
+    [name],
+  );
+}

@@ -1,0 +1,172 @@
+/** Chooses the backup and the marks for a moment, and decides for each collection whether it is created or overwritten. */
+import { twoNodes } from '../../cluster/topology/lease-names.ts';
+import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
+import { collectionNamed, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
+import type { CollectionDefinition } from '../../collections/definition.ts';
+import { jobWaits, type JobNode } from '../../jobs/job.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { invalid } from '../../platform/requests/fields.ts';
+import { archiveReach, markBefore } from '../archive/read.ts';
+import { listBackups, readManifest } from '../format/backups.ts';
+import type { BackupCollection, BackupNode, Manifest } from '../format/manifest.ts';
+import type { BackupTarget } from '../targets/target.ts';
+import type { PlannedCollection, RestorePlan, RestoreRequest } from './restore-job.ts';
+
+export interface Planning {
+  readonly target: BackupTarget;
+  readonly topology: Topology;
+  readonly nodes: readonly JobNode[];
+  /** The nodes that can be reached. */
+  readonly live: readonly JobNode[];
+  readonly placement: PlacementSettings;
+  readonly signal: AbortSignal;
+}
+
+interface Candidate {
+  readonly manifest: Manifest;
+  readonly collections: readonly BackupCollection[];
+  readonly nodes: readonly BackupNode[];
+  /** The last moment that all these nodes reach. */
+  readonly lastMs: number;
+}
+
+/** An archive that is being written is at most this far behind. */
+const archiveLagMs = 90_000;
+
+export const timeText = (timeMs: number): string => new Date(Math.ceil(timeMs)).toISOString();
+
+export async function planRestore(request: RestoreRequest, planning: Planning): Promise<RestorePlan> {
+  const { topology } = planning;
+  const wantedMs = request.to === undefined || request.to === 'snapshot' ? Infinity : Date.parse(request.to);
+  const chosen = await chooseBackup(request, wantedMs, planning);
+  const { manifest } = chosen;
+  if (request.as !== undefined && chosen.collections.length !== 1)
+    throw invalid('as: only one collection can get another name: name it in collections');
+  const warnings = [...manifest.warnings];
+  const collections = chosen.collections.map((one) => planCollection(one, request, planning, warnings));
+  const marks = await marksOf(chosen, request.to === 'snapshot' ? -Infinity : wantedMs, planning);
+  if (wantedMs !== Infinity && wantedMs > Math.ceil(chosen.lastMs)) {
+    const destroys = request.backup === undefined && collections.some(({ created }) => created === null);
+    warnings.push(fallsShort(chosen, wantedMs, destroys));
+  }
+  const isEmpty = [...topology.collections.values()].every(({ live }) => live === null);
+  // A cluster that has dropped these collections is most likely the one that made the backup.
+  const isOther = manifest.collections.every(({ name }) => !topology.collections.has(name));
+  return { backup: manifest.id, marks, collections, takesNumbers: isEmpty && isOther, warnings };
+}
+
+/** The backup that comes closest to the moment. That may be an older one, if only that one has an archive. */
+async function chooseBackup(request: RestoreRequest, wantedMs: number, planning: Planning): Promise<Candidate> {
+  const { target } = planning;
+  const fitting = await backupsWith(request, target);
+  let best: Candidate | undefined;
+  for (const manifest of fitting) {
+    if (manifest.nodes.some(({ at }) => Date.parse(at) > wantedMs)) continue;
+    const candidate = await candidateOf(manifest, request, planning);
+    if (best === undefined || Math.min(candidate.lastMs, wantedMs) > Math.min(best.lastMs, wantedMs))
+      best = candidate;
+    if (manifest.hasArchive || request.to === 'snapshot') break;
+  }
+  if (best !== undefined) return best;
+  const oldest = fitting.at(-1)!;
+  const first = oldest.nodes.map(({ at }) => at).toSorted().at(-1)!;
+  throw new PgquorumError(
+    'backup_not_found',
+    `no backup in ${target.place} reaches back to ${request.to}: the earliest moment is ${first}, of ${oldest.id}`,
+  );
+}
+
+/** Newest first, and at least one. */
+async function backupsWith({ backup, collections }: RestoreRequest, target: BackupTarget): Promise<Manifest[]> {
+  const { backups, damaged } =
+    backup === undefined ? await listBackups(target) : { backups: [await readManifest(target, backup)], damaged: [] };
+  // An older backup must not stand in for a damaged one unnoticed. Reading the manifest throws the reason.
+  if (damaged[0] !== undefined && damaged[0] > (backups[0]?.id ?? '')) await readManifest(target, damaged[0]);
+  // A new cluster may have backed up its emptiness into the same target.
+  const filled = backups.filter((manifest) => backup !== undefined || manifest.collections.length > 0);
+  const isWhole = collections === undefined && filled.some(({ isOfAll }) => isOfAll);
+  const fitting = filled.filter((manifest) =>
+    isWhole
+      ? manifest.isOfAll
+      : (collections ?? []).every((name) => manifest.collections.some((one) => one.name === name)),
+  );
+  if (fitting.length > 0) return fitting;
+  const what = collections === undefined ? '' : ` with ${collections.join(', ')}`;
+  throw new PgquorumError('backup_not_found', `${target.place} has no backup${backup ? ` ${backup}` : ''}${what}`);
+}
+
+async function candidateOf(manifest: Manifest, request: RestoreRequest, planning: Planning): Promise<Candidate> {
+  const { target, signal } = planning;
+  const collections = manifest.collections.filter(({ name }) => request.collections?.includes(name) ?? true);
+  // One node has whole transactions of the collections that it holds in full. Parts need all nodes.
+  const hasParts = collections.some(({ definition }) => definition.replicationFactor !== undefined);
+  const dumped = collections.flatMap(({ dumps }) => (hasParts ? dumps : dumps.slice(0, 1)));
+  const used = manifest.nodes.filter(({ name }) => dumped.some(({ node }) => node === name));
+  const nodes = used.length > 0 ? used : manifest.nodes.slice(0, 1);
+  let lastMs = Infinity;
+  for (const node of nodes) {
+    const { last } = await archiveReach({ target, backup: manifest.id, node, signal });
+    lastMs = Math.min(lastMs, last.timeMs);
+  }
+  return { manifest, collections, nodes, lastMs };
+}
+
+/** All nodes stop at the same time. Otherwise one could have a part of a transaction that its origin does not have. */
+async function marksOf(
+  { manifest, nodes, lastMs }: Candidate,
+  wantedMs: number,
+  { target, signal }: Planning,
+): Promise<RestorePlan['marks']> {
+  const marks: Record<string, { position: string; timeMs: number }> = {};
+  for (const node of nodes) {
+    const source = { target, backup: manifest.id, node, signal };
+    let mark = { position: BigInt(node.position), timeMs: Date.parse(node.at) };
+    if (wantedMs >= mark.timeMs) mark = await markBefore(source, wantedMs);
+    if (nodes.length > 1 && mark.timeMs > lastMs) mark = await markBefore(source, lastMs);
+    marks[node.name] = { position: String(mark.position), timeMs: mark.timeMs };
+  }
+  return marks;
+}
+
+/** Returns a warning. To overwrite rows with an older state than the caller has asked for would undo more writes. */
+function fallsShort({ manifest, lastMs }: Candidate, wantedMs: number, destroys: boolean): string {
+  const short = `backup ${manifest.id} reaches only to ${timeText(lastMs)}, not to ${timeText(wantedMs)}`;
+  if (!destroys) return short;
+  if (manifest.hasArchive && Date.now() - lastMs < archiveLagMs)
+    throw jobWaits(`the archive does not reach ${timeText(wantedMs)} yet`);
+  throw new PgquorumError(
+    'restore_refused',
+    `${short}. To undo all writes since then, restore to that moment. To look first, restore under another name`,
+  );
+}
+
+function planCollection(
+  source: BackupCollection,
+  { as }: RestoreRequest,
+  planning: Planning,
+  warnings: string[],
+): PlannedCollection {
+  const { topology, nodes, live, placement } = planning;
+  const name = as ?? source.name;
+  if (collectionNamed(topology, name).live !== null) {
+    if (as === undefined) return { source: source.name, name, created: null };
+    throw new PgquorumError('collection_exists', `collection ${name} exists: drop it, or choose another name`);
+  }
+  let definition: CollectionDefinition = as === undefined ? source.definition : { ...source.definition, writes: 'any' };
+  if (definition.writes === 'leased' && presentNodes(topology).length === 2) throw twoNodes();
+  if (definition.replicationFactor === undefined)
+    return { source: source.name, name, created: { definition, replicas: [] } };
+  const factor = Math.min(definition.replicationFactor, nodes.length);
+  if (factor < definition.replicationFactor) {
+    warnings.push(`${name} has the replication factor ${factor} instead of ${definition.replicationFactor}`);
+    definition = { ...definition, replicationFactor: factor };
+  }
+  if (live.length < factor)
+    throw new PgquorumError('replicas_unavailable', `${name} needs ${factor} nodes that can be reached`);
+  const placed = new ShardPlacement(live, placement);
+  const replicas = Array.from({ length: definition.shards }, (_, shard) =>
+    placed.nodesOf(name, shard as ShardNumber).slice(0, factor),
+  );
+  return { source: source.name, name, created: { definition, replicas } };
+}

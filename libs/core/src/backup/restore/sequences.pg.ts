@@ -1,0 +1,47 @@
+/** Moves the sequences of a table beyond the restored rows, so that the next insert finds its number unused. */
+import type pg from 'pg';
+import { quoteName, quoteTable, type TableName } from '../../postgres/identifier.ts';
+import { inspectTable } from '../../schema/tables/inspect-table.pg.ts';
+
+export interface UsedNumber {
+  /** As SQL names it. */
+  readonly sequence: string;
+  readonly highest: string;
+}
+
+/**
+ * The highest number of each sequence of `table` in the tables `from`, which have some of its columns. Must run in a
+ * transaction.
+ */
+export async function usedNumbers(
+  client: pg.Client,
+  table: TableName,
+  from: readonly { readonly name: string; readonly columns: readonly string[] }[],
+): Promise<UsedNumber[]> {
+  const used: UsedNumber[] = [];
+  for (const { name, baseType, sequence } of (await inspectTable(client, '', table)).table!.columns) {
+    if (sequence === null || !/^int[248]$/.test(baseType)) continue;
+    const column = quoteName(name);
+    for (const one of from.filter(({ columns }) => columns.includes(name))) {
+      const { rows } = await client.query<{ highest: string | null }>(
+        `select max(${column})::text as highest from ${one.name} where ${column} <= $1::bigint`,
+        [sequence.max],
+      );
+      const { highest } = rows[0]!;
+      if (highest !== null) used.push({ sequence: quoteTable(sequence), highest });
+    }
+  }
+  return used;
+}
+
+/** Moves by whole steps, so each node keeps its share of the numbers. Users may draw `margin` numbers meanwhile. */
+export async function advanceSequences(client: pg.Client, used: readonly UsedNumber[], margin: number): Promise<void> {
+  for (const { sequence, highest } of used)
+    await client.query(
+      `select setval(s.seqrelid, least(s.seqmax,
+         q.last_value + (ceil(($2::numeric - q.last_value) / s.seqincrement) + $3) * s.seqincrement)::bigint)
+       from ${sequence} q, pg_sequence s where s.seqrelid = $1::regclass and s.seqincrement > 0
+         and ($2::numeric > q.last_value or $2::numeric = q.last_value and not q.is_called)`,
+      [sequence, highest, margin],
+    );
+}

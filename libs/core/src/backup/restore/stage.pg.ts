@@ -1,0 +1,200 @@
+/**
+ * Builds the state of collections at the moment of a restore, in tables of one node. The server loads the dumps with
+ * `copy`, and the archive is replayed on them. If a collection has several dumps, each is brought to its own mark, and
+ * then they are merged (merge-stages.pg.ts). Nothing here is replicated.
+ */
+import type pg from 'pg';
+import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
+import { createVersionsSql } from '../../collections/install.ts';
+import { keyColumnsSql } from '../../collections/row-address.ts';
+import { shardSql } from '../../collections/trigger.ts';
+import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { runAll } from '../../schema/tables/own-tables.pg.ts';
+import { replayArchive } from '../archive/replay.pg.ts';
+import { readCopied, readDumpToc } from '../format/backups.ts';
+import { sharedTables, type BackupCollection, type Dump, type DumpPart, type Manifest } from '../format/manifest.ts';
+import type { Toc } from '../format/toc.ts';
+import type { BackupTarget } from '../targets/target.ts';
+import { mergeStage, type Stage } from './merge-stages.pg.ts';
+import type { RestorePlan } from './restore-job.ts';
+import { copyScript } from './table-script.ts';
+
+export interface StageSource {
+  readonly target: BackupTarget;
+  readonly manifest: Manifest;
+  readonly marks: RestorePlan['marks'];
+  readonly signal: AbortSignal;
+  /** Gets the number of rows and versions that were just loaded. */
+  readonly onLoaded: (lines: number) => Promise<void>;
+}
+
+/** The real tables of a collection that is created. The caller has created them, without indexes. */
+export interface Destination extends Pick<Stage, 'rows' | 'versions'> {
+  /** The statements that add the primary keys of both. */
+  readonly keys: readonly string[];
+}
+
+export interface Wanted {
+  readonly collection: BackupCollection;
+  /** Undefined: temporary tables. */
+  readonly into?: Destination | undefined;
+  /** Undefined: all. */
+  readonly shards?: readonly number[] | undefined;
+}
+
+interface Piece {
+  readonly collection: BackupCollection;
+  readonly dump: Dump;
+  readonly stage: Stage;
+}
+
+export const usedDumps = ({ dumps }: BackupCollection, marks: StageSource['marks']): Dump[] =>
+  dumps.filter(({ node }) => Object.hasOwn(marks, node));
+
+export const tocOf = ({ target, manifest, marks }: StageSource, collection: BackupCollection): Promise<Toc> =>
+  readDumpToc(target, manifest, usedDumps(collection, marks)[0]!);
+
+/** A statement may take hours, and the server must notice if the process is gone meanwhile. */
+export async function prepareSession(client: pg.Client): Promise<void> {
+  await client.query(
+    `select set_config(s.name, '0', false) from pg_settings s
+     where s.name in ('statement_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout');
+     set tcp_keepalives_idle = 10; set tcp_keepalives_interval = 5; set tcp_keepalives_count = 3; set jit = off`,
+  );
+}
+
+/** The settings under which pg_restore runs the statements of a dump. */
+export const loadSettings = {
+  search_path: 'pg_catalog',
+  check_function_bodies: 'off',
+  standard_conforming_strings: 'on',
+  xmloption: 'content',
+};
+
+let stages = 0;
+
+/** Must run in a transaction with `loadSettings`. Returns a stage for each wanted collection, in their order. */
+export async function loadStages(client: pg.Client, source: StageSource, wanted: readonly Wanted[]): Promise<Stage[]> {
+  const pieces: Piece[][] = [];
+  for (const one of wanted) {
+    const own: Piece[] = [];
+    for (const [at, dump] of usedDumps(one.collection, source.marks).entries()) {
+      const stage = await loadDump(client, source, { ...one, into: at === 0 ? one.into : undefined }, dump);
+      own.push({ collection: one.collection, dump, stage });
+    }
+    pieces.push(own);
+  }
+  await replayAll(client, source, pieces.flat());
+  for (const [at, own] of pieces.entries()) {
+    const { collection, shards } = wanted[at]!;
+    for (const { dump, stage } of own) {
+      await dropOthers(client, collection.table, stage, shards);
+      if (dump.shards.length < collection.table.shards) await dropStale(client, collection.table, stage, dump);
+    }
+    for (const { stage } of own.slice(1)) {
+      await mergeStage(client, collection, { from: stage, into: own[0]!.stage });
+      await dropStage(client, stage);
+    }
+  }
+  return pieces.map((own) => own[0]!.stage);
+}
+
+const dropStage = (client: pg.Client, stage: Stage): Promise<unknown> =>
+  client.query(`drop table ${Object.values(stage).join(', ')}`);
+
+async function loadDump(client: pg.Client, source: StageSource, wanted: Wanted, dump: Dump): Promise<Stage> {
+  const { target, manifest, signal, onLoaded } = source;
+  const { collection, into } = wanted;
+  const { table } = collection;
+  const prefix = `pg_temp.restore_${(stages += 1)}`;
+  const stage: Stage = {
+    rows: into?.rows ?? `${prefix}_rows`,
+    versions: into?.versions ?? `${prefix}_versions`,
+    conflicts: `${prefix}_conflicts`,
+    requests: `${prefix}_requests`,
+    unfolded: `${prefix}_unfolded`,
+    horizons: `${prefix}_horizons`,
+  };
+  if (into === undefined) {
+    const toc = await readDumpToc(target, manifest, dump);
+    await runAll(client, [...copyScript(toc, stage.rows, []).before, createVersionsSql(table, 0, stage.versions)]);
+  }
+  for (const [part, like] of Object.entries(sharedTables))
+    await client.query(`create table ${stage[part as DumpPart]} (like ${like} including defaults)`);
+  for (const [part, name] of Object.entries(stage)) {
+    const copied = dump[part as DumpPart];
+    if (copied.rows === 0) continue;
+    const chunks = readCopied(target, manifest, copied, { signal });
+    // The table is new in this transaction. `freeze` saves its first readers and vacuum from writing it again.
+    const text = `copy ${name} (${copied.columns.map(quoteName).join(', ')}) from stdin (freeze)`;
+    await copyIn(client, text, part in sharedTables ? chunks : counted(chunks, onLoaded));
+  }
+  const keys = [stage.rows, stage.versions].map((name) => `alter table ${name} add primary key (${keyColumnsSql(table)})`);
+  await runAll(client, [...(into?.keys ?? keys), `alter table ${stage.conflicts} add primary key (id)`]);
+  // Nothing else gives a temporary table statistics.
+  if (into === undefined) await client.query(`analyze ${stage.rows} (${keyColumnsSql(table)}), ${stage.versions}`);
+  return stage;
+}
+
+const newline = 10;
+
+async function* counted(chunks: AsyncIterable<Buffer>, onLoaded: StageSource['onLoaded']): AsyncGenerator<Buffer> {
+  for await (const chunk of chunks) {
+    yield chunk;
+    let lines = 0;
+    for (let at = chunk.indexOf(newline); at !== -1; at = chunk.indexOf(newline, at + 1)) lines += 1;
+    await onLoaded(lines);
+  }
+}
+
+/** Reads the archive of each node once, for all collections. */
+async function replayAll(client: pg.Client, source: StageSource, pieces: readonly Piece[]): Promise<void> {
+  const { target, manifest, marks, signal } = source;
+  for (const node of manifest.nodes) {
+    const tables = pieces
+      .filter(({ dump }) => dump.node === node.name)
+      .map(({ collection: { name, table }, stage }) => ({
+        ...stage,
+        collection: name,
+        keyColumns: table.key.map((column) => column.name),
+      }));
+    if (tables.length === 0) continue;
+    const { position, timeMs } = marks[node.name]!;
+    const mark = { position: BigInt(position), timeMs };
+    await replayArchive(client, { target, backup: manifest.id, node, signal }, mark, tables);
+  }
+}
+
+async function dropOthers(
+  client: pg.Client,
+  table: CollectionTable,
+  { rows, versions, conflicts }: Stage,
+  shards: readonly number[] | undefined,
+): Promise<void> {
+  if (shards === undefined || shards.length === table.shards) return;
+  await client.query(`delete from ${rows} r where (${shardSql(table, 'r.')}) <> all($1::integer[])`, [shards]);
+  for (const name of [versions, conflicts])
+    await client.query(`delete from ${name} s where s.shard <> all($1::integer[])`, [shards]);
+}
+
+/**
+ * A node may have states of shards that it does not hold. A new one is a write that it has not handed over yet, and
+ * counts. One under the purge horizon does not: the replicas have merged it, and may have purged its tombstone.
+ */
+async function dropStale(client: pg.Client, table: CollectionTable, stage: Stage, { shards }: Dump): Promise<void> {
+  await client.query(
+    `with stale as (
+       delete from ${stage.versions} v using ${stage.horizons} h where v.shard <> all($1::integer[])
+         and h.shard = v.shard and pgquorum.clock_includes(h.clock, coalesce(v.seen, v.clock))
+       returning ${keyColumnsSql(table, 'v.')})
+     delete from ${stage.rows} r where (${keyColumnsSql(table, 'r.')}) in (select * from stale)`,
+    [shards],
+  );
+}
+
+export async function countRows(client: pg.Client, { rows }: Stage): Promise<number> {
+  return (await client.query<{ rows: number }>(`select count(*)::float8 as rows from ${rows}`)).rows[0]!.rows;
+}
+
+export const tableSql = (table: CollectionTable): string => quoteTable(tableNameOf(table));

@@ -1,0 +1,62 @@
+/**
+ * Sorts the statements of a dump by when a restore runs them, and gives the table another name. Pure.
+ *
+ * They are SQL from the backup. They run in pgquorum's own sessions, with the rights of its role and no others.
+ */
+import { PgquorumError } from '../../platform/errors/error.ts';
+import type { Toc, TocEntry } from '../format/toc.ts';
+
+export interface TableScript {
+  /** The schemas, types and functions that the table needs, and the table with its columns. */
+  readonly before: readonly string[];
+  /** Undefined for a table under another name. */
+  readonly primaryKey?: string | undefined;
+  /** Sequences, constraints, indexes, triggers and comments. */
+  readonly after: readonly string[];
+}
+
+/** pgquorum sets up its sessions itself. */
+const sessionKinds = ['ENCODING', 'STDSTRINGS', 'SEARCHPATH'];
+
+const statementsOf = (entries: readonly TocEntry[]): string[] =>
+  entries.flatMap(({ kind, create }) => (create && !sessionKinds.includes(kind) ? [create] : []));
+
+function split({ entries }: Toc): { needed: string[]; table: string; rest: TocEntry[] } {
+  const rows = entries.find(({ kind }) => kind === 'TABLE DATA');
+  const at = entries.findIndex(({ id }) => id === rows?.needs[0]);
+  const table = entries[at]?.create;
+  if (!table) throw new PgquorumError('backup_damaged', 'a dump of the backup has no table');
+  return { needed: statementsOf(entries.slice(0, at)), table, rest: entries.slice(at + 1) };
+}
+
+const isPrimaryKey = ({ kind, create }: TocEntry): boolean =>
+  kind === 'CONSTRAINT' && /\n +ADD CONSTRAINT ("(?:[^"]|"")+"|\S+) PRIMARY KEY \(/.test(create!);
+
+/** `leftOut` are the names of indexes that the caller builds itself. */
+export function originalScript(toc: Toc, leftOut: readonly string[]): TableScript {
+  const { needed, table, rest } = split(toc);
+  const others = rest.filter((one) => !isPrimaryKey(one) && !(one.kind === 'INDEX' && leftOut.includes(one.tag)));
+  return { before: [...needed, table], primaryKey: rest.find(isPrimaryKey)?.create ?? undefined, after: statementsOf(others) };
+}
+
+const namePart = String.raw`(?:"(?:[^"]|"")+"|[^\s."]+)`;
+const creation = new RegExp(String.raw`^CREATE TABLE (${namePart}\.${namePart}) `);
+const indexHead = new RegExp(String.raw`^CREATE (?:UNIQUE )?INDEX ${namePart} ON ${namePart}\.${namePart} USING `);
+
+/**
+ * The table as a copy, which may stand beside the original. It has the columns, the checks and the indexes, none of
+ * them unique. It has no sequence, trigger or policy. `name` is SQL.
+ */
+export function copyScript(toc: Toc, name: string, leftOut: readonly string[]): TableScript {
+  const { needed, table, rest } = split(toc);
+  const original = creation.exec(table)?.[1];
+  if (original === undefined) throw new PgquorumError('backup_damaged', 'a dump of the backup has no table');
+  const renamed = table
+    .replace(creation, () => `CREATE TABLE ${name} `)
+    .replaceAll(`\nALTER TABLE ONLY ${original} `, () => `\nALTER TABLE ONLY ${name} `);
+  const indexes = rest
+    .filter(({ kind, tag, create }) => kind === 'INDEX' && !leftOut.includes(tag) && indexHead.test(create!))
+    // Further statements of the entry, such as `cluster on`, are about the original.
+    .map(({ create }) => create!.replace(indexHead, () => `CREATE INDEX ON ${name} USING `).split(';\n\nALTER ')[0]!);
+  return { before: [...needed, renamed], after: indexes };
+}

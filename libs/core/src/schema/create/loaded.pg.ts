@@ -1,0 +1,62 @@
+/**
+ * The tables of a collection that a restore has loaded on a node, before the cluster has decided on the collection.
+ * The decision names the restore, and the node then takes these tables instead of new ones
+ * (reconcile-collection.pg.ts). So no crash between the decision and the commits loses the rows.
+ *
+ * The mark is the comment of the version table. Until the table has its triggers, a constraint refuses new rows, which
+ * would get no version.
+ */
+import type pg from 'pg';
+import { tableNameOf, type CollectionTable } from '../../collections/definition.ts';
+import { forgetCollection } from '../../collections/forget.pg.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
+
+export interface Loaded {
+  readonly restore: string;
+  /** The epoch of the collection that its versions have. */
+  readonly epoch: number;
+  readonly table: TableName;
+}
+
+const markPrefix = 'Loaded by a restore: ';
+const guard = quoteName('pgquorum is restoring this table');
+const versionsOf = (collection: string): string => `pgquorum.${quoteName(`version_${collection}`)}`;
+
+/** Must run in the transaction that has created the tables. */
+export async function markLoaded(
+  client: pg.Client,
+  table: CollectionTable,
+  mark: Omit<Loaded, 'table'>,
+): Promise<void> {
+  const loaded: Loaded = { ...mark, table: tableNameOf(table) };
+  await client.query(
+    `comment on table ${versionTable(table)} is ${quoteText(markPrefix + JSON.stringify(loaded))};
+     alter table ${quoteTable(loaded.table)} add constraint ${guard} check (false) not valid`,
+  );
+}
+
+export async function readLoaded(client: pg.Client, collection: string): Promise<Loaded | null> {
+  const { rows } = await client.query<{ mark: string | null }>(
+    `select obj_description(to_regclass($1), 'pg_class') as mark`,
+    [versionsOf(collection)],
+  );
+  const { mark } = rows[0]!;
+  return mark?.startsWith(markPrefix) ? (JSON.parse(mark.slice(markPrefix.length)) as Loaded) : null;
+}
+
+/** Must run in the transaction that installs the triggers. That also replaces the mark. */
+export async function openLoaded(client: pg.Client, { table }: Loaded): Promise<void> {
+  await client.query(`alter table ${quoteTable(table)} drop constraint ${guard}`);
+}
+
+/** Leaves the table alone if somebody has replaced it. */
+export async function dropLoaded(client: pg.Client, collection: string, { table }: Loaded): Promise<void> {
+  const guarded = await client.query(
+    'select from pg_constraint c where c.conrelid = to_regclass($1) and quote_ident(c.conname) = $2',
+    [quoteTable(table), guard],
+  );
+  if (guarded.rows.length > 0) await client.query(`drop table ${quoteTable(table)} cascade`);
+  await client.query(`drop table ${versionsOf(collection)}`);
+  await forgetCollection(client, collection);
+}
