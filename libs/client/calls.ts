@@ -71,6 +71,7 @@ export const routes = {
   createBackup: { method: 'POST', path: '/v1/backups', repeatable: false },
   listBackups: { method: 'GET', path: '/v1/backups', repeatable: true },
   verifyBackup: { method: 'POST', path: '/v1/backups/{id}/verify', repeatable: false },
+  restoreBackup: { method: 'POST', path: '/v1/restores', repeatable: false },
   listNodes: { method: 'GET', path: '/v1/cluster/nodes', repeatable: true },
   getHealth: { method: 'GET', path: '/v1/cluster/health', repeatable: true },
   listJobs: { method: 'GET', path: '/v1/jobs', repeatable: true },
@@ -302,6 +303,11 @@ export class BackupsCalls extends Calls {
   /** Checks the files of a backup and of its archive, and restores it on trial if asked to. */
   verify(id: string, body: Api.BackupVerifyRequest = {}, options?: CallOptions): Promise<Api.StartedJob> {
     return this.transport.json(requestTo(routes.verifyBackup, { id }, { body }), options);
+  }
+
+  /** Restores a backup, to its newest state or to a moment. */
+  restore(body: Api.RestoreRequest, options?: CallOptions): Promise<Api.StartedJob> {
+    return this.transport.json(requestTo(routes.restoreBackup, {}, { body }), options);
   }
 }
 

@@ -1135,6 +1135,28 @@ export interface BackupVerifyRequest {
   readonly restore?: boolean;
 }
 
+export interface RestoreRequest {
+  /** Default: the backup that comes closest to the moment. */
+  readonly backup?: string;
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+  /** Default: the newest state. */
+  readonly to?: RestoreMoment;
+  /** Default: all of the backup. */
+  readonly collections?: readonly string[];
+  /** Restores one collection under this name. */
+  readonly as?: string;
+  /** Reports what the restore would change, and changes nothing. */
+  readonly dryRun?: boolean;
+}
+
+export interface RestoreMoment {
+  /** A time with its zone, such as `2026-12-20 14:05 UTC`, or one like `10 minutes ago`. */
+  readonly time?: string;
+  /** The snapshot of the backup, without its archive. */
+  readonly snapshot?: boolean;
+}
+
 export interface NodePage {
   readonly items: readonly Node[];
   readonly nextCursor?: string;

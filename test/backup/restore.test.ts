@@ -1,0 +1,113 @@
+/** Restoring a backup into an empty cluster, into the live one, and under another name. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { conflictId } from '#core/model/changes/conflict-record.ts';
+import type { Dot } from '#core/model/clocks/dot.ts';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { crdtRules, lines, restoreInto, withFields } from './restoring.ts';
+import { Taking } from './taking.ts';
+
+const request = '0000000a-0000-8000-8000-000000000000';
+let cluster: TestCluster;
+let taking: Taking;
+let saved: { state: string[]; rows: string[] };
+
+beforeAll(async () => {
+  cluster = await foundTestCluster({ count: 2 });
+  taking = new Taking(cluster);
+  await cluster.create('docs', { conflicts: crdtRules, index: { type: 'hnsw', m: 8, efConstruction: 16 } });
+  for (const place of [0, 1])
+    await cluster.query(place, `insert into docs values ('both', '[${place},1,1]')`);
+  cluster.replicate();
+  await cluster.query(
+    1,
+    `insert into docs select 'k' || i, array[i, 0.1, 1e-30], jsonb_build_object('text', E'a\\tb\\n\\\\.' || i)
+       from generate_series(1, 100) i;
+     delete from docs where id = 'k100'`,
+  );
+  await cluster.applied();
+  await cluster.query(
+    0,
+    `select pgquorum.crdt_change('docs', id, '{"views": {"increment": 5}, "stock": {"decrement": 2},
+       "tags": {"add": "a"}, "title": {"set": "old"}}') from unnest(array['k1', 'k2', 'k3']) id;
+     select set_config('pgquorum.request', '${request}', true); insert into docs values ('asked', '[1,1,1]')`,
+  );
+  await cluster.applied();
+  await taking.backUp();
+  saved = { state: await cluster.state(0, 'docs'), rows: await lines(cluster, 0, withFields('docs')) };
+});
+afterAll(async () => {
+  taking?.[Symbol.dispose]();
+  await cluster?.[Symbol.asyncDispose]();
+});
+
+test('an empty cluster gets rows, versions, conflicts, CRDT fields, requests and indexes', async () => {
+  await using empty = await foundTestCluster({ count: 1 });
+  const expected = [{ name: 'docs', how: 'created', rows: 101, inserted: 101, updated: 0, deleted: 0 }];
+  expect(await restoreInto(empty, taking, { dryRun: true })).toMatchObject({
+    dryRun: true,
+    collections: expected,
+  });
+  expect(await lines(empty, 0, `select to_regclass('docs')`)).toEqual(['()']);
+
+  expect(await restoreInto(empty, taking)).toMatchObject({ collections: expected, warnings: [] });
+  expect(saved.state.filter((line) => line.startsWith('conflict '))).toHaveLength(1);
+  expect(await empty.state(0, 'docs')).toEqual(saved.state);
+  for (const select of [
+    `select key, request, origin, counter from pgquorum.request where request = '${request}'`,
+    `select id from pgquorum.conflict where state = 'open'`,
+    `select indexdef from pg_indexes where tablename in ('docs', 'version_docs')`,
+  ]) {
+    expect(await lines(empty, 0, select)).toEqual(await lines(cluster, 0, select));
+    expect(await lines(empty, 0, select)).not.toEqual([]);
+  }
+  expect(await lines(empty, 0, `select pgquorum.counter_add('docs', 'k1', 'views', 1)`)).toEqual(['(6)']);
+});
+
+test('in the live cluster only the rows that differ are written, and counters go back on all nodes', async () => {
+  await cluster.query(
+    1,
+    `delete from docs where id like 'k_' and id <> 'k2' and id <> 'k3'; update docs set embedding = null where id = 'k10';
+     update docs set metadata = metadata where id = 'k11'; insert into docs values ('later', '[1,1,1]');
+     select pgquorum.crdt_change('docs', 'k2', '{"views": {"increment": 9}, "tags": {"add": "b"}, "title": {"set": 1}}')`,
+  );
+  await cluster.applied();
+  const before = await cluster.state(0, 'docs');
+  const counts = { name: 'docs', how: 'overwritten', rows: 101, inserted: 7, updated: 2, deleted: 1 };
+  expect((await restoreInto(cluster, taking, { dryRun: true })).collections).toEqual([counts]);
+  expect(await cluster.state(0, 'docs')).toEqual(before);
+
+  expect(await restoreInto(cluster, taking)).toMatchObject({ collections: [counts], warnings: [] });
+  const after = await cluster.state(0, 'docs');
+  expect(await cluster.state(1, 'docs')).toEqual(after);
+  expect(await lines(cluster, 1, withFields('docs'))).toEqual(saved.rows);
+  const written = after.filter((line) => !before.includes(line) && !line.startsWith('row '));
+  expect(written).toHaveLength(10);
+  expect(written.filter((line) => line.includes('"id": "later"'))).toEqual([
+    expect.stringContaining('"deleted": true'),
+  ]);
+
+  expect((await restoreInto(cluster, taking)).collections).toMatchObject([
+    { inserted: 0, updated: 0, deleted: 0 },
+  ]);
+  expect(await cluster.state(0, 'docs')).toEqual(after);
+});
+
+test('a collection under another name stands beside the original, and is replicated', async () => {
+  const original = await cluster.state(0, 'docs');
+  await restoreInto(cluster, taking, { collections: ['docs'], as: 'before' });
+  expect(await cluster.states('before')).toEqual([saved.state, saved.state]);
+  expect(await cluster.state(0, 'docs')).toEqual(original);
+  const [conflict] = await cluster.query<Dot & { id: string }>(
+    1,
+    `select id, loser_origin as origin, loser_counter::integer as counter from pgquorum.conflict
+     where collection = 'before'`,
+  );
+  expect(conflict!.id).toBe(conflictId('before', 'both', conflict!));
+
+  await cluster.query(1, `update before set embedding = '[7,7,7]' where id = 'k1'`);
+  await cluster.applied();
+  expect(await lines(cluster, 0, `select embedding from before where id = 'k1'`)).toEqual(['("[7,7,7]")']);
+  await expect(restoreInto(cluster, taking, { as: 'before' })).rejects.toMatchObject({
+    code: 'collection_exists',
+  });
+});

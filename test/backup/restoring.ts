@@ -1,0 +1,47 @@
+/** Restores backups into test clusters without replicators, and reads what a collection has. */
+import { restore } from '#core/backup/restore/restore.pg.ts';
+import type { RestoreRequest, RestoreResult } from '#core/backup/restore/restore-job.ts';
+import type { BackupTarget } from '#core/backup/targets/target.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import { attachCollection } from '#core/schema/attach/attach.pg.ts';
+import { parseAttach } from '#core/schema/attach/attach-request.ts';
+import type { TestCluster } from '#testing/cluster.pg.ts';
+
+export const crdtRules = {
+  strategy: 'crdt',
+  crdt: { views: 'g-counter', stock: 'pn-counter', tags: 'or-set', title: 'lww-register' },
+} as const;
+
+export async function restoreInto(
+  { nodes }: { readonly nodes: readonly ClusterNode[] },
+  from: { target(): Promise<BackupTarget> },
+  request: RestoreRequest = {},
+): Promise<RestoreResult> {
+  const logger = createLogger({ app: 'test', level: 'silent' });
+  return restore(request, {
+    target: await from.target(),
+    nodes,
+    logger,
+    signal: new AbortController().signal,
+  });
+}
+
+/** The table must be empty. */
+export async function attach(cluster: TestCluster, name: string, table: string, triggers: string[] = []) {
+  const allow = { uniqueConstraints: true, sequences: true, triggers };
+  const request = parseAttach({ table, allow }, { shards: 4, strategy: 'lww' });
+  await attachCollection({ nodes: cluster.nodes.map(({ address }) => address), name, request });
+}
+
+export async function lines(cluster: TestCluster, place: number, select: string): Promise<string[]> {
+  const rows = await cluster.query<{ line: string }>(
+    place,
+    `select t::text as line from (${select}) t order by 1`,
+  );
+  return rows.map(({ line }) => line);
+}
+
+/** The rows with the values of their CRDT fields. */
+export const withFields = (collection: string): string =>
+  `select *, pgquorum.crdt_get('${collection}', id) from ${collection}`;
