@@ -57,8 +57,6 @@ async function run({ log, writers, hnsw }: Combination, servers: Servers): Promi
       PGQUORUM_NODES: JSON.stringify(regions.seenFrom(node.name)),
       PGQUORUM_CLUSTER: name,
       PGQUORUM_REPLICATOR_NODES: node.name,
-      // While a server is down, verification may copy its writes between the others. Copies go row by row.
-      PGQUORUM_VERIFY_ROWS_PER_S: '0',
       ...kafka,
     };
     return new AppProcess('replicator', env, join(servers.folder, `replicator-${node.name}.log`));

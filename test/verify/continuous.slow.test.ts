@@ -10,6 +10,7 @@ import {
   type ShardFound,
 } from '#core/replication/verify/continuous.pg.ts';
 import type { PurgeBlocker } from '#core/replication/verify/purge.pg.ts';
+import { countedRowByRow } from '../apply/whole.ts';
 import { pretendCaughtUp } from './run-verify.ts';
 
 const founded = (major: (16 | 18)[] = [18, 16, 18]) =>
@@ -213,6 +214,30 @@ test('while a node is down or has missed a delete, nothing is purged, so its old
     { key: 'k7' },
   ]);
   expect(Math.max(...(await tombstones(cluster)))).toBeLessThanOrEqual(1);
+});
+
+test('the writes of an unreachable origin are left to its change log, until it has been silent for long', async () => {
+  await using cluster = await founded();
+  cluster.edge(0, 1);
+  cluster.edge(1, 0);
+  cluster.edge(2, 0);
+  await cluster.query(2, `insert into docs select 'k' || i, '[1,2,3]' from generate_series(1, 30) i`);
+  await cluster.caughtUp();
+  await cluster.edges[2]!.stop();
+  const nodes = [cluster.nodes[0]!, cluster.nodes[1]!, unreachable(cluster.nodes[2]!)];
+  const counted = countedRowByRow();
+  const rowsAfterVerifying = async (): Promise<number> => {
+    const onShard = (_: string, { differences }: ShardFound) => expect(differences).toBe(0);
+    for (const place of [0, 1]) await verifyDue(as(cluster, place, { nodes, onShard }), signal);
+    return (await cluster.query(1, 'select from docs')).length;
+  };
+  expect(await rowsAfterVerifying()).toBe(0);
+  await cluster.query(
+    0,
+    `update pgquorum.progress set commit_time = now() - interval '11 minutes' where origin = 3`,
+  );
+  expect(await rowsAfterVerifying()).toBe(30);
+  expect(counted()).toEqual({ copy: 30 });
 });
 
 test('a change that is put away as a dead letter holds purging up', async () => {

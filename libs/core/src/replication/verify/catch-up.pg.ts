@@ -45,6 +45,19 @@ export async function markNow(nodes: readonly Reached[]): Promise<Mark[]> {
   );
 }
 
+/**
+ * Returns the origins of which one of these nodes has applied a commit of the last `withinMs`. Heartbeats count, so an
+ * idle origin is among them. The time of a commit is by the clock of its origin.
+ */
+export async function heardWithin(nodes: readonly Reached[], withinMs: number): Promise<Set<number>> {
+  const sql = `select distinct origin from pgquorum.progress
+    where commit_time > clock_timestamp() - $1 * interval '1 millisecond'`;
+  const found = await Promise.all(
+    nodes.map(({ client }) => client.query<{ origin: number }>(sql, [withinMs])),
+  );
+  return new Set(found.flatMap(({ rows }) => rows.map(({ origin }) => origin)));
+}
+
 const behindSql = `select where not exists
   (select from pgquorum.source s where s.origin = $1 and ${hasReachedSql('s', '$2::bigint')})`;
 /** A placeholder for the origin, used if the target has parked or missed changes. */

@@ -13,12 +13,12 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { emptyClock, join, sameClock, type Clock } from '../../model/clocks/clock.ts';
-import { waitForCatchUp, markNow } from './catch-up.pg.ts';
+import { heardWithin, waitForCatchUp, markNow } from './catch-up.pg.ts';
 import {
   differenceOf,
   differingBuckets,
   bypassedTriggers,
-  lacksOnlyUnreachable,
+  lackingOrigins,
   verdictOf,
   type BucketDigest,
   type KeyViews,
@@ -46,7 +46,20 @@ export interface PassOptions {
   readonly joining?: string;
   /** With a repair: also merge keys for which no verdict was possible. */
   readonly mergeOpen?: boolean;
+  /**
+   * With a repair: the writes of an unreachable origin are copied only after it has been silent for this long. Default:
+   * at once.
+   */
+  readonly silentMs?: number;
 }
+
+interface Confirmed extends FoundDifference {
+  /** The origins whose writes some node lacks. */
+  readonly lacking: readonly number[];
+}
+
+const lacksOnly = ({ lacking }: Confirmed, origins: ReadonlySet<number>): boolean =>
+  lacking.length > 0 && lacking.every((origin) => origins.has(origin));
 
 /** The maximum number of checks for a key that keeps changing. */
 const roundsMax = 4;
@@ -321,7 +334,7 @@ export class CollectionPass implements AsyncDisposable {
     if (holders.length === 0) return;
     const horizon = this.#horizons.get(shard) ?? emptyClock;
     const { found: all, open } = await this.#confirm([...holders, ...guests], keys, horizon);
-    const found = all.filter(({ views }) => !lacksOnlyUnreachable(views, this.#unreachable));
+    const found = all.filter((one) => !lacksOnly(one, this.#unreachable));
     const late = all.filter((one) => !found.includes(one));
     // The shard was moved meanwhile. A node that no longer holds it may lack keys, or have new ones, without any error.
     // The next pass compares the new holders.
@@ -349,11 +362,22 @@ export class CollectionPass implements AsyncDisposable {
       });
     }
     this.#report.inFlight += open.length + late.length;
-    // These keys lack only writes of an unreachable node. It may be away for long, and other nodes have its writes.
-    if (repair.kind !== 'none') await repairKeys({ ...options, repair: { kind: 'merge' } }, late);
+    if (repair.kind !== 'none')
+      await repairKeys({ ...options, repair: { kind: 'merge' } }, await this.#overdue(late));
     // Merging does no harm, and the missing changes may never arrive.
     if (repair.kind !== 'none' && this.#options.mergeOpen !== false && open.length > 0)
       await repairKeys({ ...options, repair: { kind: 'merge' } }, open);
+  }
+
+  /**
+   * These keys lack only writes of unreachable origins. If an origin returns soon, its change log brings them in whole
+   * transactions, which a copy would tear. Returns the keys whose origins have been away for too long to wait.
+   */
+  async #overdue(late: readonly Confirmed[]): Promise<readonly Confirmed[]> {
+    const { silentMs } = this.#options;
+    if (silentMs === undefined || late.length === 0) return late;
+    const silent = this.#unreachable.difference(await heardWithin(this.nodes, silentMs));
+    return late.filter((one) => lacksOnly(one, silent));
   }
 
   async #hasMoved(shard: number): Promise<boolean> {
@@ -364,8 +388,8 @@ export class CollectionPass implements AsyncDisposable {
     holders: readonly VerifyNode[],
     keys: readonly KeyTexts[],
     horizon: Clock,
-  ): Promise<{ found: FoundDifference[]; open: FoundDifference[] }> {
-    const found: FoundDifference[] = [];
+  ): Promise<{ found: Confirmed[]; open: FoundDifference[] }> {
+    const found: Confirmed[] = [];
     let then = differingOf(keys, await readViews(holders, keys));
     let isCaughtUp = true;
     for (let round = 0; round < roundsMax && then.length > 0 && isCaughtUp; round += 1) {
@@ -380,7 +404,12 @@ export class CollectionPass implements AsyncDisposable {
         const verdict = verdictOf(one.views, views, horizon);
         if (verdict.kind === 'equal') continue;
         if (verdict.kind === 'differs' && isCaughtUp)
-          found.push({ key: one.key, kind: verdict.difference, views });
+          found.push({
+            key: one.key,
+            kind: verdict.difference,
+            views,
+            lacking: lackingOrigins(one.views, views),
+          });
         else moving.push({ key: one.key, kind: differenceOf(views)!, views });
       }
       then = moving;

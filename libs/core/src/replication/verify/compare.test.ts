@@ -4,7 +4,7 @@ import {
   differenceOf,
   differingBuckets,
   hasAll,
-  lacksOnlyUnreachable,
+  lackingOrigins,
   verdictOf,
   type BucketDigest,
   type KeyView,
@@ -91,13 +91,15 @@ test('buckets are compared among those that hold the shard, and a node without a
   ]);
 });
 
-test('what only a node that is away has written is late, and anything else is lost', () => {
-  const away = new Set([3]);
-  const late = views(view({ seen: { 1: 5, 3: 2 } }), view({ seen: { 1: 5 } }));
-  expect(lacksOnlyUnreachable(late, away)).toBe(true);
-  expect(lacksOnlyUnreachable(late, new Set())).toBe(false);
-  expect(lacksOnlyUnreachable(views(view({ seen: { 1: 5, 3: 2 } }), view({ seen: { 1: 4 } })), away)).toBe(
-    false,
+test('a node lacks the writes of an origin only if another node had them at the first reading', () => {
+  const then = views(view({ seen: { 1: 5, 3: 2 } }), view());
+  expect(lackingOrigins(then, then)).toEqual([3]);
+  expect(lackingOrigins(then, views(view({ seen: { 1: 5, 3: 2 } }), view({ seen: { 1: 5, 2: 1 } })))).toEqual(
+    [3],
   );
-  expect(lacksOnlyUnreachable(views(view(), view({ rowHash: 's' })), away)).toBe(false);
+  expect(lackingOrigins(then, views(view({ seen: { 1: 5, 3: 2 } }), view({ seen: { 1: 4 } })))).toEqual([
+    1, 3,
+  ]);
+  const equal = views(view(), view({ rowHash: 's' }));
+  expect(lackingOrigins(equal, equal)).toEqual([]);
 });

@@ -105,16 +105,14 @@ function beyond(clock: Clock, horizon: Clock): Clock {
 }
 
 /**
- * Whether nodes lack only writes of these unreachable origins. Their logs deliver nothing meanwhile, so nothing is
- * lost.
+ * Returns the origins of the writes that a node had seen `then` and that another still lacks `now`. Writes that were
+ * made in between do not count, because they may be on their way.
  */
-export function lacksOnlyUnreachable(views: KeyViews, away: ReadonlySet<number>): boolean {
-  const seen = [...views.values()].map((view) => view.seen);
-  const all = seen.reduce(join, emptyClock);
-  const lacking = Object.keys(all).filter((origin) =>
-    seen.some((clock) => (clock[origin] ?? 0) < all[origin]!),
-  );
-  return lacking.length > 0 && lacking.every((origin) => away.has(Number(origin)));
+export function lackingOrigins(then: KeyViews, now: KeyViews): number[] {
+  const all = [...then.values()].map((view) => view.seen).reduce(join, emptyClock);
+  return Object.keys(all)
+    .filter((origin) => now.values().some(({ seen }) => (seen[origin] ?? 0) < all[origin]!))
+    .map(Number);
 }
 
 export type Verdict =

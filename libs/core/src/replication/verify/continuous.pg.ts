@@ -55,6 +55,8 @@ const unreachable: PurgeBlocker = { waits: 'membership', detail: 'a node cannot 
 const shardsPerPass = 16;
 /** While its own shards are not due, a node checks this often whether it must take over those of other nodes. */
 const othersEveryMs = 60_000;
+/** A restart or a failover takes less. The writes of a node that is away for longer are copied between the others. */
+const silentMs = 10 * 60_000;
 const connection = { application: 'pgquorum verify', answerWithinMs: 30_000 };
 
 /**
@@ -113,7 +115,7 @@ async function verifySome(
   const report = emptyReport();
   const repair = { kind: 'merge' } as const;
   await using pass = await CollectionPass.open(
-    { ...options, collection, deep: false, repair, mergeOpen: false, signal },
+    { ...options, collection, deep: false, repair, mergeOpen: false, silentMs, signal },
     report,
   );
   const share = shareOf(all, pass.nodes, me.name);
