@@ -311,7 +311,7 @@ declare
 begin
   return exists (
     select from pg_class r where r.oid = of_table and r.relkind = 'r' and not r.relhassubclass
-      and pgquorum.columns_mark(r.oid) = is_plain.columns_mark
+      and (is_plain.columns_mark is null or pgquorum.columns_mark(r.oid) = is_plain.columns_mark)
       and not exists (
         select from pg_trigger g where g.tgrelid = r.oid and g.tgenabled in ('A', fires)
           and g.tgname not like 'pgquorum\_%' and g.tgname <> e'\x01'
@@ -322,7 +322,8 @@ end
 $$;
 comment on function pgquorum.is_plain(regclass, text) is
   'Whether the table has these columns, and a write of this session fires no foreign key, no rule and no trigger of a'
-  ' user. It is volatile, so it sees what was committed while the statement waited for its lock on the table.';
+  ' user. It is volatile, so it sees what was committed while the statement waited for its lock on the table. A null'
+  ' mark accepts any columns.';
 
 create function pgquorum.is_planned_plain(of_table regclass, columns_mark text) returns boolean
   language plpgsql immutable set search_path = pg_catalog, pg_temp as $$

@@ -18,11 +18,13 @@ import { versionTable } from '../../collections/trigger.ts';
 import { checkIfMatch } from './if-match.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
-import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
 import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
+import { sameDot } from '../../model/clocks/dot.ts';
 import { metadataBytesMax } from './item.ts';
 import { modelOutdated, type Models } from './model.ts';
+import type { Unchanged } from './patch-delta.ts';
 import { patchesRow, type PatchItem } from './patch-item.ts';
 import { statement, versionsStatement, type NamedStatement } from '../../collections/write-statements.ts';
 import { committing } from '../../postgres/transaction.pg.ts';
@@ -52,7 +54,12 @@ export interface PatchRecord extends DotColumns {
 }
 
 export type PatchOutcome =
-  | { readonly kind: 'written'; readonly version: VersionColumns; readonly operation: DotColumns | null }
+  | {
+      readonly kind: 'written';
+      readonly version: VersionColumns;
+      readonly operation: DotColumns | null;
+      readonly unchanged: Unchanged | undefined;
+    }
   | { readonly kind: 'recorded'; readonly records: readonly PatchRecord[] }
   | { readonly kind: 'refused'; readonly error: PgquorumError };
 
@@ -117,7 +124,7 @@ export function patchOn(options: PatchOptions): Promise<ReadonlyMap<string, Patc
     const [, found] = await settled([begun, settled(left.map(({ item }) => lockAndRead(options, item)))]);
     const writable = left.flatMap((patch, at) => {
       try {
-        return [{ ...patch, bytesBefore: check(options, patch.item, found[at]!) }];
+        return [{ ...patch, bytesBefore: check(options, patch.item, found[at]!), base: found[at]!.version }];
       } catch (error) {
         // The commit is not sent yet, so a refused patch is never in doubt.
         if (patches.length === 1 || !isPgquorumError(error)) throw error;
@@ -191,7 +198,12 @@ function check({ models }: PatchOptions, item: PatchItem, { bytes, version }: Fo
 /** The row is written first. If it had no version, this creates the one that the operations need. */
 async function write(
   options: PatchOptions,
-  { request, item, bytesBefore }: Patch & { readonly bytesBefore: number },
+  {
+    request,
+    item,
+    bytesBefore,
+    base,
+  }: Patch & { readonly bytesBefore: number; readonly base: DotColumns | undefined },
 ): Promise<PatchOutcome> {
   const { client, table, patches } = options;
   const namesModel = patches.some((patch) => patch.item.model !== null);
@@ -223,14 +235,32 @@ async function write(
   if (row !== undefined) await checkVersioned(options, [item.id], versions.rows);
   const [version] = versions.rows;
   if (version === undefined) throw new PgquorumError('version_missing', 'the row has no version');
-  return { kind: 'written', version, operation: operated?.rows[0] ?? null };
+  const unchanged = unchangedBy(table, item, { base, version, isPlain: row?.rows[0]!.plain === true });
+  return { kind: 'written', version, operation: operated?.rows[0] ?? null, unchanged };
+}
+
+/** Only in a plain table does the statement show what has changed: a trigger or a rule may write the vector too. */
+function unchangedBy(
+  table: CollectionTable,
+  item: PatchItem,
+  {
+    base,
+    version,
+    isPlain,
+  }: { readonly base: DotColumns | undefined; readonly version: DotColumns; readonly isPlain: boolean },
+): Unchanged | undefined {
+  const dot = dotOf(version);
+  if (!patchesRow(item)) return { kind: 'row', dot };
+  const column = embeddingColumn(table);
+  if (!isPlain || item.embedding !== undefined || column === null || base === undefined) return undefined;
+  return sameDot(dotOf(base), dot) ? undefined : { kind: 'column', dot, base: dotOf(base), column };
 }
 
 /** A patch that only names a model updates a column with its own value. */
 function writeRow(
   { client, table, vectorType }: PatchOptions,
   item: PatchItem,
-): Promise<pg.QueryResult<{ bytes: number }>> {
+): Promise<pg.QueryResult<{ bytes: number; plain: boolean }>> {
   const values: unknown[] = [item.id];
   const sets: string[] = [];
   const [metadata, embedding] = [metadataColumn(table), embeddingColumn(table)].map((name) =>
@@ -248,7 +278,8 @@ function writeRow(
     client,
     statement(
       `update ${rowsOf(table)} t set ${sets.join(', ')} where ${isPatchedSql(table, 't')}
-        returning ${metadataBytesSql(table)} as bytes`,
+        returning ${metadataBytesSql(table)} as bytes,
+          pgquorum.is_planned_plain(${quoteText(rowsOf(table))}::regclass, null) as plain`,
     ),
     values,
   );

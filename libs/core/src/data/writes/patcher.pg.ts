@@ -27,6 +27,7 @@ import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type Acknowledgement } from './acknowledgement.ts';
 import { askAboutRequest } from './idempotency.pg.ts';
 import { earlierOutcomes } from './lost-writes.pg.ts';
+import type { Unchanged } from './patch-delta.ts';
 import { patchesRow, type PatchItem } from './patch-item.ts';
 import {
   patchOn,
@@ -119,7 +120,9 @@ export class Patcher {
     records: readonly PatchRecord[],
   ): Promise<PatchResult | null> {
     const { id, shard } = item;
-    const acknowledged = await this.#replicate(context, this.#recorded(item, records), records, false);
+    const acknowledged = await this.#replicate(context, this.#recorded(item, records), records, {
+      fresh: false,
+    });
     const rows = mustHaveWon(context, item) ? records.filter(({ operation }) => !operation) : [];
     const earlier = rows.map((row) => ({ id, shard, dot: dotOf(row) }));
     const results = await earlierOutcomes(this.#router.nodes, context, earlier);
@@ -157,7 +160,10 @@ export class Patcher {
       ...(outcome.operation === null || patchesRow(item) ? [outcome.version] : []),
       ...(outcome.operation === null ? [] : [outcome.operation]),
     ];
-    const acknowledged = await this.#replicate(context, result, dots, true);
+    const acknowledged = await this.#replicate(context, result, dots, {
+      fresh: true,
+      unchanged: outcome.unchanged,
+    });
     return answerOf(context, item, { result, dots, acknowledged });
   }
 
@@ -165,11 +171,11 @@ export class Patcher {
     context: WriteContext,
     { id, shard, coordinator }: Patched,
     dots: readonly DotColumns[],
-    fresh: boolean,
+    { fresh, unchanged }: { readonly fresh: boolean; readonly unchanged?: Unchanged | undefined },
   ): Promise<Acknowledgement> {
     const line = fresh ? lineOf(context.collection, { shard }) : undefined;
     const write = { id, shard, dots: dots.map(dotOf), coordinator, fresh, line };
-    return (await this.#replicator.replicate(context, [write])).get(id)!;
+    return (await this.#replicator.replicate(context, [write], { unchanged })).get(id)!;
   }
 
   /**

@@ -1,13 +1,14 @@
 /**
  * The second half of a write at QUORUM or ALL. One node, the coordinator, has committed the write. The change log is
  * bringing it to the other replicas of its shard, and this class waits until enough of them have it. If the log is
- * slow or stands still, it sends them the whole state of the key.
+ * slow or stands still, it sends them the state of the key, without what a patch has left unchanged.
  *
  * A replica counts if two things hold. It expects the same replicas as the gateway, which its own transaction checks.
  * And what it has seen of the key covers the write and is on its disk. Nothing here undoes a write: it is valid from
  * its first commit. If too few replicas answer in time, the change log still brings it to the others.
  */
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';
+import { RowsNeeded } from '../../replication/apply/target/outcomes.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
@@ -34,6 +35,7 @@ import {
   type LevelContext,
 } from './acknowledgement.ts';
 import type { Fencing } from './fencing.ts';
+import type { Unchanged } from './patch-delta.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
 
@@ -57,6 +59,16 @@ export interface PendingKey {
  * commit, if the change log is too slow to bring the writes.
  */
 export type ReadBack = Map<string, ReadonlyMap<string, WriteChange>>;
+
+/** Sends the states of keys to a node, in one transaction. */
+type Send = (node: Node, collection: CollectionRow, keys: readonly PendingKey[]) => Promise<void>;
+
+/** Knowledge about fresh writes, which saves reading all of their states or a part. */
+export interface Known {
+  readonly readBack?: ReadBack | undefined;
+  /** For a single patch. */
+  readonly unchanged?: Unchanged | undefined;
+}
 
 /** Records a failure that is worth a retry. */
 function recordFailure(key: PendingKey, node: Node, cause: unknown): void {
@@ -268,7 +280,7 @@ export class QuorumReplicator {
   async replicate(
     context: LevelContext,
     writes: readonly CommittedWrite[],
-    readBack?: ReadBack,
+    known: Known = {},
   ): Promise<Map<string, Acknowledgement>> {
     const { collection, level } = context;
     const spreading = new Map(
@@ -287,8 +299,8 @@ export class QuorumReplicator {
       await Promise.all(
         [...together.values()].map((group) =>
           this.#replicateAll(context, group, {
+            ...known,
             spreading: group.map(({ id }) => spreading.get(id)!),
-            readBack,
           }),
         ),
       );
@@ -314,10 +326,7 @@ export class QuorumReplicator {
   async #replicateAll(
     context: LevelContext,
     writes: readonly CommittedWrite[],
-    {
-      spreading,
-      readBack,
-    }: { readonly spreading: readonly PendingKey[]; readonly readBack: ReadBack | undefined },
+    { spreading, readBack, unchanged }: Known & { readonly spreading: readonly PendingKey[] },
   ): Promise<void> {
     const { level, deadline } = context;
     const { coordinator, fresh } = writes[0]!;
@@ -329,7 +338,7 @@ export class QuorumReplicator {
       const left = spreading.filter(({ sets, holders }) => !isMet(level, sets, holders));
       if (left.length === 0 || isOver(deadline)) return;
       for (const key of left) key.isLost = false;
-      await this.#fromAnySource(context, left, { coordinator, fresh, known });
+      await this.#fromAnySource(context, left, { coordinator, fresh, known, unchanged });
       known = undefined;
       if (!left.some(({ isLost, sets, holders }) => isLost === true && !isMet(level, sets, holders))) return;
       await pause(Math.min(lostPauseMs, remainingMs(deadline)), deadline.signal);
@@ -344,9 +353,11 @@ export class QuorumReplicator {
       coordinator,
       fresh,
       known,
-    }: Pick<CommittedWrite, 'coordinator' | 'fresh'> & {
-      readonly known: ReadonlyMap<string, WriteChange> | undefined;
-    },
+      unchanged,
+    }: Pick<CommittedWrite, 'coordinator' | 'fresh'> &
+      Pick<Known, 'unchanged'> & {
+        readonly known: ReadonlyMap<string, WriteChange> | undefined;
+      },
   ): Promise<void> {
     const { nodes } = this.#router;
     const first = nodes.byName(coordinator);
@@ -357,7 +368,7 @@ export class QuorumReplicator {
       await this.replicateFrom(source, left, {
         ...context,
         committedHere,
-        known: committedHere ? known : undefined,
+        ...(committedHere ? { known, unchanged } : {}),
       });
       left = left.filter(({ sets, holders }) => !isMet(context.level, sets, holders));
       if (left.length === 0 || isOver(context.deadline)) return;
@@ -377,29 +388,62 @@ export class QuorumReplicator {
       readonly committedHere: boolean;
       /** States that were read from the source after it committed the writes. */
       readonly known?: ReadonlyMap<string, WriteChange> | undefined;
+      readonly unchanged?: Unchanged | undefined;
     },
   ): Promise<void> {
-    const { known, deadline } = options;
-    const textOf = ({ id }: PendingKey): string => keyText(keyOf(options.collection, id));
+    const { deadline } = options;
+    const states = await this.#statesOf(source, keys, options);
+    for (const key of states.keys()) {
+      key.holders.add(source.name);
+      key.locks?.delete(source.name);
+    }
+    let whole: Promise<typeof states> | undefined;
+    // Each replica falls back by itself, so one that does not answer delays no other.
+    const send: Send = async (node, collection, some) => {
+      const sendFrom = (from: typeof states): Promise<void> =>
+        this.#states.send(
+          node,
+          collection,
+          some.map((key) => from.get(key)!),
+          deadline,
+        );
+      try {
+        await sendFrom(states);
+      } catch (cause) {
+        if (!(cause instanceof RowsNeeded)) throw cause;
+        const found = await (whole ??= this.#statesOf(source, keys, { ...options, unchanged: undefined }));
+        if (!some.every((key) => found.has(key))) throw cause;
+        await sendFrom(found);
+      }
+    };
+    // The holders show what was reached.
+    await within(deadline, this.#send([...states.keys()], send, options)).catch(() => undefined);
+  }
+
+  /** Returns the states of those keys whose writes the source has. */
+  async #statesOf(
+    source: Node,
+    keys: readonly PendingKey[],
+    options: Parameters<QuorumReplicator['replicateFrom']>[2],
+  ): Promise<ReadonlyMap<PendingKey, WriteChange>> {
+    const { known, collection } = options;
+    const textOf = ({ id }: PendingKey): string => keyText(keyOf(collection, id));
     const hasAll = known !== undefined && keys.every((key) => known.has(textOf(key)));
     const states = hasAll ? known : await this.#read(source, keys, options);
     const found = new Map<PendingKey, WriteChange>();
     for (const key of keys) {
       const state = states.get(textOf(key));
       const seen = state?.seen ?? state?.version.clock;
-      if (seen === undefined || !key.dots.every((dot) => covers(seen, dot))) continue;
-      key.holders.add(source.name);
-      key.locks?.delete(source.name);
-      found.set(key, state!);
+      if (seen !== undefined && key.dots.every((dot) => covers(seen, dot))) found.set(key, state!);
     }
-    await within(deadline, this.#send(found, options)).catch(() => undefined); // the holders show what was reached
+    return found;
   }
 
   /** Returns an empty map if the states cannot be read. */
   async #read(
     source: Node,
     keys: readonly PendingKey[],
-    { collection, deadline, committedHere }: Parameters<QuorumReplicator['replicateFrom']>[2],
+    { collection, deadline, committedHere, unchanged }: Parameters<QuorumReplicator['replicateFrom']>[2],
   ): Promise<ReadonlyMap<string, WriteChange>> {
     for (let current = collection, refusals = 0; ; refusals += 1) {
       try {
@@ -411,6 +455,7 @@ export class QuorumReplicator {
           durable: new Set(committedHere ? keys.flatMap(({ dots }) => dots.map(dotText)) : []),
           deadline,
           expected: committedHere ? null : expectHolders(current, keys, this.#router.nodes),
+          unchanged,
         });
       } catch (cause) {
         const newer =
@@ -432,11 +477,11 @@ export class QuorumReplicator {
 
   /** Sends states to the replicas that lack them. Each node gets its states in one transaction. */
   async #send(
-    states: ReadonlyMap<PendingKey, WriteChange>,
+    keys: readonly PendingKey[],
+    send: Send,
     { collection, level, deadline }: Omit<LevelContext, 'onTimeout'>,
   ): Promise<void> {
     const { nodes } = this.#router;
-    const keys = [...states.keys()];
     const isReached = (key: PendingKey): boolean => isMet(level, key.sets, key.holders);
     const isDone = (): boolean => keys.every(isReached);
     let current = collection;
@@ -452,8 +497,7 @@ export class QuorumReplicator {
       let isRefused = false;
       const deliver = async (node: Node, some: readonly PendingKey[]): Promise<unknown> => {
         try {
-          const changes = some.map((key) => states.get(key)!);
-          await this.#states.send(node, current, changes, deadline);
+          await send(node, current, some);
           for (const key of some) {
             key.holders.add(node.name);
             key.locks?.delete(node.name);

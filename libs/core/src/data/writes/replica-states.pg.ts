@@ -27,6 +27,7 @@ import { expectHolders, readExpecting, type ExpectedTopology } from '../routing/
 import { ApplySessions } from './apply-sessions.pg.ts';
 import { ArrivalPoller, type AwaitedWrite } from './arrivals.pg.ts';
 import { LogPace } from './log-pace.ts';
+import { deltaOf, withoutUnchanged, type Unchanged } from './patch-delta.ts';
 import { StateDelivery } from './state-delivery.pg.ts';
 import { run } from './transaction.pg.ts';
 
@@ -40,6 +41,8 @@ export interface StatesWanted {
   readonly durable: ReadonlySet<string>;
   readonly deadline: Deadline;
   readonly expected: ExpectedTopology | null;
+  /** For the key of a patch. Its state is returned without these values, if that is possible. */
+  readonly unchanged?: Unchanged | undefined;
 }
 
 const confirmedBackoff = { firstMs: 50, maxMs: 400 };
@@ -113,7 +116,10 @@ export class ReplicaStates {
     return pace;
   }
 
-  /** Resolves when the node has merged the states and has them on disk. Does not wait for a locked table. */
+  /**
+   * Resolves when the node has merged the states and has them on disk. Does not wait for a locked table. Throws
+   * RowsNeeded if the node lacks values that a state has left out.
+   */
   async send(
     node: Node,
     collection: CollectionRow,
@@ -222,18 +228,27 @@ export class ReplicaStates {
   async #readOn(
     client: pg.PoolClient,
     node: Node,
-    { table, keys, durable, expected }: StatesWanted,
+    wanted: StatesWanted,
   ): Promise<Map<string, WriteChange> | null> {
+    const { table, keys, durable, expected, unchanged } = wanted;
     for (let tries = 1; ; tries += 1) {
       const source = await this.#sourceOf(client, node, table.collection);
+      const read = unchanged === undefined ? source : withoutUnchanged(source, unchanged);
       try {
-        const [states, { rows }] = await readExpecting(client, expected, () => [
-          readStates(client, source, keys, { requests: 'none', nameOf: (text) => statement(text).name }),
+        const [found, { rows }] = await readExpecting(client, expected, () => [
+          readStates(client, read, keys, { requests: 'none', nameOf: (text) => statement(text).name }),
           run<Confirmation>(client, confirmedStatement, []),
         ]);
         if (!rows[0]!.confirmed) return null;
+        const states = withRows(found, read);
+        if (unchanged !== undefined)
+          for (const [key, state] of states) {
+            const delta = deltaOf(state, source.image, unchanged);
+            if (delta === null) return await this.#readOn(client, node, { ...wanted, unchanged: undefined });
+            states.set(key, delta);
+          }
         if (![...states.values()].every((state) => isDurable(state, durable))) await waitFlushed(client);
-        return withRows(states, source);
+        return states;
       } catch (cause) {
         if (!isReadOutdated(cause)) throw cause;
         this.#known.get(node)?.delete(table.collection);

@@ -1,5 +1,5 @@
 /**
- * Sends whole states to one node, for requests that wait until the node has them.
+ * Sends states to one node, for requests that wait until the node has them.
  *
  * States that wait at the same time share a transaction. So under load, one transaction and one wait for the disk serve
  * many requests. The transaction is the same as that of the change log's appliers: when the log brings these states
@@ -8,7 +8,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { backoffMs } from '../../platform/backoff.ts';
 import { jittered } from '../../platform/loops.ts';
-import { applyInParts } from '../../replication/apply/parking/apply-in-parts.pg.ts';
+import { applyInParts, halves } from '../../replication/apply/parking/apply-in-parts.pg.ts';
 import { classifyFailure, type Failure } from '../../replication/apply/parking/failure.ts';
 import type { ApplyCounts } from '../../replication/apply/target/outcomes.ts';
 import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
@@ -135,6 +135,7 @@ export class StateDelivery {
               one.done();
             }
           },
+          partsOf: (some, obstacle) => (obstacle.kind === 'needs-row' ? [some] : halves(some)),
           left: (some, obstacle, cause) => {
             for (const one of some) open.delete(one);
             return this.#left(some, obstacle, cause);
@@ -150,6 +151,15 @@ export class StateDelivery {
 
   /** Retries if the obstacle may go away before the deadline. */
   async #left(batch: readonly Waiting[], obstacle: Failure, cause: unknown): Promise<void> {
+    if (obstacle.kind === 'needs-row') {
+      // Their senders have the whole states. The other deliveries only shared the transaction.
+      const needed = new Set<DataChange>(obstacle.needed.map(({ change }) => change));
+      const lacking = batch.filter(({ changes }) => changes.some((change) => needed.has(change)));
+      for (const one of batch)
+        if (lacking.length === 0 || lacking.includes(one)) one.failed(cause);
+        else this.#enqueue(one);
+      return;
+    }
     // Other rows still reference a row that must be deleted. Their changes will arrive by the change log.
     const waits = obstacle.kind === 'wait-for-other' && obstacle.acts === true;
     const passes = (obstacle.kind === 'retry' || waits) && !this.#options.sessions.closed;

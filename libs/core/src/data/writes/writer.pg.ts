@@ -242,7 +242,7 @@ export class Writer {
     { results, readBack }: Outcomes,
     writes: readonly CommittedWrite[],
   ): Promise<EarlierWrite[]> {
-    const acknowledged = await this.#replicator.replicate(context, writes, readBack);
+    const acknowledged = await this.#replicator.replicate(context, writes, { readBack });
     for (const [id, one] of acknowledged) results.set(id, withAcks(context, results.get(id) as Written, one));
     if (context.collection.writers === undefined) return [];
     const earlier = writes.flatMap(({ id, shard, dots, fresh }) =>

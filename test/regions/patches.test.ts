@@ -1,0 +1,123 @@
+/** Counts what a patch costs that the gateway brings to the replicas itself. No replicator runs. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { Regions } from '#embedded/regions.ts';
+import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
+
+const dimension = 4000;
+const vectorBytes = 4 * dimension;
+const vector = (seed: number): number[] => Array.from({ length: dimension }, (_, at) => Math.sin(at * seed));
+
+let cluster: TestCluster;
+let regions: Regions<NodeUrl>;
+let gateway: TestGateway;
+
+beforeAll(async () => {
+  cluster = await foundTestCluster({ count: 2 });
+  await cluster.create('docs', { dimension, conflicts: { strategy: 'crdt', crdt: { n: 'g-counter' } } });
+  regions = await Regions.of(cluster.servers.map(({ name, url, zone }) => ({ name, url, zone })));
+  // The gateway is far from both nodes, so its reads are counted too.
+  const nodes = [regions.seenFrom('n2')[0]!, regions.seenFrom('n1')[1]!];
+  gateway = await startGateway({ nodes, cluster: cluster.cluster });
+});
+
+afterAll(async () => {
+  await gateway?.[Symbol.asyncDispose]();
+  await regions?.[Symbol.asyncDispose]();
+  await cluster?.[Symbol.asyncDispose]();
+});
+
+/** Returns the places of the node that writes the key, and of the other node. */
+async function put(id: string, seed: number, level = 'all'): Promise<[home: number, other: number]> {
+  const { status, body } = await gateway.send('POST', `/v1/collections/docs/vectors?consistency=${level}`, {
+    body: { vectors: [{ id, embedding: vector(seed) }] },
+  });
+  expect(status).toBe(200);
+  return (body as { results: { coordinator: string }[] }).results[0]!.coordinator === 'n1' ? [0, 1] : [1, 0];
+}
+
+async function patch(id: string, body: object): Promise<void> {
+  const answer = await gateway.send('PATCH', `/v1/collections/docs/vectors/${id}?consistency=all`, { body });
+  expect(answer).toMatchObject({ status: 200 });
+}
+
+/** Compares rows too, because a wrong delta leaves the versions equal. */
+async function expectAlike(): Promise<void> {
+  const sql = `select id, md5(t::text) as row, v.origin, v.counter, v.seen, v.crdt,
+      array(select md5(c.loser_row::text) from pgquorum.conflict c where c.key = id and c.state = 'open') as losers
+    from docs t join pgquorum.version_docs v using (id) order by id`;
+  expect(await cluster.query(1, sql)).toEqual(await cluster.query(0, sql));
+}
+
+const ofMetadata = (turn: number) => ({ metadata: { turn } });
+const ofField = () => ({ crdt: { n: { increment: 1 } } });
+const kinds = [
+  ['metadata', ofMetadata],
+  ['fields', ofField],
+  ['both', (turn: number) => ({ ...ofMetadata(turn), ...ofField() })],
+] as const;
+
+test.each(kinds)('a patch of %s neither reads nor sends the vector', async (id, bodyOf) => {
+  await put(id, 1);
+  const bytesOf = async (turn: number): Promise<number> => {
+    regions.clearTraffic();
+    await patch(id, bodyOf(turn));
+    const { bytesToClient, bytesToServer } = regions.traffic();
+    return bytesToClient + bytesToServer;
+  };
+  // Some patches also pay for new connections, their statements, and the checks of the nodes.
+  let turn = 0;
+  await eventually(
+    'a patch costs less than half a vector',
+    async () => (await bytesOf(turn++)) < vectorBytes / 2,
+  );
+  await expectAlike();
+});
+
+test.each(kinds)(
+  'a replica that has missed a new vector gets it with a patch of %s',
+  async (name, bodyOf) => {
+    const id = `missed-${name}`;
+    await put(id, 1);
+    await put(id, 2, 'one');
+    await patch(id, bodyOf(1));
+    await expectAlike();
+  },
+);
+
+test('patches that share a delivery all arrive, although some replicas lack their bases', async () => {
+  const ids = Array.from({ length: 12 }, (_, at) => `shared-${at}`);
+  for (const [at, id] of ids.entries()) await put(id, at + 1, at % 3 === 0 ? 'one' : 'all');
+  await Promise.all([...ids, ...ids].map((id, turn) => patch(id, ofMetadata(turn))));
+  await expectAlike();
+});
+
+test('a vector that a trigger has changed along with the metadata is sent', async () => {
+  const [home] = await put('triggered', 1);
+  await cluster.query(
+    home,
+    `create function embed() returns trigger language plpgsql
+       as $$ begin new.embedding := array_fill(7, array[${dimension}]); return new; end $$;
+     create trigger embed before update on docs for each row execute function embed()`,
+  );
+  try {
+    await patch('triggered', ofMetadata(1));
+  } finally {
+    await cluster.query(home, 'drop function embed cascade');
+  }
+  await expectAlike();
+});
+
+test('a replica with a concurrent vector keeps both rows whole', async () => {
+  const [home, other] = await put('both-sides', 1);
+  await cluster.query(
+    other,
+    `update docs set embedding = array_fill(7, array[${dimension}]) where id = 'both-sides'`,
+  );
+  await patch('both-sides', ofMetadata(1));
+  const sql = `select md5(t::text) from docs t where id = 'both-sides'`;
+  expect(await cluster.query(other, sql)).toEqual(await cluster.query(home, sql));
+  const losers = `select loser_row ->> 'embedding' like '[7,7,%' as whole from pgquorum.conflict where state = 'open'`;
+  expect(await cluster.query(other, losers)).toEqual([{ whole: true }]);
+});
