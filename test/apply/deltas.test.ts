@@ -8,6 +8,7 @@ import { classifyFailure } from '#core/replication/apply/parking/failure.ts';
 import { ApplySession } from '#core/replication/apply/target/session.pg.ts';
 import { applyTransaction } from '#core/replication/apply/transaction/transaction.pg.ts';
 import { StateFetcher } from '#core/replication/unparking/state-fetcher.pg.ts';
+import { FaultProxy, totalTraffic } from '#embedded/fault-proxy.ts';
 import { foundTestCluster, listeningLogger, type TestCluster } from '#testing/cluster.pg.ts';
 import { SlotReading } from '#testing/slot-reading.pg.ts';
 
@@ -381,5 +382,26 @@ describe('a fetch', () => {
     const deltas = await write(a, `update docs set metadata = '{"a": 1}' where id like 'big_'`);
     const { states, absent } = await fetchFrom([a], deltas, 1000);
     expect([states.length, absent]).toEqual([1, []]);
+  });
+
+  test('takes one round trip for many keys, and returns only what is on disk', async () => {
+    await seed('docs', ...Array.from({ length: 20 }, (_, at) => `far${at}`));
+    const deltas = await write(a, `update docs set metadata = '{"a": 1}' where id like 'far%'`);
+    const { address } = cluster.nodes[a]!;
+    await using link = await FaultProxy.beforeUrl(address.url);
+    const peers = [{ ...cluster.nodes[a]!, address: { ...address, url: link.through(address.url) } }];
+    await using fetcher = new StateFetcher({ logger: listeningLogger().logger });
+    await fetcher.fetch(deltas, peers);
+    link.clearTraffic();
+    const [later] = await cluster.query<{ lsn: string }>(
+      a,
+      `update docs set metadata = '{"a": 2}' where id = 'far0'
+        returning pg_current_wal_insert_lsn()::text as lsn, set_config('synchronous_commit', 'off', true)`,
+    );
+    const { states } = await fetcher.fetch(deltas, peers);
+    expect(await cluster.query(a, 'select where pg_current_wal_flush_lsn() > $1', [later!.lsn])).toHaveLength(
+      1,
+    );
+    expect([states.size, totalTraffic(link.traffic.values()).roundTrips]).toEqual([20, 1]);
   });
 });

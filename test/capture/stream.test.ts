@@ -3,6 +3,7 @@ import { expect, test } from '@jest/globals';
 import { randomBytes } from 'node:crypto';
 import { setTimeout as delay } from 'node:timers/promises';
 import { lsnFromText } from '#core/changelog/lsn.ts';
+import { publicationCheckMs } from '#core/changelog/wal/publication.pg.ts';
 import type { WriteChange } from '#core/model/changes/change.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { foundOn, foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
@@ -121,6 +122,31 @@ test.each([18, 16] as const)(
     );
   },
 );
+
+test('changes pass while the check of the publication waits for its answer, which then ends the stream', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await using reading = await SlotReading.start(cluster);
+  let written = 0;
+  const passes = async (): Promise<void> => {
+    await cluster.query(0, `insert into docs values ($1, '[1,2,3]')`, [`k${++written}`]);
+    await reading.until('the write is read', ({ writes }) => writes.length === written);
+  };
+  await passes();
+  const [checker] = await cluster.query<{ pid: number }>(
+    0,
+    `select pid from pg_stat_activity where application_name like '% re-read' and datname = current_database()`,
+  );
+  process.kill(checker!.pid, 'SIGSTOP');
+  try {
+    await delay(publicationCheckMs);
+    await passes();
+    await passes();
+    await cluster.query(0, 'alter publication pgquorum drop table pgquorum.conflict');
+  } finally {
+    process.kill(checker!.pid, 'SIGCONT');
+  }
+  expect(codeOf(await eventually('the stream ends', () => reading.failure))).toBe('position_lost');
+});
 
 test('a change that the server can never decode is position_lost, so that a new slot passes it', async () => {
   await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });

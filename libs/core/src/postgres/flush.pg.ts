@@ -9,6 +9,12 @@ import { commitStatement } from './transaction.pg.ts';
 export const flushSql = `select pg_logical_emit_message(true, 'pgquorum', 'flush')`;
 
 /**
+ * Like `waitFlushed`, but one statement, which can be sent together with the read before it. It commits a message
+ * whenever some WAL is not on disk. Run it outside a transaction, in a session whose commits wait for the disk.
+ */
+export const flushIfBehindSql = `${flushSql} where pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn()`;
+
+/**
  * Waits until everything that the last statement can have seen is durable. Usually, the next commit of any session
  * flushes the WAL within moments. On an idle node there is no such commit: reads write WAL too (pruned pages, hint bits
  * with checksums), and the server leaves a part of a page unflushed until somebody commits. So after a short time, this

@@ -194,6 +194,8 @@ class Reading {
 
   async *batches(): AsyncGenerator<LogBatch> {
     const { stream, signal } = this.options;
+    const { failed } = this.published;
+    const ended = AbortSignal.any([signal, failed]);
     for (;;) {
       if (this.rereader.isFull) yield* this.rereader.drain();
       let message = stream.poll();
@@ -203,12 +205,12 @@ class Reading {
       }
       if (message === null) {
         if (this.passed !== null) yield this.passedBatch();
-        message = await stream.next(signal);
-        if (message === null) return;
+        message = await stream.next(ended);
       }
-      if (signal.aborted) return;
+      failed.throwIfAborted();
+      if (message === null || signal.aborted) return;
       // On an idle stream, heartbeats make sure that this check runs.
-      if (this.published.isDue(performance.now())) await this.published.run(performance.now());
+      this.published.startIfDue(performance.now());
       if (message.kind === 'keepalive') {
         if (this.transaction === null && message.lsn > this.reached) this.passed = message.lsn;
         continue;

@@ -88,7 +88,9 @@ export class PublicationCheck {
    * added again.
    */
   private members = new Map<string, string>();
+  /** When the last check began. Infinity while one runs in the background. */
   private atMs = 0;
+  private readonly failure = new AbortController();
 
   constructor(
     client: pg.Client,
@@ -104,8 +106,19 @@ export class PublicationCheck {
     this.skipsMarked = options.stream.skipsMarked;
   }
 
-  isDue(nowMs: number): boolean {
-    return nowMs - this.atMs >= publicationCheckMs;
+  /** Aborts with the error of a check that ran in the background. */
+  get failed(): AbortSignal {
+    return this.failure.signal;
+  }
+
+  /**
+   * Starts a check in the background if one is due. The reader need not wait for it: changes that pass meanwhile are
+   * valid, and after `position_lost` everything is copied, wherever the reader stood.
+   */
+  startIfDue(nowMs: number): void {
+    if (nowMs - this.atMs < publicationCheckMs) return;
+    this.atMs = Infinity;
+    this.run(nowMs).catch((cause: unknown) => this.failure.abort(cause));
   }
 
   /**

@@ -43,6 +43,7 @@ import { waitFlushed } from '../../postgres/flush.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { binaryColumnsSql, ColumnsChanged, type PublishedCollection } from './catalog.pg.ts';
 import type { ConflictMark, Reread } from './join.ts';
+import { keySizesSql } from './state-size.pg.ts';
 
 type Queryable = Pick<pg.ClientBase, 'query'>;
 
@@ -263,16 +264,75 @@ const requestsSql = (collection: string, key: string): string =>
 
 type RequestJson = [request: string, origin: number, counter: string, hlc: string, clock: Clock | null];
 
-/**
- * Throws ColumnsChanged if the table was altered. With `nameOf`, the statement is prepared under the name that it
- * returns, once per connection.
- */
+interface ReadOptions {
+  readonly requests: 'all' | 'none';
+  /** If set, the statement is prepared under the name that this returns, once per connection. */
+  readonly nameOf?: (text: string) => string;
+}
+
+/** Throws ColumnsChanged if the table was altered. */
 export async function readStates(
   client: Queryable,
   source: PublishedCollection,
   keys: readonly KeyTexts[],
-  { requests, nameOf }: { readonly requests: 'all' | 'none'; readonly nameOf?: (text: string) => string },
+  options: ReadOptions,
 ): Promise<Map<string, WriteChange>> {
+  const columns = source.keyColumns.map((_, at) => at);
+  const names = columns.map((at) => `k${at}`).join(', ');
+  // For an array of unknown length the server expects many keys. For a single key it would plan the statement anew each
+  // time.
+  const wanted: WantedKeys =
+    keys.length === 1
+      ? {
+          sql: `(select ${columns.map((at) => `$${at + 1}::text as k${at}`).join(', ')}) k`,
+          values: keys[0]!,
+          more: 'false',
+        }
+      : {
+          sql: `unnest(${columns.map((at) => `$${at + 1}::text[]`).join(', ')}) k(${names})`,
+          values: columns.map((at) => keys.map((key) => key[at])),
+          more: 'false',
+        };
+  return (await readWanted(client, source, wanted, options)).states;
+}
+
+/**
+ * Reads the states of the first keys that fit into `bytesMax`, but at least one, and returns the keys that are left. It
+ * sends its only statement before it returns.
+ */
+export async function readFitting(
+  client: Queryable,
+  source: PublishedCollection,
+  keys: readonly KeyTexts[],
+  bytesMax: number,
+): Promise<{ states: Map<string, WriteChange>; left: readonly KeyTexts[] }> {
+  const wanted = {
+    sql: `(select * from (select s.*, sum(s.bytes) over w as through, row_number() over w as nth,
+        sum(s.bytes) over () > ${Math.floor(bytesMax)} as more from (${keySizesSql(source)} offset 0) s
+        window w as (order by s.place)) s where s.nth = 1 or s.through <= ${Math.floor(bytesMax)}) k`,
+    values: source.keyColumns.map((_, at) => keys.map((key) => key[at])),
+    more: 'k.more',
+  };
+  const { states, hasMore } = await readWanted(client, source, wanted, { requests: 'none' });
+  const last = keys.findLastIndex((key) => states.has(keyText(key)));
+  return { states, left: hasMore ? keys.slice(last + 1) : [] };
+}
+
+interface WantedKeys {
+  /** A relation `k` with the texts of the keys in the columns k0, k1 and so on. */
+  readonly sql: string;
+  /** One parameter for each column of the key. */
+  readonly values: readonly unknown[];
+  /** SQL: whether the relation has left out keys. */
+  readonly more: string;
+}
+
+async function readWanted(
+  client: Queryable,
+  source: PublishedCollection,
+  wanted: WantedKeys,
+  { requests, nameOf }: ReadOptions,
+): Promise<{ states: Map<string, WriteChange>; hasMore: boolean }> {
   const { keyColumns, keyTypes } = source;
   const names = keyColumns.map((_, at) => `k${at}`);
   const match = (alias: string) =>
@@ -280,41 +340,31 @@ export async function readStates(
   const keyExpression =
     keyColumns.length === 1 ? 'k.k0' : `pgquorum.key_text(${names.map((name) => `k.${name}`).join(', ')})`;
   const collection = `$${keyColumns.length + 1}`;
-  // For an array of unknown length the server expects many keys. For a single key it would plan the statement anew each
-  // time.
-  const one = keys.length === 1;
   const table = quoteTable({ schema: source.schema, name: source.table });
-  const wanted = one
-    ? `(select ${keyColumns.map((_, at) => `$${at + 1}::text as k${at}`).join(', ')}) k`
-    : `unnest(${keyColumns.map((_, at) => `$${at + 1}::text[]`).join(', ')}) k(${names.join(', ')})`;
-  const text = `select ${columnsMarkSql(`${quoteText(table)}::regclass`)},
+  const text = `select ${columnsMarkSql(`${quoteText(table)}::regclass`)}, ${wanted.more},
     ${names.map((name) => `k.${name}`).join(', ')}, v.rank, v.epoch::text, v.hlc::text, v.origin, v.counter::text,
     v.clock, v.seen, v.deleted, v.shard, v.request, v.crdt,
       (select jsonb_agg(${conflictJsonSql('c')}) from pgquorum.conflict c where c.collection = ${collection}
       and c.key = ${keyExpression} and c.state = 'open') as losers,
       ${requests === 'all' ? requestsSql(collection, keyExpression) : 'null'} as requests,
       ${binaryColumnsSql(source, 't')}
-    from ${wanted}
+    from ${wanted.sql}
     join pgquorum.${quoteName(`version_${source.collection}`)} v on ${match('v')}
     left join ${table} t on ${match('t')}`;
-  const values = [
-    ...keyColumns.map((_, at) => (one ? keys[0]![at] : keys.map((key) => key[at]))),
-    source.collection,
-  ];
   const name = nameOf?.(text);
-  const result = await client.query<StateRow>({
+  const { rows } = await client.query<StateRow>({
     ...(name === undefined ? {} : { name }),
     text,
-    values,
+    values: [...wanted.values, source.collection],
     rowMode: 'array',
   });
-  if (result.rows.some(([mark]) => mark !== source.columnsMark)) throw new ColumnsChanged(source);
+  if (rows.some(([mark]) => mark !== source.columnsMark)) throw new ColumnsChanged(source);
   const blocks = new Base64Blocks();
-  return new Map(
-    result.rows
-      .map((row) => toChange(source, row.slice(1), blocks))
-      .map((change) => [keyText(change.key), change]),
-  );
+  const states = rows.map((row) => toChange(source, row.slice(2), blocks));
+  return {
+    states: new Map(states.map((state) => [keyText(state.key), state])),
+    hasMore: rows[0]?.[1] === true,
+  };
 }
 
 /**

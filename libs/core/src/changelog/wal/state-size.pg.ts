@@ -30,6 +30,21 @@ export function stateSizeSql(source: PublishedCollection): string {
 }
 
 /**
+ * SQL query for keys that are given as one array of texts for each key column. For each key that has a version, it
+ * returns the texts k0, k1 and so on, its `place` in the arrays, and the `bytes` of its state.
+ */
+export function keySizesSql(source: PublishedCollection): string {
+  const { keyColumns, keyTypes } = source;
+  const names = keyColumns.map((_, at) => `k${at}`).join(', ');
+  const match = keyColumns.map((name, at) => `v.${quoteName(name)} = k.k${at}::${keyTypes[at]}`);
+  const same = keyColumns.map((name) => `t.${quoteName(name)} = v.${quoteName(name)}`);
+  return `select k.*, ${stateSizeSql(source)} as bytes
+    from unnest(${keyColumns.map((_, at) => `$${at + 1}::text[]`).join(', ')}) with ordinality k(${names}, place)
+      join pgquorum.${quoteName(`version_${source.collection}`)} v on ${match.join(' and ')}
+      left join ${quoteTable({ schema: source.schema, name: source.table })} t on ${same.join(' and ')}`;
+}
+
+/**
  * Splits `wanted` into parts, in the same order, so that the states of a part need at most `bytesMax` bytes. A larger
  * state gets a part of its own. Keys without a version count as zero bytes.
  */
@@ -40,16 +55,9 @@ export async function partsBySize<T extends { readonly key: KeyTexts }>(
   bytesMax: number,
 ): Promise<T[][]> {
   if (wanted.length < 2) return [[...wanted]];
-  const { keyColumns, keyTypes } = source;
-  const names = keyColumns.map((_, at) => `k${at}`).join(', ');
-  const match = keyColumns.map((name, at) => `v.${quoteName(name)} = k.k${at}::${keyTypes[at]}`);
-  const same = keyColumns.map((name) => `t.${quoteName(name)} = v.${quoteName(name)}`);
   const { rows } = await client.query<{ place: number; bytes: string }>(
-    `select k.place::int as place, (${stateSizeSql(source)})::text as bytes
-     from unnest(${keyColumns.map((_, at) => `$${at + 1}::text[]`).join(', ')}) with ordinality k(${names}, place)
-       join pgquorum.${quoteName(`version_${source.collection}`)} v on ${match.join(' and ')}
-       left join ${quoteTable({ schema: source.schema, name: source.table })} t on ${same.join(' and ')}`,
-    keyColumns.map((_, at) => wanted.map(({ key }) => key[at])),
+    `select s.place::int as place, s.bytes::text as bytes from (${keySizesSql(source)}) s`,
+    source.keyColumns.map((_, at) => wanted.map(({ key }) => key[at])),
   );
   const sizes = new Map(rows.map(({ place, bytes }) => [place - 1, Number(bytes)]));
   const parts: T[][] = [];

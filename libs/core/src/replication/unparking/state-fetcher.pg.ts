@@ -9,14 +9,14 @@
 import type pg from 'pg';
 import { OriginCatalog } from '../../changelog/wal/catalog.pg.ts';
 import { requireConfirmedOn } from '../../changelog/wal/confirmed.pg.ts';
-import { isRowless, isVisible, readStates, withRequest } from '../../changelog/wal/reread.pg.ts';
-import { partsBySize } from '../../changelog/wal/state-size.pg.ts';
+import { isRowless, isVisible, readFitting, withRequest } from '../../changelog/wal/reread.pg.ts';
 import { collectionEpochOf } from '../../collections/epoch.ts';
-import { changeBytes, keyText, type WriteChange } from '../../model/changes/change.ts';
+import { changeBytes, keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { closeClient, connect } from '../../postgres/connect.pg.ts';
-import { waitFlushed } from '../../postgres/flush.pg.ts';
+import { flushIfBehindSql } from '../../postgres/flush.pg.ts';
+import { settled } from '../../postgres/settled.ts';
 
 export interface Fetched {
   /** Maps a change to the state that must be applied in its place. */
@@ -62,7 +62,7 @@ export class StateFetcher implements AsyncDisposable {
     this.#bytesMax = bytesMax ?? bytesMaxDefault;
   }
 
-  /** `peers` are all other nodes that may still answer. The number of round trips does not depend on the keys. */
+  /** `peers` are all other nodes that may still answer. It takes one round trip for each node and collection. */
   async fetch(changes: readonly WriteChange[], peers: readonly Peer[]): Promise<Fetched> {
     const search: Search = { states: new Map(), undecided: new Set(), bytesLeft: this.#bytesMax };
     const origins = new Set(changes.map(({ version }) => version.dot.origin));
@@ -99,11 +99,13 @@ export class StateFetcher implements AsyncDisposable {
     const client = await connect(peer.address, {
       application: 'pgquorum fetch',
       patience: 'brief',
+      pipeline: true,
       answerWithinMs,
     });
     const link = { client, catalog: new OriginCatalog(client) };
     this.#links.set(peer.name, link);
-    await client.query(`set lock_timeout = ${lockTimeoutMs}`);
+    // `local`: a standby that is down must not delay the flush.
+    await client.query(`set lock_timeout = ${lockTimeoutMs}; set synchronous_commit = local`);
     await requireConfirmedOn(client, peer, AbortSignal.abort()); // the next call asks again, so this one does not wait
     await link.catalog.reload();
     return link;
@@ -134,23 +136,18 @@ async function readAt(
 ): Promise<boolean> {
   if (catalog.find(collection) === undefined) await catalog.reload();
   const byKey = Map.groupBy(wanted, ({ key }) => keyText(key));
-  const keys = [...byKey.values()].map((changes) => changes[0]!);
-  const parts = await catalog.reading(collection, (source) =>
-    partsBySize(client, source, keys, search.bytesLeft),
-  );
-  for (const part of parts ?? []) {
+  let left: readonly KeyTexts[] = [...byKey.values()].map((changes) => changes[0]!.key);
+  while (left.length > 0) {
     if (search.bytesLeft <= 0) return false;
-    const states = await catalog.reading(collection, async (source) => {
-      const read = await readStates(
-        client,
-        source,
-        part.map(({ key }) => key),
-        { requests: 'none' },
-      );
-      return [...read.values()].filter((state) => !isRowless(source, state));
+    const read = await catalog.reading(collection, async (source) => {
+      const [found] = await settled([
+        readFitting(client, source, left, search.bytesLeft),
+        client.query(flushIfBehindSql),
+      ]);
+      return { ...found, states: [...found.states.values()].filter((state) => !isRowless(source, state)) };
     });
-    await waitFlushed(client);
-    for (const state of states ?? []) {
+    left = read?.left ?? [];
+    for (const state of read?.states ?? []) {
       const covered = byKey.get(keyText(state.key))!.filter((change) => replaces(state, change));
       for (const change of covered) search.states.set(change, withRequest(state, change));
       if (covered.length > 0) search.bytesLeft -= changeBytes(state);
