@@ -36,9 +36,9 @@ export class EdgeProgress {
     return Math.max(0, this.#writtenMs + everyMs - performance.now());
   }
 
-  /** Whether progress should be written now by an edge that writes rows anyway, or by one that does not. */
-  isDue(edge: 'busy' | 'idle'): boolean {
-    return performance.now() >= this.#writtenMs + (edge === 'busy' ? this.#busyMs : this.#idleMs);
+  /** Whether progress should be written now by an edge that writes rows anyway. */
+  get isDue(): boolean {
+    return performance.now() >= this.#writtenMs + this.#busyMs;
   }
 
   /** Makes progress due more often for a short time, because a caller waits for it. */

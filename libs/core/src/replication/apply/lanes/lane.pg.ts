@@ -26,12 +26,11 @@ import {
 import { storeDeadLetter, park, pauseCollection, type ApplyItem } from '../parking/parking.pg.ts';
 import { changesOf, collectionsOf, Waits } from '../parking/waits.ts';
 import type { ProgressMark } from '../reached.ts';
-import { nothingWritten, type ApplyCounts } from '../target/outcomes.ts';
+import type { ApplyCounts } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { applyTransaction, writeProgressAlone } from '../transaction/transaction.pg.ts';
 import { mayBeFlushedLater } from './early-commits.ts';
 import { progressMarks, type EdgeProgress } from './edge-progress.ts';
-import { KnownWrites } from './known-writes.pg.ts';
 import { LaneSession, type LaneSessionOptions } from './lane-session.pg.ts';
 import type { Run } from './run.ts';
 import type { SourceTransaction } from './transaction-queue.ts';
@@ -87,7 +86,6 @@ const turnLost = new Error('an earlier run must go first');
 export class Lane {
   readonly #options: LaneOptions;
   readonly #connection: LaneSession;
-  readonly #knownWrites = new KnownWrites();
 
   constructor(options: LaneOptions) {
     this.#options = options;
@@ -136,13 +134,12 @@ export class Lane {
       waitedMs += performance.now() - since;
     };
     const written = progressMarks(marks, changes);
-    const left = await this.#knownWrites.without(session, changesOf(transactions));
-    const counts = await this.#write(left, written, turn);
+    const counts = await this.#write(changesOf(transactions), written, turn);
     edge.progress.reach(marks);
     edge.progress.count(changes);
     edge.progress.written(written);
     const tookMs = performance.now() - began - waitedMs;
-    onApplied({ ...counts, skipped: counts.skipped + changes - left.length }, tookMs);
+    onApplied(counts, tookMs);
     return tookMs;
   }
 
@@ -268,17 +265,15 @@ export class Lane {
     const { progress } = edge;
     const { marks } = head.run.taken;
     const began = performance.now();
-    const isDue = (when: 'busy' | 'idle'): boolean => this.#connection.isDraining || progress.isDue(when);
-    const left = await this.#knownWrites.without(this.#connection.current!, changes);
-    const writes = left.length > 0 || (isAll && isDue('idle'));
-    const written = writes && isAll && isDue('busy') ? progress.toWrite(marks, changes.length) : [];
-    const counts = writes ? await this.#write(left, written) : nothingWritten;
+    const isDue = isAll && (this.#connection.isDraining || progress.isDue);
+    const written = isDue ? progress.toWrite(marks, changes.length) : [];
+    const counts = await this.#write(changes, written);
     if (isAll) progress.reach(marks);
     progress.count(changes.length);
     progress.written(written);
     const tookMs = performance.now() - began;
     if (isAll) head.appliedInMs = tookMs;
-    onApplied({ ...counts, skipped: counts.skipped + changes.length - left.length }, tookMs);
+    onApplied(counts, tookMs);
   }
 
   async #write(

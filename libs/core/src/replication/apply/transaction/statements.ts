@@ -183,12 +183,6 @@ function eachWrite(table: TargetTable, where: string): string {
     cross join lateral (select from ${versionTable(table)} v where ${match} and ${where} offset 0) v`;
 }
 
-/** Returns the positions of keys whose version is still the given write. */
-export const knownWritesSql = perTable(
-  (table) => `select u.place::int as place
-    from ${eachWrite(table, 'v.origin = u.origin and v.counter = u.counter')}`,
-);
-
 /**
  * Returns the positions of writes that the node has seen. If there are any, the commit of this statement waits until
  * they are on disk (flushSql).
