@@ -128,6 +128,38 @@ test('an idle cluster is active, and has no lag', async () => {
   });
 });
 
+test('batches are counted by their way', async () => {
+  const ways = async (): Promise<number[]> => {
+    const text = await metricsAt(port());
+    const labels = { origin: 'n1', target: 'n2' };
+    return ['short', 'long', 'refused'].map(
+      (way) => metricIn(text, 'pgquorum_apply_batches_total', { ...labels, way }) ?? 0,
+    );
+  };
+  const waysAfter = async (statement: string): Promise<number[]> => {
+    const before = await ways();
+    await gateway.sql(0, statement);
+    return eventually('the batch is counted', async () => {
+      const added = (await ways()).map((count, at) => count - before[at]!);
+      return added.some((count) => count > 0) && added;
+    });
+  };
+  await activeAgain();
+  expect(await waysAfter(`insert into docs (id) values ('way')`)).toEqual([1, 0, 0]);
+  // The session learns of the trigger only from the refusal.
+  await gateway.sql(
+    1,
+    `create trigger idle before update on docs for each row execute function suppress_redundant_updates_trigger();
+    alter table docs enable always trigger idle`,
+  );
+  try {
+    expect(await waysAfter(`update docs set metadata = '{"n": 1}' where id = 'way'`)).toEqual([0, 0, 1]);
+    expect(await waysAfter(`delete from docs where id = 'way'`)).toEqual([0, 1, 0]);
+  } finally {
+    await gateway.sql(1, 'drop trigger idle on docs');
+  }
+});
+
 test('what an edge applies is counted and timed, and a loop that breaks is counted and runs again', async () => {
   await activeAgain();
   const before = { written: await counted('changes_applied_total', 'written'), batches: await batches() };

@@ -15,6 +15,7 @@ import { kafkaAvailable } from '#testing/kafka-jars.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator } from '../../apps/replicator/src/app.module.ts';
 import { readTopicToEnd } from '../../apps/replicator/src/change-log.ts';
+import { countedRowByRow } from '../apply/whole.ts';
 import { BatchSource } from '../changelog/log-batches.ts';
 import { settingsFor } from '../support/gateway-fixture.ts';
 
@@ -100,6 +101,7 @@ describeWithKafka('through Kafka', () => {
 
   test('a transfer is whole although one of its accounts was closed before the feed read it', async () => {
     const [origin, , locker] = clients;
+    const counted = countedRowByRow();
     await transfer('a', 'b', 10);
     await origin.query('begin');
     await transfer('a', 'c', 80);
@@ -111,6 +113,7 @@ describeWithKafka('through Kafka', () => {
     await locker.query('rollback');
     expect(seen).toBe('80 90 130');
     await eventually('the account is closed', async () => (await balances()) === '90 210');
+    expect(counted()).toEqual({});
   });
 
   test('a node is lost in the middle of a transaction: nothing of it is applied, and nobody waits for it', async () => {

@@ -4,8 +4,8 @@ import type { NodeNumber } from '../../../model/clocks/dot.ts';
 import { TransactionQueue } from './transaction-queue.ts';
 
 const origin = 1 as NodeNumber;
-/** The queue reads only the key of a change. Each counts as 200 bytes. */
-const changeOf = (key: string): DataChange => ({ kind: 'conflict', collection: 'docs', key: [key] }) as never;
+/** The queue needs only the key of a change. Each counts as 200 bytes. */
+const changeOf = (key: string): DataChange => ({ kind: 'write', collection: 'docs', key: [key] }) as never;
 
 const batch = (keys: string, position: number | null, rowByRow?: RowByRow): LogBatch => ({
   origin,
@@ -53,4 +53,11 @@ test('rows of several partitions go one by one, fetched states stay together, an
     batch('de', 2),
   );
   expect([take(10), counted]).toEqual([[['a', 'b', 'cde'], 2n], { partitions: 2, fetched: 3 }]);
+});
+
+test('changes that come as their transaction wrote them do not count as fetched', () => {
+  const written = (key: string) => ({ ...changeOf(key), base: null });
+  const changes = [written('a'), { ...changeOf('b'), original: written('b') }, changeOf('c')] as DataChange[];
+  const { counted, take } = queueOf({ ...batch('', 1, 'fetched'), changes });
+  expect([take(10), counted]).toEqual([[['abc'], 1n], { fetched: 1 }]);
 });

@@ -109,7 +109,13 @@ export class TransactionQueue {
   #enter(open: Incomplete, commit: Commit): void {
     const { changes, bytes, rowByRow } = open;
     if (changes.length === 0) return;
-    if (rowByRow !== undefined) this.#options.onRowByRow(rowByRow, changes.length);
+    // The flag also serves consumers, who may get a later delete where nodes get its `original`. A state that was read
+    // from the table has no base.
+    const counted =
+      rowByRow === 'fetched'
+        ? changes.filter((one) => one.kind === 'write' && one.base === undefined)
+        : changes;
+    if (rowByRow !== undefined) this.#options.onRowByRow(rowByRow, counted.length);
     const push = (some: readonly DataChange[], size: number, isWhole: boolean): number =>
       this.#entries.push({
         kind: 'transaction',
