@@ -2,7 +2,6 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { Regions } from '#embedded/regions.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { eventually } from '#testing/wait.ts';
 import { startGateway, type NodeUrl, type TestGateway } from '../support/gateway-fixture.ts';
 
 const dimension = 4000;
@@ -19,7 +18,7 @@ beforeAll(async () => {
   regions = await Regions.of(cluster.servers.map(({ name, url, zone }) => ({ name, url, zone })));
   // The gateway is far from both nodes, so its reads are counted too.
   const nodes = [regions.seenFrom('n2')[0]!, regions.seenFrom('n1')[1]!];
-  gateway = await startGateway({ nodes, cluster: cluster.cluster });
+  gateway = await startGateway({ nodes, cluster: cluster.cluster, env: { PGQUORUM_ZONE: 'z2' } });
 });
 
 afterAll(async () => {
@@ -37,9 +36,21 @@ async function put(id: string, seed: number, level = 'all'): Promise<[home: numb
   return (body as { results: { coordinator: string }[] }).results[0]!.coordinator === 'n1' ? [0, 1] : [1, 0];
 }
 
-async function patch(id: string, body: object): Promise<void> {
-  const answer = await gateway.send('PATCH', `/v1/collections/docs/vectors/${id}?consistency=all`, { body });
-  expect(answer).toMatchObject({ status: 200 });
+async function patch(id: string, body: object, coordinator = 'primary'): Promise<void> {
+  const path = `/v1/collections/docs/vectors/${id}?consistency=all&coordinator=${coordinator}`;
+  expect(await gateway.send('PATCH', path, { body })).toMatchObject({ status: 200 });
+}
+
+/** Some patches also pay for new connections, their statements, and the checks of the nodes. */
+async function expectCheap(send: (turn: number) => Promise<void>): Promise<void> {
+  let leastBytes = Infinity;
+  for (let turn = 0; turn < 100 && leastBytes >= vectorBytes / 2; turn++) {
+    regions.clearTraffic();
+    await send(turn);
+    const { bytesToClient, bytesToServer } = regions.traffic();
+    leastBytes = Math.min(leastBytes, bytesToClient + bytesToServer);
+  }
+  expect(leastBytes).toBeLessThan(vectorBytes / 2);
 }
 
 /** Compares rows too, because a wrong delta leaves the versions equal. */
@@ -60,19 +71,21 @@ const kinds = [
 
 test.each(kinds)('a patch of %s neither reads nor sends the vector', async (id, bodyOf) => {
   await put(id, 1);
-  const bytesOf = async (turn: number): Promise<number> => {
-    regions.clearTraffic();
-    await patch(id, bodyOf(turn));
-    const { bytesToClient, bytesToServer } = regions.traffic();
-    return bytesToClient + bytesToServer;
-  };
-  // Some patches also pay for new connections, their statements, and the checks of the nodes.
-  let turn = 0;
-  await eventually(
-    'a patch costs less than half a vector',
-    async () => (await bytesOf(turn++)) < vectorBytes / 2,
-  );
+  await expectCheap((turn) => patch(id, bodyOf(turn)));
   await expectAlike();
+});
+
+test('a node that is not the first of the shard reads the vector before a patch only if it lacks it', async () => {
+  let keys = 0;
+  while ((await put(`nearest-${keys}`, 1))[0] !== 0) keys += 1;
+  const id = `nearest-${keys}`;
+  await put(id, 2, 'one');
+  await patch(id, ofMetadata(0), 'nearest');
+  expect(await cluster.query(0, 'select origin from pgquorum.version_docs where id = $1', [id])).toEqual([
+    { origin: 2 },
+  ]);
+  await expectAlike();
+  await expectCheap((turn) => patch(id, ofMetadata(turn), 'nearest'));
 });
 
 test.each(kinds)(

@@ -1,5 +1,5 @@
 /**
- * Leaves out of a state what a patch has not changed, when the gateway sends the patch to a replica itself. Pure.
+ * Leaves values out of a state that the gateway sends to a replica before or after a patch. Pure.
  *
  * The result has the form of a change in the log, and the replica follows the same rule (model/changes/delta.ts). If it
  * lacks the values, it writes nothing, and the gateway sends the whole state.
@@ -9,13 +9,13 @@ import type { TableImage, WriteChange } from '../../model/changes/change.ts';
 import { sameDot, type Dot } from '../../model/clocks/dot.ts';
 
 /**
- * Describes the row of the version `dot`, which a patch has left.
- * - `column`: this column has the same value as in the version `base`.
- * - `row`: the patch had only operations on CRDT fields, so the version is older than the patch.
+ * The values that the replica is expected to have, as long as the key has the version `dot`.
+ * - `column`: this column, which has the same value in the version `base`.
+ * - `row`: the whole row, for example after operations on CRDT fields. Without `dot`, that of any version.
  */
 export type Unchanged =
   | { readonly kind: 'column'; readonly dot: Dot; readonly base: Dot; readonly column: string }
-  | { readonly kind: 'row'; readonly dot: Dot };
+  | { readonly kind: 'row'; readonly dot?: Dot };
 
 /** Returns the table without the columns that need not be read. */
 export function withoutUnchanged(source: PublishedCollection, unchanged: Unchanged): PublishedCollection {
@@ -31,9 +31,14 @@ export function withoutUnchanged(source: PublishedCollection, unchanged: Unchang
  */
 export function deltaOf(state: WriteChange, table: TableImage, unchanged: Unchanged): WriteChange | null {
   const { version, row, seen, losers } = state;
-  if (row === null || losers.length > 0 || !sameDot(version.dot, unchanged.dot)) return null;
+  if (row === null || losers.length > 0 || !sameDot(version.dot, unchanged.dot ?? version.dot)) return null;
   if (unchanged.kind === 'row')
-    return seen === null ? null : { ...state, row: null, base: { dot: version.dot, seen: version.clock } };
+    return {
+      ...state,
+      row: null,
+      seen: seen ?? version.clock,
+      base: { dot: version.dot, seen: version.clock },
+    };
   const read = new Map(row.table.columns.map(({ name }, at) => [name, row.values[at]]));
   const values = table.columns.map(({ name }) => read.get(name));
   return { ...state, row: null, delta: { table, values }, base: { dot: unchanged.base } };

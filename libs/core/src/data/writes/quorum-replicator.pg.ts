@@ -198,23 +198,24 @@ export class QuorumReplicator {
       deadline,
       expected: expectHolders(collection, [item], nodes),
     };
-    const others = everyReplica(sets).flatMap((name) => nodes.byName(name) ?? []);
-    const asked = others
-      .filter((other) => other !== node && other.isUp)
-      .map(async (other) => {
-        const states = await this.#states.read(other, wanted).catch((cause: unknown) => {
-          if (isStaleMap(cause) || isTableBusy(cause)) refusal = cause;
+    const bringFrom = async (other: Node, unchanged?: Unchanged): Promise<void> => {
+      const states = await this.#states.read(other, { ...wanted, unchanged }).catch((cause: unknown) => {
+        if (isStaleMap(cause) || isTableBusy(cause)) refusal = cause;
+        throw cause;
+      });
+      if (states.size > 0)
+        await this.#states.send(node, collection, [...states.values()], deadline).catch((cause: unknown) => {
+          if (cause instanceof RowsNeeded && unchanged !== undefined) return bringFrom(other);
+          refusal = cause;
           throw cause;
         });
-        if (states.size > 0)
-          await this.#states
-            .send(node, collection, [...states.values()], deadline)
-            .catch((cause: unknown) => {
-              refusal = cause;
-              throw cause;
-            });
-        answered.add(other.name);
-      });
+      answered.add(other.name);
+    };
+    // Usually the node has the row, so the row is read only if it does not.
+    const asked = everyReplica(sets)
+      .flatMap((name) => nodes.byName(name) ?? [])
+      .filter((other) => other !== node && other.isUp)
+      .map((other) => bringFrom(other, { kind: 'row' }));
     await enough(asked, () => isEnough() || isStaleMap(refusal));
     if (isEnough()) return;
     throw (

@@ -41,7 +41,7 @@ export interface StatesWanted {
   readonly durable: ReadonlySet<string>;
   readonly deadline: Deadline;
   readonly expected: ExpectedTopology | null;
-  /** For the key of a patch. Its state is returned without these values, if that is possible. */
+  /** The states are returned without these values, if that is possible. */
   readonly unchanged?: Unchanged | undefined;
 }
 
