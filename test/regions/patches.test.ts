@@ -56,7 +56,7 @@ async function expectCheap(send: (turn: number) => Promise<void>): Promise<void>
 /** Compares rows too, because a wrong delta leaves the versions equal. */
 async function expectAlike(): Promise<void> {
   const sql = `select id, md5(t::text) as row, v.origin, v.counter, v.seen, v.crdt,
-      array(select md5(c.loser_row::text) from pgquorum.conflict c where c.key = id and c.state = 'open') as losers
+      array(select md5(c.loser_row::text) from pgquorum.conflict c where c.key = t.id and c.state = 'open') as losers
     from docs t join pgquorum.version_docs v using (id) order by id`;
   expect(await cluster.query(1, sql)).toEqual(await cluster.query(0, sql));
 }

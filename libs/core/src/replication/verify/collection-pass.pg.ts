@@ -376,7 +376,8 @@ export class CollectionPass implements AsyncDisposable {
   async #overdue(late: readonly Confirmed[]): Promise<readonly Confirmed[]> {
     const { silentMs } = this.#options;
     if (silentMs === undefined || late.length === 0) return late;
-    const silent = this.#unreachable.difference(await heardWithin(this.nodes, silentMs));
+    const heard = await heardWithin(this.nodes, silentMs);
+    const silent = new Set([...this.#unreachable].filter((origin) => !heard.has(origin)));
     return late.filter((one) => lacksOnly(one, silent));
   }
 
