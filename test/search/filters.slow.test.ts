@@ -248,7 +248,8 @@ const forNow = { everyMs: 200 };
 
 /**
  * The vectors are in groups that are far from each other. When all rows are replaced and vacuum removes the old ones,
- * the graph of the index breaks into separate parts.
+ * the graph of the index breaks into separate parts. A check takes a sample, so it may overlook a single group that is
+ * cut off. It cannot overlook 15 of 20.
  */
 const breakIndex = (few: TestGateway): Promise<unknown> =>
   eventually(
@@ -262,24 +263,24 @@ const breakIndex = (few: TestGateway): Promise<unknown> =>
          on conflict (id) do update set embedding = excluded.embedding`,
       );
       await few.sql(0, 'vacuum groups');
-      return (await leastReached(few)) < 1500;
+      return (await reachedByGroup(few)).filter((reached) => reached < 1500).length >= 15;
     },
     forNow,
   );
 
-/** Searches close to some rows for all 2,000 rows, and returns the smallest number that was found. */
-const leastReached = ({ nodes }: TestGateway): Promise<number> =>
+/** Searches close to a row of each group for all 2,000 rows, and returns the numbers that were found. */
+const reachedByGroup = ({ nodes }: TestGateway): Promise<number[]> =>
   withConnection(nodes[0]!, { application: 'a test' }, async (client) => {
     // With these settings, only the index can return rows in order.
     await client.query(
       'set enable_sort = off; set hnsw.iterative_scan = relaxed_order; set hnsw.scan_mem_multiplier = 12',
     );
     const { rows } = await client.query<{ reached: number }>(
-      `select min(f.reached)::int as reached from (select embedding from groups where id::int <= 20) n,
+      `select f.reached::int from (select embedding from groups where id::int <= 20) n,
          lateral (select count(*) as reached from (select from groups order by embedding <=> n.embedding
          limit 2000) r) f`,
     );
-    return rows[0]!.reached;
+    return rows.map(({ reached }) => reached);
   });
 
 test('an index that misses rows is rebuilt, gives way to other work meanwhile, and leaves nothing behind', async () => {
@@ -317,8 +318,8 @@ test('an index that misses rows is rebuilt, gives way to other work meanwhile, a
       ),
     );
     await few.sql(0, 'alter table groups add column note text');
-    await eventually('it is tried again', async () => (await rebuilding()).length === 1, forNow);
-    await few.sql(0, 'select pg_terminate_backend($1)', [(await rebuilding())[0]!.pid]);
+    const { pid } = await eventually('it is tried again', async () => (await rebuilding())[0], forNow);
+    await few.sql(0, 'select pg_terminate_backend($1)', [pid]);
     await followAdvice(few, { code: 'index_broken', node: 'n1', cause: 'lock' }, ({ says }) =>
       few.sql(0, says(/select pg_terminate_backend\(\d+\)/)),
     );
@@ -329,7 +330,7 @@ test('an index that misses rows is rebuilt, gives way to other work meanwhile, a
       collection: 'groups',
       whole: true,
     });
-    expect(await leastReached(few)).toBeGreaterThan(1950);
+    expect(Math.min(...(await reachedByGroup(few)))).toBeGreaterThan(1950);
     expect(
       await few.sql(
         0,
