@@ -103,7 +103,7 @@ begin
       from pg_stat_activity a
       where a.datname = current_database() and a.usename = session_user and a.application_name in (
         'pgquorum heartbeat', 'pgquorum heartbeat, disk full', 'pgquorum gateway commits', 'pgquorum control',
-        'pgquorum locks')
+        'pgquorum locks', 'pgquorum identity')
     ) a where a.hangs or a.application_name = 'pgquorum heartbeat, disk full');
 end
 $$;

@@ -4,7 +4,7 @@
  */
 import { existsSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
-import { afterAll, beforeAll, beforeEach, expect, test } from '@jest/globals';
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from '@jest/globals';
 import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
 import type { HealthProblem } from '#core/health/problems/problem.ts';
 import { withConnection } from '#core/postgres/connect.pg.ts';
@@ -70,6 +70,12 @@ beforeEach(async () => {
     async () =>
       (await gateway.send('POST', '/v1/cluster/leader/transfer', { body: { to: 'n1' } })).status === 200,
   );
+});
+
+// If a test has failed, the next one must not wait for a node that still cannot write.
+afterEach(async () => {
+  for (const setting of ['synchronous_standby_names', 'default_transaction_read_only'])
+    await alterSystem(`reset ${setting}`);
 });
 
 /** Call this right after n1 has lost the ability to write. */
@@ -143,10 +149,11 @@ test('a node whose commits hang counts as down, and its sessions do not pile up'
   // Loops give up and try again. Each attempt of one of them is a line in the log.
   await eventually('many attempts have ended', () => {
     const log = readFileSync(servers.nodes[0]!.logFile, 'utf8');
-    return log.split('canceling statement due to lock timeout').length > (long ? 30 : 4);
+    return log.split('canceling statement due to lock timeout').length > (long ? 30 : 8);
   });
+  // The loops of three nodes use n1. Each may have one session that it has given up, and one new one.
   const piled = await asSuper(`select application_name, wait_event, count(*) from pg_stat_activity
-    where wait_event in ('SyncRep', 'transactionid', 'tuple') group by 1, 2 having count(*) > 3`);
+    where wait_event in ('SyncRep', 'transactionid', 'tuple') group by 1, 2 having count(*) > 6`);
   expect(piled).toEqual([]);
   await followAdvice(gateway, { code: 'node_commits_hang', node: 'n1' }, async ({ says }) => {
     await asSuper(says(/alter system set synchronous_standby_names = ''/));
