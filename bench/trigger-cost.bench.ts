@@ -3,6 +3,8 @@
  * into the same table without triggers, on the same server. Bulk: batches of 500 on two connections. Single: one row
  * per transaction on eight connections.
  *
+ * A third table shows what the base costs: it is a collection whose version table does not log its old rows.
+ *
  *     npx node dist/bench/trigger-cost.bench.js [bulk] [single]
  */
 import type pg from 'pg';
@@ -22,12 +24,13 @@ import {
 } from './setup/servers.ts';
 import { RowSource, rowId, upsertMany, upsertOne, type Batch } from './setup/rows.ts';
 
-type Table = 'plain' | 'versioned';
+const tables = ['plain', 'versioned', 'baseless'] as const;
+type Table = (typeof tables)[number];
 
 interface Workload {
   readonly title: string;
   readonly connections: number;
-  /** The number of rows that are written to one table before the other table is next. */
+  /** The number of rows that are written to one table before the next table has its turn. */
   readonly blockRows: number;
   /** Creates all data of a block. The returned function sends it. */
   prepare(source: RowSource, prefix: string): (clients: readonly pg.Client[], table: Table) => Promise<void>;
@@ -82,6 +85,7 @@ async function share<T>(
 interface Rates {
   readonly plain: number[];
   readonly versioned: number[];
+  readonly baseless: number[];
   /** Processor time of the whole phase in ms. */
   readonly cpuMs: Record<Table, { server: number; client: number; rows: number }>;
 }
@@ -89,13 +93,15 @@ interface Rates {
 const noRates = (): Rates => ({
   plain: [],
   versioned: [],
+  baseless: [],
   cpuMs: {
     plain: { server: 0, client: 0, rows: 0 },
     versioned: { server: 0, client: 0, rows: 0 },
+    baseless: { server: 0, client: 0, rows: 0 },
   },
 });
 
-/** Alternates between short blocks for each table, so that other load on the machine affects both equally. */
+/** Alternates between short blocks for each table, so that other load on the machine affects all equally. */
 async function measure(
   clients: readonly pg.Client[],
   source: RowSource,
@@ -103,8 +109,8 @@ async function measure(
 ): Promise<void> {
   const { workload, node, round, rates } = options;
   for (let block = 0; block < blocks; block += 1) {
-    const order = block % 2 === 0 ? (['plain', 'versioned'] as const) : (['versioned', 'plain'] as const);
-    for (const table of order) {
+    const rotated = tables.map((_, at) => tables[(at + block + round) % tables.length]!);
+    for (const table of block % 2 === 0 ? rotated : rotated.toReversed()) {
       const send = workload.prepare(source, `r${round}b${block}`);
       const serverBeganMs = serverCpuMs(node);
       const clientBegan = process.cpuUsage();
@@ -127,11 +133,13 @@ async function run(workload: Workload): Promise<void> {
   const [node] = servers.nodes;
   await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
   await makeCollection(servers.nodes, 'versioned', noIndex);
+  await makeCollection(servers.nodes, 'baseless', noIndex);
   const clients = await Promise.all(
     Array.from({ length: connections }, () => connect(node!, { application: 'bench' })),
   );
   try {
     await makePlainTable(clients[0]!, 'plain', noIndex);
+    await clients[0]!.query('alter table pgquorum.version_baseless replica identity default');
     const source = await RowSource.of(clients[0]!);
     const found: Record<'inserting' | 'updating', Rates> = {
       inserting: noRates(),
@@ -173,7 +181,7 @@ function reportCpu(phase: string, { cpuMs }: Rates): void {
     });
 }
 
-function report(phase: string, { plain, versioned }: Rates): void {
+function report(phase: string, { plain, versioned, baseless }: Rates): void {
   const ratio = median(versioned.map((found, block) => found / plain[block]!));
   show({ name: `${phase}, plain table`, value: `${whole(median(plain))} rows/s` });
   show({
@@ -182,6 +190,14 @@ function report(phase: string, { plain, versioned }: Rates): void {
     ratio,
     against: 'plain',
     goal: { text: `at least 0.85${ratio < 0.8 ? ' (under 0.80 is a failure)' : ''}`, met: ratio >= 0.85 },
+  });
+  const withBase = median(versioned.map((found, block) => found / baseless[block]!));
+  show({
+    name: `${phase}, collection`,
+    value: `${whole(median(versioned))} rows/s`,
+    ratio: withBase,
+    against: 'one without the base',
+    goal: { text: 'at least 0.97', met: withBase >= 0.97 },
   });
 }
 
