@@ -100,8 +100,13 @@ describe.each(logs)('through %s', (log) => {
       await replicator.app.close();
       replicator = await start();
       await limited();
+      // Both voters have just started, and only a leader can change the limit.
+      await eventually(
+        'the cluster decides again',
+        async () => (await put(gateway, { bytesPerSecond: limit })).status === 200,
+      );
       await write(gateway, 'b', 6 * rows);
-      expect((await put(gateway, { bytesPerSecond: null })).status).toBe(200);
+      expect(await put(gateway, { bytesPerSecond: null })).toMatchObject({ status: 200 });
       const lifted = performance.now();
       await eventually('the rest has arrived', async () => (await arrived(gateway)) === 7 * rows + 1);
       expect((performance.now() - lifted) / 1000).toBeLessThan((6 * rows * rowBytes) / limit);
