@@ -39,10 +39,15 @@ const requireHttp = {
 };
 
 /**
- * The Kafka client has its own file, which is loaded only by processes that connect to Kafka. Loading it takes as long
- * as loading the rest. esbuild's `splitting` cannot do this, because it changes the order in which modules run.
+ * Each of these packages has its own file, which is loaded only by processes that use it. Loading the client of Kafka or
+ * of S3 takes as long as loading the rest. esbuild's `splitting` cannot do this, because it changes the order in which
+ * modules run.
  */
-const kafka = { name: '@platformatic/kafka', file: join(root, 'dist/kafka-client.mjs') };
+const loadedLater = [
+  { name: '@platformatic/kafka', file: 'kafka-client.mjs' },
+  { name: '@aws-sdk/client-s3', file: 's3-client.mjs', mainFields: ['module', 'main'] },
+  { name: 'age-encryption', file: 'age-encryption.mjs' },
+];
 
 const common = {
   allowOverwrite: true,
@@ -50,7 +55,7 @@ const common = {
   platform: 'node',
   format: 'esm',
   target: 'node22',
-  external: [...withFiles, ...optional, '*/kafka-client.mjs'],
+  external: [...withFiles, ...optional, ...loadedLater.map(({ file }) => `*/${file}`)],
   // CommonJS packages in the bundle need `require` for Node's own modules.
   banner: {
     js: `import { createRequire as __createRequire } from 'node:module';
@@ -60,11 +65,17 @@ const require = __createRequire(import.meta.url);`,
   logLevel: 'warning',
 };
 
-await build({
-  ...common,
-  stdin: { contents: `export * from '${kafka.name}';`, resolveDir: root },
-  outfile: kafka.file,
-});
+await Promise.all(
+  loadedLater.map(({ name, file, mainFields }) =>
+    build({
+      ...common,
+      stdin: { contents: `export * from '${name}';`, resolveDir: root },
+      outfile: join(root, 'dist', file),
+      // The names that a CommonJS package exports are not known to `export *`.
+      ...(mainFields && { mainFields }),
+    }),
+  ),
+);
 
 for (const app of ['gateway', 'replicator']) {
   const entry = join(root, 'dist/apps', app, 'src/process.js');
@@ -72,7 +83,9 @@ for (const app of ['gateway', 'replicator']) {
     ...common,
     entryPoints: [entry],
     outfile: entry,
-    alias: { [kafka.name]: relative(dirname(entry), kafka.file) },
+    alias: Object.fromEntries(
+      loadedLater.map(({ name, file }) => [name, relative(dirname(entry), join(root, 'dist', file))]),
+    ),
     // Function names are not kept, because esbuild would set the name of each closure whenever it is created. That
     // takes 5 % of the processor time of a replicator. Class names in logs and in Nest stay the same, or get a number
     // appended.

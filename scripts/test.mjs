@@ -112,6 +112,8 @@ function missingTools() {
   const found = new Map([
     ['containers', isDaily ? undefined : dockerProblem()],
     ['kafka', kafkaProblem()],
+    ['s3', isDaily ? undefined : programProblem(['weed', 'version'], 'SeaweedFS', 'conda-forge: seaweedfs')],
+    ['age', programProblem(['age', '--version'], 'age', 'Debian: apt-get install age')],
     ...named.map((name) => [name, 'PGQUORUM_TEST_SKIP names it']),
   ]);
   return new Map([...found].filter(([, reason]) => reason !== undefined));
@@ -121,6 +123,10 @@ function dockerProblem() {
   const answer = spawnSync('docker', ['version', '--format', '{{.Server.Version}}'], { timeout: 15_000 });
   if (answer.error?.code === 'ENOENT') return 'Docker is not installed (Debian: apt-get install docker.io)';
   return answer.status === 0 ? undefined : 'no Docker daemon answers';
+}
+
+function programProblem([program, ...args], name, where) {
+  return spawnSync(program, args).status === 0 ? undefined : `${name} is not installed (${where})`;
 }
 
 function kafkaProblem() {

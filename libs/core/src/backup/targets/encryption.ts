@@ -10,11 +10,11 @@ const firstLine = Buffer.from('age-encryption.org/v1\n');
 
 export class Encryption {
   readonly recipients: readonly string[];
-  private readonly identityFile: string | undefined;
+  readonly #identityFile: string | undefined;
 
   constructor(recipients: readonly string[], identityFile: string | undefined) {
     this.recipients = recipients;
-    this.identityFile = identityFile;
+    this.#identityFile = identityFile;
   }
 
   async *encrypt(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array, void> {
@@ -44,17 +44,14 @@ export class Encryption {
         if (head.length > 0) yield head;
         yield* stored;
       })();
-      yield* head.subarray(0, firstLine.length).equals(firstLine) ? this.decrypted(whole, file) : whole;
+      yield* head.subarray(0, firstLine.length).equals(firstLine) ? this.#decrypted(whole, file) : whole;
     } finally {
       await stored.return();
     }
   }
 
-  private async *decrypted(
-    stored: AsyncIterable<Uint8Array>,
-    file: string,
-  ): AsyncGenerator<Uint8Array, void> {
-    const decrypter = await this.decrypter(file);
+  async *#decrypted(stored: AsyncIterable<Uint8Array>, file: string): AsyncGenerator<Uint8Array, void> {
+    const decrypter = await this.#decrypter(file);
     try {
       yield* await decrypter.decrypt(ReadableStream.from(stored));
     } catch (cause) {
@@ -63,7 +60,7 @@ export class Encryption {
       if (message.startsWith('no identity matched'))
         throw keyMissing(
           file,
-          `no key in ${this.identityFile} fits. Add the private key of the backup to that file`,
+          `no key in ${this.#identityFile} fits. Add the private key of the backup to that file`,
         );
       throw new PgquorumError(
         'backup_damaged',
@@ -74,8 +71,8 @@ export class Encryption {
   }
 
   /** The file is read each time, so an operator can put it in place for a restore without a restart. */
-  private async decrypter(file: string) {
-    const path = this.identityFile;
+  async #decrypter(file: string) {
+    const path = this.#identityFile;
     if (path === undefined)
       throw keyMissing(file, 'this server has no private key. Set PGQUORUM_BACKUP_IDENTITY_FILE');
     const text = await readFile(path, 'utf8').catch(({ code }: NodeJS.ErrnoException) => {

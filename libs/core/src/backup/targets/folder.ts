@@ -15,23 +15,23 @@ const temporaryPrefix = '.unfinished-';
 const chunkBytes = 256 * 1024;
 
 export class FolderStorage implements Storage {
-  private readonly root: string;
-  private readonly allowed: string;
+  readonly #root: string;
+  readonly #allowed: string;
 
   private constructor(root: string, allowed: string) {
-    this.root = root;
-    this.allowed = allowed;
+    this.#root = root;
+    this.#allowed = allowed;
   }
 
   /** `root` is `allowed` or lies below it. */
   static async open(root: string, allowed: string): Promise<FolderStorage> {
     const storage = new FolderStorage(root, allowed);
-    await storage.doing('open', '', async () => undefined);
+    await storage.#doing('open', '', async () => undefined);
     return storage;
   }
 
   write(name: string, content: AsyncIterable<Uint8Array>, signal?: AbortSignal): Promise<void> {
-    return this.doing('write', name, async (path) => {
+    return this.#doing('write', name, async (path) => {
       const folder = dirname(path);
       const firstCreated = await mkdir(folder, { recursive: true, mode: 0o700 });
       const temporary = join(folder, `${temporaryPrefix}${randomUUID()}`);
@@ -52,29 +52,29 @@ export class FolderStorage implements Storage {
 
   async *read(name: string, signal?: AbortSignal): AsyncGenerator<Uint8Array, void> {
     try {
-      await using file = await open(await this.pathOf(name), constants.O_RDONLY | constants.O_NONBLOCK);
+      await using file = await open(await this.#pathOf(name), constants.O_RDONLY | constants.O_NONBLOCK);
       yield* file.createReadStream({ highWaterMark: chunkBytes, autoClose: false, signal });
     } catch (cause) {
       signal?.throwIfAborted();
-      if (!isAbsent(cause)) throw this.translated('read', name, cause);
+      if (!isAbsent(cause)) throw this.#translated('read', name, cause);
       throw new PgquorumError(
         'backup_file_missing',
-        `${join(this.root, name)} does not exist. Check that this server has the folder of the backup, put back a ` +
+        `${join(this.#root, name)} does not exist. Check that this server has the folder of the backup, put back a ` +
           'copy of the file, or use another backup',
       );
     }
   }
 
   async *list(folder: string, signal?: AbortSignal): AsyncGenerator<ListedFile, void> {
-    for await (const file of this.walk(folder, signal)) if (!/(^|\/)\./.test(file.name)) yield file;
+    for await (const file of this.#walk(folder, signal)) if (!/(^|\/)\./.test(file.name)) yield file;
   }
 
   async folders(folder: string): Promise<string[]> {
-    return (await this.entries(folder)).filter((entry) => entry.isDirectory()).map(({ name }) => name);
+    return (await this.#entries(folder)).filter((entry) => entry.isDirectory()).map(({ name }) => name);
   }
 
   remove(name: string): Promise<void> {
-    return this.doing('remove', name, async (path) => {
+    return this.#doing('remove', name, async (path) => {
       await rm(path, { force: true });
       // Without this, a manifest could return after a power failure, while the files that it lists stay removed.
       await syncFolders(dirname(path), dirname(path)).catch(unlessAbsent(undefined));
@@ -82,12 +82,12 @@ export class FolderStorage implements Storage {
   }
 
   removeFolder(folder: string): Promise<void> {
-    return this.doing('remove', folder, (path) => rm(path, { recursive: true, force: true }));
+    return this.#doing('remove', folder, (path) => rm(path, { recursive: true, force: true }));
   }
 
   async removeUnfinished(folder: string, idleSince: Date, signal?: AbortSignal): Promise<number> {
     let removed = 0;
-    for await (const { name, modifiedAt } of this.walk(folder, signal)) {
+    for await (const { name, modifiedAt } of this.#walk(folder, signal)) {
       if (!name.split('/').at(-1)!.startsWith(temporaryPrefix) || modifiedAt >= idleSince) continue;
       await this.remove(name);
       removed += 1;
@@ -95,32 +95,32 @@ export class FolderStorage implements Storage {
     return removed;
   }
 
-  private async *walk(folder: string, signal?: AbortSignal): AsyncGenerator<ListedFile, void> {
-    const names = (await this.entries(folder))
+  async *#walk(folder: string, signal?: AbortSignal): AsyncGenerator<ListedFile, void> {
+    const names = (await this.#entries(folder))
       .filter((entry) => entry.isFile() || entry.isDirectory())
       .map((entry) => `${folder}${entry.name}${entry.isDirectory() ? '/' : ''}`);
     for (const name of names.sort()) {
       signal?.throwIfAborted();
       if (name.endsWith('/')) {
-        yield* this.walk(name, signal);
+        yield* this.#walk(name, signal);
         continue;
       }
-      const found = await lstat(join(this.root, name))
+      const found = await lstat(join(this.#root, name))
         .catch(unlessAbsent(null))
-        .catch((cause: unknown) => Promise.reject(this.translated('list', name, cause)));
+        .catch((cause: unknown) => Promise.reject(this.#translated('list', name, cause)));
       if (found !== null) yield { name, bytes: found.size, modifiedAt: found.mtime };
     }
   }
 
-  private entries(folder: string): Promise<Dirent[]> {
-    return this.doing('list', folder, (path) =>
+  #entries(folder: string): Promise<Dirent[]> {
+    return this.#doing('list', folder, (path) =>
       readdir(path, { withFileTypes: true }).catch(unlessAbsent([])),
     );
   }
 
-  private async pathOf(name: string): Promise<string> {
-    let path = this.allowed;
-    for (const part of relative(this.allowed, join(this.root, name)).split('/').filter(Boolean)) {
+  async #pathOf(name: string): Promise<string> {
+    let path = this.#allowed;
+    for (const part of relative(this.#allowed, join(this.#root, name)).split('/').filter(Boolean)) {
       path = join(path, part);
       if ((await lstat(path).catch(unlessAbsent(null)))?.isSymbolicLink())
         throw new PgquorumError(
@@ -132,18 +132,18 @@ export class FolderStorage implements Storage {
     return path;
   }
 
-  private async doing<T>(verb: string, name: string, work: (path: string) => Promise<T>): Promise<T> {
+  async #doing<T>(verb: string, name: string, work: (path: string) => Promise<T>): Promise<T> {
     try {
-      return await work(await this.pathOf(name));
+      return await work(await this.#pathOf(name));
     } catch (cause) {
-      throw this.translated(verb, name, cause);
+      throw this.#translated(verb, name, cause);
     }
   }
 
-  private translated(verb: string, name: string, cause: unknown): Error {
+  #translated(verb: string, name: string, cause: unknown): Error {
     if (isPgquorumError(cause)) return cause;
     const { code, message } = cause as NodeJS.ErrnoException;
-    const failed = `cannot ${verb} ${join(this.root, name)}`;
+    const failed = `cannot ${verb} ${join(this.#root, name)}`;
     if (code === 'ENOSPC' || code === 'EDQUOT')
       return new PgquorumError(
         'backup_target_full',
@@ -157,7 +157,7 @@ export class FolderStorage implements Storage {
     )
       return new PgquorumError(
         'backup_target_refused',
-        `${failed}: ${message.split(',')[0]}. Make ${this.root} a folder that the user of this server can read and write`,
+        `${failed}: ${message.split(',')[0]}. Make ${this.#root} a folder that the user of this server can read and write`,
         { cause },
       );
     return new PgquorumError(

@@ -8,6 +8,7 @@ import {
 } from '../../platform/config/backup-place.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
+import { BucketStorage, connectS3, type S3Connection } from './bucket.s3.ts';
 import { Encryption } from './encryption.ts';
 import { FolderStorage } from './folder.ts';
 import { BackupTarget } from './target.ts';
@@ -28,8 +29,20 @@ export async function openTarget(settings: TargetSettings, wanted?: string | nul
   const { place, allowed } = allowedPlace(settings, wanted ?? settings.backupTarget);
   const encryption = new Encryption(settings.backupRecipients ?? [], settings.backupIdentityFile);
   const text = placeText(place);
-  if (place.bucket !== null) throw new PgquorumError('not_supported', `${text} is not a folder`);
-  return new BackupTarget(text, await FolderStorage.open(text, placeText(allowed)), encryption);
+  const { bucket } = place;
+  const storage =
+    bucket === null
+      ? await FolderStorage.open(text, placeText(allowed))
+      : new BucketStorage(await s3Of(settings), { ...place, bucket });
+  return new BackupTarget(text, storage, encryption);
+}
+
+/** A process has one client, which keeps its credentials and its connections. */
+const connections = new WeakMap<TargetSettings, Promise<S3Connection>>();
+
+function s3Of(settings: TargetSettings): Promise<S3Connection> {
+  if (!connections.has(settings)) connections.set(settings, connectS3(settings.backupS3Addressing ?? 'host'));
+  return connections.get(settings)!;
 }
 
 function allowedPlace(settings: TargetSettings, text: string | undefined): { place: Place; allowed: Place } {

@@ -18,7 +18,7 @@ export interface Storage {
   write(name: string, content: AsyncIterable<Uint8Array>, signal?: AbortSignal): Promise<void>;
   /** Throws `backup_file_missing` if there is no such file. */
   read(name: string, signal?: AbortSignal): AsyncIterable<Uint8Array>;
-  /** All files in the folder and below it, in the order of their names. */
+  /** All files in the folder and below it. Those of one folder come in the order of their names. */
   list(folder: string, signal?: AbortSignal): AsyncIterable<ListedFile>;
   /** The names of the folders directly in this one, without a slash. */
   folders(folder: string, signal?: AbortSignal): Promise<string[]>;

@@ -35,18 +35,18 @@ export interface ReadOptions extends Cancellable {
 export class BackupTarget {
   /** `/folder` or `s3://bucket/prefix`, without a slash at the end. */
   readonly place: string;
-  private readonly storage: Storage;
-  private readonly encryption: Encryption;
+  readonly #storage: Storage;
+  readonly #encryption: Encryption;
 
   constructor(place: string, storage: Storage, encryption: Encryption) {
     this.place = place;
-    this.storage = storage;
-    this.encryption = encryption;
+    this.#storage = storage;
+    this.#encryption = encryption;
   }
 
   /** The public keys for which new files are encrypted. Without any, they are not encrypted. */
   get recipients(): readonly string[] {
-    return this.encryption.recipients;
+    return this.#encryption.recipients;
   }
 
   /**
@@ -54,7 +54,7 @@ export class BackupTarget {
    * thrown as it is.
    */
   async write(name: string, content: Content, { plain, signal }: WriteOptions = {}): Promise<Checksum> {
-    this.checked(name);
+    this.#checked(name);
     const sum = new RunningChecksum();
     let failure: { readonly cause: unknown } | undefined;
     const chunks = (async function* () {
@@ -69,7 +69,7 @@ export class BackupTarget {
     })();
     try {
       signal?.throwIfAborted();
-      await this.storage.write(name, sum.of(plain ? chunks : this.encryption.encrypt(chunks)), signal);
+      await this.#storage.write(name, sum.of(plain ? chunks : this.#encryption.encrypt(chunks)), signal);
     } catch (cause) {
       signal?.throwIfAborted();
       throw failure === undefined ? cause : failure.cause;
@@ -80,7 +80,7 @@ export class BackupTarget {
   /** Decrypts the file if it is encrypted. Throws `backup_file_missing`, `backup_damaged` or `backup_key_missing`. */
   async *read(name: string, options: ReadOptions = {}): AsyncGenerator<Uint8Array, void> {
     try {
-      yield* this.encryption.decrypt(this.stored(name, options), `${this.place}/${name}`);
+      yield* this.#encryption.decrypt(this.#stored(name, options), `${this.place}/${name}`);
     } catch (cause) {
       // A damaged header looks like one for another key. The checksum tells them apart.
       if (options.expected !== undefined && isPgquorumError(cause) && cause.code === 'backup_key_missing')
@@ -103,36 +103,36 @@ export class BackupTarget {
 
   /** Reads the whole file and compares it with its checksum. That needs no key. */
   async check(name: string, expected: Checksum, { signal }: Cancellable = {}): Promise<void> {
-    for await (const _chunk of this.stored(name, { expected, signal }));
+    for await (const _chunk of this.#stored(name, { expected, signal }));
   }
 
-  /** All files in the folder and below it, in the order of their names. The folder `''` is the whole target. */
+  /** All files in the folder and below it, or with `''` in the target. Those of one folder are sorted by name. */
   list(folder: string, { signal }: Cancellable = {}): AsyncIterable<ListedFile> {
-    return this.storage.list(this.checkedFolder(folder), signal);
+    return this.#storage.list(this.#checkedFolder(folder), signal);
   }
 
   /** The names of the folders directly in this one, sorted. A folder may be empty. */
   async folders(folder = '', { signal }: Cancellable = {}): Promise<string[]> {
-    return (await this.storage.folders(this.checkedFolder(folder), signal)).filter(isName).sort();
+    return (await this.#storage.folders(this.#checkedFolder(folder), signal)).filter(isName).sort();
   }
 
   /** Succeeds also if there is no such file. */
   async remove(name: string, { signal }: Cancellable = {}): Promise<void> {
-    await this.storage.remove(this.checked(name), signal);
+    await this.#storage.remove(this.#checked(name), signal);
   }
 
   /** Removes a folder with all that is in it, in no particular order. It refuses to remove the whole target. */
   async removeFolder(folder: string, { signal }: Cancellable = {}): Promise<void> {
-    await this.storage.removeFolder(`${this.checked(folder.replace(/\/$/, ''))}/`, signal);
+    await this.#storage.removeFolder(`${this.#checked(folder.replace(/\/$/, ''))}/`, signal);
   }
 
   /** Removes temporary files and multipart uploads that have made no progress since that time. Returns their number. */
   async removeUnfinished(folder: string, idleSince: Date, { signal }: Cancellable = {}): Promise<number> {
-    return this.storage.removeUnfinished(this.checkedFolder(folder), idleSince, signal);
+    return this.#storage.removeUnfinished(this.#checkedFolder(folder), idleSince, signal);
   }
 
-  private async *stored(name: string, { expected, signal }: ReadOptions): AsyncGenerator<Uint8Array, void> {
-    const chunks = this.storage.read(this.checked(name), signal);
+  async *#stored(name: string, { expected, signal }: ReadOptions): AsyncGenerator<Uint8Array, void> {
+    const chunks = this.#storage.read(this.#checked(name), signal);
     if (expected === undefined) return yield* chunks;
     const sum = new RunningChecksum();
     yield* sum.of(chunks);
@@ -146,7 +146,7 @@ export class BackupTarget {
   }
 
   /** Names also come from manifests, which anybody with access to the storage may have written. */
-  private checked(name: string): string {
+  #checked(name: string): string {
     if (isName(name)) return name;
     throw new PgquorumError(
       'backup_target_not_allowed',
@@ -155,25 +155,25 @@ export class BackupTarget {
     );
   }
 
-  private checkedFolder(folder: string): string {
-    return folder === '' ? '' : `${this.checked(folder.replace(/\/$/, ''))}/`;
+  #checkedFolder(folder: string): string {
+    return folder === '' ? '' : `${this.#checked(folder.replace(/\/$/, ''))}/`;
   }
 }
 
 class RunningChecksum {
-  private readonly hash = createHash('sha256');
-  private bytes = 0;
+  readonly #hash = createHash('sha256');
+  #bytes = 0;
 
   async *of(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array, void> {
     for await (const chunk of chunks) {
-      this.hash.update(chunk);
-      this.bytes += chunk.length;
+      this.#hash.update(chunk);
+      this.#bytes += chunk.length;
       yield chunk;
     }
   }
 
   result(): Checksum {
-    return { bytes: this.bytes, sha256: this.hash.digest('hex') };
+    return { bytes: this.#bytes, sha256: this.#hash.digest('hex') };
   }
 }
 

@@ -1,0 +1,206 @@
+/** Backup targets in a real S3 server, which the SDK finds by its usual variables and files. */
+import { randomBytes, randomUUID } from 'node:crypto';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { buffer } from 'node:stream/consumers';
+import { ListMultipartUploadsCommand, ListPartsCommand } from '@aws-sdk/client-s3';
+import { afterAll, beforeAll, beforeEach, describe, expect, test } from '@jest/globals';
+import { BucketStorage, connectS3 } from '#core/backup/targets/bucket.s3.ts';
+import { holdBackup } from '#core/backup/targets/hold.ts';
+import { openTarget } from '#core/backup/targets/open.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { s3Available, S3Server } from '#testing/server.s3.ts';
+import { eventually } from '#testing/wait.ts';
+import { inFuture, mebibyte, namesIn, sha256Of, targetContract, temporaryFolder } from './target-contract.ts';
+
+const available = s3Available();
+let s3: S3Server;
+const newPlace = (): string => `s3://${s3.bucket}/tests/${randomUUID()}`;
+const open = (backupTarget = newPlace()) => openTarget({ backupTarget });
+
+const awsVariables = () => Object.entries(process.env).filter(([name]) => name.startsWith('AWS_'));
+const original = Object.fromEntries(awsVariables());
+
+function setVariables(variables: Readonly<Record<string, string | undefined>>): void {
+  for (const [name] of awsVariables()) delete process.env[name];
+  for (const [name, value] of Object.entries(variables)) if (value !== undefined) process.env[name] = value;
+}
+
+/** The SDK must find nothing of the person who runs the tests. */
+const useVariables = (variables: Readonly<Record<string, string | undefined>>): void =>
+  setVariables({
+    AWS_EC2_METADATA_DISABLED: 'true',
+    AWS_CONFIG_FILE: '/nonexistent',
+    AWS_SHARED_CREDENTIALS_FILE: '/nonexistent',
+    ...variables,
+  });
+
+async function throughProxy(): Promise<FaultProxy> {
+  const proxy = await FaultProxy.before({ host: '127.0.0.1', port: s3.port });
+  useVariables(s3.environment({ port: proxy.port }));
+  return proxy;
+}
+
+/** A stalled write of the contract has sent two parts. */
+const untilIdle = (place: string) =>
+  eventually('the parts are stored', async () => {
+    const { bucket: Bucket, client } = s3;
+    const Prefix = place.slice(`s3://${Bucket}/`.length);
+    const { Uploads = [] } = await client.send(new ListMultipartUploadsCommand({ Bucket, Prefix }));
+    for (const { Key, UploadId } of Uploads)
+      expect((await client.send(new ListPartsCommand({ Bucket, Key, UploadId }))).Parts).toHaveLength(2);
+    return true;
+  });
+
+/** Is true once each time that so many more bytes have passed, up to `times` times. */
+function cutsEvery(bytes: number, times: number) {
+  const cuts = { count: 0, passed: 0 };
+  const when = (piece: Buffer): boolean => {
+    cuts.passed += piece.length;
+    if (cuts.count === times || cuts.passed < bytes * (cuts.count + 1)) return false;
+    cuts.count += 1;
+    return true;
+  };
+  return { cuts, when };
+}
+
+(available ? describe : describe.skip)('S3', () => {
+  beforeAll(async () => void (s3 = await S3Server.start()));
+  beforeEach(() => useVariables(s3.environment()));
+  afterAll(async () => {
+    setVariables(original);
+    await s3[Symbol.asyncDispose]();
+  });
+
+  targetContract(newPlace, untilIdle);
+
+  test('endpoint, region and credentials may come from a profile, and the bucket may be named in the path', async () => {
+    using home = temporaryFolder();
+    const [config, credentials] = [join(home.path, 'config'), join(home.path, 'credentials')];
+    writeFileSync(
+      config,
+      `[profile backups]\nregion = us-east-1\nendpoint_url = http://localhost:${s3.port}\n`,
+    );
+    writeFileSync(
+      credentials,
+      '[backups]\naws_access_key_id = admin\naws_secret_access_key = admin-secret\n',
+    );
+    useVariables({
+      AWS_PROFILE: 'backups',
+      AWS_CONFIG_FILE: config,
+      AWS_SHARED_CREDENTIALS_FILE: credentials,
+    });
+    const target = await openTarget({ backupTarget: newPlace(), backupS3Addressing: 'path' });
+    await target.check('file', await target.write('file', 'rows'));
+  });
+
+  test('a folder with more files than one answer lists is listed and removed whole', async () => {
+    const target = await open();
+    const names = Array.from({ length: 1010 }, (_, at) => `a/${String(at).padStart(4, '0')}`);
+    for (let at = 0; at < names.length; at += 20)
+      await Promise.all(names.slice(at, at + 20).map((name) => target.write(name, '')));
+    expect(await namesIn(target)).toEqual(names);
+    await target.removeFolder('a');
+    expect(await namesIn(target)).toEqual([]);
+  });
+
+  test.each([
+    [
+      { AWS_SECRET_ACCESS_KEY: 'wrong-secret' },
+      'S3 refuses the credentials (SignatureDoesNotMatch). Check AWS_',
+    ],
+    [{ AWS_ACCESS_KEY_ID: 'nobody' }, 'S3 refuses the credentials (InvalidAccessKeyId). Check AWS_'],
+    [{ AWS_ACCESS_KEY_ID: undefined }, 'this server has no credentials. Set AWS_ACCESS_KEY_ID'],
+    [{ AWS_REGION: undefined }, 'this server has no region. Set AWS_REGION'],
+  ])('with %j, errors name the target, the cause and the remedy', async (changed, why) => {
+    useVariables({ ...s3.environment(), ...changed });
+    const target = await open();
+    const refused = (verb: string) => ({
+      code: 'backup_target_refused',
+      detail: expect.stringContaining(`cannot ${verb} ${target.place}/a: ${why}`),
+    });
+    await expect(target.write('a', 'rows')).rejects.toMatchObject(refused('write'));
+    await expect(target.readWhole('a')).rejects.toMatchObject(refused('read'));
+  });
+
+  test('a bucket that does not exist is not taken for an empty one', async () => {
+    await expect((await open('s3://absent/x')).folders()).rejects.toMatchObject({
+      code: 'backup_target_refused',
+      detail: 'cannot list s3://absent/x/: the bucket does not exist. Create it, or correct the target',
+    });
+  });
+
+  test('credentials that may only read are enough for a restore', async () => {
+    const place = newPlace();
+    await (await open(place)).write('a/file', 'rows');
+    useVariables(s3.environment({ user: 'reader' }));
+    const target = await open(place);
+    await expect(target.write('a/other', 'x')).rejects.toThrow('S3 denies access (AccessDenied). Give the');
+    await using hold = await holdBackup(target, 'a', 'restore');
+    expect(String(await target.readWhole('a/file'))).toBe('rows');
+    await hold.release();
+  });
+
+  test('an upload and a download go on after broken connections, and do not begin anew', async () => {
+    await using proxy = await throughProxy();
+    const target = await open();
+    const content = randomBytes(20 * mebibyte);
+    const up = cutsEvery(11 * mebibyte, 2);
+    proxy.toServer.cutWithin = up.when;
+    const expected = await target.write('file', content);
+    const down = cutsEvery(3 * mebibyte, 5);
+    proxy.toClient.cutWithin = down.when;
+    expect(sha256Of(await buffer(target.read('file', { expected })))).toBe(sha256Of(content));
+    expect([up.cuts.count, down.cuts.count]).toEqual([2, 5]);
+    expect(down.cuts.passed).toBeLessThan(2 * content.length);
+  });
+
+  test('a download does not continue in a file that was replaced meanwhile', async () => {
+    await using proxy = await throughProxy();
+    const target = await open();
+    await target.write('file', randomBytes(30 * mebibyte));
+    proxy.toClient.bytesPerSecond = 100_000;
+    const reading = target.read('file');
+    await reading.next();
+    proxy.reset();
+    proxy.heal();
+    useVariables(s3.environment());
+    await (await open(target.place)).write('file', randomBytes(30 * mebibyte));
+    await expect(buffer(reading)).rejects.toThrow('PreconditionFailed');
+  });
+
+  test('an upload that loses the server ends at once, and its parts are removed later', async () => {
+    await using proxy = await throughProxy();
+    const target = await open();
+    let given = 0;
+    const content = function* () {
+      for (; given < 200; given++) {
+        if (given === 20) {
+          proxy.refuse = true;
+          proxy.reset();
+        }
+        yield Buffer.alloc(mebibyte);
+      }
+    };
+    await expect(target.write('a/file', content())).rejects.toMatchObject({
+      code: 'backup_target_unreachable',
+      detail: expect.stringMatching(
+        `^cannot write ${target.place}/a/file: .*Check the network, AWS_ENDPOINT_URL`,
+      ),
+    });
+    expect(given).toBeLessThanOrEqual(32);
+    proxy.refuse = false;
+    expect(await namesIn(target)).toEqual([]);
+    expect([
+      await target.removeUnfinished('', inFuture()),
+      await target.removeUnfinished('', inFuture()),
+    ]).toEqual([1, 0]);
+  });
+
+  test('a server that has fallen silent ends the request', async () => {
+    await using proxy = await throughProxy();
+    proxy.blackHole();
+    const storage = new BucketStorage(await connectS3('path', 100), { bucket: s3.bucket, parts: [] });
+    await expect(storage.folders('')).rejects.toMatchObject({ code: 'backup_target_unreachable' });
+  });
+});
