@@ -1,4 +1,5 @@
 /** All operations of the gateway. A new file in features/ is entered here. */
+import { backupScheduleOperations } from './features/backup-schedule.ts';
 import { backupOperations } from './features/backups.ts';
 import { collectionOperations } from './features/collections.ts';
 import { conflictOperations } from './features/conflicts.ts';
@@ -27,6 +28,7 @@ export const api = {
   ...leaseOperations,
   ...shardOperations,
   ...backupOperations,
+  ...backupScheduleOperations,
   ...statusOperations,
   ...jobOperations,
   ...gatewayOperations,

@@ -72,6 +72,9 @@ export const routes = {
   listBackups: { method: 'GET', path: '/v1/backups', repeatable: true },
   verifyBackup: { method: 'POST', path: '/v1/backups/{id}/verify', repeatable: false },
   restoreBackup: { method: 'POST', path: '/v1/restores', repeatable: false },
+  getBackupSchedule: { method: 'GET', path: '/v1/backups/schedule', repeatable: true },
+  setBackupSchedule: { method: 'PUT', path: '/v1/backups/schedule', repeatable: true },
+  deleteBackupSchedule: { method: 'DELETE', path: '/v1/backups/schedule', repeatable: true },
   listNodes: { method: 'GET', path: '/v1/cluster/nodes', repeatable: true },
   getHealth: { method: 'GET', path: '/v1/cluster/health', repeatable: true },
   listJobs: { method: 'GET', path: '/v1/jobs', repeatable: true },
@@ -308,6 +311,21 @@ export class BackupsCalls extends Calls {
   /** Restores a backup, to its newest state or to a moment. */
   restore(body: Api.RestoreRequest, options?: CallOptions): Promise<Api.StartedJob> {
     return this.transport.json(requestTo(routes.restoreBackup, {}, { body }), options);
+  }
+
+  /** The schedule of backups, with its last and its next backup. */
+  schedule(options?: CallOptions): Promise<Api.BackupScheduleStatus> {
+    return this.transport.json(requestTo(routes.getBackupSchedule), options);
+  }
+
+  /** Sets the schedule of backups, and so switches on the archive of changes. */
+  setSchedule(body: Api.BackupScheduleRequest, options?: CallOptions): Promise<Api.BackupScheduleStatus> {
+    return this.transport.json(requestTo(routes.setBackupSchedule, {}, { body }), options);
+  }
+
+  /** Ends the schedule and the archive of changes. The backups stay. */
+  deleteSchedule(options?: CallOptions): Promise<void> {
+    return this.transport.json(requestTo(routes.deleteBackupSchedule), options);
   }
 }
 

@@ -737,6 +737,7 @@ export interface EventData {
 }
 
 export type EventType =
+  | 'backup'
   | 'conflict'
   | 'dead-letter'
   | 'difference'
@@ -1157,6 +1158,66 @@ export interface RestoreMoment {
   readonly snapshot?: boolean;
 }
 
+export interface BackupScheduleStatus {
+  /** Left out if no schedule is set. */
+  readonly schedule?: BackupSchedule;
+  /** When the next backup begins. Left out while one runs. */
+  readonly nextAt?: string;
+  readonly running?: RunningBackup;
+  /** The last regular backup that has succeeded. */
+  readonly last?: LastBackup;
+  /** The last failure, until a backup succeeds. */
+  readonly failure?: BackupFailure;
+}
+
+export interface BackupSchedule {
+  /** The time from the start of one backup to the start of the next. */
+  readonly everyMs: number;
+  readonly keep: BackupRetention;
+  readonly target: string;
+  readonly verify: 'off' | 'files' | 'restore';
+  /** When it was set. */
+  readonly since: string;
+}
+
+/** A backup is kept if either limit keeps it. */
+export interface BackupRetention {
+  /** Keeps so many backups. */
+  readonly count?: number;
+  /** Keeps all that is needed to restore to any moment that is at most so old. */
+  readonly ageMs?: number;
+}
+
+export interface RunningBackup {
+  readonly step: 'backup' | 'verify';
+  readonly jobId: string;
+  readonly startedAt: string;
+}
+
+export interface LastBackup {
+  readonly backup: string;
+  readonly target: string;
+  readonly startedAt: string;
+  readonly finishedAt: string;
+}
+
+export interface BackupFailure {
+  readonly step: 'backup' | 'verify';
+  readonly code: string;
+  readonly detail: string;
+  readonly since: string;
+}
+
+export interface BackupScheduleRequest {
+  /** The time from the start of one backup to the start of the next. */
+  readonly everyMs: number;
+  readonly keep: BackupRetention;
+  /** A folder of the servers, or `s3://bucket/prefix`. Default: PGQUORUM_BACKUP_TARGET. */
+  readonly target?: string;
+  /** Checks the `files` of each backup, or also tries a `restore`. Default: `off`. */
+  readonly verify?: 'off' | 'files' | 'restore';
+}
+
 export interface NodePage {
   readonly items: readonly Node[];
   readonly nextCursor?: string;
@@ -1220,7 +1281,9 @@ export interface HealthProblem {
     | 'table_changed'
     | 'table_inherited'
     | 'rows_unversioned'
-    | 'index_broken';
+    | 'index_broken'
+    | 'backup_failed'
+    | 'backup_overdue';
   /** The node that has the problem. For an edge, the node that receives the changes. */
   readonly node?: string;
   /** For an edge, the node that the changes come from. */

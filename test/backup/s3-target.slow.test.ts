@@ -1,17 +1,29 @@
 /** Backup targets in a real S3 server, which the SDK finds by its usual variables and files. */
+import { execFileSync, spawnSync } from 'node:child_process';
 import { randomBytes, randomUUID } from 'node:crypto';
-import { writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { basename, join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
-import { ListMultipartUploadsCommand, ListPartsCommand } from '@aws-sdk/client-s3';
+import { GetObjectCommand, ListMultipartUploadsCommand, ListPartsCommand } from '@aws-sdk/client-s3';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from '@jest/globals';
 import { BucketStorage, connectS3 } from '#core/backup/targets/bucket.s3.ts';
 import { holdBackup } from '#core/backup/targets/hold.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { s3Available, S3Server } from '#testing/server.s3.ts';
 import { eventually } from '#testing/wait.ts';
-import { inFuture, mebibyte, namesIn, sha256Of, targetContract, temporaryFolder } from './target-contract.ts';
+import { Scene, type JobBody } from '../membership/scene.ts';
+import { pgBin } from './taking.ts';
+import {
+  inFuture,
+  mebibyte,
+  namesIn,
+  newKey,
+  sha256Of,
+  targetContract,
+  temporaryFolder,
+} from './target-contract.ts';
 
 const available = s3Available();
 let s3: S3Server;
@@ -203,4 +215,53 @@ function cutsEvery(bytes: number, times: number) {
     const storage = new BucketStorage(await connectS3('path', 100), { bucket: s3.bucket, parts: [] });
     await expect(storage.folders('')).rejects.toMatchObject({ code: 'backup_target_unreachable' });
   });
+
+  const hasAge = spawnSync('age', ['--version']).status === 0;
+  (hasAge ? test : test.skip)(
+    'a replicator with the public key makes a backup that age and pg_restore read',
+    async () => {
+      using home = temporaryFolder();
+      const key = await newKey(home.path);
+      const target = await open();
+      const env = {
+        PGQUORUM_BACKUP_TARGET: target.place,
+        PGQUORUM_BACKUP_RECIPIENTS: key.recipient,
+        PGQUORUM_PG_BIN: pgBin,
+      };
+      await using scene = await Scene.start({ log: 'wal', databases: 1, members: 1, env });
+      await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+      await scene.query(0, `insert into docs (id, embedding) values ('a secret', '[1,2,3]')`);
+      scene.replicator.start();
+      const run = async (path: string) =>
+        scene.finished((await scene.call<{ job: JobBody }>('POST', path, {})).job.id);
+      const made = await run('/v1/backups');
+      expect(made).toMatchObject({ state: 'done' });
+      const id = made.result!['id'] as string;
+
+      const stored = async (name: string) => {
+        const Key = `${target.place}/${name}`.slice(`s3://${s3.bucket}/`.length);
+        const { Body } = await s3.client.send(new GetObjectCommand({ Bucket: s3.bucket, Key }));
+        return Buffer.from(await Body!.transformToByteArray());
+      };
+      mkdirSync(join(home.path, 'dump'));
+      const names = await namesIn(target, `${id}/dumps`);
+      for (const name of names) writeFileSync(join(home.path, 'dump', basename(name)), await stored(name));
+      renameSync(key.file, join(home.path, 'backup.key'));
+      const page = readFileSync(join(projectRoot, 'docs/operating/backup-targets.md'), 'utf8');
+      const script = `dump=dump\n${/^mkdir plain\n.*/m.exec(page)![0]}\n"$0" --file=- plain`;
+      const restored = execFileSync('sh', ['-ec', script, join(pgBin, 'pg_restore')], { cwd: home.path });
+      expect(String(restored)).toContain('a secret\t[1,2,3]');
+
+      const verify = () => run(`/v1/backups/${id}/verify`);
+      const failure = (code: string) => ({
+        code,
+        detail: expect.stringContaining(`${target.place}/${names[0]}`),
+      });
+      expect(await verify()).toMatchObject({ state: 'done' });
+      await target.write(names[0]!, (await stored(names[0]!)).reverse());
+      expect((await verify()).error).toEqual(failure('backup_damaged'));
+      await target.remove(names[0]!);
+      expect((await verify()).error).toEqual(failure('backup_file_missing'));
+    },
+  );
 });

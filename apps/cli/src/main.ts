@@ -27,10 +27,12 @@ const commands: readonly Command[] = [
   },
   {
     name: 'backup',
-    about: 'makes a backup of all or some collections; `list` lists the backups, `verify` checks one',
+    about: 'makes a backup of all or some collections; `list`, `verify` and `schedule` manage backups',
     usage:
       '[--collection <name>]... [--target <place>] [--json]\n' +
       'pgquorum backup list [--target <place>] [--json]\n' +
+      'pgquorum backup schedule [--every <time> --keep <number or time>... [--target <place>]\n' +
+      '  [--verify off|files|restore] | --off --yes] [--json]\n' +
       'pgquorum backup verify [<id>] [--restore] [--target <place>] [--json]',
     load: async () => (await import('./commands/backup.ts')).backup,
   },

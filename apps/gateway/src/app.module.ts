@@ -1,6 +1,7 @@
 /** The application: a module for each feature, on top of the core. */
 import { Module, type DynamicModule } from '@nestjs/common';
 import { CoreModule, type AppParts } from './core.module.ts';
+import { BackupScheduleModule } from './features/backup-schedule.ts';
 import { BackupsModule } from './features/backups.ts';
 import { CollectionsModule } from './features/collections.ts';
 import { ConflictsModule } from './features/conflicts.ts';
@@ -27,6 +28,7 @@ export const features = [
   LeasesModule,
   ShardsModule,
   BackupsModule,
+  BackupScheduleModule,
   StatusModule,
   JobsModule,
 ];

@@ -10,6 +10,7 @@ import { watchClocks } from '#core/cluster/nodes/clock-drift.pg.ts';
 import { watchReplication } from '#core/health/watch/watch.pg.ts';
 import { witnessesOf, type TopologyNode } from '#core/cluster/topology/topology.ts';
 import { runCompactor } from '#core/replication/folding/compactor.pg.ts';
+import { scheduleBackups } from './backup-schedule.ts';
 import { applyChanges, applyParked, copyMissed, releaseWal } from './edges.ts';
 import { archiveChanges } from './archive.ts';
 import { feedTopic, publishTopic } from './feeds.ts';
@@ -184,6 +185,12 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
     everyMs: 2000,
     does: 'while the node leads: adds missing replicas, and plans a rebalance when the nodes have changed',
     run: rebalanceShards,
+  },
+  {
+    name: 'backups',
+    everyMs: 1000,
+    does: 'while the node leads: starts the backups of the schedule, and removes old ones',
+    run: scheduleBackups,
   },
   {
     name: 'joining',

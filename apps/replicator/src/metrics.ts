@@ -15,6 +15,7 @@ export class ReplicationMetrics {
   readonly resyncing: Gauge<'origin' | 'target'>;
   readonly edge: ReturnType<typeof edgeMetrics>;
   readonly verify: ReturnType<typeof verifyMetrics>;
+  readonly backups: ReturnType<typeof backupScheduleMetrics>;
   readonly running: Gauge<'loop'>;
   readonly restarts: Counter<'loop'>;
   readonly registry: Registry;
@@ -65,6 +66,7 @@ export class ReplicationMetrics {
     this.resyncing = resyncingGauge(registry);
     this.edge = edgeMetrics(registry);
     this.verify = verifyMetrics(registry);
+    this.backups = backupScheduleMetrics(registry);
     this.running = new Gauge({
       name: 'pgquorum_loop_running',
       help: '1 while a loop of this process runs.',
@@ -168,6 +170,21 @@ const batchHistogram = (registry: Registry): Histogram<'origin' | 'target'> =>
     buckets: [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5],
     registers: [registry],
   });
+
+const backupScheduleMetrics = (registry: Registry) => ({
+  happened: new Counter({
+    name: 'pgquorum_scheduled_backups_total',
+    help: 'Backups of the schedule that this process has seen started, finished or failed, or has removed.',
+    labelNames: ['happened'] as const,
+    registers: [registry],
+  }),
+  lastAt: new Gauge({
+    name: 'pgquorum_last_backup_timestamp_seconds',
+    help: 'When the last good backup of the schedule began; 0 = none yet. Only the leader has a value.',
+    labelNames: ['node'] as const,
+    registers: [registry],
+  }),
+});
 
 /** Metrics of continuous verification. */
 function verifyMetrics(registry: Registry) {

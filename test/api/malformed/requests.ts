@@ -39,6 +39,7 @@ const bodies: Readonly<Record<string, object>> = {
   verify: { collection: 'docs', deep: true, repair: 'none' },
   rebalance: { dryRun: true, by: 'bytes' },
   setRebalanceMode: { mode: 'on' },
+  setBackupSchedule: { everyMs: 86_400_000, keep: { count: 7 }, target: 's3://nobody/none' },
   moveShard: { from: 'n1', to: 'n2' },
   acquireLease: { holder: 'a', ttlMs: 5000, waitMs: 0 },
   renewLease: { epoch: '7' },

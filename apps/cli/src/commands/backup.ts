@@ -7,6 +7,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { readArguments, type RunCommand } from '../command.ts';
 import { followJob, withGateway } from '../gateway.ts';
 import { bytesText, countText, tableText } from '../text.ts';
+import { backupSchedule } from './backup-schedule.ts';
 
 const common = { target: { type: 'string' }, json: { type: 'boolean' } } as const;
 
@@ -77,7 +78,9 @@ const verify: RunCommand = async (args) => {
     const lines = [
       `backup ${id} is whole: ${countText(files)} files, ${bytesText(bytes)}`,
       ...(archivedUntil === null ? [] : [`its archive has no gap, and reaches ${archivedUntil}`]),
-      ...(restored ?? []).map(({ name, rows }) => `${name}: ${countText(rows)} rows were restored, and are equal`),
+      ...(restored ?? []).map(
+        ({ name, rows }) => `${name}: ${countText(rows)} rows were restored, and are equal`,
+      ),
     ];
     print(given.json, found, `${lines.join('\n')}\n`);
   });
@@ -85,6 +88,7 @@ const verify: RunCommand = async (args) => {
 
 const subcommands = new Map<string | undefined, RunCommand>([
   ['list', list],
+  ['schedule', backupSchedule],
   ['verify', verify],
 ]);
 

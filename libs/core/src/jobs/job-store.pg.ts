@@ -20,20 +20,22 @@ export const jobColumns = `j.id, j.kind, j.arguments, j.state, j.cancel_requeste
   j.progress - 'furthest' as progress, j.result, j.error, j.failures,
   ${time('created_at')} as "createdAt", ${time('updated_at')} as "updatedAt"`;
 
-/** Starts a job. The node of `client` becomes its home. */
+/** Starts a job. The node of `client` becomes its home. Without an `id`, it gets a random one. */
 export async function startJob(
   client: Client,
   { kind, arguments: given, unit, secret, rollsBack }: JobRequest,
+  id?: string,
 ): Promise<Job> {
   const { rows } = await client.query<Job>(
-    `insert into pgquorum.job as j (kind, arguments, progress, secret, on_cancel)
-      values ($1, $2::jsonb, $3::jsonb, $4::jsonb, $5) returning ${jobColumns}`,
+    `insert into pgquorum.job as j (kind, arguments, progress, secret, on_cancel, id)
+      values ($1, $2::jsonb, $3::jsonb, $4::jsonb, $5, coalesce($6, gen_random_uuid())) returning ${jobColumns}`,
     [
       kind,
       JSON.stringify(given ?? null),
       JSON.stringify({ done: 0, total: null, unit: unit ?? 'steps' }),
       secret === undefined ? null : JSON.stringify(secret),
       rollsBack === true ? 'rollback' : 'ends',
+      id ?? null,
     ],
   );
   return rows[0]!;

@@ -10,7 +10,14 @@ import { pause } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { beginArchive } from '../archive/begin.pg.ts';
 import { removeBackup } from '../format/backups.ts';
-import { backupId, backupView, manifestName, type BackupCollection, type Manifest } from '../format/manifest.ts';
+import {
+  backupId,
+  backupView,
+  manifestName,
+  type BackupCollection,
+  type Manifest,
+} from '../format/manifest.ts';
+import { removeLeftovers } from '../retention/retention.ts';
 import { holdBackup } from '../targets/hold.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';
 import type { BackupTarget } from '../targets/target.ts';
@@ -49,6 +56,11 @@ export const backupWork =
     }
     if (earlier !== null) await removeBackup(target, earlier.id);
     if (job.isRollback) return null;
+    // The schedule does this by itself, without delaying a backup.
+    if (job.arguments.scheduled !== true)
+      await removeLeftovers(target, { signal: job.signal }).catch((err: unknown) =>
+        needs.logger.warn({ err }, 'the remains of interrupted backups could not be removed'),
+      );
     const startedAt = new Date();
     const id = backupId(startedAt, randomBytes(3).toString('hex'));
     await job.report({ done: 0, unit: 'rows' }, { id });

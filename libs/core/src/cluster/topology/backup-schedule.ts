@@ -1,4 +1,5 @@
 /** The schedule of backups, as a setting in the topology. The archive of changes runs while there is one. Pure. */
+import { backoffMs } from '../../platform/backoff.ts';
 import type { Topology } from './topology.ts';
 
 export const backupScheduleSetting = 'backup-schedule';
@@ -27,5 +28,91 @@ export const backupScheduleOf = ({ settings }: Pick<Topology, 'settings'>): Back
   (settings.get(backupScheduleSetting)?.value ?? null) as BackupSchedule | null;
 
 /** An SQL expression: the schedule as jsonb, as far as this node knows. It is null if there is none. */
-export const backupScheduleSql = `(select nullif(p.value -> 'value', 'null') from pgquorum.topology_part p
-  where p.kind = 'settings' and p.name = '${backupScheduleSetting}')`;
+export const backupScheduleSql = settingSql(backupScheduleSetting);
+
+// The runs of the schedule
+// -----------------------------------------------------------------------------
+
+/** Only the holder of the schedule's lease changes this setting. The next holder continues from it. */
+export const backupRunsSetting = 'backup-runs';
+
+export const backupSteps = ['backup', 'verify'] as const;
+
+/** It is decided before its job is stored, so no job is started twice, and none is forgotten. */
+export interface BackupRun {
+  readonly step: (typeof backupSteps)[number];
+  readonly job: string;
+  /** The home of the job. */
+  readonly node: string;
+  readonly target: string;
+  readonly startedAt: string;
+  /** False if the backup was not due, and is made only because the archive needs a new beginning. */
+  readonly isRegular: boolean;
+  /** Set in the step `verify`. */
+  readonly backup?: string | undefined;
+}
+
+export interface BackupFailure {
+  readonly step: BackupRun['step'];
+  readonly code: string;
+  readonly detail: string;
+  /** The first failure since the last success. */
+  readonly since: string;
+  readonly at: string;
+  /** The runs in a row that have ended with a failure. It is 0 while the first job still tries again. */
+  readonly runs: number;
+}
+
+export interface BackupRuns {
+  readonly running: BackupRun | null;
+  /** The last regular backup that has succeeded, with its verification. */
+  readonly last: {
+    readonly backup: string;
+    readonly target: string;
+    readonly startedAt: string;
+    readonly finishedAt: string;
+  } | null;
+  readonly failure: BackupFailure | null;
+  readonly retentionFailure: { readonly detail: string; readonly since: string } | null;
+}
+
+export const noBackupRuns: BackupRuns = { running: null, last: null, failure: null, retentionFailure: null };
+
+export const backupRunsOf = ({ settings }: Pick<Topology, 'settings'>): BackupRuns | null =>
+  (settings.get(backupRunsSetting)?.value ?? null) as BackupRuns | null;
+
+export const backupRunsSql = settingSql(backupRunsSetting);
+
+function settingSql(name: string): string {
+  return `(select nullif(p.value -> 'value', 'null') from pgquorum.topology_part p
+    where p.kind = 'settings' and p.name = '${name}')`;
+}
+
+const hourMs = 3_600_000;
+
+/** When the next regular backup is due. The first one in a target is due at once. */
+export const regularAtMs = ({ everyMs, target, since }: BackupSchedule, { last }: BackupRuns): number =>
+  last?.target === target ? Date.parse(last.startedAt) + everyMs : Date.parse(since);
+
+/** When the next run begins. `isNeeded`: the archive cannot go on without a new backup. */
+export function nextRunAtMs(schedule: BackupSchedule, runs: BackupRuns, isNeeded = false): number {
+  const { failure } = runs;
+  const { everyMs, since } = schedule;
+  if (failure === null) return isNeeded ? 0 : regularAtMs(schedule, runs);
+  // An operator who has removed the cause sets the schedule again.
+  if (failure.at < since) return Date.parse(since);
+  if (failure.code === 'node_unreachable' && failure.runs === 1) return Date.parse(failure.at);
+  // Another backup does not help if an operator has cancelled this one, or if the server cannot verify any.
+  const isBad = ['backup_damaged', 'backup_file_missing'].includes(failure.code);
+  const helps = isNeeded || (failure.step === 'backup' ? failure.code !== 'job_cancelled' : isBad);
+  // A backup that fails its verification stays in the target, so these attempts must become rare.
+  const maxMs = failure.step === 'backup' || isNeeded ? Math.min(everyMs, hourMs) : everyMs;
+  const pauseMs = helps ? backoffMs({ firstMs: 10_000, maxMs, growth: 4 }, failure.runs - 1) : everyMs;
+  return Date.parse(failure.at) + pauseMs;
+}
+
+/** A backup that is due may take twice as long as the last one, and a part of the interval on top. */
+export function overdueAtMs(schedule: BackupSchedule, runs: BackupRuns): number {
+  const tookMs = runs.last === null ? 0 : Date.parse(runs.last.finishedAt) - Date.parse(runs.last.startedAt);
+  return regularAtMs(schedule, runs) + 2 * tookMs + Math.min(hourMs, Math.max(60_000, schedule.everyMs / 4));
+}

@@ -1,5 +1,6 @@
 /** Finds all problems of the cluster, and its status. Pure. */
 import { nodeStatus } from '../status/status.ts';
+import { backupScheduleFindings } from './backup-schedule-problems.ts';
 import { controlFindings } from './control-problems.ts';
 import { edgeFindings } from './edge-problems.ts';
 import type { Evidence } from './evidence.ts';
@@ -17,6 +18,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...edgeFindings(evidence),
     ...dataFindings(evidence),
     ...writerFindings(evidence, ofControl),
+    ...backupScheduleFindings(evidence, ofControl),
   ];
   return oncePerCause(all.filter((one) => !isExplained(one, all)));
 }

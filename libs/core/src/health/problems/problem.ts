@@ -34,6 +34,8 @@ export const problemCodes = [
   'table_inherited',
   'rows_unversioned',
   'index_broken',
+  'backup_failed',
+  'backup_overdue',
 ] as const;
 
 /** Why it is wrong, for programs. Several problems may have the same cause. */

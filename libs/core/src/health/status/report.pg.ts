@@ -6,6 +6,7 @@ import type pg from 'pg';
 import { memberStatusSql } from '../../cluster/control/tables.pg.ts';
 import { nodeStateSql, parseState, type StateJson } from '../../cluster/nodes/probe.pg.ts';
 import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
+import { backupRunsSql, backupScheduleSql } from '../../cluster/topology/backup-schedule.ts';
 import { brokenIndexesSql } from '../../collections/broken-index.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
@@ -82,6 +83,8 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled
     where problem is not null order by collection`)} as behind,
   ${rowsSql(leasedSql)} as leased,
+  json_build_object('schedule', ${backupScheduleSql}, 'runs', ${backupRunsSql},
+    'nowMs', ${msSql('clock_timestamp()')}) as backups,
   (select to_json(d) from (select sqlstate, ${sinceSql('at')} from pgquorum.dead_letter order by at, id limit 1) d)
     as "oldestDeadLetter",
   array(select distinct collection from (select collection from pgquorum.dead_letter limit 10000) d

@@ -6,6 +6,7 @@ import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import type { NodeState } from '../../cluster/nodes/probe.pg.ts';
 import type { BrokenIndex } from '../../collections/broken-index.ts';
 import type { ChildTable } from '../../collections/unversioned-writes.ts';
+import type { BackupRuns, BackupSchedule } from '../../cluster/topology/backup-schedule.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
 
 /** A witness has only `member`. */
@@ -124,6 +125,12 @@ export interface NodeDetails {
     readonly sinceMs: number;
   }[];
   readonly leased?: readonly LeasedFacts[];
+  /** The schedule of backups, as far as this node knows. */
+  readonly backups?: {
+    readonly schedule: BackupSchedule | null;
+    readonly runs: BackupRuns | null;
+    readonly nowMs: number;
+  };
   readonly oldestDeadLetter: { readonly sqlstate: string | null; readonly sinceMs: number } | null;
   readonly withDeadLetters: readonly string[];
   /** Differences that verifications found and did not repair. `inRows`: the versions do not show all of them. */

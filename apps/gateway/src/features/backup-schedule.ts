@@ -1,0 +1,72 @@
+/** Serves the schedule of backups, which is a decision of the cluster. The replicator of the leader runs it. */
+import { Controller, Inject, Module } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { openTarget } from '#core/backup/targets/open.ts';
+import { newestTopology, TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import {
+  backupRunsOf,
+  backupScheduleOf,
+  backupScheduleSetting,
+  nextRunAtMs,
+  noBackupRuns,
+  type BackupSchedule,
+} from '#core/cluster/topology/backup-schedule.ts';
+import type { Topology } from '#core/cluster/topology/topology.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { settingsToken } from '../core.module.ts';
+import type { Call } from '../serving/caller.ts';
+import { Serves } from '../serving/decorators.ts';
+
+@Controller()
+export class BackupScheduleController {
+  constructor(
+    @Inject(Nodes) private readonly nodes: Nodes,
+    @Inject(settingsToken) private readonly settings: Settings,
+  ) {}
+
+  @Serves(api.getBackupSchedule)
+  async get(): Promise<Result<'getBackupSchedule'>> {
+    return statusOf(await newestTopology(this.nodes.all));
+  }
+
+  @Serves(api.setBackupSchedule)
+  async set(
+    { everyMs, keep, target, verify = 'off' }: Input<'setBackupSchedule'>,
+    { principal }: Call,
+  ): Promise<Result<'setBackupSchedule'>> {
+    const { place } = await openTarget(this.settings, target);
+    const since = new Date().toISOString();
+    return statusOf(await this.#decide({ everyMs, keep, target: place, verify, since }, principal));
+  }
+
+  @Serves(api.deleteBackupSchedule)
+  async delete(_: Input<'deleteBackupSchedule'>, { principal }: Call): Promise<void> {
+    await this.#decide(null, principal);
+  }
+
+  async #decide(schedule: BackupSchedule | null, by: string): Promise<Topology> {
+    await using store = new TopologyStore(this.nodes.all);
+    return (await store.set(backupScheduleSetting, () => schedule, by)).topology;
+  }
+}
+
+function statusOf(topology: Topology): Result<'getBackupSchedule'> {
+  const schedule = backupScheduleOf(topology);
+  if (schedule === null) return {};
+  const runs = backupRunsOf(topology) ?? noBackupRuns;
+  const { running, last, failure } = runs;
+  return {
+    schedule,
+    ...(running === null
+      ? { nextAt: new Date(nextRunAtMs(schedule, runs)).toISOString() }
+      : { running: { step: running.step, jobId: running.job, startedAt: running.startedAt } }),
+    ...(last && { last }),
+    ...(failure && {
+      failure: { step: failure.step, code: failure.code, detail: failure.detail, since: failure.since },
+    }),
+  };
+}
+
+@Module({ controllers: [BackupScheduleController] })
+export class BackupScheduleModule {}

@@ -1,0 +1,123 @@
+/**
+ * Removes the backups that the schedule no longer keeps, and the remains of backups that were interrupted.
+ *
+ * A moment needs one backup: the last one before it, with the archive in its folder. So retention finds the oldest
+ * backup that it must keep, and removes only whole backups that are older. It never removes a backup that was made by
+ * hand, one of another cluster, one whose manifest it cannot read, or one that is held (targets/hold.ts).
+ */
+import type { BackupRetention } from '../../cluster/topology/backup-schedule.ts';
+import { backupFolders, listBackups } from '../format/backups.ts';
+import { manifestName, type Manifest } from '../format/manifest.ts';
+import { isHeld } from '../targets/hold.ts';
+import type { BackupTarget, Cancellable } from '../targets/target.ts';
+
+/** Files without a manifest are removed when nothing has happened to them for this long. */
+export const leftoverAfterMs = 24 * 3_600_000;
+
+/**
+ * Only backups with this file count for the limits: regular ones that have passed their verification. Otherwise a
+ * series of `alter table`, each of which begins a new backup, or a series of bad backups would push out the good ones.
+ */
+const countedName = (id: string): string => `${id}/counted`;
+
+export async function markCounted(
+  target: BackupTarget,
+  id: string,
+  options: Cancellable = {},
+): Promise<void> {
+  await target.write(countedName(id), '', { ...options, plain: true });
+}
+
+export interface RetainedBackup {
+  readonly id: string;
+  /** The first moment to which it can be restored. */
+  readonly fromMs: number;
+  readonly isCounted: boolean;
+}
+
+/** `backups` begins with the newest. Returns the ids of those that no limit keeps, oldest first. */
+export function expiredBackups(
+  backups: readonly RetainedBackup[],
+  { count = 1, ageMs }: BackupRetention,
+  nowMs: number,
+): string[] {
+  const counted = backups.filter(({ isCounted }) => isCounted);
+  const oldestKept = counted
+    .slice(count - 1)
+    .find(({ fromMs }) => ageMs === undefined || fromMs <= nowMs - ageMs);
+  if (oldestKept === undefined) return [];
+  return backups
+    .slice(backups.indexOf(oldestKept) + 1)
+    .map(({ id }) => id)
+    .toReversed();
+}
+
+export interface RetentionOptions extends Cancellable {
+  readonly cluster: string;
+  readonly keep: BackupRetention;
+  /** The backups whose archive is still written. Their successors may not have these changes yet. */
+  readonly archiving: readonly string[];
+  readonly onRemoved: (id: string) => Promise<void> | void;
+}
+
+/** Returns false if it had to leave an expired backup, because that is still in use. */
+export async function removeExpired(target: BackupTarget, options: RetentionOptions): Promise<boolean> {
+  const { cluster, keep, archiving, signal } = options;
+  const backups: RetainedBackup[] = [];
+  for (const manifest of (await listBackups(target)).backups) {
+    if (!manifest.isScheduled || manifest.cluster !== cluster) continue;
+    const isCounted = (await target.readWhole(countedName(manifest.id), { signal })) !== null;
+    backups.push({ id: manifest.id, fromMs: fromMsOf(manifest), isCounted });
+  }
+  let isComplete = true;
+  for (const id of expiredBackups(backups, keep, Date.now()))
+    if (!archiving.includes(id) && (await removeUnlessHeld(target, id, signal))) await options.onRemoved(id);
+    else isComplete = false;
+  return isComplete;
+}
+
+const fromMsOf = ({ nodes }: Manifest): number => Math.max(...nodes.map(({ at }) => Date.parse(at)));
+
+async function removeUnlessHeld(target: BackupTarget, id: string, signal?: AbortSignal): Promise<boolean> {
+  const manifest = await target.readWhole(manifestName(id), { signal });
+  if (await isHeld(target, id, { signal })) return false;
+  await target.remove(manifestName(id), { signal });
+  // A reader may have taken its hold and read the manifest since the first check.
+  if (await isHeld(target, id)) {
+    if (manifest !== null) await target.write(manifestName(id), manifest, { plain: true });
+    return false;
+  }
+  await target.removeFolder(id, { signal });
+  return true;
+}
+
+/**
+ * Removes folders without a manifest, temporary files and multipart uploads. It touches only folders that have the name
+ * of a backup. A backup that is being made holds its folder. Returns the ids of the removed folders.
+ */
+export async function removeLeftovers(
+  target: BackupTarget,
+  {
+    signal,
+    idleSince = new Date(Date.now() - leftoverAfterMs),
+  }: Cancellable & { readonly idleSince?: Date } = {},
+): Promise<string[]> {
+  const removed: string[] = [];
+  const isIdle = async (id: string): Promise<boolean> => {
+    for await (const { name, modifiedAt } of target.list(id, { signal }))
+      if (modifiedAt >= idleSince || name === manifestName(id)) return false;
+    return true;
+  };
+  for (const id of await backupFolders(target)) {
+    const isWhole = (await target.readWhole(manifestName(id), { signal })) !== null;
+    await target.removeUnfinished(id, idleSince, { signal });
+    // The folder of a backup that has just begun may still be empty.
+    if (isWhole || beganAt(id) >= idleSince || !(await isIdle(id))) continue;
+    await target.removeFolder(id, { signal });
+    removed.push(id);
+  }
+  return removed;
+}
+
+const beganAt = (id: string): Date =>
+  new Date(id.replace(/^(....)(..)(..)T(..)(..)(..)(...)Z.*$/, '$1-$2-$3T$4:$5:$6.$7Z'));

@@ -1,0 +1,306 @@
+/**
+ * The loop `backups` of a replicator. It runs the schedule while its node leads and it holds the lease
+ * `pgquorum:backup-schedule`: it starts the job of a backup, then that of its verification, and applies retention.
+ *
+ * Each step is a decision of the cluster (topology/backup-schedule.ts) that names the revision on which it is based. So
+ * the next leader continues where this one was, and a former holder of the lease cannot start a second backup.
+ */
+import { randomUUID } from 'node:crypto';
+import { TopologyStore } from '../../cluster/control/store.pg.ts';
+import { readTopology } from '../../cluster/control/tables.pg.ts';
+import { ownLeases } from '../../cluster/leases/own.pg.ts';
+import type { WriterLease } from '../../cluster/leases/store.ts';
+import {
+  backupRunsOf,
+  backupRunsSetting,
+  backupRunsSql,
+  backupScheduleOf,
+  backupScheduleSql,
+  nextRunAtMs,
+  noBackupRuns,
+  regularAtMs,
+  type BackupRun,
+  type BackupRuns,
+  type BackupSchedule,
+} from '../../cluster/topology/backup-schedule.ts';
+import { downNodes, nodeNamed, noTopology } from '../../cluster/topology/topology.ts';
+import { emitEvent } from '../../jobs/events/log.pg.ts';
+import { cancelJob, readJob, startJob } from '../../jobs/job-store.pg.ts';
+import type { JobError, JobRequest } from '../../jobs/job.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import { every, type Schedule } from '../../platform/loops.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
+import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { WorkChecks } from '../../postgres/work-checks.pg.ts';
+import { ArchiveWatch, type WatchOptions } from '../archive/watch.pg.ts';
+import { markCounted, removeExpired, removeLeftovers } from '../retention/retention.ts';
+import { backupJob, type BackupResult } from '../take/backup-job.ts';
+import { openTarget, type TargetSettings } from '../targets/open.ts';
+import { verifyBackupJob } from '../verify/verify-job.ts';
+
+export const scheduleLease = 'pgquorum:backup-schedule';
+
+export type BackupHappening = 'started' | 'finished' | 'failed' | 'removed';
+
+export interface SchedulerOptions {
+  readonly cluster: string;
+  readonly node: ClusterNode;
+  readonly nodes: readonly ClusterNode[];
+  readonly settings: TargetSettings & WatchOptions['settings'];
+  readonly logger: Logger;
+  readonly onHappened: (happened: BackupHappening) => void;
+  /** Called in each round. Null while this process does not run the schedule. */
+  readonly onRuns: (runs: BackupRuns | null) => void;
+}
+
+const hasWorkSql = `(exists (select from pgquorum.topology t where t.leader = t.member)
+  and (${backupScheduleSql} is not null or ${backupRunsSql} is not null))`;
+const connection = {
+  application: 'pgquorum backup schedule',
+  patience: 'brief',
+  answerWithinMs: 10_000,
+} as const;
+/** Retention also runs after each backup. */
+const retentionPauseMs = { usual: 3_600_000, afterFailure: 60_000, whileInUse: 10_000 };
+
+/** Runs until the signal aborts or an error occurs. */
+export async function runBackupSchedule(options: SchedulerOptions, loop: Schedule): Promise<void> {
+  await using checks = WorkChecks.on(options.node.address);
+  await using leases = ownLeases(options);
+  let scheduler: Scheduler | null = null;
+  const stop = async (): Promise<void> => {
+    await scheduler?.close();
+    scheduler = null;
+    options.onRuns(null);
+  };
+  try {
+    await every(loop, async () => {
+      if (!(await checks.isAny(hasWorkSql))) return stop();
+      if (scheduler?.lease.isHeld !== true) {
+        await stop();
+        const outcome = await leases.tryAcquire(scheduleLease, { signal: loop.signal });
+        if (outcome.kind !== 'granted') return;
+        scheduler = new Scheduler(options, outcome.lease, loop.signal);
+      }
+      await scheduler.round();
+    });
+  } catch (cause) {
+    if (!loop.signal.aborted) throw cause;
+  } finally {
+    await stop();
+  }
+}
+
+class Scheduler {
+  readonly lease: WriterLease;
+  readonly #options: SchedulerOptions;
+  readonly #signal: AbortSignal;
+  readonly #sessions: Sessions<ClusterNode>;
+  readonly #archives: ArchiveWatch;
+  #topology = noTopology;
+  /** Retention runs at this time, or as soon as the schedule is another one. */
+  #retention = { atMs: 0, since: '' };
+
+  constructor(options: SchedulerOptions, lease: WriterLease, signal: AbortSignal) {
+    this.lease = lease;
+    this.#options = options;
+    this.#signal = AbortSignal.any([signal, lease.signal]);
+    this.#sessions = new Sessions(options.nodes, connection);
+    this.#archives = new ArchiveWatch({ ...options, sessions: this.#sessions });
+  }
+
+  async round(): Promise<void> {
+    const own = await this.#sessions.on(this.#options.node.name);
+    const newer = await own.query('select from pgquorum.topology t where t.index > $1', [
+      this.#topology.index,
+    ]);
+    if (newer.rowCount === 1) this.#topology = await readTopology(own);
+    const schedule = backupScheduleOf(this.#topology);
+    try {
+      const { running } = this.#runs;
+      if (running !== null && running.target !== schedule?.target) await this.#abandon(running);
+      if (schedule === null) return await this.#store(null);
+      const { newBackup, archiving } = await this.#archives.round();
+      await this.#beginIfDue(schedule, newBackup);
+      await this.#follow(schedule);
+      await this.#retain(schedule, archiving);
+    } catch (cause) {
+      // Another holder of the lease was first. The next round reads what it has decided.
+      const isOvertaken = isPgquorumError(cause) && cause.code === 'version_mismatch';
+      if (!isOvertaken && !this.#signal.aborted) throw cause;
+    } finally {
+      this.#options.onRuns(this.#runs);
+    }
+  }
+
+  async close(): Promise<void> {
+    await this.#sessions.close();
+    await this.lease.release();
+  }
+
+  get #runs(): BackupRuns {
+    return backupRunsOf(this.#topology) ?? noBackupRuns;
+  }
+
+  /** `reason` says why the archive needs a new backup. */
+  async #beginIfDue(schedule: BackupSchedule, reason: string | null): Promise<void> {
+    const { running } = this.#runs;
+    if (running?.step === 'backup') return;
+    const isNeeded = reason !== null;
+    if ((running !== null && !isNeeded) || Date.now() < nextRunAtMs(schedule, this.#runs, isNeeded)) return;
+    // A verification may take hours, in which no change would be archived.
+    if (running !== null) await this.#abandon(running);
+    const run: BackupRun = {
+      step: 'backup',
+      job: randomUUID(),
+      node: this.#options.node.name,
+      target: schedule.target,
+      startedAt: new Date().toISOString(),
+      isRegular: !isNeeded || Date.now() >= regularAtMs(schedule, this.#runs),
+    };
+    await this.#store({ running: run });
+    await this.#announce('started', {
+      job: run.job,
+      target: run.target,
+      ...(run.isRegular ? {} : { reason }),
+    });
+  }
+
+  async #follow(schedule: BackupSchedule): Promise<void> {
+    const { running: run, failure } = this.#runs;
+    if (run === null) return;
+    const job = await this.#onHome(run, async (home) => {
+      const stored = await readJob(home, run.job);
+      return stored ?? startJob(home, requestOf(run, schedule), run.job);
+    });
+    if (job?.state === 'done') return this.#advance(run, job.result, schedule);
+    if (job?.state === 'failed') return this.#fail(run, job.error!);
+    if (job?.state === 'cancelled')
+      return this.#fail(run, { code: 'job_cancelled', detail: `somebody has cancelled its job ${run.job}` });
+    if (nodeNamed(this.#topology, run.node) === undefined || downNodes(this.#topology).includes(run.node)) {
+      await this.#cancel(run);
+      return this.#fail(run, {
+        code: 'node_unreachable',
+        detail: `its job ran on ${run.node}, which is down`,
+      });
+    }
+    // The job goes on trying for an hour, and operators must not learn of that only afterwards.
+    if (job?.error != null && job.failures > 0 && job.error.code !== failure?.code)
+      await this.#fail(run, job.error, { goesOn: true });
+  }
+
+  async #advance(run: BackupRun, result: unknown, schedule: BackupSchedule): Promise<void> {
+    const backup = run.backup ?? (result as BackupResult).id;
+    if (run.step === 'backup' && schedule.verify !== 'off') {
+      const node = this.#options.node.name;
+      return this.#store({ running: { ...run, step: 'verify', job: randomUUID(), node, backup } });
+    }
+    const { target, startedAt, isRegular } = run;
+    try {
+      if (isRegular)
+        await markCounted(await openTarget(this.#options.settings, target), backup, { signal: this.#signal });
+    } catch (cause) {
+      if (!isPgquorumError(cause) || this.#signal.aborted) throw cause;
+      if (cause.code !== this.#runs.failure?.code) await this.#fail(run, cause, { goesOn: true });
+      return;
+    }
+    const last = isRegular
+      ? { backup, target, startedAt, finishedAt: new Date().toISOString() }
+      : this.#runs.last;
+    await this.#store({ running: null, last, failure: null });
+    this.#retention.atMs = 0;
+    await this.#announce('finished', { backup, target, verified: run.step === 'verify' });
+  }
+
+  async #fail(run: BackupRun, { code, detail }: JobError, { goesOn = false } = {}): Promise<void> {
+    const { step, job, target, backup } = run;
+    const at = new Date().toISOString();
+    const { since = at, runs = 0 } = this.#runs.failure ?? {};
+    const failure = { step, code, detail, since, at, runs: runs + Number(!goesOn) };
+    await this.#store({ running: goesOn ? run : null, failure });
+    await this.#announce('failed', { step, job, target, backup, code, detail });
+  }
+
+  async #abandon(run: BackupRun): Promise<void> {
+    await this.#cancel(run);
+    await this.#store({ running: null });
+  }
+
+  async #cancel(run: BackupRun): Promise<void> {
+    await this.#onHome(run, (home) => cancelJob(home, run.job)).catch((cause: unknown) => {
+      if (!isPgquorumError(cause) || !['job_finished', 'job_irrevocable'].includes(cause.code)) throw cause;
+    });
+  }
+
+  async #retain({ target: place, keep, since }: BackupSchedule, archiving: readonly string[]): Promise<void> {
+    if (since === this.#retention.since && Date.now() < this.#retention.atMs) return;
+    const { cluster, settings, logger } = this.#options;
+    const before = this.#runs.retentionFailure;
+    const signal = this.#signal;
+    const onRemoved = (backup: string) => this.#announce('removed', { backup, target: place });
+    let detail: string | null = null;
+    let pauseMs = retentionPauseMs.usual;
+    try {
+      const target = await openTarget(settings, place);
+      if (!(await removeExpired(target, { cluster, keep, archiving, signal, onRemoved })))
+        pauseMs = retentionPauseMs.whileInUse;
+      for (const folder of await removeLeftovers(target, { signal }))
+        logger.info({ target: place, folder }, 'removed the remains of an interrupted backup');
+    } catch (cause) {
+      if (!isPgquorumError(cause) || !cause.code.startsWith('backup_') || signal.aborted) throw cause;
+      logger.warn({ err: cause }, 'could not remove old backups, and will retry');
+      detail = cause.detail;
+      pauseMs = retentionPauseMs.afterFailure;
+    }
+    this.#retention = { atMs: Date.now() + pauseMs, since };
+    if ((detail === null) !== (before === null))
+      await this.#store({
+        retentionFailure: detail === null ? null : { detail, since: new Date().toISOString() },
+      });
+  }
+
+  /** Returns null if the home of the job does not answer. */
+  async #onHome<T>({ node }: BackupRun, work: (home: Client) => Promise<T>): Promise<T | null> {
+    try {
+      return await work(await this.#sessions.on(node));
+    } catch (cause) {
+      if (!isUnreachable(cause)) throw cause;
+      await this.#sessions.close(node);
+      return null;
+    }
+  }
+
+  async #store(changes: Partial<BackupRuns> | null): Promise<void> {
+    this.#signal.throwIfAborted();
+    const revision = this.#topology.settings.get(backupRunsSetting)?.revision ?? 0;
+    const value = changes && { ...this.#runs, ...changes };
+    await using store = new TopologyStore(this.#options.nodes);
+    this.#topology = await store.propose({ kind: 'set', name: backupRunsSetting, revision, value });
+  }
+
+  async #announce(happened: BackupHappening, about: Readonly<Record<string, unknown>>): Promise<void> {
+    const { logger, nodes, onHappened } = this.#options;
+    onHappened(happened);
+    logger[happened === 'failed' ? 'warn' : 'info'](about, logLines[happened]);
+    // A stream has the events of one node.
+    await using sessions = new Sessions(nodes, connection);
+    for (const { client } of await sessions.onLive())
+      await emitEvent(client, 'backup', { happened, ...about });
+  }
+}
+
+type Client = Parameters<typeof readJob>[0];
+
+const logLines: Readonly<Record<BackupHappening, string>> = {
+  started: 'started a scheduled backup',
+  finished: 'a scheduled backup has finished',
+  failed: 'a scheduled backup has failed',
+  removed: 'removed a backup that the schedule no longer keeps',
+};
+
+const requestOf = ({ target, backup }: BackupRun, { verify }: BackupSchedule): JobRequest =>
+  backup === undefined
+    ? backupJob.request({ target, scheduled: true, archive: true })
+    : verifyBackupJob.request({ target, backup, restore: verify === 'restore' });

@@ -1,0 +1,153 @@
+/** Which backups retention keeps, and what it does with a real folder. */
+import { readdirSync, utimesSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from '@jest/globals';
+import fc from 'fast-check';
+import { listBackups } from '#core/backup/format/backups.ts';
+import { backupId, manifestName, type Manifest } from '#core/backup/format/manifest.ts';
+import {
+  expiredBackups,
+  markCounted,
+  removeExpired,
+  removeLeftovers,
+} from '#core/backup/retention/retention.ts';
+import { holdBackup } from '#core/backup/targets/hold.ts';
+import { openTarget } from '#core/backup/targets/open.ts';
+import type { BackupTarget } from '#core/backup/targets/target.ts';
+import { namesIn, temporaryFolder } from './target-contract.ts';
+
+const daysAgo = (days: number): Date => new Date(Date.now() - days * 86_400_000);
+
+test('retention keeps every moment within the age and so many good backups, and nothing older than it must', () => {
+  const nowMs = 100;
+  const backups = fc
+    .uniqueArray(fc.record({ fromMs: fc.nat(nowMs), isCounted: fc.boolean() }), {
+      selector: ({ fromMs }) => fromMs,
+    })
+    .map((all) => all.map((one) => ({ ...one, id: String(one.fromMs) })).sort((a, b) => b.fromMs - a.fromMs));
+  const keep = fc.record(
+    { count: fc.integer({ min: 1, max: 4 }), ageMs: fc.nat(nowMs) },
+    { requiredKeys: [] },
+  );
+  fc.assert(
+    fc.property(backups, keep, (all, { count = 1, ageMs = 0 }) => {
+      const good = all.filter(({ isCounted }) => isCounted);
+      // A moment needs the last good backup before it, and the archives of all later ones.
+      const base = good.find(({ fromMs }) => fromMs <= nowMs - ageMs);
+      const keptFromMs = Math.min(base?.fromMs ?? 0, good[count - 1]?.fromMs ?? 0);
+      const older = all.filter(({ fromMs }) => fromMs < keptFromMs).map(({ id }) => id);
+      expect(expiredBackups(all, { count, ageMs: ageMs || undefined }, nowMs)).toEqual(older.toReversed());
+    }),
+    { numRuns: 1000 },
+  );
+});
+
+/** Stores a backup without collections, with one file of its archive. */
+async function storeBackup(
+  target: BackupTarget,
+  days: number,
+  fields: Partial<Manifest> = {},
+): Promise<string> {
+  const at = daysAgo(days).toISOString();
+  const id = backupId(new Date(at), 'abcdef');
+  const manifest: Manifest = {
+    ...{ format: 1, id, cluster: 'ours', startedAt: at, finishedAt: at, isOfAll: true, isScheduled: true },
+    ...{ hasArchive: true, nodeNumbers: [1], collections: [], files: [], warnings: [] },
+    nodes: [{ name: 'n1', number: 1, position: '1', at, postgres: '18' }],
+    ...fields,
+  };
+  await target.write(`${id}/changes/n1/file`, 'changes');
+  await target.write(manifestName(id), JSON.stringify(manifest));
+  await markCounted(target, id);
+  return id;
+}
+
+async function retain(
+  target: BackupTarget,
+  keep: { count?: number; ageMs?: number },
+  archiving: string[] = [],
+) {
+  const removed: string[] = [];
+  const onRemoved = (id: string) => void removed.push(id);
+  return {
+    isComplete: await removeExpired(target, { cluster: 'ours', keep, archiving, onRemoved }),
+    removed,
+  };
+}
+
+test('only expired backups of the own schedule are removed, each with its archive', async () => {
+  using folder = temporaryFolder();
+  const target = await openTarget({ backupTarget: folder.path });
+  const [expired, base] = [await storeBackup(target, 9), await storeBackup(target, 8)];
+  const damaged = await storeBackup(target, 12);
+  await target.write(manifestName(damaged), '{');
+  const bad = await storeBackup(target, 1);
+  await target.remove(`${bad}/counted`);
+  const good = await storeBackup(target, 2);
+  const others = [
+    await storeBackup(target, 10, { isScheduled: false }),
+    await storeBackup(target, 11, { cluster: 'x' }),
+  ];
+
+  expect(await retain(target, { count: 1, ageMs: 7 * 86_400_000 })).toEqual({
+    isComplete: true,
+    removed: [expired],
+  });
+  expect(await retain(target, { count: 1 })).toEqual({ isComplete: true, removed: [base] });
+  expect(readdirSync(folder.path).sort()).toEqual([damaged, bad, good, ...others].sort());
+});
+
+test('a backup stays while it is read or archived, and a hold that nobody renews runs out', async () => {
+  using folder = temporaryFolder();
+  const target = await openTarget({ backupTarget: folder.path });
+  const [read, crashed, archived] = [
+    await storeBackup(target, 4),
+    await storeBackup(target, 3),
+    await storeBackup(target, 2),
+  ];
+  await storeBackup(target, 1);
+  await using hold = await holdBackup(target, read, 'job');
+  await (await holdBackup(target, crashed, 'job'))[Symbol.asyncDispose]();
+  expect(await retain(target, { count: 1 }, [archived])).toEqual({ isComplete: false, removed: [] });
+
+  await hold.release();
+  utimesSync(join(folder.path, crashed, 'holds/job'), daysAgo(0.03), daysAgo(0.03));
+  expect(await retain(target, { count: 1 })).toEqual({
+    isComplete: true,
+    removed: [read, crashed, archived],
+  });
+});
+
+test('a reader that comes between the check and the removal keeps the whole backup', async () => {
+  using folder = temporaryFolder();
+  const target = await openTarget({ backupTarget: folder.path });
+  const old = await storeBackup(target, 2);
+  await storeBackup(target, 1);
+  await using holds = new AsyncDisposableStack();
+  const remove = target.remove.bind(target);
+  target.remove = async (name) => {
+    holds.use(await holdBackup(target, old, 'job'));
+    await remove(name);
+  };
+  expect((await retain(target, { count: 1 })).removed).toEqual([]);
+  expect((await listBackups(target)).backups.map(({ id }) => id)).toContain(old);
+  expect(await namesIn(target, `${old}/changes`)).toHaveLength(1);
+});
+
+test('the remains of killed backups go after a day; running backups and files of others stay', async () => {
+  using folder = temporaryFolder();
+  const target = await openTarget({ backupTarget: folder.path });
+  const whole = await storeBackup(target, 5);
+  const [killed, running] = [backupId(daysAgo(4), 'aaaaaa'), backupId(daysAgo(3), 'bbbbbb')];
+  const justBegun = backupId(new Date(), 'cccccc');
+  for (const name of [killed, running, justBegun, 'photos']) await target.write(`${name}/file`, 'x');
+  for (const name of [whole, 'photos']) writeFileSync(join(folder.path, name, '.unfinished-1'), 'x');
+  const everything = () => readdirSync(folder.path, { recursive: true, encoding: 'utf8' }).sort();
+  for (const name of everything()) utimesSync(join(folder.path, name), daysAgo(2), daysAgo(2));
+  await using _hold = await holdBackup(target, running, 'job');
+  const before = everything();
+
+  expect(await removeLeftovers(target)).toEqual([killed]);
+  const gone = before.filter((name) => !everything().includes(name));
+  expect(gone).toEqual([`${whole}/.unfinished-1`, killed, `${killed}/file`]);
+});

@@ -1,0 +1,217 @@
+/** The schedule of backups in a cluster of three nodes, each with a replicator of its own. */
+import { execFile } from 'node:child_process';
+import { existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { afterAll, afterEach, beforeAll, expect, test } from '@jest/globals';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { backupScheduleSetting } from '#core/cluster/topology/backup-schedule.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { eventually } from '#testing/wait.ts';
+import type { BackupPage, BackupScheduleStatus, Job } from '../../libs/client/index.ts';
+import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { followAdvice } from '../health/health-fixture.ts';
+import { Scene } from '../membership/scene.ts';
+import { metricIn, metricsAt } from '../support/metric-lines.ts';
+import { pgBin } from './taking.ts';
+import { newKey, temporaryFolder } from './target-contract.ts';
+
+const path = '/v1/backups/schedule';
+const hourMs = 3_600_000;
+const folder = temporaryFolder();
+let scene: Scene;
+
+beforeAll(async () => {
+  const env = {
+    PGQUORUM_BACKUP_TARGET: folder.path,
+    PGQUORUM_BACKUP_RECIPIENTS: (await newKey(folder.path)).recipient,
+    PGQUORUM_METRICS_PORT: '0',
+    PGQUORUM_PG_BIN: pgBin,
+  };
+  scene = await Scene.start({ log: 'wal', databases: 3, members: 3, each: true, env });
+  await scene.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+  await scene.query(0, `insert into docs (id, embedding) values ('a', '[1,2,3]')`);
+});
+afterEach(() => scene.call('DELETE', path));
+afterAll(async () => {
+  await scene[Symbol.asyncDispose]();
+  folder[Symbol.dispose]();
+});
+
+const status = () => scene.call<BackupScheduleStatus>('GET', path);
+const set = (target: string, more: object = {}) =>
+  scene.call<BackupScheduleStatus>('PUT', path, { everyMs: hourMs, keep: { count: 2 }, target, ...more });
+const backupsIn = async (target: string) =>
+  (await scene.call<BackupPage>('GET', `/v1/backups?target=${target}`)).items;
+
+const countedIn = (target: string) =>
+  readdirSync(target).filter((id) => existsSync(join(target, id, 'counted')));
+
+const untilGood = (target: string) =>
+  eventually(`a good backup in ${target}`, async () => {
+    const { last, running } = await status();
+    return last?.target === target && running === undefined && last;
+  });
+
+async function eventsAbout(target: string, node = 0): Promise<{ happened: string; backup?: string }[]> {
+  const sql = `select body from pgquorum.event where type = 'backup' and body ->> 'target' = $1 order by arrival`;
+  return (await scene.query<{ body: { happened: string } }>(node, sql, [target])).map(({ body }) => body);
+}
+
+async function pgquorum(line: string): Promise<string> {
+  const env = cleanEnvironment({ PGQUORUM_URL: `http://127.0.0.1:${scene.gateway.gateway.httpPort}` });
+  const args = [
+    join(projectRoot, 'dist/apps/cli/src/main.js'),
+    'backup',
+    'schedule',
+    ...line.split(' ').filter(Boolean),
+  ];
+  return (await promisify(execFile)(process.execPath, args, { env, cwd: folder.path })).stdout;
+}
+
+test('a backup that nobody begins is overdue; then three replicators make and verify it once', async () => {
+  const target = join(folder.path, 'once');
+  {
+    await using store = new TopologyStore(scene.fresh.nodes.map((node) => ({ ...node, weight: 1 })));
+    const since = new Date(Date.now() - hourMs).toISOString();
+    const schedule = { everyMs: hourMs, keep: { count: 1 }, target, verify: 'files', since };
+    await store.set(backupScheduleSetting, () => schedule, 'test');
+  }
+  let isStarted = false;
+  const start = (): void => {
+    if (!isStarted) for (const replicator of scene.replicators) replicator.start();
+    isStarted = true;
+  };
+  await followAdvice(scene.gateway, { code: 'backup_overdue' }, ({ says }) => {
+    says(/restart that replicator/);
+    start();
+  }).finally(start);
+
+  const last = await untilGood(target);
+  expect(await backupsIn(target)).toMatchObject([{ id: last.backup, scheduled: true, archive: true }]);
+  expect((await status()).nextAt).toBe(new Date(Date.parse(last.startedAt) + hourMs).toISOString());
+  const { items } = await scene.call<{ items: Job[] }>('GET', '/v1/jobs?state=done');
+  expect(items.map(({ kind }) => kind).filter((kind) => kind.includes('backup'))).toEqual([
+    'verify-backup',
+    'backup',
+  ]);
+  await eventually('the lease, the events and the metrics', async () => {
+    expect(await scene.call('GET', '/v1/leases/pgquorum:backup-schedule')).toMatchObject({
+      holder: expect.stringMatching(/^n\d$/),
+    });
+    for (const node of [0, 2])
+      expect(await eventsAbout(target, node)).toContainEqual(
+        expect.objectContaining({ happened: 'finished', backup: last.backup, verified: true }),
+      );
+    const ports = [...scene.log.matchAll(/"port":(\d+)[^\n]*"metrics are served"/g)].map(([, port]) =>
+      Number(port),
+    );
+    const text = (await Promise.all(ports.map(metricsAt))).join('\n');
+    expect(metricIn(text, 'pgquorum_last_backup_timestamp_seconds')).toBe(Date.parse(last.startedAt) / 1000);
+    expect(metricIn(text, 'pgquorum_scheduled_backups_total', { happened: 'finished' })).toBe(1);
+    return true;
+  });
+});
+
+test('the command sets, shows and ends a schedule, which removes its old backups and no others', async () => {
+  const target = join(folder.path, 'often');
+  const killed = join(target, '20200101T000000000Z-aaaaaa');
+  mkdirSync(killed, { recursive: true });
+  const { job } = await scene.call<{ job: Job }>('POST', '/v1/backups', { target });
+  const byHand = (await scene.finished(job.id)).result!['id'];
+  expect(readdirSync(target)).toEqual([byHand]);
+  mkdirSync(killed);
+  expect(await pgquorum(`--every 1s --keep 2 --keep 1s --target ${target}`)).toMatch(
+    /^every +1s\nkeep +2 backups, and every moment of the last 1s\n/,
+  );
+  const removed = await eventually('a backup is removed', async () =>
+    (await eventsAbout(target)).find(({ happened }) => happened === 'removed'),
+  );
+  await expect(pgquorum('--off')).rejects.toMatchObject({
+    code: 2,
+    stderr: expect.stringContaining('add --yes'),
+  });
+  expect(await pgquorum('--off --yes --json')).toBe('{}\n');
+
+  expect([existsSync(join(target, removed.backup!)), existsSync(killed)]).toEqual([false, false]);
+  const left = await backupsIn(target);
+  expect(left.filter(({ scheduled }) => scheduled).length).toBeGreaterThanOrEqual(2);
+  expect(left.at(-1)!.id).toBe(byHand);
+});
+
+test('a schedule needs a limit, and a target that the settings allow', async () => {
+  expect(await set(`${folder.path}-evil`)).toMatchObject({ code: 'backup_target_not_allowed' });
+  expect(await set(folder.path, { keep: {} })).toMatchObject({ code: 'invalid_request' });
+  expect(await status()).toEqual({});
+});
+
+test('a backup that fails is a problem with its cause, until one succeeds', async () => {
+  const target = join(folder.path, 'file');
+  writeFileSync(target, '');
+  await set(target);
+  const problem = await followAdvice(
+    scene.gateway,
+    { code: 'backup_failed', cause: 'permission' },
+    async ({ says }) => {
+      says(/remove that cause.*set it again/);
+      expect((await status()).failure).toMatchObject({ step: 'backup', code: 'backup_target_refused' });
+      rmSync(target);
+      await set(target);
+    },
+  );
+  expect(problem.why).toContain(`Make ${target} a folder`);
+  await untilGood(target);
+  expect(await eventsAbout(target)).toContainEqual(expect.objectContaining({ happened: 'failed' }));
+});
+
+test('a new collection causes an extra backup, which does not push out the regular one', async () => {
+  const target = join(folder.path, 'extra');
+  await set(target, { keep: { count: 1 } });
+  const regular = await untilGood(target);
+  await scene.call('PUT', '/v1/collections/more', { dimension: 3, shards: 4 });
+  await eventually(
+    'a backup has the new collection',
+    async () => (await backupsIn(target))[0]!.collections.length === 2,
+  );
+  expect(await untilGood(target)).toEqual(regular);
+  expect(countedIn(target)).toEqual([regular.backup]);
+});
+
+test('a backup that fails its verification is a problem, and does not push out the good one', async () => {
+  const target = join(folder.path, 'unverified');
+  await set(target, { keep: { count: 1 } });
+  const good = await untilGood(target);
+  // The replicators have only the public key.
+  await set(target, { keep: { count: 1 }, everyMs: 1000, verify: 'restore' });
+  await eventually('two verifications have failed', async () => {
+    const failures = (await eventsAbout(target)).filter(({ happened }) => happened === 'failed');
+    return new Set(failures.flatMap(({ backup }) => backup ?? [])).size >= 2;
+  });
+  expect(await status()).toMatchObject({
+    last: good,
+    failure: { step: 'verify', code: 'backup_key_missing' },
+  });
+  expect(countedIn(target)).toEqual([good.backup]);
+});
+
+test('a new leader follows the running job, and begins again if the node of that job is down', async () => {
+  const target = join(folder.path, 'killed');
+  const delayJobs = async (dueAt: string): Promise<void> => {
+    for (const node of [0, 1, 2])
+      await scene.query(node, `alter table pgquorum.job alter due_at set default ${dueAt}`);
+  };
+  await delayJobs(`'infinity'`);
+  await set(target);
+  const first = await eventually('the job waits', async () => {
+    const job = await scene.job((await status()).running!.jobId);
+    return job.state === 'waiting' && job;
+  }).finally(() => delayJobs('clock_timestamp()'));
+
+  await scene.replicators[scene.fresh.nodes.findIndex(({ name }) => name === first.home)]!.kill('SIGKILL');
+  const last = await untilGood(target);
+  expect((await backupsIn(target)).at(-1)).toMatchObject({ id: last.backup });
+  expect(await scene.job(first.id)).toMatchObject({ cancelRequested: true });
+  expect(await eventsAbout(target)).toContainEqual(
+    expect.objectContaining({ happened: 'failed', job: first.id, code: 'node_unreachable' }),
+  );
+});
