@@ -92,8 +92,8 @@ export class Taking implements Disposable {
     return this.manifestOf(await this.finish(await this.start(given)));
   }
 
-  async verify(backup: string, restore = false): Promise<Job> {
-    return this.finish(await this.#start(verifyBackupJob.request({ target: this.folder, backup, restore })));
+  async verify(backup: string, restore = false, target = this.folder): Promise<Job> {
+    return this.finish(await this.#start(verifyBackupJob.request({ target, backup, restore })));
   }
 
   [Symbol.dispose](): void {
@@ -111,7 +111,8 @@ export interface PlainDatabase extends AsyncDisposable {
 export async function plainDatabase(): Promise<PlainDatabase> {
   const fresh = await freshNodes({ count: 1, bare: true });
   const { superUrl } = fresh.nodes[0]!;
-  const query = <R>(text: string) => withClient(superUrl, async (client) => (await client.query(text)).rows as R[]);
+  const query = <R>(text: string) =>
+    withClient(superUrl, async (client) => (await client.query(text)).rows as R[]);
   await query('drop extension vector');
   return {
     query,

@@ -15,12 +15,8 @@ export interface BackupJob {
     readonly archive?: boolean;
   };
   readonly unit: 'rows';
-  readonly checkpoint: {
-    /** Each attempt has its own id, and removes the files of the attempt before it. */
-    readonly id: string;
-    /** Set when all other files are written. */
-    readonly manifest?: Manifest;
-  };
+  /** Stored when all files but the manifest are written. */
+  readonly checkpoint: { readonly manifest: Manifest };
   /** Null for the run that cleans up after a cancellation. Nobody sees that result. */
   readonly result: BackupResult | null;
 }

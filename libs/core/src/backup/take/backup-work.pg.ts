@@ -3,13 +3,12 @@
  * id, and removes what it had written. The manifest is stored in the checkpoint before it is written to the target. So
  * a runner that has lost the job cannot write a manifest for files that the next runner removes.
  */
-import { randomBytes } from 'node:crypto';
 import type { JobHandle, JobNode, JobWork } from '../../jobs/job.ts';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import { pause } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { beginArchive } from '../archive/begin.pg.ts';
-import { removeBackup } from '../format/backups.ts';
+import { backupFolders, findManifest, removeBackup } from '../format/backups.ts';
 import {
   backupId,
   backupView,
@@ -49,12 +48,16 @@ export const backupWork =
   async (job, place) => {
     const target = await openTarget(needs.settings, job.arguments.target);
     const resultOf = (manifest: Manifest) => ({ ...backupView(manifest), target: target.place });
-    const earlier = job.checkpoint;
-    if (earlier?.manifest !== undefined && (await hasFiles(target, earlier.manifest))) {
-      await writeManifest(target, earlier.manifest);
-      return resultOf(earlier.manifest);
+    const finished = job.checkpoint?.manifest;
+    if (finished !== undefined && (await hasFiles(target, finished))) {
+      await writeManifest(target, finished);
+      return resultOf(finished);
     }
-    if (earlier !== null) await removeBackup(target, earlier.id);
+    // The id ends with a part of the job's id. A checkpoint for each attempt would count as progress, and a job that
+    // fails again and again would never end.
+    const ending = job.id.slice(-6);
+    for (const id of await backupFolders(target))
+      if (id.endsWith(ending) && (await findManifest(target, id)) === null) await removeBackup(target, id);
     if (job.isRollback) return null;
     // The schedule does this by itself, without delaying a backup.
     if (job.arguments.scheduled !== true)
@@ -62,8 +65,7 @@ export const backupWork =
         needs.logger.warn({ err }, 'the remains of interrupted backups could not be removed'),
       );
     const startedAt = new Date();
-    const id = backupId(startedAt, randomBytes(3).toString('hex'));
-    await job.report({ done: 0, unit: 'rows' }, { id });
+    const id = backupId(startedAt, ending);
     try {
       return resultOf(await takeBackup({ ...needs, ...place, job, target, id, startedAt }));
     } catch (cause) {
@@ -122,7 +124,7 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
       files: writer.files.toSorted((a, b) => (a.name < b.name ? -1 : 1)),
       warnings: [...choice.warnings, ...planned.flatMap((one, at) => warningsOf(one, dumped[at]!))],
     };
-    await job.reportLast({ done: writer.rowsRead, total: writer.rowsRead, unit: 'rows' }, { id, manifest });
+    await job.reportLast({ done: writer.rowsRead, total: writer.rowsRead, unit: 'rows' }, { manifest });
     failpoint('backup-files-written');
     await writeManifest(target, manifest);
     return manifest;

@@ -78,7 +78,7 @@ export interface ProgramOptions {
 }
 
 const temporaryTrouble =
-  /statement timeout|lock timeout|could not obtain lock|snapshot|too many|Connection refused|timeout expired|server closed|terminating connection|database system is/;
+  /statement timeout|lock timeout|could not obtain lock|snapshot identifier|requested snapshot|too many|Connection refused|timeout expired|server closed|terminating connection|database system is/;
 
 /** Returns the output. Throws `pg_dump_failed`, or `not_ready` if another attempt may succeed. */
 export async function runProgram(

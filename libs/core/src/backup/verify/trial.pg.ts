@@ -1,7 +1,24 @@
-/** Restores a backup into a throw-away node. */
+/**
+ * Restores a backup into a throw-away node, and compares the result with what the backup has read from the cluster. The
+ * statements of a backup run as an ordinary role there, because anybody with access to the target may have written them.
+ */
+import { finished } from 'node:stream/promises';
+import type pg from 'pg';
+import { tableNameOf } from '../../collections/definition.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { foundCluster } from '../../membership/founding/found.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import type { Manifest } from '../format/manifest.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { readCopied, readDumpToc } from '../format/backups.ts';
+import type { BackupCollection, CopiedTable, Manifest } from '../format/manifest.ts';
+import { restore } from '../restore/restore.pg.ts';
+import { countOpenConflicts, prepareReading, readPart, Tally } from '../take/copy-table.pg.ts';
+import type { BackupTarget } from '../targets/target.ts';
 
 export interface ThrowAwayNode extends AsyncDisposable {
   readonly address: NodeAddress;
@@ -10,5 +27,135 @@ export interface ThrowAwayNode extends AsyncDisposable {
 
 export type StartThrowAwayNode = (signal: AbortSignal) => Promise<ThrowAwayNode>;
 
-export const restoreOnTrial = ({ id }: Manifest, _trial: object): Promise<never> =>
-  Promise.reject(new PgquorumError('not_supported', `backup ${id} cannot be restored by this version`));
+interface Trial {
+  readonly target: BackupTarget;
+  readonly startNode: StartThrowAwayNode;
+  readonly logger: Logger;
+  readonly signal: AbortSignal;
+}
+
+const application = 'pgquorum trial restore';
+
+/** Returns the restored collections. Throws `backup_damaged` if one differs. */
+export async function restoreOnTrial(
+  manifest: Manifest,
+  trial: Trial,
+): Promise<{ name: string; rows: number }[]> {
+  const { target, logger, signal } = trial;
+  await using node = await trial.startNode(signal);
+  await createExtensions(node, manifest, trial);
+  const nodes = await foundCluster({ nodes: [node.address], cluster: 'trial', log: 'wal' });
+  const { collections } = await restore(
+    { backup: manifest.id, to: 'snapshot' },
+    { target, nodes, logger, signal },
+  );
+  await withConnection(node.address, { application, signal }, async (client) => {
+    await prepareReading(client);
+    for (const collection of manifest.collections) {
+      const differing =
+        collection.dumps.length === 1
+          ? await compareWithDump(client, collection)
+          : await compareWithParts(client, collection, (table) =>
+              readCopied(target, manifest, table, { signal }),
+            );
+      if (differing.length > 0)
+        throw new PgquorumError(
+          'backup_damaged',
+          `after a restore of ${target.place}/${manifest.id}, collection ${collection.name} differs from the ` +
+            `backup in its ${differing.join(', ')}. Make a new backup, and report this`,
+        );
+    }
+  });
+  return collections.map(({ name, rows }) => ({ name, rows }));
+}
+
+/** Only a superuser may create most extensions. */
+async function createExtensions(node: ThrowAwayNode, manifest: Manifest, { target }: Trial): Promise<void> {
+  await withConnection({ url: node.superUrl }, { application }, async (client) => {
+    for (const { dumps } of manifest.collections)
+      for (const { kind, tag, create } of (await readDumpToc(target, manifest, dumps[0]!)).entries) {
+        if (kind !== 'EXTENSION') continue;
+        const named = / WITH SCHEMA (?:(\w+)|"(.+)");/.exec(create ?? '');
+        const schema = quoteName(named?.[1] ?? named?.[2]?.replaceAll('""', '"') ?? 'public');
+        try {
+          if (schema !== '"pg_catalog"')
+            await client.query(
+              `create schema if not exists ${schema}; grant all on schema ${schema} to public`,
+            );
+          await client.query(
+            `create extension if not exists ${quoteName(tag)} with schema ${schema} cascade`,
+          );
+        } catch (cause) {
+          if (sqlStateOf(cause) === null) throw cause;
+          throw new PgquorumError(
+            'postgres_missing',
+            `the Postgres for trial restores lacks the extension ${tag}: set PGQUORUM_PG_BIN to one that has it`,
+            { cause },
+          );
+        }
+      }
+  });
+}
+
+async function compareWithDump(
+  client: pg.Client,
+  { name, table, dumps }: BackupCollection,
+): Promise<string[]> {
+  const dump = dumps[0]!;
+  const differing: string[] = [];
+  for (const part of ['rows', 'versions'] as const) {
+    const tally = new Tally();
+    await finished(readPart(client, { table, part, shape: dump[part], tally }).resume());
+    if (tally.rows !== dump[part].rows || tally.digest !== dump[part].digest) differing.push(part);
+  }
+  if ((await countOpenConflicts(client, name)) !== dump.openConflicts) differing.push('open conflicts');
+  return differing;
+}
+
+/**
+ * The dumps of several nodes are from different moments, so the restored state equals none of them. Each restored key
+ * must have seen its version in every dump, and must have the version and the row of one dump.
+ */
+async function compareWithParts(
+  client: pg.Client,
+  { table, dumps }: BackupCollection,
+  read: (copied: CopiedTable) => AsyncIterable<Buffer>,
+): Promise<string[]> {
+  const [rows, versions] = [quoteTable(tableNameOf(table)), versionTable(table)];
+  const listOf = (columns: readonly string[], prefix = ''): string =>
+    columns.map((column) => prefix + quoteName(column)).join(', ');
+  const keyNames = table.key.map(({ name }) => name);
+  const key = listOf(keyNames);
+  const load = async (name: string, like: string, copied: CopiedTable): Promise<void> => {
+    await client.query(
+      `create temporary table ${name} as select ${listOf(copied.columns)} from ${like} limit 0`,
+    );
+    await copyIn(client, `copy pg_temp.${name} from stdin`, read(copied));
+    await client.query(`analyze pg_temp.${name}`);
+  };
+  const exists = async (sql: string): Promise<boolean> =>
+    (await client.query(`${sql} limit 1`)).rows.length > 0;
+  const differing = new Set<string>();
+  await client.query(`create temporary table found as select ${key} from ${versions} limit 0`);
+  for (const dump of dumps) {
+    await load('dumped_rows', rows, dump.rows);
+    await load('dumped_versions', versions, dump.versions);
+    const isBehind = await exists(
+      `select from pg_temp.dumped_versions d left join ${versions} v using (${key})
+       where not coalesce(pgquorum.clock_includes(coalesce(v.seen, v.clock), d.clock), false)`,
+    );
+    if (isBehind) differing.add('versions');
+    const textOf = (alias: string): string => `row(${listOf(dump.rows.columns, `${alias}.`)})::text`;
+    await client.query(
+      `insert into pg_temp.found select ${key} from ${versions} v
+       join pg_temp.dumped_versions d using (${key}, origin, counter)
+       left join ${rows} t using (${key}) left join pg_temp.dumped_rows r using (${key})
+       where ${textOf('t')} = ${textOf('r')};
+       drop table pg_temp.dumped_rows, pg_temp.dumped_versions`,
+    );
+  }
+  if (await exists(`select ${key} from ${versions} except select ${key} from pg_temp.found`))
+    differing.add('rows');
+  await client.query('drop table pg_temp.found');
+  return [...differing];
+}

@@ -1,0 +1,242 @@
+/** Backups of attached tables and of collections held in parts, backups in trouble, and trial restores. */
+import { existsSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from '@jest/globals';
+import { listArchive } from '#core/backup/archive/read.ts';
+import { listBackups, readManifest } from '#core/backup/format/backups.ts';
+import { manifestName, type Manifest } from '#core/backup/format/manifest.ts';
+import type { BackupResult } from '#core/backup/take/backup-job.ts';
+import { openTarget } from '#core/backup/targets/open.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { foundTestCluster } from '#testing/cluster.pg.ts';
+import { testInstallation } from '#testing/template.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { PgquorumClient } from '../../libs/client/index.ts';
+import { attachAll } from '../attach/attaching.ts';
+import { failpointsOf } from '../guarantees/failpoints/places.ts';
+import { definition, Scene } from '../guarantees/failpoints/scene.ts';
+import { shardedCluster } from '../shards/cluster.ts';
+import { moveOnce } from '../shards/moving.ts';
+import { Archiving } from './archiving.ts';
+import { pgBin, plainDatabase, Taking } from './taking.ts';
+
+const application = `
+  create schema "Shop";
+  create type "Shop".mood as enum ('good', 'it''s $shared$');
+  create function "Shop".is_short(t text) returns boolean language sql immutable return length(t) < 50;
+  create domain "Shop".short as text check ("Shop".is_short(value));
+  create function "Shop".touch() returns trigger language plpgsql as 'begin return new; end';
+  create table "Shop".authors (id bigint generated always as identity primary key, mood "Shop".mood);
+  create table "Shop"."Odd ""name" (
+    shelf int, id serial, gone int, title "Shop".short unique, mood "Shop".mood default 'good', embedding halfvec(2),
+    author bigint references "Shop".authors, loud text generated always as (upper(title)) stored,
+    parent "Shop".short references "Shop"."Odd ""name" (title), primary key (shelf, id));
+  alter table "Shop"."Odd ""name" drop gone;
+  create index on "Shop"."Odd ""name" (lower(title));
+  create trigger touch before update on "Shop"."Odd ""name" for each row execute function "Shop".touch();
+  create view "Shop".titles as select title from "Shop"."Odd ""name";
+  comment on column "Shop".authors.mood is 'Today.';
+  grant select on "Shop".authors to public;
+  insert into "Shop".authors (mood) values ('good'), ('it''s $shared$');
+  insert into "Shop"."Odd ""name" (shelf, title, embedding, author, parent)
+    values (1, 'ä', '[1,2]', 1, null), (1, 'b', null, 2, 'ä')`;
+
+test.each([16, 18] as const)(
+  'pg_restore restores attached tables of Postgres %d with their schema, types and sequences',
+  async (major) => {
+    await using cluster = await foundTestCluster({ count: 1, major });
+    await cluster.query(0, application);
+    await cluster.asSuper(0, 'create table public.secret (id serial)');
+    await attachAll(cluster, 'authors', { table: '"Shop".authors' });
+    const allow = { uniqueConstraints: true, triggers: ['touch'] };
+    await attachAll(cluster, 'books', { table: '"Shop"."Odd ""name"', allow });
+    const { folder } = await testInstallation(major);
+    using taking = new Taking(cluster, { settings: { pgBin: folder! } });
+    const { id, collections } = await taking.backUp();
+    expect(collections.map(({ additions }) => additions)).toEqual([
+      [expect.stringMatching(/^GRANT SELECT ON TABLE "Shop".authors TO PUBLIC/)],
+      [expect.stringContaining('REFERENCES "Shop".authors')],
+    ]);
+    await using plain = await plainDatabase();
+    for (const { dumps } of collections.toReversed()) await plain.restore(taking.folder, dumps[0]!);
+    await plain.restore(taking.folder, collections[0]!.dumps[0]!, '--clean');
+    for (const text of [
+      'select t::text from "Shop"."Odd ""name" t union all select t::text from "Shop".authors t order by 1',
+      `select indexdef from pg_indexes where schemaname = 'Shop' order by 1`,
+      `select sequencename, last_value from pg_sequences where schemaname = 'Shop' order by 1`,
+      `select tgname from pg_trigger where not tgisinternal and tgfoid::regproc::text !~ 'guard|bump' and tgrelid::regclass::text ~ 'Shop'`,
+      `select col_description('"Shop".authors'::regclass, 2)`,
+      `select conname from pg_constraint where contype = 'f' and conrelid = confrelid and conname ~ 'parent'`,
+    ])
+      expect(await plain.query(text)).toEqual(await cluster.query(0, text));
+    expect(await plain.query(`select from pg_class where relname in ('secret', 'titles')`)).toEqual([]);
+    if (major === 18) expect(await taking.verify(id, true)).toMatchObject({ state: 'done', error: null });
+  },
+);
+
+test('a node that is behind or away gives a warning, and a table that is gone everywhere an error', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  await cluster.query(1, `insert into docs values ('k', '[1,2,3]')`);
+  using taking = new Taking(cluster, { catchUpWithinMs: 0 });
+  expect((await taking.backUp()).warnings).toEqual(['n1 had not applied the latest writes of n2']);
+
+  const [first, second] = cluster.nodes;
+  const away = { ...second!, address: { ...second!.address, url: 'postgres://nobody@127.0.0.1:1/none' } };
+  using alone = new Taking({ cluster: cluster.cluster, nodes: [first!, away] });
+  expect((await alone.backUp()).warnings).toEqual([expect.stringMatching(/^n2 was down/)]);
+
+  await cluster.query(0, 'alter table docs rename to aside');
+  expect(await taking.backUp()).toMatchObject({ nodes: [{ name: 'n2' }], collections: [{ rows: 1 }] });
+  expect((await alone.finish(await alone.start())).error?.code).toBe('table_changed');
+  expect((await alone.finish(await alone.start({ collections: ['no'] }))).error?.code).toBe(
+    'collection_not_found',
+  );
+});
+
+test('a trial restore finds a backup whose rows, versions or conflicts are not what the manifest says', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  await cluster.create('docs', { partitioning: { type: 'range', splitPoints: ['k'] }, shards: 2 });
+  await cluster.everywhere(`insert into docs values ('both', '[1,2,3]')`);
+  await cluster.query(
+    0,
+    `insert into docs values ('z', null), ('gone', null); delete from docs where id = 'gone'`,
+  );
+  cluster.replicate();
+  await cluster.applied();
+  using taking = new Taking(cluster);
+  const manifest = await taking.backUp();
+  expect(manifest.collections[0]!.dumps).toMatchObject([{ openConflicts: 1, versions: { rows: 3 } }]);
+  expect(await taking.verify(manifest.id, true)).toMatchObject({
+    result: { restored: [{ name: 'docs', rows: 2 }] },
+  });
+
+  const [dump] = manifest.collections[0]!.dumps;
+  dump!.rows.digest += 1;
+  dump!.versions.digest += 1;
+  dump!.openConflicts += 1;
+  writeFileSync(join(taking.folder, manifestName(manifest.id)), JSON.stringify(manifest));
+  expect((await taking.verify(manifest.id, true)).error).toEqual({
+    code: 'backup_damaged',
+    detail: expect.stringMatching(/docs.*rows.*versions.*open conflicts/),
+  });
+});
+
+test('a collection held in parts is backed up whole while its shards move and everybody writes', async () => {
+  using place = new Taking({ cluster: '', nodes: [] });
+  const env = { PGQUORUM_BACKUP_TARGET: place.folder, PGQUORUM_PG_BIN: pgBin };
+  await using cluster = await shardedCluster({ count: 3, env });
+  const client = new PgquorumClient({ url: `http://127.0.0.1:${cluster.gateway.gateway.httpPort}` });
+  await cluster.create('parts', { shards: 3, replicationFactor: 1 });
+  await cluster.clients[0]!.query(
+    `insert into parts select 'k' || i, '[1,2,3]' from generate_series(1, 300) i`,
+  );
+  let isBusy = true;
+  const writing = cluster.clients.map(async (user, at) => {
+    for (let count = 0; isBusy; count++)
+      await user.query(`insert into parts values ('w${at}-${count}', '[1,2,3]'); select pg_sleep(0.02)`);
+  });
+  let moves = 0;
+  const moving = (async () => {
+    for (; isBusy; moves++) {
+      const [from, to] = moves % 2 === 0 ? ['n1', 'n2'] : ['n2', 'n1'];
+      await moveOnce(cluster, { collection: 'parts', shard: 0 as ShardNumber, from, to });
+    }
+  })().finally(() => (isBusy = false));
+  const manifests: Manifest[] = [];
+  try {
+    while (isBusy && (moves < (process.env['PGQUORUM_TEST_LONG'] === '1' ? 20 : 1) || manifests.length < 2)) {
+      const { result } = await client.jobs.wait(await client.backups.create());
+      manifests.push(await place.manifestOf({ state: 'done', error: null, result }));
+    }
+  } finally {
+    isBusy = false;
+    await Promise.all([moving, ...writing]);
+  }
+  await using plain = await plainDatabase();
+  for (const { collections } of manifests.slice(0, 4)) {
+    const keys = new Set<string>();
+    for (const dump of collections[0]!.dumps) {
+      await plain.restore(place.folder, dump, '--clean', '--if-exists');
+      for (const { id } of await plain.query<{ id: string }>(`select id from parts where id like 'k%'`))
+        keys.add(id);
+    }
+    expect(keys.size).toBe(300);
+    expect(new Set(collections[0]!.dumps.flatMap(({ shards }) => shards))).toEqual(new Set([0, 1, 2]));
+  }
+  expect((await client.backups.list()).items.map(({ id }) => id)).toEqual(
+    manifests.map(({ id }) => id).toReversed(),
+  );
+  await client.jobs.wait(await client.backups.verify(manifests[1]!.id, { restore: true }));
+});
+
+test('no backup is made while all replicas of a shard are away', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  const parts = { ...definition, shards: 2, replicationFactor: 1 };
+  const nodes = cluster.nodes.map(({ address }) => address);
+  await createCollection({ nodes, name: 'parts', definition: parts, replicas: [['n1'], ['n2']] });
+  using taking = new Taking({ cluster: cluster.cluster, nodes: cluster.nodes.slice(0, 1) });
+  const id = await taking.start();
+  // Attempts must not count as progress, or the job would never give up.
+  const failed = await eventually('it has failed twice', async () => {
+    const job = await taking.run(id);
+    return job.failures === 2 ? job : null;
+  });
+  expect(failed.error).toEqual({
+    code: 'replicas_unavailable',
+    detail: expect.stringContaining('shard 1 of collection parts'),
+  });
+  expect(readdirSync(taking.folder)).toEqual([]);
+});
+
+test('a backup whose replicator is killed leaves nothing that looks like one, and begins again', async () => {
+  using place = new Taking({ cluster: '', nodes: [] });
+  await using scene = await Scene.open(1, { PGQUORUM_BACKUP_TARGET: place.folder, PGQUORUM_PG_BIN: pgBin });
+  const nodes = await foundCluster({ nodes: scene.addresses(), cluster: scene.cluster, log: 'wal' });
+  await createCollection({ nodes: scene.addresses(), name: 'docs', definition });
+  await scene.query(0, `insert into docs (id) select 'k' || i from generate_series(1, 200) i`);
+  using taking = new Taking({ cluster: scene.cluster, nodes });
+  const id = await taking.start({ target: place.folder });
+  const replicator = scene.replicator(0);
+  for (const point of failpointsOf('backup')) {
+    await scene.dies(replicator, point);
+    const { backups } = await listBackups(await place.target());
+    expect([point, backups.length]).toEqual([point, point === 'backup-manifest-written' ? 1 : 0]);
+    expect(readdirSync(place.folder)).toHaveLength(1);
+  }
+  replicator.start();
+  const done = await eventually('the job has ended', async () => {
+    const job = await taking.job(id);
+    return job.state === 'running' || job.state === 'waiting' ? null : job;
+  });
+  const manifest = await place.manifestOf(done);
+  expect(readdirSync(place.folder)).toEqual([manifest.id]);
+  expect(manifest.files.filter(({ name }) => !existsSync(join(place.folder, name)))).toEqual([]);
+  expect(manifest.collections).toMatchObject([{ rows: 200 }]);
+});
+
+test('verify says how far the archive of a backup reaches, and finds a gap in it', async () => {
+  await using archiving = await Archiving.open();
+  const { folder, cluster } = archiving;
+  using taking = new Taking(cluster, { settings: { backupAllowedTargets: [folder] } });
+  const { result } = await taking.finish(
+    await taking.start({ target: folder, archive: true, scheduled: true }),
+  );
+  const target = await openTarget(archiving.settings);
+  const { id, nodes } = await readManifest(target, (result as BackupResult).id);
+  archiving.start();
+  const source = { target, backup: id, node: nodes[0]! };
+  await eventually('the archive has three files', async () => (await listArchive(source)).length >= 3);
+  await archiving.stop();
+  const files = await listArchive(source);
+  expect((await taking.verify(id, false, folder)).result).toMatchObject({
+    files: 7 + files.length,
+    archivedUntil: new Date(files.at(-1)!.timeMs).toISOString(),
+  });
+  rmSync(join(folder, files[1]!.name));
+  expect((await taking.verify(id, false, folder)).error).toEqual({
+    code: 'backup_file_missing',
+    detail: expect.stringContaining('the archive has a gap'),
+  });
+});
