@@ -1,0 +1,248 @@
+/** Restores of attached tables and of collections held in parts, with nodes that are down, and from bad backups. */
+import { createHash } from 'node:crypto';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from '@jest/globals';
+import { manifestName } from '#core/backup/format/manifest.ts';
+import { readToc, writeToc } from '#core/backup/format/toc.ts';
+import { restore } from '#core/backup/restore/restore.pg.ts';
+import { newestTopology } from '#core/cluster/control/store.pg.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
+import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
+import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { attach, crdtRules, lines, restoreInto, withFields } from './restoring.ts';
+import { Taking } from './taking.ts';
+
+const { logger } = listeningLogger();
+const addresses = ({ nodes }: TestCluster) => nodes.map(({ address }) => address);
+
+const shopSql = `create schema shop; create type shop.mood as enum ('glad', 'sad');
+  create function shop.stamp() returns trigger language plpgsql
+    as $$ begin new.writes := new.writes + 1; return new; end $$;
+  create table shop."Customer" (id bigint generated always as identity primary key, email text not null unique,
+    moods shop.mood[], loud text generated always as (upper(email)) stored);
+  create table shop.orders (id serial primary key, customer bigint not null references shop."Customer",
+    place integer unique, note json, writes integer not null default 0 check (writes >= 0), embedding vector(3));
+  create index orders_near on shop.orders using hnsw (embedding vector_l2_ops);
+  create trigger stamp before insert or update on shop.orders for each row execute function shop.stamp();
+  comment on table shop.orders is 'Orders'; grant select on shop.orders to public`;
+const shopRows = async (cluster: TestCluster, place = 0): Promise<string[]> => [
+  ...(await lines(cluster, place, 'table shop."Customer"')),
+  ...(await lines(cluster, place, 'table shop.orders')),
+];
+const shopShape = `select pg_get_constraintdef(oid) from pg_constraint where connamespace = 'shop'::regnamespace
+  union all select indexdef from pg_indexes where schemaname = 'shop'
+  union all select pg_get_triggerdef(oid) || tgenabled::text from pg_trigger where tgname = 'stamp'
+  union all select obj_description('shop.orders'::regclass) || has_table_privilege('public', 'shop.orders', 'select')`;
+
+test('attached tables come back with types, sequences and foreign keys, into a new cluster and into their own', async () => {
+  await using cluster = await foundTestCluster({ count: 1 });
+  using taking = new Taking(cluster);
+  await cluster.query(0, shopSql);
+  await attach(cluster, 'a_orders', 'shop.orders', ['stamp']);
+  await attach(cluster, 'customers', 'shop."Customer"');
+  await cluster.query(
+    0,
+    `insert into shop."Customer" (email, moods) select i || '@a', '{glad,sad}' from generate_series(1, 5) i;
+     insert into shop.orders (customer, place, note) select i, i, '{"a":  1}' from generate_series(1, 5) i`,
+  );
+  await taking.backUp();
+  const [rows, shape] = [await shopRows(cluster), await lines(cluster, 0, shopShape)];
+
+  await using two = await foundTestCluster({ count: 2 });
+  expect((await restoreInto(two, taking)).warnings).toEqual([]);
+  two.replicate();
+  for (const place of [0, 1]) {
+    expect(await shopRows(two, place)).toEqual(rows);
+    expect(await lines(two, place, shopShape)).toEqual(shape);
+  }
+  for (const place of [0, 1])
+    await two.query(place, `insert into shop."Customer" (email) select '${place}-' || i from generate_series(1, 3) i`);
+  await two.applied();
+  expect(await lines(two, 0, 'select count(*) from shop."Customer"')).toEqual(['(11)']);
+
+  await cluster.query(
+    0,
+    `delete from shop.orders where id = 1; delete from shop."Customer" where id = 1;
+     insert into shop."Customer" (email) values ('1@a'); update shop.orders set customer = 6 where id = 2;
+     update shop.orders set place = null where id = 3; update shop.orders set place = 3 where id = 4;
+     update shop.orders set place = 4 where id = 3`,
+  );
+  await restoreInto(cluster, taking);
+  expect(await shopRows(cluster)).toEqual(rows);
+  expect(await lines(cluster, 0, shopShape)).toEqual(shape);
+
+  await restoreInto(cluster, taking, { collections: ['a_orders'], as: 'old_orders' });
+  expect(await lines(cluster, 0, 'table shop.old_orders')).toEqual(await lines(cluster, 0, 'table shop.orders'));
+  expect(await lines(cluster, 0, `select from pg_indexes where tablename = 'old_orders' and indexdef ~ 'hnsw'`)).toHaveLength(1);
+
+  await cluster.query(0, `insert into shop."Customer" (email) values ('new'); insert into shop.orders (customer)
+    select id from shop."Customer" where email = 'new'`);
+  const before = await shopRows(cluster);
+  await expect(restoreInto(cluster, taking, { collections: ['customers'] })).rejects.toMatchObject({
+    code: 'restore_refused',
+    detail: expect.stringContaining('orders_customer_fkey'),
+  });
+  expect(await shopRows(cluster)).toEqual(before);
+});
+
+test('the parts of a collection are joined, with writes that were on their way, and spread over the new nodes', async () => {
+  await using cluster = await foundTestCluster({ count: 3 });
+  using taking = new Taking(cluster, { catchUpWithinMs: 0 });
+  const definition = { ...testDefinition, shards: 3, replicationFactor: 2 };
+  const replicas = [['n1', 'n2'], ['n2', 'n3'], ['n3', 'n1']];
+  await createCollection({ nodes: addresses(cluster), name: 'parts', definition, replicas });
+  cluster.replicate();
+  await cluster.query(0, `insert into parts select 'k' || i, '[1,1,1]' from generate_series(1, 60) i`);
+  await cluster.applied();
+  await cluster.stopEdges();
+  await cluster.query(1, `update parts set embedding = '[2,2,2]'`);
+  await cluster.query(2, `update parts set embedding = '[3,3,3]' where id < 'k3'; delete from parts where id > 'k7'`);
+  await taking.backUp();
+  cluster.replicate();
+  await cluster.applied();
+  const whole = async (of: TestCluster): Promise<string[]> => {
+    const held = `(select shard from pgquorum.shard_role where collection = 'parts' and role = 'replica')`;
+    const select = `select v.id, v.hlc, v.origin, v.counter, v.deleted, coalesce(v.seen, v.clock), p.embedding,
+        array(select (c.id, c.kind, c.loser_row) from pgquorum.conflict c where c.key = v.id and c.state = 'open'
+          and c.collection = 'parts' order by c.id)
+      from pgquorum.version_parts v left join parts p using (id) where v.shard in ${held}`;
+    return [...new Set((await Promise.all(of.nodes.map((_, place) => lines(of, place, select)))).flat())].toSorted();
+  };
+  const converged = await whole(cluster);
+  expect(converged).toHaveLength(60);
+  expect(converged.join()).toContain('update-update');
+
+  await using one = await foundTestCluster({ count: 1 });
+  expect((await restoreInto(one, taking)).warnings).toContain('parts has the replication factor 1 instead of 2');
+  expect(await whole(one)).toEqual(converged);
+
+  const held = `select id, embedding from parts join pgquorum.version_parts v using (id) join pgquorum.shard_role r
+    on r.collection = 'parts' and r.shard = v.shard and r.role = 'replica'`;
+  const rowsOn = () => Promise.all([0, 1, 2].map((place) => lines(cluster, place, held)));
+  const rows = await rowsOn();
+  await cluster.query(1, `delete from parts; insert into parts select 'new' || i, '[1,1,1]' from generate_series(1, 9) i`);
+  await restoreInto(cluster, taking);
+  expect(await rowsOn()).toEqual(rows);
+
+  // The collection has another epoch now, and the versions must follow.
+  await dropCollection({ nodes: addresses(cluster), name: 'parts' });
+  const { collections } = await restoreInto(cluster, taking);
+  expect(collections).toMatchObject([{ how: 'created', rows: new Set(rows.flat()).size }]);
+  expect(await whole(cluster)).toEqual(converged);
+  const counts = await Promise.all([0, 1, 2].map((place) => lines(cluster, place, 'table pgquorum.version_parts')));
+  expect(counts.flat()).toHaveLength(120);
+  await cluster.query(0, `update parts set embedding = '[9,9,9]'`);
+  await cluster.applied();
+  expect(await whole(cluster)).toHaveLength(60);
+});
+
+test('a node that is down converges afterwards, and its own write of a restored row is kept as a conflict', async () => {
+  await using cluster = await foundTestCluster({ count: 3 });
+  using taking = new Taking(cluster);
+  await cluster.create('docs', { conflicts: crdtRules });
+  cluster.replicate();
+  await cluster.query(0, `insert into docs values ('a', '[1,1,1]'), ('b', '[1,1,1]'); select pgquorum.counter_add('docs', 'b', 'views', 3)`);
+  await taking.backUp();
+  const rows = await lines(cluster, 0, withFields('docs'));
+  await cluster.query(0, `update docs set embedding = '[2,2,2]' where id = 'a'; select pgquorum.counter_add('docs', 'b', 'views', 4)`);
+  await cluster.applied();
+  await cluster.stopEdges();
+  await cluster.query(2, `update docs set embedding = '[3,3,3]' where id = 'a'; select pgquorum.counter_add('docs', 'b', 'views', 100)`);
+  cluster.edge(0, 1);
+  cluster.edge(1, 0);
+  const away = cluster.nodes[2]!;
+  const nodes = cluster.nodes.with(2, { ...away, address: { ...away.address, url: 'postgres://nobody@127.0.0.1:1/none' } });
+
+  const { warnings } = await restoreInto({ nodes }, taking);
+  expect(warnings).toEqual([expect.stringContaining('node n3 cannot be reached')]);
+  await restoreInto({ nodes }, taking, { as: 'before' });
+
+  await cluster.stopEdges();
+  await reconcileNode(await cluster.client(2), await newestTopology(addresses(cluster)), { peers: addresses(cluster).slice(0, 2), logger });
+  cluster.replicate();
+  for (const origin of [0, 1]) cluster.copier(origin, 2);
+  await cluster.applied();
+  const [first, ...others] = await cluster.states('docs');
+  expect(others).toEqual([first, first]);
+  expect(await lines(cluster, 2, withFields('docs'))).toEqual(rows);
+  expect(await lines(cluster, 0, `select key from pgquorum.conflict where state = 'open'`)).toEqual(['(a)', '(b)']);
+  await eventually('the copy has arrived', async () => (await lines(cluster, 2, withFields('before'))).join() === rows.join());
+});
+
+test('columns that have changed and later models are reported, and the rest is restored', async () => {
+  await using cluster = await foundTestCluster({ count: 1 });
+  using taking = new Taking(cluster);
+  await cluster.create('docs', { conflicts: { strategy: 'lww', models: ['old', 'new'] } });
+  await cluster.query(
+    0,
+    `alter table docs add column gone text, add column size integer; set local pgquorum.model = 'old';
+     insert into docs select id, '[1,1,1]', '{}', 'x', 1 from unnest(array['a', 'b', 'purged']) id`,
+  );
+  await taking.backUp();
+  await cluster.query(
+    0,
+    `alter table docs drop column gone, alter column size type bigint, add column added text default 'default';
+     update docs set size = 2, added = 'kept'; delete from docs where id = 'purged';
+     delete from pgquorum.version_docs where deleted;
+     set local pgquorum.model = 'new'; update docs set embedding = '[2,2,2]' where id = 'b'`,
+  );
+  const { warnings } = await restoreInto(cluster, taking);
+  expect(warnings.join('\n')).toMatch(/no column added.*\n.*column gone.*\n.*1 rows are not restored/);
+  expect(await lines(cluster, 0, 'select id, size, added, rank from docs join pgquorum.version_docs using (id)')).toEqual([
+    '(a,1,kept,1)',
+    '(b,2,kept,2)',
+    '(purged,1,default,1)',
+  ]);
+});
+
+test('a bad backup changes nothing, and its SQL has only the rights of pgquorum', async () => {
+  await using cluster = await foundTestCluster({ count: 1, collections: ['a_live', 'b_dropped'] });
+  using taking = new Taking(cluster);
+  await cluster.query(0, `insert into a_live values ('k'); insert into b_dropped values ('k')`);
+  const manifest = await taking.backUp();
+  await cluster.query(0, 'delete from a_live');
+  await dropCollection({ nodes: addresses(cluster), name: 'b_dropped' });
+  const refused = (request: object, code: string, detail: RegExp) =>
+    expect(restoreInto(cluster, taking, request)).rejects.toMatchObject({ code, detail: expect.stringMatching(detail) });
+  const dump = manifest.collections[1]!.dumps[0]!;
+
+  const versions = join(taking.folder, dump.versions.file);
+  const good = readFileSync(versions);
+  writeFileSync(versions, good.with(4, good[4]! ^ 1));
+  await refused({}, 'backup_damaged', /another checksum/);
+  writeFileSync(versions, good);
+  await refused({ to: '2020-01-01T00:00:00Z' }, 'backup_not_found', /the earliest moment is/);
+  await refused({ to: new Date().toISOString() }, 'restore_refused', /reaches only to/);
+  await refused({ collections: ['other'] }, 'backup_not_found', /with other/);
+  await refused({ as: 'two' }, 'invalid_request', /only one collection/);
+  await cluster.query(0, 'create table b_dropped (mine text)');
+  await refused({}, 'table_exists', /not a collection/);
+  await cluster.query(0, 'drop table b_dropped');
+  expect(await lines(cluster, 0, 'table a_live')).toEqual([]);
+
+  const toc = readToc(readFileSync(join(taking.folder, dump.toc)));
+  const attack = `RESET ROLE; COPY (SELECT) TO PROGRAM 'true';`;
+  const bytes = writeToc({ ...toc, entries: toc.entries.map((one) => (one.kind === 'TABLE' ? { ...one, create: one.create + attack } : one)) });
+  const forged = { name: dump.toc, bytes: bytes.length, sha256: createHash('sha256').update(bytes).digest('hex') };
+  writeFileSync(join(taking.folder, dump.toc), bytes);
+  const files = manifest.files.map((file) => (file.name === dump.toc ? forged : file));
+  writeFileSync(join(taking.folder, manifestName(manifest.id)), JSON.stringify({ ...manifest, files }));
+  await refused({ collections: ['b_dropped'] }, 'restore_refused', /permission denied/);
+  expect(await lines(cluster, 0, `select to_regclass('b_dropped')`)).toEqual(['()']);
+});
+
+test('a restore that is cancelled while it loads leaves nothing', async () => {
+  await using cluster = await foundTestCluster({ count: 1, collections: ['docs'] });
+  using taking = new Taking(cluster);
+  await cluster.query(0, `insert into docs select 'k' || i from generate_series(1, 20000) i`);
+  await taking.backUp();
+  const report = ({ done, unit }: { done: number; unit: string }): Promise<void> =>
+    unit === 'rows' && done > 0 ? Promise.reject(new PgquorumError('job_cancelled', 'a test')) : Promise.resolve();
+  const job = { id: 'a-job', checkpoint: null, report, reportLast: report };
+  const place = { target: await taking.target(), nodes: cluster.nodes, logger, signal: new AbortController().signal, job };
+  await expect(restore({ as: 'copy' }, place)).rejects.toMatchObject({ code: 'job_cancelled' });
+  expect(await lines(cluster, 0, `select from pg_class where relname in ('copy', 'version_copy')`)).toEqual([]);
+});
