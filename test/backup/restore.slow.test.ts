@@ -3,15 +3,18 @@ import { createHash } from 'node:crypto';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
+import { readManifest } from '#core/backup/format/backups.ts';
 import { manifestName } from '#core/backup/format/manifest.ts';
 import { readToc, writeToc } from '#core/backup/format/toc.ts';
 import { restore } from '#core/backup/restore/restore.pg.ts';
+import { openTarget } from '#core/backup/targets/open.ts';
 import { newestTopology } from '#core/cluster/control/store.pg.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { createCollection, dropCollection } from '#core/schema/create/change.pg.ts';
 import { reconcileNode } from '#core/schema/reconcile-node.pg.ts';
 import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { Archiving } from './archiving.ts';
 import { attach, crdtRules, lines, restoreInto, withFields } from './restoring.ts';
 import { Taking } from './taking.ts';
 
@@ -59,7 +62,10 @@ test('attached tables come back with types, sequences and foreign keys, into a n
     expect(await lines(two, place, shopShape)).toEqual(shape);
   }
   for (const place of [0, 1])
-    await two.query(place, `insert into shop."Customer" (email) select '${place}-' || i from generate_series(1, 3) i`);
+    await two.query(
+      place,
+      `insert into shop."Customer" (email) select '${place}-' || i from generate_series(1, 3) i`,
+    );
   await two.applied();
   expect(await lines(two, 0, 'select count(*) from shop."Customer"')).toEqual(['(11)']);
 
@@ -75,11 +81,18 @@ test('attached tables come back with types, sequences and foreign keys, into a n
   expect(await lines(cluster, 0, shopShape)).toEqual(shape);
 
   await restoreInto(cluster, taking, { collections: ['a_orders'], as: 'old_orders' });
-  expect(await lines(cluster, 0, 'table shop.old_orders')).toEqual(await lines(cluster, 0, 'table shop.orders'));
-  expect(await lines(cluster, 0, `select from pg_indexes where tablename = 'old_orders' and indexdef ~ 'hnsw'`)).toHaveLength(1);
+  expect(await lines(cluster, 0, 'table shop.old_orders')).toEqual(
+    await lines(cluster, 0, 'table shop.orders'),
+  );
+  expect(
+    await lines(cluster, 0, `select from pg_indexes where tablename = 'old_orders' and indexdef ~ 'hnsw'`),
+  ).toHaveLength(1);
 
-  await cluster.query(0, `insert into shop."Customer" (email) values ('new'); insert into shop.orders (customer)
-    select id from shop."Customer" where email = 'new'`);
+  await cluster.query(
+    0,
+    `insert into shop."Customer" (email) values ('new'); insert into shop.orders (customer)
+    select id from shop."Customer" where email = 'new'`,
+  );
   const before = await shopRows(cluster);
   await expect(restoreInto(cluster, taking, { collections: ['customers'] })).rejects.toMatchObject({
     code: 'restore_refused',
@@ -92,14 +105,21 @@ test('the parts of a collection are joined, with writes that were on their way, 
   await using cluster = await foundTestCluster({ count: 3 });
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
   const definition = { ...testDefinition, shards: 3, replicationFactor: 2 };
-  const replicas = [['n1', 'n2'], ['n2', 'n3'], ['n3', 'n1']];
+  const replicas = [
+    ['n1', 'n2'],
+    ['n2', 'n3'],
+    ['n3', 'n1'],
+  ];
   await createCollection({ nodes: addresses(cluster), name: 'parts', definition, replicas });
   cluster.replicate();
   await cluster.query(0, `insert into parts select 'k' || i, '[1,1,1]' from generate_series(1, 60) i`);
   await cluster.applied();
   await cluster.stopEdges();
   await cluster.query(1, `update parts set embedding = '[2,2,2]'`);
-  await cluster.query(2, `update parts set embedding = '[3,3,3]' where id < 'k3'; delete from parts where id > 'k7'`);
+  await cluster.query(
+    2,
+    `update parts set embedding = '[3,3,3]' where id < 'k3'; delete from parts where id > 'k7'`,
+  );
   await taking.backUp();
   cluster.replicate();
   await cluster.applied();
@@ -109,21 +129,28 @@ test('the parts of a collection are joined, with writes that were on their way, 
         array(select (c.id, c.kind, c.loser_row) from pgquorum.conflict c where c.key = v.id and c.state = 'open'
           and c.collection = 'parts' order by c.id)
       from pgquorum.version_parts v left join parts p using (id) where v.shard in ${held}`;
-    return [...new Set((await Promise.all(of.nodes.map((_, place) => lines(of, place, select)))).flat())].toSorted();
+    return [
+      ...new Set((await Promise.all(of.nodes.map((_, place) => lines(of, place, select)))).flat()),
+    ].toSorted();
   };
   const converged = await whole(cluster);
   expect(converged).toHaveLength(60);
   expect(converged.join()).toContain('update-update');
 
   await using one = await foundTestCluster({ count: 1 });
-  expect((await restoreInto(one, taking)).warnings).toContain('parts has the replication factor 1 instead of 2');
+  expect((await restoreInto(one, taking)).warnings).toContain(
+    'parts has the replication factor 1 instead of 2',
+  );
   expect(await whole(one)).toEqual(converged);
 
   const held = `select id, embedding from parts join pgquorum.version_parts v using (id) join pgquorum.shard_role r
     on r.collection = 'parts' and r.shard = v.shard and r.role = 'replica'`;
   const rowsOn = () => Promise.all([0, 1, 2].map((place) => lines(cluster, place, held)));
   const rows = await rowsOn();
-  await cluster.query(1, `delete from parts; insert into parts select 'new' || i, '[1,1,1]' from generate_series(1, 9) i`);
+  await cluster.query(
+    1,
+    `delete from parts; insert into parts select 'new' || i, '[1,1,1]' from generate_series(1, 9) i`,
+  );
   await restoreInto(cluster, taking);
   expect(await rowsOn()).toEqual(rows);
 
@@ -132,7 +159,9 @@ test('the parts of a collection are joined, with writes that were on their way, 
   const { collections } = await restoreInto(cluster, taking);
   expect(collections).toMatchObject([{ how: 'created', rows: new Set(rows.flat()).size }]);
   expect(await whole(cluster)).toEqual(converged);
-  const counts = await Promise.all([0, 1, 2].map((place) => lines(cluster, place, 'table pgquorum.version_parts')));
+  const counts = await Promise.all(
+    [0, 1, 2].map((place) => lines(cluster, place, 'table pgquorum.version_parts')),
+  );
   expect(counts.flat()).toHaveLength(120);
   await cluster.query(0, `update parts set embedding = '[9,9,9]'`);
   await cluster.applied();
@@ -144,32 +173,53 @@ test('a node that is down converges afterwards, and its own write of a restored 
   using taking = new Taking(cluster);
   await cluster.create('docs', { conflicts: crdtRules });
   cluster.replicate();
-  await cluster.query(0, `insert into docs values ('a', '[1,1,1]'), ('b', '[1,1,1]'); select pgquorum.counter_add('docs', 'b', 'views', 3)`);
+  await cluster.query(
+    0,
+    `insert into docs values ('a', '[1,1,1]'), ('b', '[1,1,1]'); select pgquorum.counter_add('docs', 'b', 'views', 3)`,
+  );
   await taking.backUp();
   const rows = await lines(cluster, 0, withFields('docs'));
-  await cluster.query(0, `update docs set embedding = '[2,2,2]' where id = 'a'; select pgquorum.counter_add('docs', 'b', 'views', 4)`);
+  await cluster.query(
+    0,
+    `update docs set embedding = '[2,2,2]' where id = 'a'; select pgquorum.counter_add('docs', 'b', 'views', 4)`,
+  );
   await cluster.applied();
   await cluster.stopEdges();
-  await cluster.query(2, `update docs set embedding = '[3,3,3]' where id = 'a'; select pgquorum.counter_add('docs', 'b', 'views', 100)`);
+  await cluster.query(
+    2,
+    `update docs set embedding = '[3,3,3]' where id = 'a'; select pgquorum.counter_add('docs', 'b', 'views', 100)`,
+  );
   cluster.edge(0, 1);
   cluster.edge(1, 0);
   const away = cluster.nodes[2]!;
-  const nodes = cluster.nodes.with(2, { ...away, address: { ...away.address, url: 'postgres://nobody@127.0.0.1:1/none' } });
+  const nodes = cluster.nodes.with(2, {
+    ...away,
+    address: { ...away.address, url: 'postgres://nobody@127.0.0.1:1/none' },
+  });
 
   const { warnings } = await restoreInto({ nodes }, taking);
   expect(warnings).toEqual([expect.stringContaining('node n3 cannot be reached')]);
   await restoreInto({ nodes }, taking, { as: 'before' });
 
   await cluster.stopEdges();
-  await reconcileNode(await cluster.client(2), await newestTopology(addresses(cluster)), { peers: addresses(cluster).slice(0, 2), logger });
+  await reconcileNode(await cluster.client(2), await newestTopology(addresses(cluster)), {
+    peers: addresses(cluster).slice(0, 2),
+    logger,
+  });
   cluster.replicate();
   for (const origin of [0, 1]) cluster.copier(origin, 2);
   await cluster.applied();
   const [first, ...others] = await cluster.states('docs');
   expect(others).toEqual([first, first]);
   expect(await lines(cluster, 2, withFields('docs'))).toEqual(rows);
-  expect(await lines(cluster, 0, `select key from pgquorum.conflict where state = 'open'`)).toEqual(['(a)', '(b)']);
-  await eventually('the copy has arrived', async () => (await lines(cluster, 2, withFields('before'))).join() === rows.join());
+  expect(await lines(cluster, 0, `select key from pgquorum.conflict where state = 'open'`)).toEqual([
+    '(a)',
+    '(b)',
+  ]);
+  await eventually(
+    'the copy has arrived',
+    async () => (await lines(cluster, 2, withFields('before'))).join() === rows.join(),
+  );
 });
 
 test('columns that have changed and later models are reported, and the rest is restored', async () => {
@@ -191,11 +241,9 @@ test('columns that have changed and later models are reported, and the rest is r
   );
   const { warnings } = await restoreInto(cluster, taking);
   expect(warnings.join('\n')).toMatch(/no column added.*\n.*column gone.*\n.*1 rows are not restored/);
-  expect(await lines(cluster, 0, 'select id, size, added, rank from docs join pgquorum.version_docs using (id)')).toEqual([
-    '(a,1,kept,1)',
-    '(b,2,kept,2)',
-    '(purged,1,default,1)',
-  ]);
+  expect(
+    await lines(cluster, 0, 'select id, size, added, rank from docs join pgquorum.version_docs using (id)'),
+  ).toEqual(['(a,1,kept,1)', '(b,2,kept,2)', '(purged,1,default,1)']);
 });
 
 test('a bad backup changes nothing, and its SQL has only the rights of pgquorum', async () => {
@@ -206,7 +254,10 @@ test('a bad backup changes nothing, and its SQL has only the rights of pgquorum'
   await cluster.query(0, 'delete from a_live');
   await dropCollection({ nodes: addresses(cluster), name: 'b_dropped' });
   const refused = (request: object, code: string, detail: RegExp) =>
-    expect(restoreInto(cluster, taking, request)).rejects.toMatchObject({ code, detail: expect.stringMatching(detail) });
+    expect(restoreInto(cluster, taking, request)).rejects.toMatchObject({
+      code,
+      detail: expect.stringMatching(detail),
+    });
   const dump = manifest.collections[1]!.dumps[0]!;
 
   const versions = join(taking.folder, dump.versions.file);
@@ -225,8 +276,15 @@ test('a bad backup changes nothing, and its SQL has only the rights of pgquorum'
 
   const toc = readToc(readFileSync(join(taking.folder, dump.toc)));
   const attack = `RESET ROLE; COPY (SELECT) TO PROGRAM 'true';`;
-  const bytes = writeToc({ ...toc, entries: toc.entries.map((one) => (one.kind === 'TABLE' ? { ...one, create: one.create + attack } : one)) });
-  const forged = { name: dump.toc, bytes: bytes.length, sha256: createHash('sha256').update(bytes).digest('hex') };
+  const bytes = writeToc({
+    ...toc,
+    entries: toc.entries.map((one) => (one.kind === 'TABLE' ? { ...one, create: one.create + attack } : one)),
+  });
+  const forged = {
+    name: dump.toc,
+    bytes: bytes.length,
+    sha256: createHash('sha256').update(bytes).digest('hex'),
+  };
   writeFileSync(join(taking.folder, dump.toc), bytes);
   const files = manifest.files.map((file) => (file.name === dump.toc ? forged : file));
   writeFileSync(join(taking.folder, manifestName(manifest.id)), JSON.stringify({ ...manifest, files }));
@@ -240,9 +298,75 @@ test('a restore that is cancelled while it loads leaves nothing', async () => {
   await cluster.query(0, `insert into docs select 'k' || i from generate_series(1, 20000) i`);
   await taking.backUp();
   const report = ({ done, unit }: { done: number; unit: string }): Promise<void> =>
-    unit === 'rows' && done > 0 ? Promise.reject(new PgquorumError('job_cancelled', 'a test')) : Promise.resolve();
+    unit === 'rows' && done > 0
+      ? Promise.reject(new PgquorumError('job_cancelled', 'a test'))
+      : Promise.resolve();
   const job = { id: 'a-job', checkpoint: null, report, reportLast: report };
-  const place = { target: await taking.target(), nodes: cluster.nodes, logger, signal: new AbortController().signal, job };
+  const place = {
+    target: await taking.target(),
+    nodes: cluster.nodes,
+    logger,
+    signal: new AbortController().signal,
+    job,
+  };
   await expect(restore({ as: 'copy' }, place)).rejects.toMatchObject({ code: 'job_cancelled' });
-  expect(await lines(cluster, 0, `select from pg_class where relname in ('copy', 'version_copy')`)).toEqual([]);
+  expect(await lines(cluster, 0, `select from pg_class where relname in ('copy', 'version_copy')`)).toEqual(
+    [],
+  );
+});
+
+test('a moment has the transactions before it, also rows that a constraint of the snapshot forbids', async () => {
+  await using archiving = await Archiving.open();
+  const { cluster, folder } = archiving;
+  using taking = new Taking(cluster, { settings: { backupAllowedTargets: [folder] } });
+  const from = { target: () => openTarget(archiving.settings) };
+  await archiving.query(`create type mood as enum ('glad'); alter table docs add column mood mood,
+    add column size integer not null constraint small check (size < 10) constraint single unique,
+    add constraint named check (id <> '')`);
+  archiving.start();
+  const { result } = await taking.finish(await taking.start({ target: folder, archive: true }));
+  const { id: backup, nodes } = await readManifest(await from.target(), (result as { id: string }).id);
+  await archiving.query(`alter type mood add value 'sad'`);
+  expect(await archiving.untilBackupNeeded()).toContain('docs');
+  await archiving.query(
+    `alter table docs drop constraint small, drop constraint single, alter size drop not null`,
+  );
+  const request = '0000000a-0000-8000-8000-000000000000';
+  await archiving.query(`set local pgquorum.request = '${request}';
+    insert into docs (id, size) values ('a', 11), ('b', 11); insert into docs (id) values ('c')`);
+  const state = await cluster.state(0, 'docs');
+  const timeMs = Math.ceil((await archiving.moment()).timeMs);
+  await eventually('the moment is over', () => Date.now() > timeMs);
+  await archiving.query(`delete from docs where id = 'a'; update docs set size = 1`);
+  await archiving.untilReached(
+    { target: await from.target(), backup, node: nodes[0]!, schema: '' },
+    await archiving.moment(),
+  );
+
+  const { warnings, reached } = await restoreInto(cluster, from, {
+    to: new Date(timeMs).toISOString(),
+    as: 'copy',
+  });
+  expect(Date.parse(reached)).toBeLessThanOrEqual(timeMs);
+  expect(await cluster.state(0, 'copy')).toEqual(state);
+  expect(warnings).toEqual([expect.stringContaining('small'), expect.stringContaining('size set not null')]);
+  expect(
+    await lines(
+      cluster,
+      0,
+      `select conname from pg_constraint where conrelid = 'copy'::regclass and contype = 'c'`,
+    ),
+  ).toEqual(['(named)']);
+  expect(await lines(cluster, 0, `select key from pgquorum.request where collection = 'copy'`)).toEqual([
+    '(a)',
+    '(b)',
+    '(c)',
+  ]);
+
+  await restoreInto(cluster, from, { to: 'snapshot', as: 'first' });
+  expect(await lines(cluster, 0, 'table first')).toEqual([]);
+  const newest = await lines(cluster, 0, 'table docs');
+  await dropCollection({ nodes: addresses(cluster), name: 'docs' });
+  expect((await restoreInto(cluster, from)).warnings).toEqual([expect.stringContaining('single UNIQUE')]);
+  expect(await lines(cluster, 0, 'table docs')).toEqual(newest);
 });

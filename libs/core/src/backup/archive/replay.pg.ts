@@ -90,7 +90,7 @@ const columnsSql = `select a.attname as name, format_type(a.atttypid, a.atttypmo
   ${namesObjectsSql('t')} as named from pg_attribute a join pg_type t on t.oid = a.atttypid
   where a.attrelid = $1::regclass and a.attnum > 0 and not a.attisdropped`;
 
-const stage = 'pg_temp.pgquorum_replayed';
+let stages = 0;
 const buffer = new SendBuffer();
 
 /** Collects the last write of each key, and writes them with one statement. */
@@ -99,6 +99,8 @@ class TableReplay {
   readonly #table: string;
   readonly #keyColumns: readonly string[];
   readonly #held = new Map<string, HeldRow>();
+  /** It is emptied and not dropped: a transaction keeps the locks and files of every table that it has dropped. */
+  readonly #stage = `pg_temp.pgquorum_replayed_${(stages += 1)}`;
   /** The columns of a table never change within an archive. */
   #image: TableImage | null = null;
   #keyAt: readonly number[] = [];
@@ -133,6 +135,7 @@ class TableReplay {
   async flush(): Promise<void> {
     if (this.#held.size === 0) return;
     const client = this.#client;
+    const stage = this.#stage;
     const columns = (this.#columns ??= await this.#readColumns());
     // `case` turns a domain into its base type, which allows the null that stands for a value that is left out.
     const staged = columns.map(({ name, named }, at) =>
@@ -140,8 +143,8 @@ class TableReplay {
     );
     const former = this.#keyAt.map((_, at) => `null::text as k${at}`);
     await client.query(
-      `create table ${stage} as select ${[...staged, ...former].join(', ')}, null::text as kept from ${this.#table}
-        with no data`,
+      `create table if not exists ${stage} as select ${[...staged, ...former].join(', ')}, null::text as kept
+        from ${this.#table} with no data`,
     );
     const rows = [...this.#held.values()].map(({ values, formerKey }) => {
       const isDelta = values.includes(undefined);
@@ -155,7 +158,7 @@ class TableReplay {
       buffer,
     });
     await this.#write(columns);
-    await client.query(`drop table ${stage}`);
+    await client.query(`truncate ${stage}`);
     this.#held.clear();
   }
 
@@ -163,7 +166,7 @@ class TableReplay {
     const names = columns.map(({ name }) => quoteName(name));
     const keys = this.#keyAt.map((at) => names[at]!);
     const same = this.#keyAt.map((at, place) => `p.${names[at]} = s.k${place}::${columns[at]!.type}`);
-    const joined = `${stage} s left join lateral (
+    const joined = `${this.#stage} s left join lateral (
       select * from ${this.#table} p where s.kept is not null and ${same.join(' and ')} limit 1) p on true`;
     const lacking = await this.#client.query<{ key: string }>(
       `select s.k0 as key from ${joined} where s.kept is not null and p.${keys[0]} is null limit 1`,

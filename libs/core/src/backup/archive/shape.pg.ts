@@ -47,6 +47,11 @@ const memberSql = (relation: string): string =>
 const versionsOidSql = `(select v.oid from pg_class v where v.relnamespace = 'pgquorum'::regnamespace
   and v.relname = ('version_' || c.name)::name)`;
 
+/** A dump has the values that the enums of its columns had then, and cannot take a row with a later one. */
+const labelsSql = `(select coalesce(string_agg(e.enumlabel, ',' order by e.oid), '') from pg_attribute a
+  join pg_type t on t.oid = a.atttypid join pg_enum e on e.enumtypid in (t.oid, t.typelem, t.typbasetype)
+  where a.attrelid = c.relation and a.attnum > 0)`;
+
 export const marksSql = `jsonb_build_object(
   'publication', (select concat_ws(' ', p.oid, p.pubinsert, p.pubupdate, ${memberSql(`'pgquorum.conflict'::regclass`)},
     ${memberSql(`'pgquorum.heartbeat'::regclass`)}, ${columnsMarkSql(`'pgquorum.conflict'::regclass`)})
@@ -57,7 +62,8 @@ export const marksSql = `jsonb_build_object(
     'columnRows', (select sum(a.xmin::text::bigint)::text from pg_attribute a
       where a.attrelid = c.relation and a.attnum > 0),
     'file', (select r.relfilenode::text from pg_class r where r.oid = c.relation),
-    'definition', encode(sha256(convert_to(c.definition::text, 'UTF8')), 'hex'))), '{}') from pgquorum.collection c))`;
+    'definition', encode(sha256(convert_to(c.definition::text || ${labelsSql}, 'UTF8')), 'hex'))), '{}')
+    from pgquorum.collection c))`;
 
 const tablesSql = `select r.oid::bigint::float8 as oid, r.kind, r.collection, r.key_columns as "keyColumns",
   (select coalesce(jsonb_agg(jsonb_build_object('name', a.attname, 'type', ${baseTypeNameSql('t')},

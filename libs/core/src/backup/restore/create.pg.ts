@@ -32,7 +32,15 @@ import type { BackupCollection } from '../format/manifest.ts';
 import type { Stage } from './merge-stages.pg.ts';
 import type { PlannedCollection } from './restore-job.ts';
 import { advanceSequences, usedNumbers } from './sequences.pg.ts';
-import { loadStages, tableSql, tocOf, type StageSource, type Wanted } from './stage.pg.ts';
+import {
+  hasReplay,
+  runIfRowsAllow,
+  loadStages,
+  tableSql,
+  tocOf,
+  type StageSource,
+  type Wanted,
+} from './stage.pg.ts';
 import { copyScript, originalScript, type TableScript } from './table-script.ts';
 
 export interface Creation extends NonNullable<PlannedCollection['created']> {
@@ -40,13 +48,6 @@ export interface Creation extends NonNullable<PlannedCollection['created']> {
   readonly source: BackupCollection;
   readonly table: CollectionTable;
   readonly epoch: number;
-}
-
-export interface Loading {
-  /** The id of the restore. */
-  readonly restore: string;
-  readonly source: StageSource;
-  readonly warn: (warning: string) => void;
 }
 
 export function creationOf(
@@ -101,7 +102,7 @@ export async function checkFree(
 export async function loadOnNode(
   { name: node, client }: Session<JobNode>,
   creations: readonly Creation[],
-  loading: Loading,
+  from: StageSource,
 ): Promise<Map<string, number[]>> {
   const scripts: TableScript[] = [];
   const wanted: Wanted[] = [];
@@ -109,7 +110,7 @@ export async function loadOnNode(
     const { name, source, table, replicas, epoch } = creation;
     const left = await readLoaded(client, name);
     if (left !== null) await dropLoaded(client, name, left);
-    const script = await scriptOf(creation, loading.source);
+    const script = await scriptOf(creation, from);
     await runAll(client, [...script.before, createVersionsSql(table, epoch)]);
     const key =
       script.primaryKey ?? `alter table ${tableSql(table)} add primary key (${keyColumnsSql(table)})`;
@@ -122,15 +123,16 @@ export async function loadOnNode(
     scripts.push(script);
     wanted.push({ collection: source, into, shards: replicas.length === 0 ? undefined : shards });
   }
-  const stages = await loadStages(client, loading.source, wanted);
+  const stages = await loadStages(client, from, wanted);
   const counts = new Map<string, number[]>();
   for (const [at, creation] of creations.entries()) {
     counts.set(creation.name, await takeEpoch(client, creation, stages[at]!));
-    await keepRecords(client, creation, stages[at]!, loading.source);
-    await completeTable(client, creation, scripts[at]!);
+    await keepRecords(client, creation, stages[at]!, from);
+    await runIfRowsAllow(client, scripts[at]!.after, from);
+    await completeTable(client, creation);
   }
   for (const creation of creations)
-    if (creation.name === creation.source.name) await addReferences(client, creation, { ...loading, node });
+    if (creation.name === creation.source.name) await addReferences(client, creation, { ...from, node });
   return counts;
 }
 
@@ -193,9 +195,7 @@ async function keepRecords(
     `insert into pgquorum.unfolded (collection, key) select $1, u.key from ${stage.unfolded} u`,
   ];
   // The archive has no requests. The last write of each key names its own.
-  if (
-    from.manifest.nodes.some((node) => (from.marks[node.name]?.position ?? node.position) !== node.position)
-  ) {
+  if (hasReplay(from)) {
     const hasFields = definition.conflicts.strategy === 'crdt';
     const sinceMs = Date.parse(from.manifest.startedAt) - 3_600_000;
     statements.push(`insert into pgquorum.request (collection, key, request, origin, counter, hlc, clock)
@@ -206,10 +206,10 @@ async function keepRecords(
   for (const statement of statements) await client.query(`${statement} on conflict do nothing`, [name]);
 }
 
-async function completeTable(client: pg.Client, creation: Creation, { after }: TableScript): Promise<void> {
+async function completeTable(client: pg.Client, creation: Creation): Promise<void> {
   const { source, table } = creation;
   const name = tableNameOf(table);
-  await runAll(client, [versionIndexStatements(table)[1], ...after]);
+  await client.query(versionIndexStatements(table)[1]);
   const vectors = await countVectors(client, creation);
   await reconcileIndexes(client, name, wantedIndexes(creation, vectors), { inTransaction: true });
   // Tombstones count too: the key of a deleted row is not given out again.
@@ -227,7 +227,7 @@ async function completeTable(client: pg.Client, creation: Creation, { after }: T
 async function addReferences(
   client: pg.Client,
   { name, source }: Creation,
-  { node, warn }: Loading & { readonly node: string },
+  { node, warn }: StageSource & { readonly node: string },
 ): Promise<void> {
   for (const statement of source.additions) {
     const failure = await attempt(client, () => client.query(statement));

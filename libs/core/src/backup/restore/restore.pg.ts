@@ -1,6 +1,6 @@
 /**
  * Runs a restore: plans it (plan.ts), checks the files, overwrites the collections that exist (overwrite.pg.ts), and
- * creates the others (create.pg.ts). docs/internals/backups.md has the reasons.
+ * creates the others (create.pg.ts). docs/internals/decisions.md has the reasons.
  *
  * Invariant: nothing is changed before all files were read once and found whole. Each step is one transaction on each
  * node, so after a crash the next run repeats the step that was not committed, with the stored plan.
@@ -18,6 +18,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import { settled } from '../../postgres/settled.ts';
 import { classifySqlState, hasCondition, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { begin, dryRun, transactionWith } from '../../postgres/transaction.pg.ts';
+import { CopyRefused } from '../../replication/apply/target/outcomes.ts';
 import { markNow, waitForCatchUp } from '../../replication/verify/catch-up.pg.ts';
 import { failedOn, withNodes, type OpenNode } from '../../schema/ddl/nodes.pg.ts';
 import { readArchive } from '../archive/read.ts';
@@ -48,7 +49,14 @@ import type {
   RestoreResult,
 } from './restore-job.ts';
 import { advanceSequences } from './sequences.pg.ts';
-import { countRows, loadSettings, loadStages, prepareSession, usedDumps, type StageSource } from './stage.pg.ts';
+import {
+  countRows,
+  loadSettings,
+  loadStages,
+  prepareSession,
+  usedDumps,
+  type StageSource,
+} from './stage.pg.ts';
 
 export interface RestorePlace {
   readonly target: BackupTarget;
@@ -62,7 +70,13 @@ export interface RestorePlace {
 }
 
 export const restoreWork =
-  ({ settings, logger }: { settings: TargetSettings & PlacementSettings; logger: Logger }): JobWork<RestoreJob> =>
+  ({
+    settings,
+    logger,
+  }: {
+    settings: TargetSettings & PlacementSettings;
+    logger: Logger;
+  }): JobWork<RestoreJob> =>
   async (job, { nodes }) => {
     const target = await openTarget(settings, job.arguments.target);
     return restore(job.arguments, { target, nodes, logger, signal: job.signal, placement: settings, job });
@@ -74,12 +88,26 @@ export function restore(request: RestoreRequest, place: RestorePlace): Promise<R
   const run = async ({ open }: { readonly open: readonly OpenNode[] }): Promise<RestoreResult> => {
     if (open.length === 0) throw new PgquorumError('replicas_unavailable', 'no node can be reached');
     await using store = new TopologyStore(nodes);
-    const planning = { target, topology: await store.read(), nodes, live: open.map(({ node }) => node), placement, signal };
-    const at = job?.checkpoint ?? { plan: await planRestore(request, planning), isChecked: false, done: [], warnings: [] };
+    const planning = {
+      target,
+      topology: await store.read(),
+      nodes,
+      live: open.map(({ node }) => node),
+      placement,
+      signal,
+    };
+    const at = job?.checkpoint ?? {
+      plan: await planRestore(request, planning),
+      isChecked: false,
+      done: [],
+      warnings: [],
+    };
     await using hold = await holdBackup(target, at.plan.backup, id);
     const manifest = await readManifest(target, at.plan.backup);
     await settled(open.map(({ client }) => prepareSession(client)));
-    const result = await new Restore({ ...place, id, open, store, manifest }, at).run(request.dryRun === true);
+    const result = await new Restore({ ...place, id, open, store, manifest }, at).run(
+      request.dryRun === true,
+    );
     await hold.release();
     return result;
   };
@@ -172,7 +200,7 @@ class Restore {
       this.#lines.done += lines;
       await job?.report(this.#progress);
     };
-    return { target, manifest, marks, signal, onLoaded };
+    return { target, manifest, marks, signal, onLoaded, warn: (warning) => void this.#warnings.add(warning) };
   }
 
   /** The collections that are to be created, and of which the cluster has not decided yet. */
@@ -181,7 +209,10 @@ class Restore {
       const { live } = collectionNamed(topology, planned.name);
       if (planned.created === null || live?.restore === this.#run.id) return [];
       if (live === null) return creationOf(planned, this.#sourceOf(planned), topology);
-      throw new PgquorumError('collection_exists', `somebody created collection ${planned.name} during the restore`);
+      throw new PgquorumError(
+        'collection_exists',
+        `somebody created collection ${planned.name} during the restore`,
+      );
     });
   }
 
@@ -190,12 +221,16 @@ class Restore {
     const topology = await store.read();
     const creations = this.#undecided(topology);
     if (creations.length === 0) return;
-    const busy = presentNodes(topology).find(({ joining, change }) => joining !== null || change === 'leaving');
+    const busy = presentNodes(topology).find(
+      ({ joining, change }) => joining !== null || change === 'leaving',
+    );
     if (busy !== undefined) throw jobWaits(`node ${busy.name} is joining or leaving the cluster`);
     // A node that returns creates only pgquorum's own tables, and copies only from replicas that have the rows.
     const isNeeded = (node: string): boolean =>
       this.#at.plan.takesNumbers ||
-      creations.some(({ definition, replicas }) => definition.attached || replicas.some((names) => names.includes(node)));
+      creations.some(
+        ({ definition, replicas }) => definition.attached || replicas.some((names) => names.includes(node)),
+      );
     const away = nodes.find(({ name }) => isNeeded(name) && !open.some((one) => one.name === name));
     if (away !== undefined) throw jobWaits(`the restore needs node ${away.name}, which cannot be reached`);
     for (const one of open) for (const creation of creations) await checkFree(one, creation);
@@ -227,21 +262,28 @@ class Restore {
     if (planned.length === 0) return;
     const away = nodes.filter((node) => !open.some((one) => one.node === node));
     for (const { name } of away)
-      this.#warnings.add(`node ${name} cannot be reached: writes that only it has will arrive after the restore`);
+      this.#warnings.add(
+        `node ${name} cannot be reached: writes that only it has will arrive after the restore`,
+      );
     const marks = await markNow(open);
     const deadline = performance.now() + withinMs;
     for (const { name: collection } of planned) {
       const options = { collection, away: away.map(({ number }) => number), signal };
-      const behind = await waitForCatchUp(marks, open, { ...options, withinMs: deadline - performance.now() });
+      const behind = await waitForCatchUp(marks, open, {
+        ...options,
+        withinMs: deadline - performance.now(),
+      });
       const names = [...new Set(behind.map(([, node]) => node))].join(', ');
-      if (behind.length > 0) this.#warnings.add(`${collection}: replication to ${names} is behind, so ${problem}`);
+      if (behind.length > 0)
+        this.#warnings.add(`${collection}: replication to ${names} is behind, so ${problem}`);
     }
   }
 
   /** Each shard is written on one node: its writer if the collection is leased, or else its first replica. */
   async #writersOf({ name }: PlannedCollection, topology: Topology): Promise<Writer[]> {
     const { live, revision } = collectionNamed(topology, name);
-    if (live === null) throw new PgquorumError('collection_not_found', `${name} was dropped during the restore`);
+    if (live === null)
+      throw new PgquorumError('collection_not_found', `${name} was dropped during the restore`);
     const able: { on: OpenNode; writes: number[] }[] = [];
     for (const on of this.#run.open) {
       const { rows } = await on.client.query<{ writes: number[] }>(
@@ -257,7 +299,9 @@ class Restore {
     const { definition, map } = live;
     const byShard = Array.from({ length: definition.shards }, (_, shard) => {
       const found = able.find(({ on, writes }) =>
-        definition.writes === 'leased' ? writes.includes(shard) : (map[shard]?.replicas.includes(on.name) ?? true),
+        definition.writes === 'leased'
+          ? writes.includes(shard)
+          : (map[shard]?.replicas.includes(on.name) ?? true),
       );
       if (found === undefined) throw jobWaits(`no node can write shard ${shard} of ${name} now`);
       return found.on;
@@ -287,7 +331,11 @@ class Restore {
     if (!isDry) {
       const used = all.flatMap((one) => one.used);
       for (const { client } of open) await advanceSequences(client, used, sequenceMargin);
-      await settled(compared.map(({ on, differences }) => explained(on.name, () => writeDifferences(on.client, differences))));
+      await settled(
+        compared.map(({ on, differences }) =>
+          explained(on.name, () => writeDifferences(on.client, differences)),
+        ),
+      );
       await job?.reportLast(this.#progress, this.#at);
       for (const { on } of compared) {
         await explained(on.name, () => on.client.query('commit'));
@@ -308,12 +356,18 @@ class Restore {
         if (change !== null) throw change;
       }
       const sources = work.map(({ planned }) => this.#sourceOf(planned));
-      const stages = await loadStages(client, this.#source(sources), sources.map((collection) => ({ collection })));
+      const stages = await loadStages(
+        client,
+        this.#source(sources),
+        sources.map((collection) => ({ collection })),
+      );
       const differences: Difference[] = [];
       for (const [at, { planned, shards }] of work.entries()) {
         const live = await readCollection(client, planned.name);
         if (live === null) throw new PgquorumError('collection_not_found', `${planned.name} was dropped`);
-        differences.push(await findDifference(client, { source: sources[at]!, live, shards, stage: stages[at]! }));
+        differences.push(
+          await findDifference(client, { source: sources[at]!, live, shards, stage: stages[at]! }),
+        );
       }
       return differences;
     };
@@ -326,7 +380,11 @@ class Restore {
     const planned = this.#at.plan.collections.filter(({ created }) => created !== null);
     const sources = planned.map((one) => this.#sourceOf(one));
     const count = async (): Promise<void> => {
-      const stages = await loadStages(client, this.#source(sources), sources.map((collection) => ({ collection })));
+      const stages = await loadStages(
+        client,
+        this.#source(sources),
+        sources.map((collection) => ({ collection })),
+      );
       for (const [at, { name }] of planned.entries())
         await this.#saveDone([created(name, await countRows(client, stages[at]!))]);
     };
@@ -347,29 +405,30 @@ class Restore {
     const topology = await store.read();
     for (const planned of this.#at.plan.collections.filter((one) => one.created !== null)) {
       const creation = creationOf(planned, this.#sourceOf(planned), topology);
-      if (!(await hasArrived(open, creation))) throw jobWaits(`not every node has taken the tables of ${creation.name} yet`);
-      for (const { client } of open) await closeOldNumbers(client, creation, { topology, numbers: manifest.nodeNumbers });
+      if (!(await hasArrived(open, creation)))
+        throw jobWaits(`not every node has taken the tables of ${creation.name} yet`);
+      for (const { client } of open)
+        await closeOldNumbers(client, creation, { topology, numbers: manifest.nodeNumbers });
     }
   }
 
   async #load(creations: readonly Creation[]): Promise<void> {
     const { id, open, job } = this.#run;
-    const warn = (warning: string): void => void this.#warnings.add(warning);
     const counts = await settled(
       open.map((on) =>
         explained(on.name, async () => {
           const source = this.#source(creations.map((one) => one.source));
           await begin(on.client, { settings: loadSettings });
-          return loadOnNode(on, creations, { restore: id, source, warn });
+          return loadOnNode(on, creations, source);
         }),
       ),
     );
     for (const creation of creations) await explained('a node', () => finishLoading(open, creation, id));
     await job?.reportLast(this.#progress, this.#at);
     const rowsOf = ({ name, table }: Creation): number =>
-      Array.from({ length: table.shards }, (_, shard) => Math.max(...counts.map((one) => one.get(name)![shard]!))).reduce(
-        (sum, rows) => sum + rows,
-      );
+      Array.from({ length: table.shards }, (_, shard) =>
+        Math.max(...counts.map((one) => one.get(name)![shard]!)),
+      ).reduce((sum, rows) => sum + rows);
     await this.#saveDone(creations.map((creation) => created(creation.name, rowsOf(creation))));
     for (const { client } of open) {
       await client.query('commit');
@@ -398,7 +457,12 @@ const created = (name: string, rows: number): RestoredCollection => ({
 function overwritten(name: string, all: readonly Difference[]): RestoredCollection {
   const sum = (what: keyof Difference['counts']): number =>
     all.reduce((total, { live, counts }) => total + (live.name === name ? counts[what] : 0), 0);
-  const counts = { rows: sum('rows'), inserted: sum('inserted'), updated: sum('updated'), deleted: sum('deleted') };
+  const counts = {
+    rows: sum('rows'),
+    inserted: sum('inserted'),
+    updated: sum('updated'),
+    deleted: sum('deleted'),
+  };
   return { name, how: 'overwritten', ...counts };
 }
 
@@ -406,10 +470,20 @@ function overwritten(name: string, all: readonly Difference[]): RestoredCollecti
 async function explained<T>(node: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work();
-  } catch (cause) {
+  } catch (thrown) {
+    const cause = thrown instanceof CopyRefused ? thrown.cause : thrown;
     const sqlstate = sqlStateOf(cause);
     if (sqlstate === null || cause instanceof PgquorumError || isConnectionError(cause)) throw cause;
-    if (hasCondition(cause, 'writer_elsewhere', 'shard_elsewhere', 'fenced', 'lease_epoch_unknown', 'leases_behind'))
+    if (
+      hasCondition(
+        cause,
+        'writer_elsewhere',
+        'shard_elsewhere',
+        'fenced',
+        'lease_epoch_unknown',
+        'leases_behind',
+      )
+    )
       throw jobWaits(`a shard has left node ${node} during the restore`, cause);
     if (classifySqlState(sqlstate) === 'retry') throw cause;
     const { constraint } = cause as { constraint?: string };

@@ -10,10 +10,18 @@ import { keyColumnsSql } from '../../collections/row-address.ts';
 import { shardSql } from '../../collections/trigger.ts';
 import { copyIn } from '../../postgres/driver/copy-in.pg.ts';
 import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { attempt } from '../../postgres/transaction.pg.ts';
 import { runAll } from '../../schema/tables/own-tables.pg.ts';
 import { replayArchive } from '../archive/replay.pg.ts';
 import { readCopied, readDumpToc } from '../format/backups.ts';
-import { sharedTables, type BackupCollection, type Dump, type DumpPart, type Manifest } from '../format/manifest.ts';
+import {
+  sharedTables,
+  type BackupCollection,
+  type Dump,
+  type DumpPart,
+  type Manifest,
+} from '../format/manifest.ts';
 import type { Toc } from '../format/toc.ts';
 import type { BackupTarget } from '../targets/target.ts';
 import { mergeStage, type Stage } from './merge-stages.pg.ts';
@@ -27,6 +35,7 @@ export interface StageSource {
   readonly signal: AbortSignal;
   /** Gets the number of rows and versions that were just loaded. */
   readonly onLoaded: (lines: number) => Promise<void>;
+  readonly warn: (warning: string) => void;
 }
 
 /** The real tables of a collection that is created. The caller has created them, without indexes. */
@@ -75,7 +84,11 @@ export const loadSettings = {
 let stages = 0;
 
 /** Must run in a transaction with `loadSettings`. Returns a stage for each wanted collection, in their order. */
-export async function loadStages(client: pg.Client, source: StageSource, wanted: readonly Wanted[]): Promise<Stage[]> {
+export async function loadStages(
+  client: pg.Client,
+  source: StageSource,
+  wanted: readonly Wanted[],
+): Promise<Stage[]> {
   const pieces: Piece[][] = [];
   for (const one of wanted) {
     const own: Piece[] = [];
@@ -85,19 +98,58 @@ export async function loadStages(client: pg.Client, source: StageSource, wanted:
     }
     pieces.push(own);
   }
+  const checks = new Map<Piece, string[]>();
+  if (hasReplay(source))
+    for (const piece of pieces.flat()) checks.set(piece, await dropChecks(client, piece.stage.rows));
   await replayAll(client, source, pieces.flat());
   for (const [at, own] of pieces.entries()) {
-    const { collection, shards } = wanted[at]!;
+    const { collection, shards, into } = wanted[at]!;
     for (const { dump, stage } of own) {
       await dropOthers(client, collection.table, stage, shards);
-      if (dump.shards.length < collection.table.shards) await dropStale(client, collection.table, stage, dump);
+      if (dump.shards.length < collection.table.shards)
+        await dropStale(client, collection.table, stage, dump);
     }
     for (const { stage } of own.slice(1)) {
       await mergeStage(client, collection, { from: stage, into: own[0]!.stage });
       await dropStage(client, stage);
     }
+    if (into !== undefined) await runIfRowsAllow(client, checks.get(own[0]!) ?? [], source);
   }
   return pieces.map((own) => own[0]!.stage);
+}
+
+export const hasReplay = ({ manifest, marks }: StageSource): boolean =>
+  manifest.nodes.some(({ name, position }) => (marks[name]?.position ?? position) !== position);
+
+/** Somebody may have dropped a constraint after the snapshot. Returns the statements that add them again. */
+async function dropChecks(client: pg.Client, table: string): Promise<string[]> {
+  const { rows } = await client.query<{ drop: string; add: string }>(
+    `select format('drop constraint %I', c.conname) as drop,
+       format('add constraint %I %s', c.conname, pg_get_constraintdef(c.oid)) as add
+     from pg_constraint c where c.conrelid = $1::regclass and c.contype = 'c'
+     union all select format('alter %I drop not null', a.attname), format('alter %I set not null', a.attname)
+     from pg_attribute a where a.attrelid = $1::regclass and a.attnum > 0 and a.attnotnull and not exists (
+       select from pg_index i where i.indrelid = a.attrelid and i.indisprimary and a.attnum = any(i.indkey))`,
+    [table],
+  );
+  for (const { drop } of rows) await client.query(`alter table ${table} ${drop}`);
+  return rows.map(({ add }) => `alter table ${table} ${add}`);
+}
+
+/** Leaves out a constraint or a unique index that the rows violate. The rows matter more. */
+export async function runIfRowsAllow(
+  client: pg.Client,
+  statements: readonly string[],
+  { warn }: StageSource,
+): Promise<void> {
+  for (const statement of statements) {
+    const failure = await attempt(client, () => client.query(statement));
+    if (failure === null) continue;
+    if (!hasCondition(failure, 'any_integrity_constraint_violation')) throw failure;
+    warn(
+      `the restored rows do not allow this, so it was left out: ${statement.replaceAll(/\s+/g, ' ').trim()}`,
+    );
+  }
 }
 
 const dropStage = (client: pg.Client, stage: Stage): Promise<unknown> =>
@@ -118,7 +170,10 @@ async function loadDump(client: pg.Client, source: StageSource, wanted: Wanted, 
   };
   if (into === undefined) {
     const toc = await readDumpToc(target, manifest, dump);
-    await runAll(client, [...copyScript(toc, stage.rows, []).before, createVersionsSql(table, 0, stage.versions)]);
+    await runAll(client, [
+      ...copyScript(toc, stage.rows, []).before,
+      createVersionsSql(table, 0, stage.versions),
+    ]);
   }
   for (const [part, like] of Object.entries(sharedTables))
     await client.query(`create table ${stage[part as DumpPart]} (like ${like} including defaults)`);
@@ -130,16 +185,22 @@ async function loadDump(client: pg.Client, source: StageSource, wanted: Wanted, 
     const text = `copy ${name} (${copied.columns.map(quoteName).join(', ')}) from stdin (freeze)`;
     await copyIn(client, text, part in sharedTables ? chunks : counted(chunks, onLoaded));
   }
-  const keys = [stage.rows, stage.versions].map((name) => `alter table ${name} add primary key (${keyColumnsSql(table)})`);
+  const keys = [stage.rows, stage.versions].map(
+    (name) => `alter table ${name} add primary key (${keyColumnsSql(table)})`,
+  );
   await runAll(client, [...(into?.keys ?? keys), `alter table ${stage.conflicts} add primary key (id)`]);
   // Nothing else gives a temporary table statistics.
-  if (into === undefined) await client.query(`analyze ${stage.rows} (${keyColumnsSql(table)}), ${stage.versions}`);
+  if (into === undefined)
+    await client.query(`analyze ${stage.rows} (${keyColumnsSql(table)}), ${stage.versions}`);
   return stage;
 }
 
 const newline = 10;
 
-async function* counted(chunks: AsyncIterable<Buffer>, onLoaded: StageSource['onLoaded']): AsyncGenerator<Buffer> {
+async function* counted(
+  chunks: AsyncIterable<Buffer>,
+  onLoaded: StageSource['onLoaded'],
+): AsyncGenerator<Buffer> {
   for await (const chunk of chunks) {
     yield chunk;
     let lines = 0;
@@ -173,7 +234,9 @@ async function dropOthers(
   shards: readonly number[] | undefined,
 ): Promise<void> {
   if (shards === undefined || shards.length === table.shards) return;
-  await client.query(`delete from ${rows} r where (${shardSql(table, 'r.')}) <> all($1::integer[])`, [shards]);
+  await client.query(`delete from ${rows} r where (${shardSql(table, 'r.')}) <> all($1::integer[])`, [
+    shards,
+  ]);
   for (const name of [versions, conflicts])
     await client.query(`delete from ${name} s where s.shard <> all($1::integer[])`, [shards]);
 }
@@ -182,7 +245,12 @@ async function dropOthers(
  * A node may have states of shards that it does not hold. A new one is a write that it has not handed over yet, and
  * counts. One under the purge horizon does not: the replicas have merged it, and may have purged its tombstone.
  */
-async function dropStale(client: pg.Client, table: CollectionTable, stage: Stage, { shards }: Dump): Promise<void> {
+async function dropStale(
+  client: pg.Client,
+  table: CollectionTable,
+  stage: Stage,
+  { shards }: Dump,
+): Promise<void> {
   await client.query(
     `with stale as (
        delete from ${stage.versions} v using ${stage.horizons} h where v.shard <> all($1::integer[])
