@@ -128,3 +128,55 @@ comment on column pgquorum.reconciled.epoch is
   'Changes with a lower epoch belong to a dropped collection of this name, and are skipped.';
 comment on column pgquorum.reconciled.statements is 'How many of its "alter table" statements have run here.';
 comment on column pgquorum.reconciled.problem is 'Why the next revision cannot be applied.';
+
+-- The dump of the database's owner
+--
+-- pg_dump reads every table and sequence of a database, and fails if it may not. Our tables have keys and rows of all
+-- collections. So the owner of the database may read them only while it may read all collections anyway.
+-- ---------------------------------------------------------------------------------------------------------------------
+
+create view pgquorum.dump_obstacle as
+select format('role %I may not read all rows of table %I.%I', o.rolname, c.table_schema, c.table_name) as reason
+from pg_database d join pg_roles o on o.oid = d.datdba
+cross join pgquorum.collection c left join pg_class r on r.oid = c.relation
+where d.datname = current_database() and (
+  has_table_privilege(o.oid, r.oid, 'select') and has_schema_privilege(o.oid, r.relnamespace, 'usage') and (
+    not r.relrowsecurity or o.rolsuper or o.rolbypassrls
+    or pg_has_role(o.oid, r.relowner, 'usage') and not r.relforcerowsecurity
+  )
+) is not true
+union all
+select format('the stored address of node %s has a password that is not sealed', a.name)
+from (
+  select p.value ->> 'name' as name, p.value ->> 'url' as url from pgquorum.topology_part p where p.kind = 'nodes'
+  union all select j.arguments ->> 'name', j.secret ->> 'url' from pgquorum.job j where j.secret is not null
+) a where a.url ~ '://[^/@:]*:(?!sealed-)[^/@]+@|password=(?!sealed-)[^&]';
+comment on view pgquorum.dump_obstacle is
+  'Why the owner of the database may not read the tables of this schema, so that its pg_dump fails.';
+
+create function pgquorum.reconcile_dump_rights() returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  is_wanted boolean;
+  relations text;
+begin
+  -- An owner that is a superuser, or has the rights of pgquorum's role, needs no grant.
+  select not pg_has_role(d.datdba, current_user, 'usage') into is_wanted
+    from pg_database d where d.datname = current_database();
+  if is_wanted then is_wanted := not exists (select from pgquorum.dump_obstacle); end if;
+  select string_agg(r.oid::regclass::text, ', ' order by r.oid) into relations
+    from pg_depend d join pg_class r on r.oid = d.objid
+    where d.refclassid = 'pg_namespace'::regclass and d.refobjid = 'pgquorum'::regnamespace
+    and d.classid = 'pg_class'::regclass and r.relkind in ('r', 'S') and pg_has_role(r.relowner, 'usage')
+    and is_wanted <> exists (select from aclexplode(r.relacl) a where a.grantee = 'pg_database_owner'::regrole);
+  if relations is null then return; end if;
+  execute format(
+    case when is_wanted then 'grant select on %s to %s' else 'revoke select on %s from %s' end,
+    relations, 'pg_database_owner'
+  );
+end
+$$;
+comment on function pgquorum.reconcile_dump_rights() is
+  'Lets the owner of the database read the tables of this schema, unless pgquorum.dump_obstacle has a row. The caller'
+  ' holds the lock of the collections.';
+revoke execute on function pgquorum.reconcile_dump_rights() from public;

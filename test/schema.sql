@@ -1818,6 +1818,41 @@ $$;
 COMMENT ON FUNCTION pgquorum.pause_event() IS 'Makes an event when a collection is paused, for another reason, or no longer.';
 
 --
+-- Name: reconcile_dump_rights(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.reconcile_dump_rights() RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  is_wanted boolean;
+  relations text;
+begin
+  -- An owner that is a superuser, or has the rights of pgquorum's role, needs no grant.
+  select not pg_has_role(d.datdba, current_user, 'usage') into is_wanted
+    from pg_database d where d.datname = current_database();
+  if is_wanted then is_wanted := not exists (select from pgquorum.dump_obstacle); end if;
+  select string_agg(r.oid::regclass::text, ', ' order by r.oid) into relations
+    from pg_depend d join pg_class r on r.oid = d.objid
+    where d.refclassid = 'pg_namespace'::regclass and d.refobjid = 'pgquorum'::regnamespace
+    and d.classid = 'pg_class'::regclass and r.relkind in ('r', 'S') and pg_has_role(r.relowner, 'usage')
+    and is_wanted <> exists (select from aclexplode(r.relacl) a where a.grantee = 'pg_database_owner'::regrole);
+  if relations is null then return; end if;
+  execute format(
+    case when is_wanted then 'grant select on %s to %s' else 'revoke select on %s from %s' end,
+    relations, 'pg_database_owner'
+  );
+end
+$$;
+
+--
+-- Name: FUNCTION reconcile_dump_rights(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.reconcile_dump_rights() IS 'Lets the owner of the database read the tables of this schema, unless pgquorum.dump_obstacle has a row. The caller holds the lock of the collections.';
+
+--
 -- Name: refuse_changed_key(text); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -3044,6 +3079,126 @@ CREATE SEQUENCE pgquorum.dot
 COMMENT ON SEQUENCE pgquorum.dot IS 'The counters of this node''s writes. It only grows: no counter is used twice.';
 
 --
+-- Name: job; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.job (
+    id uuid DEFAULT gen_random_uuid() NOT NULL,
+    kind text NOT NULL COLLATE pg_catalog."C",
+    arguments jsonb NOT NULL,
+    secret jsonb,
+    state text DEFAULT 'waiting'::text NOT NULL COLLATE pg_catalog."C",
+    on_cancel text DEFAULT 'ends'::text NOT NULL COLLATE pg_catalog."C",
+    cancel_requested boolean DEFAULT false NOT NULL,
+    progress jsonb NOT NULL,
+    checkpoint jsonb,
+    result jsonb,
+    error jsonb,
+    failures integer DEFAULT 0 NOT NULL,
+    failing_since timestamp with time zone,
+    deaths integer DEFAULT 0 NOT NULL,
+    due_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    created_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    updated_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    CONSTRAINT job_on_cancel CHECK ((on_cancel = ANY (ARRAY['ends'::text, 'rollback'::text, 'refused'::text]))),
+    CONSTRAINT job_state CHECK ((state = ANY (ARRAY['waiting'::text, 'running'::text, 'done'::text, 'failed'::text, 'cancelled'::text])))
+);
+
+--
+-- Name: TABLE job; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.job IS 'Long work that was requested at this node. One replicator of the node at a time runs it, and holds an advisory lock that ends with its session. Kept for a time after the end, so that the result can be read.';
+
+--
+-- Name: COLUMN job.secret; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.secret IS 'Arguments with passwords. Deleted when the job ends, and shown nowhere.';
+
+--
+-- Name: COLUMN job.on_cancel; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.on_cancel IS 'ends: the job stops. rollback: it runs once more and undoes what it has done. refused: it can no longer be undone.';
+
+--
+-- Name: COLUMN job.checkpoint; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.checkpoint IS 'Where the next runner continues. Only the kind of job knows what it means.';
+
+--
+-- Name: COLUMN job.error; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.error IS 'Code and detail of the error that ended the job, or that it will try to pass.';
+
+--
+-- Name: COLUMN job.failures; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.failures IS 'Failures in a row that may pass by themselves. A new checkpoint sets this and failing_since back.';
+
+--
+-- Name: COLUMN job.deaths; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.deaths IS 'How many runners have crashed since the last new checkpoint.';
+
+--
+-- Name: COLUMN job.due_at; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.job.due_at IS 'The job does not run before: the pause after a failure.';
+
+--
+-- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.topology_part (
+    kind text NOT NULL COLLATE pg_catalog."C",
+    name text NOT NULL COLLATE pg_catalog."C",
+    value jsonb NOT NULL
+);
+
+--
+-- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
+
+--
+-- Name: dump_obstacle; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.dump_obstacle AS
+ SELECT format('role %I may not read all rows of table %I.%I'::text, o.rolname, c.table_schema, c.table_name) AS reason
+   FROM (((pg_database d
+     JOIN pg_roles o ON ((o.oid = d.datdba)))
+     CROSS JOIN pgquorum.collection c)
+     LEFT JOIN pg_class r ON ((r.oid = (c.relation)::oid)))
+  WHERE ((d.datname = current_database()) AND ((has_table_privilege(o.oid, r.oid, 'select'::text) AND has_schema_privilege(o.oid, r.relnamespace, 'usage'::text) AND ((NOT r.relrowsecurity) OR o.rolsuper OR o.rolbypassrls OR (pg_has_role(o.oid, r.relowner, 'usage'::text) AND (NOT r.relforcerowsecurity)))) IS NOT TRUE))
+UNION ALL
+ SELECT format('the stored address of node %s has a password that is not sealed'::text, a.name) AS reason
+   FROM ( SELECT (p.value ->> 'name'::text) AS name,
+            (p.value ->> 'url'::text) AS url
+           FROM pgquorum.topology_part p
+          WHERE (p.kind = 'nodes'::text)
+        UNION ALL
+         SELECT (j.arguments ->> 'name'::text),
+            (j.secret ->> 'url'::text)
+           FROM pgquorum.job j
+          WHERE (j.secret IS NOT NULL)) a
+  WHERE (a.url ~ '://[^/@:]*:(?!sealed-)[^/@]+@|password=(?!sealed-)[^&]'::text);
+
+--
+-- Name: VIEW dump_obstacle; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.dump_obstacle IS 'Why the owner of the database may not read the tables of this schema, so that its pg_dump fails.';
+
+--
 -- Name: event; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -3358,80 +3513,6 @@ COMMENT ON COLUMN pgquorum.index_check.reached IS 'How many of the rows that are
 --
 
 COMMENT ON COLUMN pgquorum.index_check.state IS 'rebuilt in vain: the new index misses rows too, so it is not rebuilt again.';
-
---
--- Name: job; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.job (
-    id uuid DEFAULT gen_random_uuid() NOT NULL,
-    kind text NOT NULL COLLATE pg_catalog."C",
-    arguments jsonb NOT NULL,
-    secret jsonb,
-    state text DEFAULT 'waiting'::text NOT NULL COLLATE pg_catalog."C",
-    on_cancel text DEFAULT 'ends'::text NOT NULL COLLATE pg_catalog."C",
-    cancel_requested boolean DEFAULT false NOT NULL,
-    progress jsonb NOT NULL,
-    checkpoint jsonb,
-    result jsonb,
-    error jsonb,
-    failures integer DEFAULT 0 NOT NULL,
-    failing_since timestamp with time zone,
-    deaths integer DEFAULT 0 NOT NULL,
-    due_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    created_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    updated_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    CONSTRAINT job_on_cancel CHECK ((on_cancel = ANY (ARRAY['ends'::text, 'rollback'::text, 'refused'::text]))),
-    CONSTRAINT job_state CHECK ((state = ANY (ARRAY['waiting'::text, 'running'::text, 'done'::text, 'failed'::text, 'cancelled'::text])))
-);
-
---
--- Name: TABLE job; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.job IS 'Long work that was requested at this node. One replicator of the node at a time runs it, and holds an advisory lock that ends with its session. Kept for a time after the end, so that the result can be read.';
-
---
--- Name: COLUMN job.secret; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.secret IS 'Arguments with passwords. Deleted when the job ends, and shown nowhere.';
-
---
--- Name: COLUMN job.on_cancel; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.on_cancel IS 'ends: the job stops. rollback: it runs once more and undoes what it has done. refused: it can no longer be undone.';
-
---
--- Name: COLUMN job.checkpoint; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.checkpoint IS 'Where the next runner continues. Only the kind of job knows what it means.';
-
---
--- Name: COLUMN job.error; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.error IS 'Code and detail of the error that ended the job, or that it will try to pass.';
-
---
--- Name: COLUMN job.failures; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.failures IS 'Failures in a row that may pass by themselves. A new checkpoint sets this and failing_since back.';
-
---
--- Name: COLUMN job.deaths; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.deaths IS 'How many runners have crashed since the last new checkpoint.';
-
---
--- Name: COLUMN job.due_at; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON COLUMN pgquorum.job.due_at IS 'The job does not run before: the pause after a failure.';
 
 --
 -- Name: lease; Type: TABLE; Schema: pgquorum; Owner: -
@@ -4208,22 +4289,6 @@ CREATE TABLE pgquorum.token (
 --
 
 COMMENT ON TABLE pgquorum.token IS 'Random values that this node gave to the others. A database that lacks the latest one is an older copy of the node.';
-
---
--- Name: topology_part; Type: TABLE; Schema: pgquorum; Owner: -
---
-
-CREATE TABLE pgquorum.topology_part (
-    kind text NOT NULL COLLATE pg_catalog."C",
-    name text NOT NULL COLLATE pg_catalog."C",
-    value jsonb NOT NULL
-);
-
---
--- Name: TABLE topology_part; Type: COMMENT; Schema: pgquorum; Owner: -
---
-
-COMMENT ON TABLE pgquorum.topology_part IS 'Each node, collection, setting and decision of the topology (libs/core/src/cluster/topology/topology.ts).';
 
 --
 -- Name: topology_collection; Type: VIEW; Schema: pgquorum; Owner: -

@@ -64,6 +64,12 @@ const commands: readonly Command[] = [
     load: async () => (await import('./commands/migrate.ts')).migrateNodes,
   },
   {
+    name: 'uninstall',
+    about: 'compares all nodes, removes pgquorum from them, and leaves plain tables',
+    usage: '(--dry-run | --yes | --cancel) [--force] [--wait-ms <ms>] [--json]',
+    load: async () => (await import('./commands/uninstall.ts')).uninstallCluster,
+  },
+  {
     name: 'dump-schema',
     about: 'prints the schema pgquorum as SQL, from a temporary server (for test/schema.sql)',
     usage: '',

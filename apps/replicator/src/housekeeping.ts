@@ -1,10 +1,11 @@
 /**
- * Regular maintenance of a node: deletes old records, restores missing publication tables, corrects key sequences, and
- * counts open conflicts.
+ * Regular maintenance of a node: deletes old records, restores missing publication tables, corrects key sequences,
+ * keeps the rights for the dump of the database's owner, and counts open conflicts.
  */
 import type pg from 'pg';
 import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
 import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
+import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
 import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
 import { completeRecords } from '#core/data/conflicts/complete-records.pg.ts';
 import { countOpenConflicts, pruneConflicts } from '#core/data/conflicts/prune.pg.ts';
@@ -36,6 +37,7 @@ export const runHousekeeping =
         }
         await publish(client, logger);
         await correct(client, logger);
+        await reconcileDumpRights(client);
         const records = await completeRecords(client);
         if (records > 0) logger.info({ records }, 'added new columns of the table to its conflict records');
         await count(r, client, name);

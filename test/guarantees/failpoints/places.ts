@@ -4,7 +4,18 @@
  */
 import { failpoints, type Failpoint } from '#core/platform/faults/failpoint.ts';
 
-type Place = 'archive' | 'wal' | 'kafka' | 'attach' | 'purge' | 'join' | 'leave' | 'shards' | 'backup' | 'restore';
+type Place =
+  | 'archive'
+  | 'wal'
+  | 'kafka'
+  | 'attach'
+  | 'purge'
+  | 'join'
+  | 'leave'
+  | 'shards'
+  | 'backup'
+  | 'restore'
+  | 'uninstall';
 
 const placeOf: Readonly<Record<Failpoint, Place>> = {
   'source-announced': 'wal',
@@ -33,6 +44,9 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'removal-retired': 'leave',
   'removal-forgotten': 'leave',
   'removal-left': 'leave',
+  'uninstall-closed': 'uninstall',
+  'uninstall-marked': 'uninstall',
+  'uninstall-dropped': 'uninstall',
   'shard-planned': 'shards',
   'shard-chunk-copied': 'shards',
   'shard-verified': 'shards',

@@ -10,8 +10,10 @@ import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
 import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
 import { Regions } from '#embedded/regions.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { clearUninstallMark } from '#core/postgres/uninstalled.pg.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
 import { witnessesOf, type Topology } from '#core/cluster/topology/topology.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
@@ -60,7 +62,11 @@ function withFarElections(settings: Settings): Settings {
 }
 
 /** Backups need no setting: they go to the data folder, with the programs of the embedded nodes. */
-const withBackups = (settings: Settings, folder: DataFolder, servers: EmbeddedCluster | undefined): Settings => ({
+const withBackups = (
+  settings: Settings,
+  folder: DataFolder,
+  servers: EmbeddedCluster | undefined,
+): Settings => ({
   ...settings,
   backupTarget: settings.backupTarget ?? folder.backups,
   pgBin: settings.pgBin ?? servers?.pgBin,
@@ -106,7 +112,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
     await servers?.start();
     if (!stop.signal.aborted) {
       const listed = servers?.nodes ?? (await listedNodes(settings, print));
-      const { nodes, topology } = await openCluster({
+      const { nodes, topology } = await (servers === undefined ? openCluster : openEmbedded)({
         nodes: listed,
         cluster: settings.cluster,
         log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
@@ -226,3 +232,18 @@ function stopSignal(): StopSignal {
     },
   };
 }
+
+/** Embedded nodes run only with this command, so nobody else could allow a new installation after an uninstall. */
+const openEmbedded: typeof openCluster = async (opening) => {
+  try {
+    return await openCluster(opening);
+  } catch (cause) {
+    if (!isPgquorumError(cause) || cause.code !== 'uninstalled') throw cause;
+    print(
+      'pgquorum was uninstalled from the embedded nodes: founding a new cluster beside their plain tables',
+    );
+    for (const node of opening.nodes)
+      await withConnection(node, { application: 'pgquorum up' }, clearUninstallMark);
+    return openCluster(opening);
+  }
+};

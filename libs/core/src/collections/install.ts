@@ -40,6 +40,11 @@ const recordPublished = (table: CollectionTable): string =>
   `update pgquorum.collection c set published = array(select t.member from (${publishedTablesSql('c')}) t)
     where c.name = ${quoteText(table.collection)}`;
 
+/** The owner of the database may read our tables only while it may read the tables of all collections. */
+const reconcileDumpRights = 'select pgquorum.reconcile_dump_rights()';
+
+export const tableComment = 'A pgquorum collection: write it with any SQL client, on any node.';
+
 /** Creates the table of a collection, if it is not an attached one. It has no indexes but its key yet. */
 export function createTableStatements(table: CollectionTable, definition: CollectionDefinition): string[] {
   const target = quoteTable({ schema: table.schema, name: table.table });
@@ -47,7 +52,7 @@ export function createTableStatements(table: CollectionTable, definition: Collec
   return [
     `create table ${target} (id text collate "C" not null, embedding ${type}, metadata jsonb not null default '{}',
       constraint ${quoteName(`${table.table}_pkey`)} primary key (id))`,
-    `comment on table ${target} is 'A pgquorum collection: write it with any SQL client, on any node.'`,
+    `comment on table ${target} is ${quoteText(tableComment)}`,
   ];
 }
 
@@ -81,6 +86,7 @@ export const adoptStatements = (
     select ${quoteText(table.collection)}, s, '${definition.replicationFactor === undefined ? 'replica' : 'none'}'
     from generate_series(0, ${table.shards - 1}) s`,
   recordPublished(table),
+  reconcileDumpRights,
 ];
 
 const relationSql = (table: CollectionTable): string =>
@@ -106,6 +112,7 @@ export const reinstallStatements = (
   `update pgquorum.collection set relation = ${relationSql(table)}, refill = true
     where name = ${quoteText(table.collection)}`,
   recordPublished(table),
+  reconcileDumpRights,
 ];
 
 const widened = (table: CollectionTable): CollectionTable => ({
@@ -118,7 +125,11 @@ function keyColumnSql({ name, type, collation = type === 'text' ? '"C"' : undefi
 }
 
 /** Creates the version table without its indexes, so that a restore can load it fast. */
-export const createVersionsSql = (table: CollectionTable, epoch: number, name = versionTable(table)): string =>
+export const createVersionsSql = (
+  table: CollectionTable,
+  epoch: number,
+  name = versionTable(table),
+): string =>
   `create table ${name} (
   ${widened(table).key.map(keyColumnSql).join(',\n  ')},
   rank smallint not null,
@@ -146,7 +157,11 @@ export function versionIndexStatements(table: CollectionTable): [string, string]
   ];
 }
 
-function watchStatements(given: CollectionTable, definition: CollectionDefinition, ownRole: string): string[] {
+function watchStatements(
+  given: CollectionTable,
+  definition: CollectionDefinition,
+  ownRole: string,
+): string[] {
   const table = widened(given);
   const version = versionTable(table);
   return [
@@ -192,6 +207,7 @@ export const dropStatements = (table: CollectionTable): string[] => [
 export const detachStatements = (table: CollectionTable): string[] => [
   ...unwatchStatements(table),
   `delete from pgquorum.collection where name = ${quoteText(table.collection)}`,
+  reconcileDumpRights,
 ];
 
 function unwatchStatements(table: CollectionTable): string[] {

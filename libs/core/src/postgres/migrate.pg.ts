@@ -12,6 +12,7 @@ import { locks } from './locks.ts';
 import { pendingMigrations, readMigration, type AppliedMigration, type Migration } from './migrations.ts';
 import { isConnectionError } from './sqlstate.ts';
 import { transaction } from './transaction.pg.ts';
+import { refuseUninstalled } from './uninstalled.pg.ts';
 
 export async function loadMigrations(folder = join(projectRoot, 'migrations')): Promise<Migration[]> {
   const files = (await readdir(folder)).filter((file) => file.endsWith('.sql')).sort();
@@ -40,6 +41,7 @@ async function appliedMigrations(client: ClientBase): Promise<AppliedMigration[]
        where n.nspname = 'pgquorum' and c.relname = 'migration') as there`,
   );
   if (!found.rows[0]!.there) {
+    await refuseUninstalled(client);
     await client.query('create schema if not exists pgquorum');
     await client.query(`create table pgquorum.migration (
   number integer not null,

@@ -11,6 +11,7 @@ import { withConnection, describeOther } from '../../postgres/connect.pg.ts';
 import { withWatchdog } from '../../postgres/watchdog.pg.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { migrate } from '../../postgres/migrate.pg.ts';
+import { reconcileDumpRights } from '../../collections/dump-rights.pg.ts';
 import { renewTriggers } from '../../collections/renew-triggers.pg.ts';
 import {
   type Topology,
@@ -160,4 +161,5 @@ export async function updateSchema(client: pg.Client, node: NodeAddress): Promis
   await checkServer(client, node);
   await migrate(client);
   await renewTriggers(client);
+  await reconcileDumpRights(client);
 }

@@ -65,6 +65,15 @@ export async function openNode(
   });
 }
 
+/** Whether `closeNode` has closed the node with this reason. */
+export async function isClosedBecause(client: pg.Client, why: string): Promise<boolean> {
+  const { rows } = await client.query(
+    `select from pg_trigger t where t.tgname = $1 and position(convert_to($2, 'UTF8') in t.tgargs) > 0`,
+    [triggerName, why],
+  );
+  return rows.length > 0;
+}
+
 async function alone(client: pg.Client, busy: string, work: () => Promise<void>): Promise<void> {
   try {
     await transaction(client, async () => {

@@ -14,9 +14,20 @@ import { dropSlots } from '../../cluster/control/retire.pg.ts';
 const lockMs = 3000;
 
 export async function leaveTables(client: pg.Client, cluster: string, node: string): Promise<void> {
+  await dropOwnSchema(client, node);
+  await dropSlots(client, `^${slotPrefix(cluster)}`);
+}
+
+/** `before` runs first, in the same transaction. */
+export async function dropOwnSchema(
+  client: pg.Client,
+  node: string,
+  before?: () => Promise<void>,
+): Promise<void> {
   try {
     await transaction(client, async () => {
       await client.query(`set local lock_timeout = ${lockMs}`);
+      await before?.();
       await client.query(`drop publication if exists ${publicationName}`);
       // Hide the notices that name hundreds of dropped objects.
       await client.query('set local client_min_messages = warning');
@@ -30,5 +41,4 @@ export async function leaveTables(client: pg.Client, cluster: string, node: stri
       });
     throw cause;
   }
-  await dropSlots(client, `^${slotPrefix(cluster)}`);
 }

@@ -224,6 +224,20 @@ export const errorCodes = {
     'Nothing was changed. The detail says what is in the way, and what to do. With "force" the table is detached ' +
       'anyway, and each node keeps the rows that it has.',
   ),
+  uninstall_refused: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'pgquorum cannot be uninstalled now',
+    'The detail says what is in the way, and what to do. See docs/operating/leaving.md.',
+  ),
+  uninstalled: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'pgquorum was uninstalled from the database',
+    'Stop the gateways and replicators. To install pgquorum there again, run the statement in the detail.',
+  ),
   table_busy: entry(
     503,
     'UNAVAILABLE',

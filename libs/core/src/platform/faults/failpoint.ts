@@ -32,6 +32,9 @@ export const failpoints = [
   'removal-retired', // its numbers are retired on one node
   'removal-forgotten', // … on all nodes, and one node has deleted everything about it
   'removal-left', // it has plain tables, the other nodes still have its address
+  'uninstall-closed', // a node is closed to writes, the last changes are not drained
+  'uninstall-marked', // all are closed and drained, and one more has its mark
+  'uninstall-dropped', // a database has lost its schema, and still has its slots
   'shard-planned', // the map says that a shard moves, the job does not
   'shard-chunk-copied', // some keys of a shard are copied, the job's checkpoint is older
   'shard-verified', // everything is copied and compared, the map is unchanged

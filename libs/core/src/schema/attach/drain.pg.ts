@@ -1,6 +1,6 @@
 /**
- * Finds out for a detach whether every node has all rows of a collection. Each check throws `detach_refused` with what
- * is in the way. The sessions are in no transaction, because a mark needs a heartbeat that commits.
+ * Finds out for a detach or an uninstall whether every node has all rows of a collection. Each check throws a refusal
+ * with what is in the way. The sessions are in no transaction, because a mark needs a heartbeat that commits.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
@@ -16,14 +16,24 @@ import { waitForCatchUp, markNow, parkedPair, type Reached } from '../../replica
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
 import { emptyReport, kindsText } from '../../replication/verify/report.ts';
 
-type Reason = 'behind' | 'parked' | 'dead_letters' | 'rows' | 'writes';
+export type DrainReason = 'behind' | 'parked' | 'dead_letters' | 'rows' | 'writes';
 
-export const detachRefused = (reason: Reason, detail: string, extra: object = {}): PgquorumError =>
-  new PgquorumError(
-    'detach_refused',
-    `${detail}; or send {"force": true}, which leaves each node with the rows that it has`,
-    { extra: { reason, ...extra } },
-  );
+/** How a caller refuses: with which code, and how the refusal can be overridden. */
+export interface Refusal {
+  readonly code: 'detach_refused' | 'uninstall_refused';
+  readonly force: string;
+}
+
+/** Returns a function that makes the errors of such a caller. */
+export const refusing =
+  <Reason extends string>({ code, force }: Refusal) =>
+  (reason: Reason, detail: string, extra: object = {}): PgquorumError =>
+    new PgquorumError(code, `${detail}; or ${force}, which leaves each node with the rows that it has`, {
+      extra: { reason, ...extra },
+    });
+
+const ofDetach: Refusal = { code: 'detach_refused', force: 'send {"force": true}' };
+export const detachRefused = refusing<DrainReason>(ofDetach);
 
 /** This signal never aborts. All waits have a time limit instead. */
 const signal = new AbortController().signal;
@@ -40,14 +50,22 @@ export class Drain {
   readonly #table: CollectionTable;
   readonly #cluster: string;
   readonly #nodes: readonly Reached[];
+  readonly #code: Refusal['code'];
+  readonly #refused: typeof detachRefused;
 
-  private constructor(table: CollectionTable, cluster: string, nodes: readonly Reached[]) {
+  private constructor(table: CollectionTable, cluster: string, nodes: readonly Reached[], refusal: Refusal) {
+    this.#code = refusal.code;
+    this.#refused = refusing(refusal);
     this.#table = table;
     this.#cluster = cluster;
     this.#nodes = nodes;
   }
 
-  static async on(sessions: readonly Session<NodeAddress>[], table: CollectionTable): Promise<Drain> {
+  static async on(
+    sessions: readonly Session<NodeAddress>[],
+    table: CollectionTable,
+    refusal = ofDetach,
+  ): Promise<Drain> {
     const found = await settled(
       sessions.map(async ({ client, node: address }) => {
         const { rows } = await client.query<FoundNode & { cluster: string }>(
@@ -57,7 +75,7 @@ export class Drain {
         return { cluster, client, node: { ...node, address } };
       }),
     );
-    return new Drain(table, found[0]!.cluster, found);
+    return new Drain(table, found[0]!.cluster, found, refusal);
   }
 
   /**
@@ -73,7 +91,7 @@ export class Drain {
     } catch (cause) {
       if (!isPgquorumError(cause) || cause.code !== 'timeout') throw cause;
       throw new PgquorumError(
-        'detach_refused',
+        this.#code,
         'a node has not answered or committed in time: GET /v1/cluster/health says which; repair it, and repeat ' +
           'the request',
         { cause, extra: { reason: 'behind' } },
@@ -101,7 +119,7 @@ export class Drain {
     const [origin, target] = pair;
     const { collection } = this.#table;
     if (origin !== parkedPair)
-      throw detachRefused(
+      throw this.#refused(
         'behind',
         `changes of ${origin} have not reached ${target} within ${withinMs} ms: check in GET /v1/cluster/health ` +
           'that a replicator runs, and repeat the request',
@@ -111,7 +129,7 @@ export class Drain {
       'select p.reason from pgquorum.pause p where p.collection = $1 limit 1',
       [collection],
     );
-    throw detachRefused(
+    throw this.#refused(
       'parked',
       `node ${target} cannot apply some changes of ${collection} yet ` +
         `(${rows[0]?.reason ?? 'they wait for a lock, or for another row'}): remove the cause, and repeat the request`,
@@ -127,7 +145,7 @@ export class Drain {
       );
       const { count } = rows[0]!;
       if (count > 0)
-        throw detachRefused(
+        throw this.#refused(
           'dead_letters',
           `node ${node.name} has ${count} dead ${count === 1 ? 'letter' : 'letters'} of ${collection}: read the ` +
             `reasons in GET /v1/dead-letters?collection=${collection}, remove them, and replay the letters`,
@@ -156,18 +174,18 @@ export class Drain {
       await pass.compare();
     } catch (cause) {
       if (!isPgquorumError(cause) || cause.code !== 'schema_drift') throw cause;
-      throw detachRefused('rows', `${cause.detail}: make the tables alike`);
+      throw this.#refused('rows', `${cause.detail}: make the tables alike`);
     }
     const { differences, byKind, behind, listed } = report;
     if (differences === 0 && behind.length > 0)
-      throw detachRefused(
+      throw this.#refused(
         'behind',
         `changes did not arrive in time (${behind.join(', ')}): repeat the request`,
       );
     if (differences === 0) return;
     const job =
       byKind['unversioned-row'] === undefined ? '' : 'if an attach job runs, wait for it; otherwise ';
-    throw detachRefused(
+    throw this.#refused(
       'rows',
       `at least ${differences} ${differences === 1 ? 'row differs' : 'rows differ'} between the nodes ` +
         `(${kindsText(report)}): ${job}repair them with POST /v1/verify ` +

@@ -1,0 +1,107 @@
+/** Finds the databases of a cluster for an uninstall, and how far an earlier one has come. Changes nothing. */
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { describeOther, withConnection } from '../../postgres/connect.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { hasUninstallMark } from '../../postgres/uninstalled.pg.ts';
+import { hasTopologyTables, readMemberStatus, readTopology } from '../../cluster/control/tables.pg.ts';
+import { openAddress } from '../../cluster/topology/sealed-address.ts';
+import { newestOf, noTopology, presentNodes, type Topology } from '../../cluster/topology/topology.ts';
+import { refusing, type DrainReason, type Refusal } from '../../schema/attach/drain.pg.ts';
+import { readIdentity } from '../founding/survey.pg.ts';
+
+type Reason =
+  DrainReason | 'unreachable' | 'busy' | 'partial' | 'dependents' | 'table_changed' | 'interrupted';
+
+export const uninstallRefused = (reason: Reason, detail: string): PgquorumError =>
+  new PgquorumError('uninstall_refused', detail, { extra: { reason } });
+
+export const ofUninstall: Refusal = { code: 'uninstall_refused', force: 'use --force' };
+export const refusedUnlessForced = refusing<Reason>(ofUninstall);
+
+export interface Database {
+  readonly name: string;
+  readonly address: NodeAddress;
+  /** `voter`: it has the schema and is no node, like a witness. `plain`: it has no schema pgquorum. */
+  readonly kind: 'node' | 'voter' | 'plain';
+  readonly isMarked: boolean;
+  readonly topology: Topology;
+}
+
+export interface Databases {
+  readonly topology: Topology;
+  /** Those of the settings come last. As long as one of them has its schema, it knows the addresses of the others. */
+  readonly all: readonly Database[];
+  /** Databases that stay as they are, each with the reason. */
+  readonly skipped: readonly { readonly name: string; readonly why: string }[];
+}
+
+export interface FindOptions {
+  readonly nodes: readonly NodeAddress[];
+  readonly cluster: string;
+  /**
+   * Takes the listed databases that answer, and no others. A listed one may be a restored copy of a node, whose
+   * topology has the addresses of the real nodes.
+   */
+  readonly force?: boolean;
+  /** Skips the members that do not answer. */
+  readonly withoutDown?: boolean;
+}
+
+const connection = { application: 'pgquorum uninstall', answerWithinMs: 30_000 };
+
+export async function findDatabases(options: FindOptions): Promise<Databases> {
+  const { nodes, force = false } = options;
+  const skipped: { name: string; why: string }[] = [];
+  const readAll = async (addresses: readonly NodeAddress[]): Promise<Database[]> =>
+    (await settled(addresses.map((address) => readIfUp(address, options)))).flatMap((found, at) => {
+      if (typeof found !== 'string') return [found];
+      skipped.push({ name: addresses[at]!.name, why: found });
+      return [];
+    });
+  const listed = await readAll(nodes);
+  const topology = newestOf([noTopology, ...listed.map((one) => one.topology)]);
+  const members = presentNodes(topology);
+  const isMember = ({ name }: { readonly name: string }): boolean =>
+    topology.index === 0 || members.some((member) => member.name === name);
+  const further = members.filter(({ name }) => !nodes.some((one) => one.name === name));
+  if (force && listed.length > 0) {
+    skipped.push(...further.map(({ name }) => ({ name, why: 'it is not in PGQUORUM_NODES' })));
+    return { topology, all: listed, skipped };
+  }
+  const added = await readAll(
+    further.map(({ name, zone, weight, url }) => ({ name, zone, weight, url: openAddress(url!, nodes) })),
+  );
+  const down = skipped.find(isMember);
+  if (down !== undefined && (options.withoutDown !== true || listed.length === 0))
+    throw refusedUnlessForced(
+      'unreachable',
+      `${down.why}; it may have rows that the other nodes lack: start it, or remove it from the cluster`,
+    );
+  // A node that was removed may have come back with writes that no other node has.
+  const isForeign = (one: Database): boolean => !isMember(one) && one.kind !== 'plain';
+  skipped.push(...listed.filter(isForeign).map(({ name }) => ({ name, why: 'it is not a member' })));
+  return { topology, all: [...added, ...listed.filter(isMember)], skipped };
+}
+
+/** Returns the reason if the database cannot be reached. */
+async function readIfUp(address: NodeAddress, { cluster }: FindOptions): Promise<Database | string> {
+  try {
+    return await withConnection(address, connection, (client) => read(client, address, cluster));
+  } catch (cause) {
+    if (isPgquorumError(cause) && cause.code === 'node_unreachable') return cause.detail;
+    throw cause;
+  }
+}
+
+async function read(client: pg.Client, address: NodeAddress, cluster: string): Promise<Database> {
+  const { name } = address;
+  const found = { name, address, isMarked: await hasUninstallMark(client) };
+  if (!(await hasTopologyTables(client))) return { ...found, kind: 'plain', topology: noTopology };
+  const identity = await readIdentity(client);
+  const owner = identity ?? (await readMemberStatus(client));
+  if (owner !== null && (owner.cluster !== cluster || owner.name !== name))
+    throw new PgquorumError('node_misfit', `node ${name}: ${describeOther(owner, { cluster, name })}`);
+  return { ...found, kind: identity === null ? 'voter' : 'node', topology: await readTopology(client) };
+}

@@ -1,0 +1,156 @@
+/**
+ * Removes pgquorum from one database. What users have written and only our tables hold is moved to plain tables in the
+ * same transaction: the losing rows of open conflicts, CRDT fields, and the embedding model of each row.
+ */
+import type pg from 'pg';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import { every, until } from '../../platform/loops.ts';
+import { slotPrefix } from '../../model/names.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { quoteName, quoteTable, quoteText, type TableName } from '../../postgres/identifier.ts';
+import type { Session } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { setUninstallMark } from '../../postgres/uninstalled.pg.ts';
+import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
+import { tableComment } from '../../collections/install.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { dropSlots } from '../../cluster/control/retire.pg.ts';
+import { countOpen, keepLosers } from '../../schema/tables/losers-table.pg.ts';
+import { dropOwnSchema } from '../leaving/left.pg.ts';
+
+export interface KeptTable {
+  readonly collection: string;
+  readonly what: 'losers' | 'fields';
+  /** `schema.table`, quoted as in SQL. */
+  readonly table: string;
+}
+
+/** Must run in a transaction. Returns the tables that it has created. */
+export async function keepValues(client: pg.Client): Promise<KeptTable[]> {
+  const kept: KeptTable[] = [];
+  for (const collection of await listCollections(client)) {
+    const { name, table, definition } = collection;
+    if ((await countOpen(client, name)) > 0) {
+      const target = await freeName(client, collection, 'losers');
+      await keepLosers(client, table, target);
+      kept.push({ collection: name, what: 'losers', table: quoteTable(target) });
+    }
+    const { crdt = {}, models = [] } = definition.conflicts;
+    if (Object.keys(crdt).length === 0 && models.length === 0) continue;
+    const target = quoteTable(await freeName(client, collection, 'fields'));
+    const key = table.key.map((column) => quoteName(column.name)).join(', ');
+    await client.query(
+      `create table ${target} as select ${key}, pgquorum.crdt_values(v.crdt, $1) as crdt,
+        ($2::text[])[v.rank] as model from ${versionTable(table)} v where not v.deleted`,
+      [JSON.stringify(crdt), models],
+    );
+    const comment = `The CRDT fields and the embedding model of each row of ${table.schema}.${table.table}.`;
+    await client.query(
+      `alter table ${target} add primary key (${key}); comment on table ${target} is ${quoteText(comment)}`,
+    );
+    kept.push({ collection: name, what: 'fields', table: target });
+  }
+  return kept;
+}
+
+/** `<table>_<suffix>`, with a number if that name is taken. The name of the table is cut to leave room for both. */
+async function freeName(client: pg.Client, { table }: CollectionRow, suffix: string): Promise<TableName> {
+  let stem = table.table;
+  while (Buffer.byteLength(stem) > 50) stem = stem.replace(/.$/su, '');
+  for (let number = 1; ; number += 1) {
+    const target = { schema: table.schema, name: `${stem}_${suffix}${number === 1 ? '' : number}` };
+    const { rowCount } = await client.query('select where to_regclass($1) is null', [quoteTable(target)]);
+    if (rowCount === 1) return target;
+  }
+}
+
+const ownSessionsSql = `from pg_stat_activity a where a.datname = current_database() and a.usename = session_user
+  and a.application_name like 'pgquorum%' and a.pid <> pg_backend_pid()`;
+
+/** Drops the schema with all triggers, and the publication. Throws `table_busy` while users hold locks. */
+export async function strip({ name, node, client }: Session<NodeAddress>): Promise<KeptTable[]> {
+  let kept: KeptTable[] = [];
+  await withPrecedence(client, node, () =>
+    dropOwnSchema(client, name, async () => {
+      kept = await keepValues(client);
+      await lockTables(client);
+      const { rows } = await client.query<{ target: string }>(
+        `select c.relation::text as target from pgquorum.collection c
+         where obj_description(c.relation, 'pg_class') = $1`,
+        [tableComment],
+      );
+      for (const { target } of rows) await client.query(`comment on table ${target} is null`);
+      await setUninstallMark(client);
+    }),
+  );
+  failpoint('uninstall-dropped');
+  return kept;
+}
+
+/** Less than the usual deadlock_timeout, so that this transaction gives way, and not that of a user. */
+const tableLockMs = 900;
+
+/** Users lock their table before its versions. Dropping the schema would do that in any order. */
+async function lockTables(client: pg.Client): Promise<void> {
+  const { rows } = await client.query<{ target: string }>(
+    'select c.relation::text as target from pgquorum.collection c join pg_class r on r.oid = c.relation order by 1',
+  );
+  await client.query(`set local lock_timeout = ${tableLockMs}`);
+  for (const { target } of rows) await client.query(`lock table ${target} in access exclusive mode`);
+}
+
+/**
+ * Gateways and replicators still run, and one of their sessions always uses one of our tables. While `work` runs, this
+ * ends those for which the client waits.
+ */
+async function withPrecedence(
+  client: pg.Client,
+  node: NodeAddress,
+  work: () => Promise<void>,
+): Promise<void> {
+  const { rows } = await client.query<{ pid: number }>('select pg_backend_pid() as pid');
+  const done = new AbortController();
+  await withConnection(node, { application: 'pgquorum uninstall' }, (other) =>
+    settled([
+      work().finally(() => done.abort()),
+      every({ everyMs: 20, signal: done.signal }, async () => {
+        await other.query(
+          `select pg_terminate_backend(a.pid) ${ownSessionsSql} and a.pid = any(pg_blocking_pids($1))`,
+          [rows[0]!.pid],
+        );
+      }),
+    ]),
+  );
+}
+
+/**
+ * Drops what belongs to the server and not to the schema: slots and replication origins. Runs after `strip`, and may be
+ * repeated. Returns the origins that this role may not drop.
+ */
+export async function sweep(client: pg.Client, cluster: string): Promise<string[]> {
+  // A session that has seen the schema may be about to create a slot.
+  const ended = await client.query<{ pid: number }>(
+    `select a.pid, pg_terminate_backend(a.pid) ${ownSessionsSql}`,
+  );
+  const pids = ended.rows.map(({ pid }) => pid);
+  const areGone = async (): Promise<boolean> =>
+    (await client.query('select from pg_stat_activity a where a.pid = any($1)', [pids])).rowCount === 0;
+  await until(areGone, { everyMs: 10, withinMs: 10_000 });
+  await dropSlots(client, `^${slotPrefix(cluster)}`);
+  const { rows } = await client.query<{ name: string }>(
+    'select o.roname as name from pg_replication_origin o where o.roname ~ $1 order by 1',
+    [`^pgquorum_${cluster}_(wal|kafka)(_[0-9]+){3}$`],
+  );
+  const left: string[] = [];
+  for (const { name } of rows)
+    try {
+      await client.query('select pg_replication_origin_drop($1)', [name]);
+    } catch (cause) {
+      // An origin is in use if another node of the same server still has its schema.
+      if (!hasCondition(cause, 'insufficient_privilege', 'object_in_use')) throw cause;
+      left.push(name);
+    }
+  return left;
+}

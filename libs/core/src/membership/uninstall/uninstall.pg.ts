@@ -1,0 +1,332 @@
+/**
+ * Removes pgquorum from all databases of a cluster, and leaves plain tables. The steps are:
+ *
+ * 1. While users go on writing, the changes are drained and all rows are compared, as for a detach.
+ * 2. Every node is closed to writes, and the last changes are drained.
+ * 3. Every node gets the mark of an uninstall (postgres/uninstalled.pg.ts).
+ * 4. One database after the other loses its schema, and then its slots. It takes writes again.
+ *
+ * Invariant: a node has the mark only while it is closed, and no schema is dropped before all nodes have the mark. So
+ * every write that commits under pgquorum is on all nodes, and a run that finds all marks continues with step 4. A
+ * detach closes its table by locks. These would end with a killed process, while some nodes no longer replicate.
+ */
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import { until } from '../../platform/loops.ts';
+import { withConnection } from '../../postgres/connect.pg.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
+import { inLockOrder, locks } from '../../postgres/locks.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { isTransient } from '../../postgres/sqlstate.ts';
+import { dryRun } from '../../postgres/transaction.pg.ts';
+import { clearUninstallMark, setUninstallMark } from '../../postgres/uninstalled.pg.ts';
+import { withWatchdog } from '../../postgres/watchdog.pg.ts';
+import { listCollections, lockBriefly } from '../../collections/catalog.pg.ts';
+import type { CollectionTable } from '../../collections/definition.ts';
+import { versionTable } from '../../collections/trigger.ts';
+import { presentNodes } from '../../cluster/topology/topology.ts';
+import { detachWaitMsDefault } from '../../schema/attach/attach-request.ts';
+import { lockOutWriters } from '../../schema/attach/attach.pg.ts';
+import { Drain } from '../../schema/attach/drain.pg.ts';
+import { withMembershipLocks } from '../founding/found.pg.ts';
+import { closeNode, isClosedBecause, openNode } from '../identity/close.pg.ts';
+import { refuseDependents, requireComplete } from './checks.pg.ts';
+import {
+  findDatabases,
+  ofUninstall,
+  refusedUnlessForced,
+  uninstallRefused,
+  type Database,
+  type Databases,
+  type FindOptions,
+} from './databases.pg.ts';
+import { keepValues, strip, sweep, type KeptTable } from './strip.pg.ts';
+
+export interface UninstallOptions extends Omit<FindOptions, 'withoutDown'> {
+  /** Checks and compares, and changes nothing. */
+  readonly dryRun?: boolean;
+  /** How long to wait for changes that are on their way, and for the locks of users. */
+  readonly waitMs?: number;
+  /** Called when a step begins. */
+  readonly onStep?: (step: string) => void | Promise<void>;
+}
+
+export interface UninstalledDatabase {
+  readonly name: string;
+  /** False if an earlier run has removed the schema. */
+  readonly wasInstalled: boolean;
+  readonly kept: readonly KeptTable[];
+  /** Replication origins that only a superuser may drop. */
+  readonly originsLeft: readonly string[];
+}
+
+export interface UninstallReport {
+  /** The tables of the collections, quoted as in SQL. */
+  readonly tables: readonly string[];
+  readonly databases: readonly UninstalledDatabase[];
+  readonly skipped: Databases['skipped'];
+  /** The nodes on which rows were written while this ran. Further writes of their applications stay there. */
+  readonly written: readonly string[];
+}
+
+type Open = Session<NodeAddress>;
+
+/** Writers get this reason. */
+const closedBecause =
+  'pgquorum is being uninstalled; if that was interrupted, run pgquorum uninstall again, or with --cancel';
+
+export async function uninstall(options: UninstallOptions): Promise<UninstallReport> {
+  const found = await findDatabases(options);
+  const run = new Uninstall(options, found);
+  const planned = await run.plan();
+  if (options.dryRun === true) return planned;
+  return exclusively(options, found, async (open) => ({ ...planned, ...(await run.execute(open)) }));
+}
+
+/** Opens the nodes that an interrupted uninstall has closed, as far as they answer. */
+export async function cancelUninstall(
+  given: Omit<UninstallOptions, 'force' | 'dryRun'>,
+): Promise<{ readonly opened: readonly string[]; readonly skipped: Databases['skipped'] }> {
+  const options = { ...given, withoutDown: true };
+  const found = await findDatabases(options);
+  const plain = found.all.find(({ kind, isMarked }) => kind === 'plain' && isMarked);
+  if (plain !== undefined)
+    throw uninstallRefused(
+      'interrupted',
+      `pgquorum is already removed from ${plain.name}, so it is too late to cancel: run pgquorum uninstall --yes`,
+    );
+  const opened = await exclusively(options, found, (open) => reopen(nodesAmong(open, found), options));
+  return { opened, skipped: found.skipped };
+}
+
+/** The parts of the cluster on which the checks rely. */
+const fingerprint = ({ all, topology }: Databases): string =>
+  JSON.stringify([
+    all.map(({ name, kind, isMarked }) => [name, kind, isMarked]),
+    presentNodes(topology).map(({ name, number, joining, change }) => [name, number, joining, change]),
+    [...topology.collections.values()].map(({ name, revision, live }) => [name, revision, live?.map]),
+  ]);
+
+/** Runs `work` while no node can join and no collection can change. A process that starts waits meanwhile. */
+function exclusively<T>(
+  options: FindOptions,
+  found: Databases,
+  work: (open: readonly Open[]) => Promise<T>,
+): Promise<T> {
+  return withMembershipLocks(addressesOf(found.all), async (open) => {
+    for (const { client } of inLockOrder(open))
+      await lockBriefly(client, () => client.query(`select pg_advisory_lock(${locks.collections})`));
+    if (fingerprint(await findDatabases(options)) !== fingerprint(found))
+      throw uninstallRefused('busy', 'nodes, collections or shards were changed meanwhile: try again');
+    return work(open);
+  });
+}
+
+const addressesOf = (all: readonly Database[]): NodeAddress[] => all.map(({ address }) => address);
+
+const nodesAmong = (open: readonly Open[], { all }: Databases): Open[] =>
+  open.filter((_, at) => all[at]!.kind === 'node');
+
+/** Repeats `work` while it fails because of the locks of other sessions. */
+async function patiently<T>(options: UninstallOptions, work: () => Promise<T>): Promise<T> {
+  let failure: unknown;
+  let result: T | undefined;
+  const succeeds = async (): Promise<boolean> => {
+    try {
+      result = await work();
+      return true;
+    } catch (cause) {
+      if (isPgquorumError(cause) ? cause.code !== 'table_busy' : !isTransient(cause)) throw cause;
+      failure = cause;
+      return false;
+    }
+  };
+  if (await until(succeeds, { everyMs: 200, withinMs: options.waitMs ?? detachWaitMsDefault }))
+    return result!;
+  throw failure;
+}
+
+/** Each node is opened on a new connection, so that one that hangs or fails does not keep the others closed. */
+async function reopen(nodes: readonly Open[], options: UninstallOptions): Promise<string[]> {
+  const opened = await settled(
+    nodes.map(({ name, node }) =>
+      withConnection(node, { application: 'pgquorum uninstall', answerWithinMs: 30_000 }, async (client) => {
+        await clearUninstallMark(client);
+        if (!(await isClosedBecause(client, closedBecause))) return [];
+        await patiently(options, () => openNode(client, name, () => Promise.resolve(true)));
+        return [name];
+      }),
+    ),
+  );
+  return opened.flat();
+}
+
+class Uninstall {
+  readonly #options: UninstallOptions;
+  readonly #found: Databases;
+  readonly #waitMs: number;
+  readonly #tables: readonly CollectionTable[];
+  /** An earlier run has closed and drained all nodes. */
+  readonly #isDecided: boolean;
+  /** The last counter that each node had drawn when this run began. */
+  readonly #counters = new Map<string, string>();
+
+  constructor(options: UninstallOptions, found: Databases) {
+    this.#options = options;
+    this.#found = found;
+    this.#waitMs = options.waitMs ?? detachWaitMsDefault;
+    this.#tables = [...found.topology.collections.values()].flatMap(({ live }) => live?.table ?? []);
+    this.#isDecided = found.all.every(({ kind, isMarked }) => kind !== 'node' || isMarked);
+  }
+
+  /** Step 1. */
+  async plan(): Promise<UninstallReport> {
+    const { all, skipped } = this.#found;
+    await using sessions = new Sessions(addressesOf(all), { application: 'pgquorum uninstall' });
+    const open = await sessions.onAll();
+    const nodes = nodesAmong(open, this.#found);
+    const databases: UninstalledDatabase[] = [];
+    for (const [at, one] of open.entries()) {
+      const { name, client } = one;
+      const wasInstalled = all[at]!.kind !== 'plain';
+      if (wasInstalled) await refuseDependents(one);
+      const kept = wasInstalled ? await dryRun(client, () => keepValues(client)) : [];
+      databases.push({ name, wasInstalled, kept, originsLeft: [] });
+    }
+    for (const { name, client } of nodes) {
+      const { rows } = await client.query<{ counter: string }>(
+        `select coalesce(pg_sequence_last_value('pgquorum.dot'), 0)::text as counter`,
+      );
+      this.#counters.set(name, rows[0]!.counter);
+    }
+    if (!this.#isDecided && this.#options.force !== true) await this.#compare(nodes);
+    const tables = this.#tables.map(({ schema, table }) => quoteTable({ schema, name: table }));
+    return { tables, databases, skipped, written: await this.#written(nodes) };
+  }
+
+  async #compare(nodes: readonly Open[]): Promise<void> {
+    const { all, topology } = this.#found;
+    const holders = presentNodes(topology).filter(({ role }) => role !== 'witness');
+    const lacking = holders.find(({ name }) => all.find((one) => one.name === name)!.kind !== 'node');
+    if (lacking !== undefined)
+      throw refusedUnlessForced(
+        'rows',
+        `the database of ${lacking.name} is no node any more, so it cannot be compared: declare the node lost`,
+      );
+    for (const one of nodes) await requireComplete(one, topology);
+    for (const table of this.#tables) {
+      await this.#options.onStep?.(`comparing ${table.collection} on all nodes`);
+      const drain = await Drain.on(nodes, table, ofUninstall);
+      await drain.requireApplied(this.#waitMs);
+      await drain.requireSameRows(this.#waitMs);
+    }
+  }
+
+  /** Refuses if applications write on several nodes: their rows would part from each other without any error. */
+  async #written(nodes: readonly Open[]): Promise<string[]> {
+    const written: string[] = [];
+    for (const { name, client } of nodes) {
+      const versions = (await listCollections(client)).map(
+        ({ table }) => `exists (select from ${versionTable(table)} v, pgquorum.node n
+          where v.origin = n.number and v.counter > $1 and not v.applied)`,
+      );
+      // The sequence saves reading the version tables of an idle node.
+      const { rowCount } = await client.query(
+        `select where case when pg_sequence_last_value('pgquorum.dot') > $1
+          then ${versions.join(' or ') || 'false'} end`,
+        [this.#counters.get(name)],
+      );
+      if (rowCount === 1) written.push(name);
+    }
+    if (written.length < 2 || this.#options.force === true) return written;
+    throw refusedUnlessForced(
+      'writes',
+      `applications write on ${written.join(' and ')}, and afterwards each write would stay on its node: stop ` +
+        'them, or let all of them write to one node',
+    );
+  }
+
+  /** Steps 2 to 4. */
+  async execute(open: readonly Open[]): Promise<Partial<UninstallReport>> {
+    const { cluster, onStep } = this.#options;
+    const written = this.#isDecided ? [] : await this.#decide(nodesAmong(open, this.#found));
+    const databases: UninstalledDatabase[] = [];
+    for (const [at, one] of open.entries()) {
+      const wasInstalled = this.#found.all[at]!.kind !== 'plain';
+      if (wasInstalled) await onStep?.(`removing pgquorum from ${one.name}`);
+      const kept = wasInstalled ? await patiently(this.#options, () => strip(one)) : [];
+      await sweep(one.client, cluster);
+      databases.push({ name: one.name, wasInstalled, kept, originsLeft: [] });
+    }
+    // Only now can no process have work for any node.
+    for (const [at, { client }] of open.entries())
+      databases[at] = { ...databases[at]!, originsLeft: await sweep(client, cluster) };
+    return { databases, written };
+  }
+
+  /** Steps 2 and 3. Opens the nodes again if it fails. Returns the nodes that were being written. */
+  async #decide(nodes: readonly Open[]): Promise<string[]> {
+    try {
+      await this.#requireNoLongReaders(nodes);
+      await this.#options.onStep?.('closing all nodes to writes');
+      return await withWatchdog(nodes, () => this.#closeAndMark(nodes));
+    } catch (cause) {
+      await reopen(nodes, this.#options).catch((opening: unknown) => {
+        throw uninstallRefused(
+          'interrupted',
+          `${textOf(cause)}; nodes may still refuse writes (${textOf(opening)}): run pgquorum uninstall again, or ` +
+            'with --cancel',
+        );
+      });
+      throw cause;
+    }
+  }
+
+  async #closeAndMark(nodes: readonly Open[]): Promise<string[]> {
+    await settled(
+      nodes.map(async ({ name, client }) => {
+        await patiently(this.#options, () => closeNode(client, name, closedBecause));
+        failpoint('uninstall-closed');
+      }),
+    );
+    await this.#drain(nodes);
+    const written = await this.#written(nodes);
+    for (const { client } of nodes) {
+      await setUninstallMark(client);
+      failpoint('uninstall-marked');
+    }
+    return written;
+  }
+
+  /** A session that reads for long, such as that of pg_dump, would keep its node closed until it ends. */
+  async #requireNoLongReaders(nodes: readonly Open[]): Promise<void> {
+    for (const { name, client } of nodes) {
+      const { rows } = await client.query<{ target: string }>(
+        `select distinct l.relation::regclass::text as target from pg_locks l join pg_class r on r.oid = l.relation
+         where l.database = (select d.oid from pg_database d where d.datname = current_database())
+         and r.relkind = 'r' and (r.oid in (select c.relation from pgquorum.collection c)
+           or r.relnamespace = 'pgquorum'::regnamespace and r.relname like 'version%')`,
+      );
+      for (const { target } of rows)
+        await patiently(this.#options, () =>
+          dryRun(client, () => lockOutWriters(client, target, name, 'access exclusive')),
+        );
+    }
+  }
+
+  async #drain(nodes: readonly Open[]): Promise<void> {
+    if (this.#options.force !== true)
+      for (const one of nodes) await requireComplete(one, this.#found.topology);
+    await settled(
+      this.#tables.map(async (table) => {
+        const drain = await Drain.on(nodes, table, ofUninstall);
+        if (this.#options.force === true) await drain.wait(this.#waitMs, { parked: true });
+        else await drain.requireApplied(this.#waitMs);
+      }),
+    );
+  }
+}
+
+const textOf = (cause: unknown): string => (isPgquorumError(cause) ? cause.detail : String(cause));

@@ -1,0 +1,54 @@
+/** Runs the commands that the pages on backups and on leaving show, and looks for what pgquorum has left behind. */
+import { execFile } from 'node:child_process';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
+import { promisify } from 'node:util';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { query } from '#testing/query.pg.ts';
+import type { TestNode } from '#testing/servers.pg.ts';
+import { testInstallation } from '#testing/template.pg.ts';
+
+/** The one block of code on the page that contains this text. */
+export function blockWith(page: 'own-backups' | 'leaving', text: string): string {
+  const source = readFileSync(join(projectRoot, `docs/operating/${page}.md`), 'utf8');
+  const blocks = [...source.matchAll(/```\w*\n([\s\S]*?)```/g)].map(([, code]) => code!);
+  const [found, ...more] = blocks.filter((code) => code.includes(text));
+  if (found === undefined || more.length > 0) throw new Error(`${page} must have one block with ${text}`);
+  return found;
+}
+
+/** A shell in an empty folder, with the programs of Postgres. */
+export class Shell implements Disposable {
+  readonly folder = mkdtempSync(join(tmpdir(), 'pgquorum-page-'));
+
+  /** Rejects if a command fails, or prints an error or a warning. */
+  async run(script: string, variables: Readonly<Record<string, string>>): Promise<string> {
+    const programs = dirname((await testInstallation(18)).command('pg_dump', []).file);
+    const env = { ...variables, PATH: `${programs}:${process.env['PATH']}` };
+    const flags = ['--norc', '-e', '-u', '-o', 'pipefail', '-c', script];
+    const { stdout, stderr } = await promisify(execFile)('bash', flags, { cwd: this.folder, env });
+    if (stderr !== '') throw new Error(stderr);
+    return stdout;
+  }
+
+  [Symbol.dispose](): void {
+    rmSync(this.folder, { recursive: true, force: true });
+  }
+}
+
+/** Everything of pgquorum in a database. */
+export async function traces(node: TestNode): Promise<string[]> {
+  const rows = await query<{ what: string }>(
+    node,
+    String.raw`select 'schema ' || nspname as what from pg_namespace where nspname like 'pgquorum%'
+    union all select 'publication ' || pubname from pg_publication
+    union all select 'slot ' || slot_name from pg_replication_slots where database = current_database()
+    union all select 'trigger ' || tgname from pg_trigger where tgname like 'pgquorum%' or tgname = e'\x01'
+    union all select 'function ' || proname from pg_proc where prosrc like '%pgquorum%'
+    union all select 'comment ' || description from pg_description where description like '%pgquorum collection%'
+    union all select 'identity ' || relname from pg_class
+      where relnamespace = 'public'::regnamespace and relkind = 'r' and relreplident <> 'd'`,
+  );
+  return rows.map(({ what }) => what);
+}

@@ -1,0 +1,220 @@
+/** `pgquorum uninstall` as a process, beside a running gateway and replicator, and killed at each of its steps. */
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
+import { expect, test } from '@jest/globals';
+import { uninstall } from '#core/membership/uninstall/uninstall.pg.ts';
+import { addWitness } from '#core/membership/witness/witness.pg.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import { sqlStateOf } from '#core/postgres/sqlstate.ts';
+import { foundTestCluster, listeningLogger, testDefinition, type TestCluster } from '#testing/cluster.pg.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { rowsOf } from '../attach/attaching.ts';
+import { Taking } from '../backup/taking.ts';
+import { failpointsOf } from '../guarantees/failpoints/places.ts';
+import { settingsFor, startGateway } from '../support/gateway-fixture.ts';
+import { blockWith, Shell, traces } from './pages.ts';
+
+const addressesOf = (cluster: TestCluster) => cluster.nodes.map(({ address }) => address);
+
+/** Only the first node is listed. The command finds the others in the topology. */
+async function command(cluster: TestCluster, args: readonly string[], failpoint = '') {
+  const { name, url } = cluster.servers[0]!;
+  const main = join(projectRoot, 'dist/apps/cli/src/main.js');
+  const child = spawn(process.execPath, [main, 'uninstall', '--wait-ms', '120000', ...args], {
+    cwd: tmpdir(),
+    env: {
+      PGQUORUM_CLUSTER: cluster.cluster,
+      PGQUORUM_NODES: JSON.stringify([{ name, url }]),
+      PGQUORUM_TEST_FAULTS: 'on',
+      PGQUORUM_TEST_FAILPOINT: failpoint,
+    },
+  });
+  const [out, err, [code, signal]] = await Promise.all([
+    text(child.stdout),
+    text(child.stderr),
+    once(child, 'close'),
+  ]);
+  return { out, err, end: (signal ?? code) as string | number };
+}
+
+/** Writes on one node until it is disposed. `versioned` has the keys that were committed under pgquorum. */
+async function keepWriting(cluster: TestCluster, place: number) {
+  const client = await cluster.client(place);
+  const writer = { versioned: [] as string[], plain: 0, errors: new Set<string | null>(), isOver: false };
+  const writing = (async () => {
+    for (let n = 0; !writer.isOver; n += 1)
+      try {
+        await client.query('select pg_sleep(0.02)');
+        // The lock of the insert keeps the triggers as they are until the commit.
+        await client.query('begin');
+        await client.query('insert into docs (id) values ($1)', [`k${n}`]);
+        const triggers = await client.query(`select from pg_trigger where tgrelid = 'docs'::regclass`);
+        await client.query('commit');
+        if (triggers.rowCount === 0) writer.plain += 1;
+        else writer.versioned.push(`(k${n})`);
+      } catch (cause) {
+        writer.errors.add(sqlStateOf(cause));
+        await client.query('rollback');
+      }
+  })();
+  return Object.assign(writer, {
+    [Symbol.asyncDispose]: async () => {
+      writer.isOver = true;
+      await writing;
+    },
+  });
+}
+
+async function expectEverywhere(cluster: TestCluster, keys: readonly string[]): Promise<void> {
+  for (const [place, server] of cluster.servers.entries()) {
+    const present = new Set(await rowsOf(cluster, place, '(select id from docs)'));
+    expect(keys.filter((key) => !present.has(key))).toEqual([]);
+    expect(await traces(server)).toEqual([]);
+  }
+}
+
+test('beside a gateway, a replicator, a witness and a writer, no write is lost and nothing comes back', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'], originPrivileges: true });
+  await using spare = await freshNodes({ count: 1 });
+  const witness = { ...spare.nodes[0]!, name: 'w', weight: 1 };
+  const { logger, lines } = listeningLogger();
+  const settings = settingsFor(cluster.servers, cluster.cluster);
+  const replicator = await startReplicator(settings, logger);
+  await using _ = { [Symbol.asyncDispose]: () => replicator.close() };
+  await addWitness(witness, { cluster: cluster.cluster, nodes: addressesOf(cluster) });
+  await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
+  const upsert = (id: string) =>
+    gateway.send('POST', '/v1/collections/docs/vectors', {
+      body: { vectors: [{ id, embedding: [1, 2, 3] }] },
+    });
+  expect((await upsert('before')).status).toBe(200);
+  await using writer = await keepWriting(cluster, 1);
+  const origins = () =>
+    cluster.query(0, `select from pg_replication_origin where roname ~ $1`, [cluster.cluster]);
+  await eventually(
+    'writes are applied',
+    async () => writer.versioned.length > 5 && (await origins()).length > 0,
+  );
+
+  expect(await command(cluster, [])).toMatchObject({ end: 2, err: expect.stringContaining('--yes') });
+  expect(await command(cluster, ['--yes'])).toMatchObject({
+    end: 0,
+    out: expect.stringMatching(/w: pgquorum is removed.*writing on n2\n.*each write stays on its node/s),
+  });
+  const logged = lines.length;
+  await eventually('the writer goes on', () => writer.plain > 0);
+  expect([...writer.errors].filter((state) => state !== 'PQ013')).toEqual([]);
+
+  expect((await upsert('after')).status).toBeGreaterThanOrEqual(400);
+  await expect(startReplicator(settings, logger)).rejects.toMatchObject({ code: 'uninstalled' });
+  await eventually('the replicator has restarted a loop', () => lines.length > logged);
+  await expectEverywhere(cluster, ['(before)', ...writer.versioned]);
+  for (const place of [0, 1])
+    expect(await cluster.query(place, `select from docs where id = 'after'`)).toEqual([]);
+  expect(await traces(witness)).toEqual([]);
+  expect(await origins()).toEqual([]);
+});
+
+test('killed at each step, it can be cancelled at first, and is finished by the next run', async () => {
+  await using cluster = await foundTestCluster({ count: 2, collections: ['docs'] });
+  cluster.replicate();
+  await using writer = await keepWriting(cluster, 0);
+  const reached = new Set<string>();
+  const killAt = async (point: string): Promise<void> => {
+    expect(await command(cluster, ['--yes'], point)).toMatchObject({ end: 'SIGKILL' });
+    reached.add(point.split(':')[0]!);
+  };
+  await killAt('uninstall-closed');
+  await killAt('uninstall-marked:2');
+  await expect(cluster.query(1, `insert into docs (id) values ('x')`)).rejects.toThrow('or with --cancel');
+  expect(await command(cluster, ['--cancel'])).toMatchObject({
+    end: 0,
+    out: 'open to writes again: n2, n1\n',
+  });
+
+  // The marks of the cancelled run must not let the next one skip the drain.
+  await cluster.stopEdges();
+  const written = writer.versioned.length;
+  await eventually('the writer goes on', () => writer.versioned.length > written);
+  expect(await command(cluster, ['--yes', '--wait-ms', '0'])).toMatchObject({
+    end: 1,
+    err: expect.stringContaining('have not reached'),
+  });
+  cluster.replicate();
+  await killAt('uninstall-marked');
+  await killAt('uninstall-dropped');
+  await cluster.stopEdges();
+  expect(await command(cluster, ['--cancel'])).toMatchObject({
+    end: 1,
+    err: expect.stringContaining('too late'),
+  });
+  await killAt('uninstall-dropped');
+  expect(await command(cluster, ['--yes'])).toMatchObject({ end: 0 });
+  await expectEverywhere(cluster, writer.versioned);
+  expect([...reached]).toEqual(failpointsOf('uninstall'));
+});
+
+test('it refuses a collection in parts, and with force it changes only the listed node', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  const nodes = addressesOf(cluster);
+  const definition = { ...testDefinition, shards: 2, replicationFactor: 1 };
+  await createCollection({ nodes, name: 'docs', definition, replicas: [['n1'], ['n2']] });
+  await expect(uninstall({ nodes, cluster: cluster.cluster })).rejects.toMatchObject({
+    extra: { reason: 'partial' },
+    detail: expect.stringMatching(/holds only 1 of the 2 shards.*remove nodes until the cluster has 1/),
+  });
+  expect(await command(cluster, ['--force', '--yes'])).toMatchObject({
+    end: 0,
+    out: expect.stringMatching(/n2: stays as it is.*were not compared/s),
+  });
+  expect(await traces(cluster.servers[0]!)).toEqual([]);
+  expect(await traces(cluster.servers[1]!)).toContain('schema pgquorum');
+
+  await cluster.query(1, blockWith('leaving', 'drop schema'));
+  expect((await traces(cluster.servers[1]!)).filter((what) => !what.startsWith('comment'))).toEqual([]);
+});
+
+test('the commands of the page make plain tables from a backup', async () => {
+  await using cluster = await foundTestCluster({ count: 1, collections: ['docs', 'more'] });
+  await cluster.query(
+    0,
+    `insert into docs values ('a', '[1,2,3]'); insert into more values ('b', '[4,5,6]')`,
+  );
+  using taking = new Taking(cluster);
+  const { id, nodes } = await taking.backUp();
+  await using empty = await freshNodes({ count: 1, bare: true });
+  const target = empty.nodes[0]!;
+  using shell = new Shell();
+  await shell.run(blockWith('leaving', 'pg_restore'), {
+    BACKUP: join(taking.folder, id),
+    NODE: nodes[0]!.name,
+    EMPTY_URL: target.url,
+  });
+  expect((await traces(target)).filter((what) => !what.startsWith('comment'))).toEqual([]);
+  await query(target, `insert into docs values ('c', '[7,8,9]')`);
+  expect(
+    await query(target, 'select id, embedding from (table docs union table more) t order by id'),
+  ).toEqual([
+    { id: 'a', embedding: '[1,2,3]' },
+    { id: 'b', embedding: '[4,5,6]' },
+    { id: 'c', embedding: '[7,8,9]' },
+  ]);
+});
+
+test('a long reader refuses it before any node is closed', async () => {
+  await using cluster = await foundTestCluster({ count: 1, collections: ['docs'] });
+  await (await cluster.client(0)).query('begin; select from docs');
+  await expect(
+    uninstall({ nodes: addressesOf(cluster), cluster: cluster.cluster, waitMs: 0 }),
+  ).rejects.toMatchObject({
+    code: 'table_busy',
+  });
+  await cluster.query(0, `insert into docs (id) values ('a')`);
+});
