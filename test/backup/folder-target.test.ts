@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { afterAll, describe, expect, test } from '@jest/globals';
 import { holdBackup } from '#core/backup/targets/hold.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { loadSettings } from '#core/platform/config/settings.ts';
 import { mebibyte, namesIn, newKey, sha256Of, targetContract, temporaryFolder } from './target-contract.ts';
 
@@ -58,6 +59,14 @@ describe('a folder', () => {
       }
     },
   );
+});
+
+test.each(['gateway', 'replicator'])('the %s loads the SDK and age only when it uses them', (app) => {
+  const bundle = readFileSync(join(projectRoot, `dist/apps/${app}/src/process.js`), 'utf8');
+  const mentions = bundle.match(
+    /^.*(s3-client\.mjs|age-encryption\.mjs|node_modules\/(@aws-sdk|age-encryption)).*/gm,
+  );
+  expect(mentions).toEqual(Array.from({ length: 3 }, () => expect.stringContaining('await import(')));
 });
 
 describe('the places that the settings allow', () => {

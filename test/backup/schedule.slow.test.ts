@@ -207,10 +207,16 @@ test('a new leader follows the running job, and begins again if the node of that
     return job.state === 'waiting' && job;
   }).finally(() => delayJobs('clock_timestamp()'));
 
-  await scene.replicators[scene.fresh.nodes.findIndex(({ name }) => name === first.home)]!.kill('SIGKILL');
+  // The job cannot even be cancelled there.
+  const home = scene.fresh.nodes.findIndex(({ name }) => name === first.home);
+  await scene.query(
+    home,
+    `create function full_disk() returns trigger language plpgsql as $$ begin raise disk_full; end $$;
+     create trigger full_disk before update on pgquorum.job for each row execute function full_disk()`,
+  );
+  await scene.replicators[home]!.kill('SIGKILL');
   const last = await untilGood(target);
   expect((await backupsIn(target)).at(-1)).toMatchObject({ id: last.backup });
-  expect(await scene.job(first.id)).toMatchObject({ cancelRequested: true });
   expect(await eventsAbout(target)).toContainEqual(
     expect.objectContaining({ happened: 'failed', job: first.id, code: 'node_unreachable' }),
   );

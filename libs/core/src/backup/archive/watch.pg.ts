@@ -8,13 +8,9 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import type { Sessions } from '../../postgres/sessions.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 import { endArchive, overBudget } from './keeper.pg.ts';
-import {
-  archiveFactsSql,
-  backupArchives,
-  type BackupArchive,
-  type NodeArchives,
-} from './state.ts';
+import { archiveFactsSql, backupArchives, type BackupArchive, type NodeArchives } from './state.ts';
 
 export interface WatchOptions {
   readonly nodes: readonly ClusterNode[];
@@ -52,7 +48,8 @@ export class ArchiveWatch {
   /** Nodes that a backup lacks, and the first such backup. If the next one lacks them too, they cannot be dumped. */
   #lacking = new Map<string, string>();
   /** The last backup that had to be replaced, and how many had to be in a row. */
-  #asked: { readonly backup: string | undefined; readonly atMs: number; readonly times: number } | null = null;
+  #asked: { readonly backup: string | undefined; readonly atMs: number; readonly times: number } | null =
+    null;
 
   constructor(options: WatchOptions) {
     this.#options = options;
@@ -65,7 +62,9 @@ export class ArchiveWatch {
     await this.#limitUnread(all);
     return {
       newBackup: this.#paced(this.#whyNewBackup(all[0], nodes), all[0]?.backup),
-      archiving: all.flatMap(({ backup, parts }) => (parts.some(({ ended }) => ended === null) ? backup : [])),
+      archiving: all.flatMap(({ backup, parts }) =>
+        parts.some(({ ended }) => ended === null) ? backup : [],
+      ),
     };
   }
 
@@ -85,7 +84,8 @@ export class ArchiveWatch {
   #whyNewBackup(newest: BackupArchive | undefined, nodes: readonly Surveyed[]): string | null {
     const certain = newest && (newest.broken ?? newest.parts.find(({ outdated }) => outdated)?.outdated);
     if (certain) return certain;
-    if (newest === undefined && nodes.every(({ archives }) => archives !== null)) return 'no archive is running';
+    if (newest === undefined && nodes.every(({ archives }) => archives !== null))
+      return 'no archive is running';
     const lacking = newest && this.#lackingNode(newest, nodes);
     if (lacking) return `node ${lacking} is not archived, but may hold shards`;
     const reason = whyStalled(newest, nodes);
@@ -124,7 +124,8 @@ export class ArchiveWatch {
     const { settings, logger } = this.#options;
     for (const archive of all.flatMap(({ parts }) => parts)) {
       const reason = archive.isRead ? null : overBudget(archive, settings.archiveWalBytesMax);
-      if (reason !== null) await this.#on(archive.node, (client) => endArchive(client, archive, reason, logger));
+      if (reason !== null)
+        await this.#on(archive.node, (client) => endArchive(client, archive, reason, logger));
     }
   }
 
@@ -135,13 +136,13 @@ export class ArchiveWatch {
     return { name, isJoining: false, isSilent: true, archives: null, ...found?.rows[0] };
   }
 
-  /** Returns null if the node does not answer. */
+  /** Returns null if the node does not answer or cannot write. */
   async #on<T>(node: string, work: (client: Client) => Promise<T>): Promise<T | null> {
     const { sessions } = this.#options;
     try {
       return await work(await sessions.on(node));
     } catch (cause) {
-      if (!isUnreachable(cause)) throw cause;
+      if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
       await sessions.close(node);
       return null;
     }
@@ -155,5 +156,7 @@ function whyStalled(newest: BackupArchive | undefined, nodes: readonly Surveyed[
   if (newest === undefined) return 'no node that answers has an archive';
   const archived = [...newest.away, ...newest.parts.map(({ node }) => node)];
   const silent = nodes.find(({ name, isSilent }) => isSilent && archived.includes(name));
-  return silent === undefined ? null : `node ${silent.name} or its replicator is gone, with backup ${newest.backup}`;
+  return silent === undefined
+    ? null
+    : `node ${silent.name} or its replicator is gone, with backup ${newest.backup}`;
 }

@@ -33,6 +33,7 @@ import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { ArchiveWatch, type WatchOptions } from '../archive/watch.pg.ts';
 import { markCounted, removeExpired, removeLeftovers } from '../retention/retention.ts';
@@ -171,7 +172,7 @@ class Scheduler {
   async #follow(schedule: BackupSchedule): Promise<void> {
     const { running: run, failure } = this.#runs;
     if (run === null) return;
-    const job = await this.#onHome(run, async (home) => {
+    const job = await this.#on(run.node, async (home) => {
       const stored = await readJob(home, run.job);
       return stored ?? startJob(home, requestOf(run, schedule), run.job);
     });
@@ -229,7 +230,7 @@ class Scheduler {
   }
 
   async #cancel(run: BackupRun): Promise<void> {
-    await this.#onHome(run, (home) => cancelJob(home, run.job)).catch((cause: unknown) => {
+    await this.#on(run.node, (home) => cancelJob(home, run.job)).catch((cause: unknown) => {
       if (!isPgquorumError(cause) || !['job_finished', 'job_irrevocable'].includes(cause.code)) throw cause;
     });
   }
@@ -261,12 +262,12 @@ class Scheduler {
       });
   }
 
-  /** Returns null if the home of the job does not answer. */
-  async #onHome<T>({ node }: BackupRun, work: (home: Client) => Promise<T>): Promise<T | null> {
+  /** Returns null if the node does not answer or cannot write. Such a node must not stop the schedule. */
+  async #on<T>(node: string, work: (client: Client) => Promise<T>): Promise<T | null> {
     try {
       return await work(await this.#sessions.on(node));
     } catch (cause) {
-      if (!isUnreachable(cause)) throw cause;
+      if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
       await this.#sessions.close(node);
       return null;
     }
@@ -285,9 +286,11 @@ class Scheduler {
     onHappened(happened);
     logger[happened === 'failed' ? 'warn' : 'info'](about, logLines[happened]);
     // A stream has the events of one node.
-    await using sessions = new Sessions(nodes, connection);
-    for (const { client } of await sessions.onLive())
-      await emitEvent(client, 'backup', { happened, ...about });
+    await Promise.all(
+      nodes.map(({ name }) =>
+        this.#on(name, (client) => emitEvent(client, 'backup', { happened, ...about })),
+      ),
+    );
   }
 }
 
