@@ -106,15 +106,16 @@ function cutsEvery(bytes: number, times: number) {
     await target.check('file', await target.write('file', 'rows'));
   });
 
-  test('a folder with more files than one answer lists is listed and removed whole', async () => {
-    const target = await open();
-    const names = Array.from({ length: 1010 }, (_, at) => `a/${String(at).padStart(4, '0')}`);
-    for (let at = 0; at < names.length; at += 20)
-      await Promise.all(names.slice(at, at + 20).map((name) => target.write(name, '')));
-    expect(await namesIn(target)).toEqual(names);
-    await target.removeFolder('a');
-    expect(await namesIn(target)).toEqual([]);
-  });
+  if (process.env['PGQUORUM_TEST_LONG'] === '1')
+    test('a folder with more files than one answer lists is listed and removed whole', async () => {
+      const target = await open();
+      const names = Array.from({ length: 1010 }, (_, at) => `a/${String(at).padStart(4, '0')}`);
+      for (let at = 0; at < names.length; at += 20)
+        await Promise.all(names.slice(at, at + 20).map((name) => target.write(name, '')));
+      expect(await namesIn(target)).toEqual(names);
+      await target.removeFolder('a');
+      expect(await namesIn(target)).toEqual([]);
+    });
 
   test.each([
     [

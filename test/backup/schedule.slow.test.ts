@@ -204,7 +204,8 @@ test('a new leader follows the running job, and begins again if the node of that
   await set(target);
   const first = await eventually('the job waits', async () => {
     const job = await scene.job((await status()).running!.jobId);
-    return job.state === 'waiting' && job;
+    expect(job).toMatchObject({ state: 'waiting', arguments: { target } });
+    return job;
   }).finally(() => delayJobs('clock_timestamp()'));
 
   // The job cannot even be cancelled there.
