@@ -10,7 +10,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { eventually } from '#testing/wait.ts';
 import type { BackupPage, BackupScheduleStatus, Job } from '../../libs/client/index.ts';
 import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
-import { followAdvice } from '../health/health-fixture.ts';
+import { followAdvice, untilProblem } from '../health/health-fixture.ts';
 import { Scene } from '../membership/scene.ts';
 import { metricIn, metricsAt } from '../support/metric-lines.ts';
 import { pgBin } from './taking.ts';
@@ -183,14 +183,12 @@ test('a backup that fails its verification is a problem, and does not push out t
   const good = await untilGood(target);
   // The replicators have only the public key.
   await set(target, { keep: { count: 1 }, everyMs: 1000, verify: 'restore' });
-  await eventually('two verifications have failed', async () => {
-    const failures = (await eventsAbout(target)).filter(({ happened }) => happened === 'failed');
-    return new Set(failures.flatMap(({ backup }) => backup ?? [])).size >= 2;
+  await eventually('a verification has failed', async () => {
+    expect(await status()).toMatchObject({ failure: { step: 'verify', code: 'backup_key_missing' } });
+    return true;
   });
-  expect(await status()).toMatchObject({
-    last: good,
-    failure: { step: 'verify', code: 'backup_key_missing' },
-  });
+  await untilProblem(scene.gateway, { code: 'backup_failed' });
+  expect((await status()).last).toEqual(good);
   expect(countedIn(target)).toEqual([good.backup]);
 });
 

@@ -42,6 +42,9 @@ export async function restoreOnTrial(
   trial: Trial,
 ): Promise<{ name: string; rows: number }[]> {
   const { target, logger, signal } = trial;
+  // Without the private key, this fails before a server is started in vain.
+  const [first] = manifest.collections;
+  if (first !== undefined) await readDumpToc(target, manifest, first.dumps[0]!);
   await using node = await trial.startNode(signal);
   await createExtensions(node, manifest, trial);
   const nodes = await foundCluster({ nodes: [node.address], cluster: 'trial', log: 'wal' });
