@@ -39,8 +39,8 @@ const requireHttp = {
 };
 
 /**
- * Each of these packages has its own file, which is loaded only by processes that use it. Loading the client of Kafka or
- * of S3 takes as long as loading the rest. esbuild's `splitting` cannot do this, because it changes the order in which
+ * Each of these packages has its own file, which is loaded only by processes that use it. Loading the client of Kafka
+ * takes as long as loading the rest. esbuild's `splitting` cannot do this, because it changes the order in which
  * modules run.
  */
 const loadedLater = [

@@ -25,7 +25,7 @@ import {
   temporaryFolder,
 } from './target-contract.ts';
 
-const available = s3Available();
+const availableS3 = s3Available();
 let s3: S3Server;
 const newPlace = (): string => `s3://${s3.bucket}/tests/${randomUUID()}`;
 const open = (backupTarget = newPlace()) => openTarget({ backupTarget });
@@ -76,7 +76,7 @@ function cutsEvery(bytes: number, times: number) {
   return { cuts, when };
 }
 
-(available ? describe : describe.skip)('S3', () => {
+(availableS3 ? describe : describe.skip)('S3', () => {
   beforeAll(async () => void (s3 = await S3Server.start()));
   beforeEach(() => useVariables(s3.environment()));
   afterAll(async () => {
@@ -86,7 +86,7 @@ function cutsEvery(bytes: number, times: number) {
 
   targetContract(newPlace, untilIdle);
 
-  test('endpoint, region and credentials may come from a profile, and the bucket may be named in the path', async () => {
+  test('a profile may give endpoint, region and credentials, and the path may name the bucket', async () => {
     using home = temporaryFolder();
     const [config, credentials] = [join(home.path, 'config'), join(home.path, 'credentials')];
     writeFileSync(
@@ -217,8 +217,8 @@ function cutsEvery(bytes: number, times: number) {
     await expect(storage.folders('')).rejects.toMatchObject({ code: 'backup_target_unreachable' });
   });
 
-  const hasAge = spawnSync('age', ['--version']).status === 0;
-  (hasAge ? test : test.skip)(
+  const available = spawnSync('age', ['--version']).status === 0;
+  (available ? test : test.skip)(
     'a replicator with the public key makes a backup that age and pg_restore read',
     async () => {
       using home = temporaryFolder();

@@ -13,7 +13,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import type { ListedFile, Storage } from './port.ts';
 
 const mebibyte = 1024 * 1024;
-/** An upload has at most 10,000 parts. They grow, so that a file may have 820 GiB, and a small one needs little memory. */
+/** An upload has at most 10,000 parts. They grow, so a file may have 820 GiB, and most need little memory. */
 const partBytes = (number: number): number => 8 * mebibyte * Math.ceil(number / 500);
 /** A read fails if so many of its connections in a row break before they deliver a byte. */
 const fruitlessReadsMax = 3;
@@ -25,7 +25,7 @@ export interface S3Connection {
   readonly client: Sdk.S3Client;
 }
 
-/** Loads the SDK, which takes as long as the rest of a start. Idle connections of the client keep no process alive. */
+/** Loads the SDK, which is large and rarely needed. Idle connections of the client keep no process alive. */
 export async function connectS3(addressing: 'host' | 'path', silenceMsMax = 30_000): Promise<S3Connection> {
   const sdk = await import('@aws-sdk/client-s3');
   const client = new sdk.S3Client({

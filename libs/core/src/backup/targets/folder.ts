@@ -157,7 +157,7 @@ export class FolderStorage implements Storage {
     )
       return new PgquorumError(
         'backup_target_refused',
-        `${failed}: ${message.split(',')[0]}. Make ${this.#root} a folder that the user of this server can read and write`,
+        `${failed}: ${message.split(',')[0]}. Make ${this.#root} a folder that this server can read and write`,
         { cause },
       );
     return new PgquorumError(
