@@ -29,6 +29,8 @@ interface Candidate {
   readonly nodes: readonly BackupNode[];
   /** The last moment that all these nodes reach. */
   readonly lastMs: number;
+  /** Whether its archive may still grow. */
+  readonly isOpen: boolean;
 }
 
 /** An archive that is being written is at most this far behind. */
@@ -57,7 +59,11 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
 }
 
 /** The backup that comes closest to the moment. That may be an older one, if only that one has an archive. */
-async function chooseBackup(request: RestoreRequest, wantedMs: number, planning: Planning): Promise<Candidate> {
+async function chooseBackup(
+  request: RestoreRequest,
+  wantedMs: number,
+  planning: Planning,
+): Promise<Candidate> {
   const { target } = planning;
   const fitting = await backupsWith(request, target);
   let best: Candidate | undefined;
@@ -65,12 +71,15 @@ async function chooseBackup(request: RestoreRequest, wantedMs: number, planning:
     if (manifest.nodes.some(({ at }) => Date.parse(at) > wantedMs)) continue;
     const candidate = await candidateOf(manifest, request, planning);
     if (best === undefined || Math.min(candidate.lastMs, wantedMs) > Math.min(best.lastMs, wantedMs))
-      best = candidate;
+      best = { ...candidate, isOpen: candidate.isOpen && manifest === fitting.find((one) => one.hasArchive) };
     if (manifest.hasArchive || request.to === 'snapshot') break;
   }
   if (best !== undefined) return best;
   const oldest = fitting.at(-1)!;
-  const first = oldest.nodes.map(({ at }) => at).toSorted().at(-1)!;
+  const first = oldest.nodes
+    .map(({ at }) => at)
+    .toSorted()
+    .at(-1)!;
   throw new PgquorumError(
     'backup_not_found',
     `no backup in ${target.place} reaches back to ${request.to}: the earliest moment is ${first}, of ${oldest.id}`,
@@ -78,9 +87,14 @@ async function chooseBackup(request: RestoreRequest, wantedMs: number, planning:
 }
 
 /** Newest first, and at least one. */
-async function backupsWith({ backup, collections }: RestoreRequest, target: BackupTarget): Promise<Manifest[]> {
+async function backupsWith(
+  { backup, collections }: RestoreRequest,
+  target: BackupTarget,
+): Promise<Manifest[]> {
   const { backups, damaged } =
-    backup === undefined ? await listBackups(target) : { backups: [await readManifest(target, backup)], damaged: [] };
+    backup === undefined
+      ? await listBackups(target)
+      : { backups: [await readManifest(target, backup)], damaged: [] };
   // An older backup must not stand in for a damaged one unnoticed. Reading the manifest throws the reason.
   if (damaged[0] !== undefined && damaged[0] > (backups[0]?.id ?? '')) await readManifest(target, damaged[0]);
   // A new cluster may have backed up its emptiness into the same target.
@@ -93,10 +107,17 @@ async function backupsWith({ backup, collections }: RestoreRequest, target: Back
   );
   if (fitting.length > 0) return fitting;
   const what = collections === undefined ? '' : ` with ${collections.join(', ')}`;
-  throw new PgquorumError('backup_not_found', `${target.place} has no backup${backup ? ` ${backup}` : ''}${what}`);
+  throw new PgquorumError(
+    'backup_not_found',
+    `${target.place} has no backup${backup ? ` ${backup}` : ''}${what}`,
+  );
 }
 
-async function candidateOf(manifest: Manifest, request: RestoreRequest, planning: Planning): Promise<Candidate> {
+async function candidateOf(
+  manifest: Manifest,
+  request: RestoreRequest,
+  planning: Planning,
+): Promise<Candidate> {
   const { target, signal } = planning;
   const collections = manifest.collections.filter(({ name }) => request.collections?.includes(name) ?? true);
   // One node has whole transactions of the collections that it holds in full. Parts need all nodes.
@@ -109,7 +130,7 @@ async function candidateOf(manifest: Manifest, request: RestoreRequest, planning
     const { last } = await archiveReach({ target, backup: manifest.id, node, signal });
     lastMs = Math.min(lastMs, last.timeMs);
   }
-  return { manifest, collections, nodes, lastMs };
+  return { manifest, collections, nodes, lastMs, isOpen: Date.now() - lastMs < archiveLagMs };
 }
 
 /** All nodes stop at the same time. Otherwise one could have a part of a transaction that its origin does not have. */
@@ -130,11 +151,10 @@ async function marksOf(
 }
 
 /** Returns a warning. To overwrite rows with an older state than the caller has asked for would undo more writes. */
-function fallsShort({ manifest, lastMs }: Candidate, wantedMs: number, destroys: boolean): string {
+function fallsShort({ manifest, lastMs, isOpen }: Candidate, wantedMs: number, destroys: boolean): string {
   const short = `backup ${manifest.id} reaches only to ${timeText(lastMs)}, not to ${timeText(wantedMs)}`;
   if (!destroys) return short;
-  if (manifest.hasArchive && Date.now() - lastMs < archiveLagMs)
-    throw jobWaits(`the archive does not reach ${timeText(wantedMs)} yet`);
+  if (isOpen) throw jobWaits(`the archive does not reach ${timeText(wantedMs)} yet`);
   throw new PgquorumError(
     'restore_refused',
     `${short}. To undo all writes since then, restore to that moment. To look first, restore under another name`,
@@ -151,9 +171,13 @@ function planCollection(
   const name = as ?? source.name;
   if (collectionNamed(topology, name).live !== null) {
     if (as === undefined) return { source: source.name, name, created: null };
-    throw new PgquorumError('collection_exists', `collection ${name} exists: drop it, or choose another name`);
+    throw new PgquorumError(
+      'collection_exists',
+      `collection ${name} exists: drop it, or choose another name`,
+    );
   }
-  let definition: CollectionDefinition = as === undefined ? source.definition : { ...source.definition, writes: 'any' };
+  let definition: CollectionDefinition =
+    as === undefined ? source.definition : { ...source.definition, writes: 'any' };
   if (definition.writes === 'leased' && presentNodes(topology).length === 2) throw twoNodes();
   if (definition.replicationFactor === undefined)
     return { source: source.name, name, created: { definition, replicas: [] } };
