@@ -77,8 +77,10 @@ export interface ProgramOptions {
   readonly signal?: AbortSignal;
 }
 
-const temporaryTrouble =
-  /statement timeout|lock timeout|could not obtain lock|snapshot identifier|requested snapshot|too many|Connection refused|timeout expired|server closed|terminating connection|database system is/;
+const temporaryTrouble = [
+  /statement timeout|lock timeout|could not obtain lock|snapshot identifier|requested snapshot/,
+  /too many|Connection refused|timeout expired|server closed|terminating connection|database system is/,
+];
 
 /** Returns the output. Throws `pg_dump_failed`, or `not_ready` if another attempt may succeed. */
 export async function runProgram(
@@ -101,7 +103,7 @@ export async function runProgram(
     // Later lines may quote rows.
     const said = /error: (.*)/.exec(String(stderr))?.[1] ?? message.split('\n')[0]!;
     throw new PgquorumError(
-      temporaryTrouble.test(said) ? 'not_ready' : 'pg_dump_failed',
+      temporaryTrouble.some((one) => one.test(said)) ? 'not_ready' : 'pg_dump_failed',
       `${file} failed on node ${server.name ?? 'unnamed'}: ${said}`,
     );
   }

@@ -1,6 +1,6 @@
 /**
  * Restores a backup into a throw-away node, and compares the result with what the backup has read from the cluster. The
- * statements of a backup run as an ordinary role there, because anybody with access to the target may have written them.
+ * statements of a backup run as an ordinary role there, because somebody may have changed them in the target.
  */
 import { finished } from 'node:stream/promises';
 import type pg from 'pg';
