@@ -51,5 +51,9 @@ export const throwAwayNodes =
       await remove();
       throw cause;
     }
-    return { address: { ...place, url: node.url, weight: 1 }, superUrl: node.superUrl, [Symbol.asyncDispose]: remove };
+    return {
+      address: { ...place, url: node.url, weight: 1 },
+      superUrl: node.superUrl,
+      [Symbol.asyncDispose]: remove,
+    };
   };

@@ -66,7 +66,8 @@ test.each([16, 18] as const)(
       'select t::text from "Shop"."Odd ""name" t union all select t::text from "Shop".authors t order by 1',
       `select indexdef from pg_indexes where schemaname = 'Shop' order by 1`,
       `select sequencename, last_value from pg_sequences where schemaname = 'Shop' order by 1`,
-      `select tgname from pg_trigger where not tgisinternal and tgfoid::regproc::text !~ 'guard|bump' and tgrelid::regclass::text ~ 'Shop'`,
+      `select tgname from pg_trigger where not tgisinternal and tgfoid::regproc::text !~ 'guard|bump'
+       and tgrelid::regclass::text ~ 'Shop'`,
       `select col_description('"Shop".authors'::regclass, 2)`,
       `select conname from pg_constraint where contype = 'f' and conrelid = confrelid and conname ~ 'parent'`,
     ])

@@ -65,7 +65,9 @@ test('while both nodes write, a backup is one moment, and pg_restore alone resto
   await using plain = await plainDatabase();
   for (const { dumps } of manifest.collections) await plain.restore(taking.folder, dumps[0]!, '--jobs=2');
   const idsIn = async (table: string) =>
-    (await plain.query<{ id: string }>(`select id from ${table} where id like 'w%' order by 1`)).map(({ id }) => id);
+    (await plain.query<{ id: string }>(`select id from ${table} where id like 'w%' order by 1`)).map(
+      ({ id }) => id,
+    );
   const ids = await idsIn('left_half');
   expect(await idsIn('right_half')).toEqual(ids);
   expect(ids).toEqual(expect.arrayContaining(acknowledged));
@@ -95,7 +97,11 @@ test('a statement that would empty a table waits for the backup, and writers do 
       const job = await taking.job(id);
       return job.progress.total !== null && job.progress.done === job.progress.total - 1 ? job : null;
     });
-    expect(progress).toMatchObject({ unit: 'rows', perSecond: expect.any(Number), secondsLeft: expect.any(Number) });
+    expect(progress).toMatchObject({
+      unit: 'rows',
+      perSecond: expect.any(Number),
+      secondsLeft: expect.any(Number),
+    });
     expect((await listBackups(await taking.target())).backups).toEqual([]);
   }
   const manifest = await taking.manifestOf(await running);
@@ -143,7 +149,10 @@ test('verify finds a damaged and a missing file, and a damaged manifest does not
   const { id, files } = await taking.backUp({ collections: ['right_half'] });
   expect(await taking.verify(id)).toMatchObject({ state: 'done', result: { files: 7, restored: null } });
   const file = join(taking.folder, files.at(-1)!.name);
-  const failsWith = (code: string) => ({ state: 'failed', error: { code, detail: expect.stringContaining(file) } });
+  const failsWith = (code: string) => ({
+    state: 'failed',
+    error: { code, detail: expect.stringContaining(file) },
+  });
   writeFileSync(file, readFileSync(file).reverse());
   expect(await taking.verify(id)).toMatchObject(failsWith('backup_damaged'));
   rmSync(file);
@@ -163,7 +172,8 @@ test('verify finds a damaged and a missing file, and a damaged manifest does not
 /** Makes a backup with a shell script as its pg_dump. */
 async function withScript(script: string | null, check: (taking: Taking, bin: string) => Promise<void>) {
   using programs = new Taking(cluster);
-  if (script !== null) writeFileSync(join(programs.folder, 'pg_dump'), `#!/bin/sh\n${script}\n`, { mode: 0o755 });
+  if (script !== null)
+    writeFileSync(join(programs.folder, 'pg_dump'), `#!/bin/sh\n${script}\n`, { mode: 0o755 });
   using taking = new Taking(cluster, { settings: { pgBin: programs.folder } });
   await check(taking, programs.folder);
 }

@@ -202,7 +202,10 @@ describe('the Dockerfile', () => {
     const stages = words('FROM').map(([, , name]) => name);
     const bases = words('FROM').map(([base]) => base);
     expect(bases.filter((base) => !/^\$\{\w+_IMAGE}$/.test(base!) && !stages.includes(base))).toEqual([]);
-    expect(words('ARG')).toEqual([[`NODE_IMAGE=${officialImages.node}`], [`POSTGRES_IMAGE=${officialImages.postgres}`]]);
+    expect(words('ARG')).toEqual([
+      [`NODE_IMAGE=${officialImages.node}`],
+      [`POSTGRES_IMAGE=${officialImages.postgres}`],
+    ]);
   });
 
   test('ends as a plain user that is told to stop by SIGTERM', () => {

@@ -63,7 +63,10 @@ export async function followJob<Result>(client: PgquorumClient, started: Started
   try {
     const { id, result } = await client.jobs.wait(started, { onProgress, deadlineMs: foreverMs });
     if (result === undefined)
-      throw new PgquorumError('permission_denied', `job ${id} is done, but its result needs a key with topology:read`);
+      throw new PgquorumError(
+        'permission_denied',
+        `job ${id} is done, but its result needs a key with topology:read`,
+      );
     return result as Result;
   } finally {
     process.off('SIGINT', cancel);

@@ -63,7 +63,9 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
     nodes: chosen.map(({ node }) => node),
     nodeNumbers: [...topology.nodes.values()].flatMap(numbersOf).toSorted((a, b) => a - b),
     warnings: [
-      ...unmarked.map(({ name }) => `${name} was down or read-only: writes that it had not sent may be missing`),
+      ...unmarked.map(
+        ({ name }) => `${name} was down or read-only: writes that it had not sent may be missing`,
+      ),
       ...chosen.flatMap(({ warnings }) => warnings),
     ],
   };
@@ -98,7 +100,8 @@ async function survey(
   wanted: readonly DecidedCollection[],
   behind: readonly [string, string][],
 ): Promise<Survey> {
-  const { isJoining, isResyncing, epochs, changed, waiting } = (await client.query<NodeFacts>(factsSql)).rows[0]!;
+  const { isJoining, isResyncing, epochs, changed, waiting } = (await client.query<NodeFacts>(factsSql))
+    .rows[0]!;
   const refusals = wanted.flatMap(({ name: collection, epoch }) => {
     if (isJoining || epochs?.[collection] !== epoch)
       return [new PgquorumError('not_ready', `node ${name} does not have collection ${collection} yet`)];

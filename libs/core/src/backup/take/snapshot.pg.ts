@@ -72,7 +72,9 @@ export async function openSnapshot(options: SnapshotOptions): Promise<NodeSnapsh
   signal.addEventListener('abort', () => void close(), { once: true });
   try {
     const [control, ...sessions] = [await open(), await open(), await open()] as const;
-    const { rows } = await control.query<{ version: string }>(`select current_setting('server_version') as version`);
+    const { rows } = await control.query<{ version: string }>(
+      `select current_setting('server_version') as version`,
+    );
     const postgres = rows[0]!.version;
     const program = await findProgram('pg_dump', { pgBin, major: parseInt(postgres) });
     const { snapshot, position, at } = await (options.exportSnapshot?.() ?? exportFrom(control));
@@ -89,7 +91,13 @@ export async function openSnapshot(options: SnapshotOptions): Promise<NodeSnapsh
     await closeClient(control);
     const args = await dumpArguments(sessions[0], collections);
     return {
-      node: { name: node.name, number: node.number, position: String(position), at: at.toISOString(), postgres },
+      node: {
+        name: node.name,
+        number: node.number,
+        position: String(position),
+        at: at.toISOString(),
+        postgres,
+      },
       collections,
       toc: readToc(await runProgram(program, { server: node.address, args, signal })),
       sessions,
@@ -127,13 +135,19 @@ async function lockTables(
   if (collections.length === 0) return;
   const tables = tablesOf(collections);
   const again = (cause?: unknown) =>
-    new PgquorumError('not_ready', `a table was being changed on node ${name}: the backup begins again`, { cause });
+    new PgquorumError('not_ready', `a table was being changed on node ${name}: the backup begins again`, {
+      cause,
+    });
   try {
-    for (const client of sessions) await client.query(`lock table ${tables.join(', ')} in access share mode; set local lock_timeout = 0`);
+    for (const client of sessions)
+      await client.query(`lock table ${tables.join(', ')} in access share mode; set local lock_timeout = 0`);
   } catch (cause) {
-    throw hasCondition(cause, 'lock_not_available', 'undefined_table', 'invalid_schema_name') ? again(cause) : cause;
+    throw hasCondition(cause, 'lock_not_available', 'undefined_table', 'invalid_schema_name')
+      ? again(cause)
+      : cause;
   }
-  const storageBy = async (client: pg.Client) => JSON.stringify((await client.query(storageSql, [tables])).rows);
+  const storageBy = async (client: pg.Client) =>
+    JSON.stringify((await client.query(storageSql, [tables])).rows);
   if ((await storageBy(sessions[0])) !== (await storageBy(control))) throw again();
 }
 
