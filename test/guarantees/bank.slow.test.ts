@@ -57,6 +57,8 @@ async function run({ log, writers, hnsw }: Combination, servers: Servers): Promi
       PGQUORUM_NODES: JSON.stringify(regions.seenFrom(node.name)),
       PGQUORUM_CLUSTER: name,
       PGQUORUM_REPLICATOR_NODES: node.name,
+      // Verification runs all the time. It must not copy the writes of a server that is briefly down.
+      PGQUORUM_VERIFY_INTERVAL_MS: '1000',
       ...kafka,
     };
     return new AppProcess('replicator', env, join(servers.folder, `replicator-${node.name}.log`));
