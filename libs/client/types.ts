@@ -1246,6 +1246,8 @@ export interface Health {
   readonly healthyNodes: number;
   readonly totalNodes: number;
   readonly problems: readonly HealthProblem[];
+  /** How far the archive of changes reaches. Absent while none is known. */
+  readonly archive?: ArchiveStatus;
 }
 
 export interface HealthProblem {
@@ -1283,7 +1285,9 @@ export interface HealthProblem {
     | 'rows_unversioned'
     | 'index_broken'
     | 'backup_failed'
-    | 'backup_overdue';
+    | 'backup_overdue'
+    | 'archive_behind'
+    | 'archive_broken';
   /** The node that has the problem. For an edge, the node that receives the changes. */
   readonly node?: string;
   /** For an edge, the node that the changes come from. */
@@ -1309,6 +1313,14 @@ export interface HealthProblem {
   readonly why: string;
   /** Tells the operator the next step. */
   readonly next: string;
+}
+
+export interface ArchiveStatus {
+  readonly backup: string;
+  /** The newest moment that can be restored. */
+  readonly reachedAt: string;
+  /** The age of that moment. */
+  readonly lagMs: number;
 }
 
 export interface JobQuery {

@@ -141,6 +141,22 @@ test('a slot that is lost is found, also while the target cannot be reached', as
   expect(await archiving.untilBackupNeeded()).toMatch(/slot .* was dropped/);
 });
 
+test('an archive that began under another number of the node ends', async () => {
+  await using archiving = await Archiving.open();
+  const backup = await running(archiving);
+  await archiving.query('update pgquorum.archive set number = number + 1');
+  expect(await archiving.untilEnded(backup)).toMatch(/restored or replaced/);
+});
+
+test('a node that has lost its replicator needs a backup on another node', async () => {
+  await using archiving = await Archiving.open();
+  await running(archiving);
+  expect((await archiving.needs()).newBackup).toBeNull();
+  await archiving.stop();
+  await archiving.query(`update pgquorum.heartbeat set at = at - interval '1 hour'`);
+  expect(await archiving.untilBackupNeeded()).toMatch(/n1 or its replicator is gone/);
+});
+
 test('a backup that somebody has removed is found', async () => {
   await using archiving = await Archiving.open();
   const backup = await running(archiving);

@@ -54,6 +54,15 @@ export const health = shows<Health>()(
       healthyNodes: z.int(),
       totalNodes: z.int(),
       problems: z.array(healthProblem),
+      archive: z
+        .object({
+          backup: z.string(),
+          reachedAt: time.describe('The newest moment that can be restored.'),
+          lagMs: z.number().describe('The age of that moment.'),
+        })
+        .meta({ id: 'ArchiveStatus' })
+        .optional()
+        .describe('How far the archive of changes reaches. Absent while none is known.'),
     })
     .meta({ id: 'Health' }),
 );

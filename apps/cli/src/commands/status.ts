@@ -32,10 +32,13 @@ export const status: RunCommand = async (args) => {
   }
 };
 
-function asText({ status, healthyNodes, totalNodes, problems }: Health): string {
+function asText({ status, healthyNodes, totalNodes, problems, archive }: Health): string {
   const lines = problems.map(
     ({ code, what, since, why, next }) =>
       `\n${what}\n  code:  ${code}\n  since: ${since}\n  why:   ${why}\n  next:  ${next}\n`,
   );
-  return `${status}: ${healthyNodes} of ${totalNodes} nodes are alive\n${lines.join('')}`;
+  const archived = archive
+    ? `the archive reaches to ${archive.reachedAt}, ${Math.round(archive.lagMs / 1000)} s ago\n`
+    : '';
+  return `${status}: ${healthyNodes} of ${totalNodes} nodes are alive\n${archived}${lines.join('')}`;
 }

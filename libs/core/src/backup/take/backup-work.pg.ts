@@ -26,7 +26,11 @@ import { DumpWriter, planDumps, rowsToRead, warningsOf, type PlannedCollection }
 import { openSnapshot, type NodeSnapshot } from './snapshot.pg.ts';
 
 export interface BackupNeeds {
-  readonly settings: TargetSettings & { readonly cluster: string; readonly pgBin?: string | undefined };
+  readonly settings: TargetSettings & {
+    readonly cluster: string;
+    readonly pgBin?: string | undefined;
+    readonly failureTimeoutMs?: number;
+  };
   readonly logger: Logger;
   /** How long a backup waits for replication before it goes on with a warning. */
   readonly catchUpWithinMs?: number;
@@ -97,7 +101,8 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
   await using held = new AsyncDisposableStack();
   held.adopt(await holdBackup(target, id, job.id), (hold) => hold.release());
   try {
-    const choice = await chooseNodes({ ...attempt, collections, catchUpWithinMs, signal });
+    const silentAfterMs = hasArchive ? settings.failureTimeoutMs : undefined;
+    const choice = await chooseNodes({ ...attempt, collections, catchUpWithinMs, silentAfterMs, signal });
     const { cluster, pgBin } = settings;
     const onWaiting = (what: string) => attempt.logger.info({ backup: id }, `a backup waits: ${what}`);
     const snapshots: NodeSnapshot[] = [];

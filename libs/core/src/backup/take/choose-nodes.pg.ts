@@ -10,6 +10,7 @@ import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
+import { msSql } from '../../postgres/time.ts';
 import { markNow, waitForCatchUp } from '../../replication/verify/catch-up.pg.ts';
 
 export interface ChoiceOptions {
@@ -18,6 +19,8 @@ export interface ChoiceOptions {
   /** Undefined: all. */
   readonly collections: readonly string[] | undefined;
   readonly catchUpWithinMs: number;
+  /** Set for a backup with an archive. Nobody would write the archive of a node without a heartbeat in this time. */
+  readonly silentAfterMs?: number | undefined;
   readonly signal: AbortSignal;
 }
 
@@ -32,6 +35,9 @@ interface Survey {
   readonly node: JobNode;
   /** Why the node cannot be dumped. */
   readonly refusals: PgquorumError[];
+  readonly silentMs: number;
+  /** The shards of which it is a replica, each with its collection. */
+  readonly held: readonly string[];
   readonly warnings: string[];
 }
 
@@ -57,7 +63,10 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
     );
   if (fit.length === 0) throw surveys[0]!.refusals[0]!;
   const isInParts = wanted.some(({ live }) => live!.definition.replicationFactor !== undefined);
-  const chosen = isInParts ? fit : fit.slice(0, 1);
+  const served = fit.filter(({ silentMs }) => silentMs <= (options.silentAfterMs ?? Infinity));
+  const shardsOf = (some: readonly Survey[]): number => new Set(some.flatMap(({ held }) => held)).size;
+  const usable = served.length > 0 && shardsOf(served) === shardsOf(fit) ? served : fit;
+  const chosen = isInParts ? usable : usable.slice(0, 1);
   const unmarked = nodes.filter(({ name }) => !marks.some(({ origin }) => origin.name === name));
   return {
     nodes: chosen.map(({ node }) => node),
@@ -65,6 +74,9 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
     warnings: [
       ...unmarked.map(
         ({ name }) => `${name} was down or read-only: writes that it had not sent may be missing`,
+      ),
+      ...(isInParts ? fit : []).flatMap((one) =>
+        usable.includes(one) ? [] : `${one.node.name} had no replicator, and was left out`,
       ),
       ...chosen.flatMap(({ warnings }) => warnings),
     ],
@@ -83,10 +95,15 @@ interface NodeFacts {
   readonly epochs: Record<string, number> | null;
   readonly changed: Record<string, string> | null;
   readonly waiting: string[];
+  readonly silentMs: number;
+  readonly held: string[];
 }
 
 const factsSql = `select n.joining_since is not null as "isJoining",
   exists (select from pgquorum.resync) as "isResyncing",
+  coalesce((select ${msSql('clock_timestamp() - h.at')} from pgquorum.heartbeat h where h.number = n.number),
+    'infinity') as "silentMs",
+  array(select r.collection || ' ' || r.shard from pgquorum.shard_role r where r.role = 'replica') as held,
   (select jsonb_object_agg(c.name, coalesce(r.epoch, 0)) from pgquorum.collection c
    left join pgquorum.reconciled r on r.collection = c.name where not c.refill) as epochs,
   (select jsonb_object_agg(t.collection, t.change) from pgquorum.changed_table t
@@ -100,8 +117,9 @@ async function survey(
   wanted: readonly DecidedCollection[],
   behind: readonly [string, string][],
 ): Promise<Survey> {
-  const { isJoining, isResyncing, epochs, changed, waiting } = (await client.query<NodeFacts>(factsSql))
-    .rows[0]!;
+  const { isJoining, isResyncing, epochs, changed, waiting, silentMs, held } = (
+    await client.query<NodeFacts>(factsSql)
+  ).rows[0]!;
   const refusals = wanted.flatMap(({ name: collection, epoch }) => {
     if (isJoining || epochs?.[collection] !== epoch)
       return [new PgquorumError('not_ready', `node ${name} does not have collection ${collection} yet`)];
@@ -120,5 +138,5 @@ async function survey(
       .filter((one) => waiting.includes(one.name))
       .map((one) => `${name} had changes of ${one.name} that it could not apply`),
   ];
-  return { node, refusals, warnings };
+  return { node, refusals, warnings, silentMs, held };
 }

@@ -1,5 +1,6 @@
 /** Finds all problems of the cluster, and its status. Pure. */
 import { nodeStatus } from '../status/status.ts';
+import { archiveFindings, archiveStatus } from './archive-problems.ts';
 import { backupScheduleFindings } from './backup-schedule-problems.ts';
 import { controlFindings } from './control-problems.ts';
 import { edgeFindings } from './edge-problems.ts';
@@ -19,6 +20,7 @@ export function findProblems(evidence: Evidence): Finding[] {
     ...dataFindings(evidence),
     ...writerFindings(evidence, ofControl),
     ...backupScheduleFindings(evidence, ofControl),
+    ...archiveFindings(evidence),
   ];
   return oncePerCause(all.filter((one) => !isExplained(one, all)));
 }
@@ -73,12 +75,15 @@ export function oncePerCause(findings: readonly Finding[]): Finding[] {
   });
 }
 
-export function healthOf({ nodes, limits }: Evidence, problems: Health['problems']): Health {
+export function healthOf(evidence: Evidence, problems: Health['problems']): Health {
+  const { nodes, limits } = evidence;
+  const archive = archiveStatus(evidence);
   const isUnavailable = problems.some(({ code }) => code === 'no_writable_node');
   return {
     status: isUnavailable ? 'unavailable' : problems.length > 0 ? 'degraded' : 'healthy',
     healthyNodes: nodes.filter((node) => nodeStatus(node, limits) === 'alive').length,
     totalNodes: nodes.length,
     problems,
+    ...(archive && { archive }),
   };
 }

@@ -1,10 +1,11 @@
-/** Health as metrics, for gateways and replicators. Every series always exists, so that an alert sees it go to 0. */
+/** Health as metrics, for gateways and replicators. Each status and code has a series, so that an alert sees it go to 0. */
 import { Gauge, type Registry } from '../../platform/observability/metrics.ts';
 import { healthStatuses, problemCodes, type Health } from './problem.ts';
 
 export class HealthMetrics {
   readonly #health: Gauge<'status'>;
   readonly #problems: Gauge<'code'>;
+  readonly #archiveLag: Gauge<'backup'>;
 
   constructor(registry: Registry) {
     const registers = [registry];
@@ -20,9 +21,17 @@ export class HealthMetrics {
       labelNames: ['code'],
       registers,
     });
+    this.#archiveLag = new Gauge({
+      name: 'pgquorum_archive_lag_seconds',
+      help: 'The age of the newest moment that can be restored. No value while no archive runs.',
+      labelNames: ['backup'],
+      registers,
+    });
   }
 
   show(health: Health): void {
+    this.#archiveLag.reset();
+    if (health.archive) this.#archiveLag.set({ backup: health.archive.backup }, health.archive.lagMs / 1000);
     for (const status of healthStatuses) this.#health.set({ status }, Number(status === health.status));
     for (const code of problemCodes)
       this.#problems.set({ code }, health.problems.filter((problem) => problem.code === code).length);

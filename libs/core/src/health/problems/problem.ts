@@ -36,6 +36,8 @@ export const problemCodes = [
   'index_broken',
   'backup_failed',
   'backup_overdue',
+  'archive_behind',
+  'archive_broken',
 ] as const;
 
 /** Why it is wrong, for programs. Several problems may have the same cause. */
@@ -71,11 +73,21 @@ export interface HealthProblem extends Explanation {
 
 export const healthStatuses = ['healthy', 'degraded', 'unavailable'] as const;
 
+/** How far the archive of changes reaches. */
+export interface ArchiveStatus {
+  readonly backup: string;
+  /** The newest moment that can be restored, and its age. */
+  readonly reachedAt: string;
+  readonly lagMs: number;
+}
+
 export interface Health {
   readonly status: (typeof healthStatuses)[number];
   readonly healthyNodes: number;
   readonly totalNodes: number;
   readonly problems: readonly HealthProblem[];
+  /** Absent if no node that answers has the archive of a whole backup. */
+  readonly archive?: ArchiveStatus | undefined;
 }
 
 /** The work that a lock of another session may hold up. */

@@ -3,6 +3,7 @@
  * differ in cost: replicators read `facts` all the time, so it must not scan the locks or the sessions of the server.
  */
 import type pg from 'pg';
+import { archiveFactsSql } from '../../backup/archive/state.ts';
 import { memberStatusSql } from '../../cluster/control/tables.pg.ts';
 import { nodeStateSql, parseState, type StateJson } from '../../cluster/nodes/probe.pg.ts';
 import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
@@ -83,6 +84,7 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${rowsSql(`select collection, problem, ${sinceSql('problem_since')} from pgquorum.reconciled
     where problem is not null order by collection`)} as behind,
   ${rowsSql(leasedSql)} as leased,
+  ${rowsSql(archiveFactsSql)} as archives,
   json_build_object('schedule', ${backupScheduleSql}, 'runs', ${backupRunsSql},
     'nowMs', ${msSql('clock_timestamp()')}) as backups,
   (select to_json(d) from (select sqlstate, ${sinceSql('at')} from pgquorum.dead_letter order by at, id limit 1) d)

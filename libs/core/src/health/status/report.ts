@@ -2,6 +2,7 @@
  * The report of a node: all that status and health know about it. report.pg.ts reads it. Times are in ms since 1970 by
  * the clock of the database. Positions are in bytes. Pure.
  */
+import type { ArchiveFacts } from '../../backup/archive/state.ts';
 import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import type { NodeState } from '../../cluster/nodes/probe.pg.ts';
 import type { BrokenIndex } from '../../collections/broken-index.ts';
@@ -131,6 +132,7 @@ export interface NodeDetails {
     readonly runs: BackupRuns | null;
     readonly nowMs: number;
   };
+  readonly archives?: readonly ArchiveFacts[];
   readonly oldestDeadLetter: { readonly sqlstate: string | null; readonly sinceMs: number } | null;
   readonly withDeadLetters: readonly string[];
   /** Differences that verifications found and did not repair. `inRows`: the versions do not show all of them. */

@@ -1,0 +1,125 @@
+/** The archive in a cluster with real replicators: they are killed, the target fails, and a node is lost. */
+import { rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from '@jest/globals';
+import { archiveFolder } from '#core/backup/archive/files.ts';
+import { readManifest } from '#core/backup/format/backups.ts';
+import { openTarget } from '#core/backup/targets/open.ts';
+import { backupRunsSql } from '#core/cluster/topology/backup-schedule.ts';
+import { startServers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { failpointsOf } from '../guarantees/failpoints/places.ts';
+import { followAdvice, healthOf } from '../health/health-fixture.ts';
+import { Scene } from '../membership/scene.ts';
+import { metricIn } from '../support/metric-lines.ts';
+import { archivedKeys, archiveEnv, scheduleOn } from './scheduling.ts';
+import { temporaryFolder } from './target-contract.ts';
+
+const insertSql = `insert into docs (id, embedding) values ($1, '[1,2,3]')`;
+const createDocs = (scene: Scene) =>
+  scene.call('PUT', '/v1/collections/docs', { dimension: 3, index: { type: 'none' } });
+
+test('a replicator that is killed at each step loses and repeats nothing, and health shows a target that fails', async () => {
+  using folder = temporaryFolder();
+  const env = archiveEnv(folder.path);
+  await using scene = await Scene.start({ log: 'wal', databases: 1, members: 1, env });
+  scene.replicator.start();
+  await createDocs(scene);
+  const backup = await scheduleOn(scene);
+  const points = ['archive-part-written', 'archive-file-written', 'archive-position-stored'] as const;
+  expect(failpointsOf('archive')).toEqual([...points, 'archive-slot-dropped']);
+  await scene.replicator.kill('SIGKILL');
+  // This transaction is larger than a file.
+  await scene.query(
+    0,
+    `insert into docs select 'large' || n, '[1,2,3]', jsonb_build_object('a', repeat('x', 1000000)) from generate_series(0, 9) n`,
+  );
+  for (const point of points) {
+    await scene.query(0, insertSql, [point]);
+    await scene.dies(point);
+  }
+  scene.replicator.start();
+  const keys = [...Array.from({ length: 10 }, (_, at) => `large${at}`), ...points];
+  expect(await archivedKeys(scene, folder.path, backup)).toEqual(keys);
+
+  await scene.replicator.kill('SIGKILL');
+  scene.replicator.start({ PGQUORUM_BACKUP_TARGET: '/elsewhere' });
+  await scene.query(0, insertSql, ['target down']);
+  await followAdvice(scene.gateway, { code: 'archive_behind', node: 'n1' }, async ({ says }) => {
+    await eventually('health has the cause', async () =>
+      (await healthOf(scene.gateway)).problems.some(
+        ({ code, why }) => code === 'archive_behind' && why.includes(folder.path),
+      ),
+    );
+    says(/remove that cause|check that replicator/);
+    await scene.replicator.kill('SIGKILL');
+    scene.replicator.start();
+  });
+  expect(await archivedKeys(scene, folder.path, backup)).toEqual([...keys, 'target down']);
+  const metrics = (await scene.gateway.send('GET', '/metrics')).body as string;
+  expect(metricIn(metrics, 'pgquorum_archive_lag_seconds', { backup })).toBeGreaterThan(0);
+
+  await scene.replicator.kill('SIGKILL');
+  rmSync(join(folder.path, archiveFolder(backup, 'n1')), { recursive: true });
+  await scene.dies('archive-slot-dropped');
+  scene.replicator.start();
+  await eventually('the next backup has taken over', async () => {
+    const rows = await scene.query<{ backup: string }>(
+      0,
+      'select backup from pgquorum.archive where ended is null',
+    );
+    return rows.length === 1 && rows[0]!.backup > backup;
+  });
+});
+
+test('when the archived node is lost, a new backup continues on another; the old slot goes when it returns', async () => {
+  using folder = temporaryFolder();
+  await using servers = await startServers({ count: 3 });
+  await using scene = await Scene.start({
+    log: 'wal',
+    databases: 3,
+    members: 3,
+    servers,
+    env: archiveEnv(folder.path),
+  });
+  scene.replicator.start();
+  await createDocs(scene);
+  await scheduleOn(scene);
+  const target = await openTarget({ backupTarget: folder.path });
+  const archived = async () => {
+    const backup = await eventually(
+      'an archive runs',
+      async () => (await healthOf(scene.gateway)).archive?.backup,
+    );
+    const { name } = (await readManifest(target, backup)).nodes[0]!;
+    return { backup, place: servers.nodes.findIndex((node) => node.name === name) };
+  };
+  for (const place of servers.nodes.keys())
+    await eventually('the node knows of the backup', async () => {
+      const [runs] = await scene.query<{ last: unknown }>(place, `select ${backupRunsSql} -> 'last' as last`);
+      return runs!.last !== null;
+    });
+  // Without a replicator the problem stays until the test has seen it.
+  await scene.replicator.kill('SIGKILL');
+  const lost = await archived();
+  await servers.nodes[lost.place]!.kill9();
+  await followAdvice(scene.gateway, { code: 'archive_broken' }, ({ says }) => {
+    says(/wait for the new backup/);
+    scene.replicator.start();
+  });
+  const next = await archived();
+  expect(next.place).not.toBe(lost.place);
+  await scene.query(3 - lost.place - next.place, insertSql, ['after']);
+  await eventually(
+    'the write is replicated',
+    async () => (await scene.query(next.place, 'select from docs')).length === 1,
+  );
+  expect(await archivedKeys(scene, folder.path, next.backup)).toEqual(['after']);
+
+  await servers.nodes[lost.place]!.start();
+  await eventually('the old archive is gone', async () => {
+    const sql = `select from pgquorum.archive where backup = $1 union all select from pg_replication_slots s
+      where slot_name like '%\\_a\\_%' and slot_name not in (select slot from pgquorum.archive)`;
+    return (await scene.query(lost.place, sql, [lost.backup])).length === 0;
+  });
+});
