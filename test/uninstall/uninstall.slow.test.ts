@@ -88,6 +88,12 @@ test('beside a gateway, a replicator, a witness and a writer, no write is lost a
   const settings = settingsFor(cluster.servers, cluster.cluster);
   const replicator = await startReplicator(settings, logger);
   await using _ = { [Symbol.asyncDispose]: () => replicator.close() };
+  // The first database gets another owner, as that of an application has.
+  const owner = `owner_${cluster.cluster}`;
+  await cluster.asSuper(
+    0,
+    `create role ${owner}; grant select on docs to ${owner}; alter database ${cluster.cluster}_n1 owner to ${owner}`,
+  );
   await addWitness(witness, { cluster: cluster.cluster, nodes: addressesOf(cluster) });
   await using gateway = await startGateway({ nodes: cluster.servers, cluster: cluster.cluster });
   const upsert = (id: string) =>
@@ -101,6 +107,12 @@ test('beside a gateway, a replicator, a witness and a writer, no write is lost a
   await eventually(
     'writes are applied',
     async () => writer.versioned.length > 5 && (await origins()).length > 0,
+  );
+
+  const mayDump = `select where has_table_privilege('${owner}', 'pgquorum.conflict', 'select')`;
+  await eventually(
+    'the replicator lets the owner dump',
+    async () => (await cluster.query(0, mayDump)).length > 0,
   );
 
   expect(await command(cluster, [])).toMatchObject({ end: 2, err: expect.stringContaining('--yes') });
