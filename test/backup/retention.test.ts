@@ -51,8 +51,18 @@ async function storeBackup(
   const at = daysAgo(days).toISOString();
   const id = backupId(new Date(at), 'abcdef');
   const manifest: Manifest = {
-    ...{ format: 1, id, cluster: 'ours', startedAt: at, finishedAt: at, isOfAll: true, isScheduled: true },
-    ...{ hasArchive: true, nodeNumbers: [1], collections: [], files: [], warnings: [] },
+    format: 1,
+    id,
+    cluster: 'ours',
+    startedAt: at,
+    finishedAt: at,
+    isOfAll: true,
+    isScheduled: true,
+    hasArchive: true,
+    nodeNumbers: [1],
+    collections: [],
+    files: [],
+    warnings: [],
     nodes: [{ name: 'n1', number: 1, position: '1', at, postgres: '18' }],
     ...fields,
   };

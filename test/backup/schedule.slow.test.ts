@@ -204,7 +204,8 @@ test('a new leader follows the running job, and begins again if the node of that
     const job = await scene.job((await status()).running!.jobId);
     expect(job).toMatchObject({ state: 'waiting', arguments: { target } });
     return job;
-  }).finally(() => delayJobs('clock_timestamp()'));
+  });
+  await delayJobs('clock_timestamp()');
 
   // The job cannot even be cancelled there.
   const home = scene.fresh.nodes.findIndex(({ name }) => name === first.home);
