@@ -2,7 +2,8 @@
  * Measures the cost of a change that arrives alone. Decoded rows of 768 dimensions are in memory, and one session
  * applies each in its own transaction, as a lane does when changes arrive slowly. Reports the processor time, which can
  * be compared even on a busy machine, and the duration of a transaction. The short way (one flight) and the long way
- * take turns. A change takes the long way if its base is unknown.
+ * take turns. A change takes the long way if its base is unknown. A prepared insert into a plain table is the least
+ * that a row can cost.
  *
  *     npx node dist/bench/lone-changes.bench.js
  */
@@ -13,8 +14,15 @@ import type { LogBatch, WriteChange } from '#core/model/changes/change.ts';
 import { readLog, startOf } from './setup/apply-link.ts';
 import { processCpuMs, serverCpuMs } from './setup/cpu.ts';
 import { finish, median, quantile, rounds, say, show, size, title, whole } from './setup/figures.ts';
-import { makeCollection, removeCollection, settle, startPair } from './setup/servers.ts';
-import { RowSource, upsertMany } from './setup/rows.ts';
+import {
+  makeCollection,
+  makePlainTable,
+  noIndex,
+  removeCollection,
+  settle,
+  startPair,
+} from './setup/servers.ts';
+import { RowSource, rowId, upsertMany, upsertOne } from './setup/rows.ts';
 
 type Way = 'short' | 'long';
 
@@ -75,8 +83,22 @@ async function measure(way: Way): Promise<Cost> {
   return { applier, server, p50: quantile(took, 0.5) };
 }
 
+/** Returns the processor time of a row, here and at the target. */
+async function measurePlain(round: number): Promise<number> {
+  const vectors = Array.from({ length: rows }, () => source.vector());
+  const cpuMs = (): number => processCpuMs(process.pid) + serverCpuMs(pair.peer);
+  const before = cpuMs();
+  for (const [at, vector] of vectors.entries())
+    await upsertOne(pair.atPeer, 'plain', rowId(`r${round}`, at), vector);
+  return ((cpuMs() - before) * 1000) / rows;
+}
+
+await makePlainTable(pair.atPeer, 'plain', noIndex);
+await pair.atPeer.query('set synchronous_commit = off');
+const plain: number[] = [];
 const found: Record<Way, Cost[]> = { short: [], long: [] };
-for (let round = 0; round < rounds; round += 1)
+for (let round = 0; round < rounds; round += 1) {
+  plain.push(await measurePlain(round));
   for (const way of round % 2 === 0 ? (['long', 'short'] as const) : (['short', 'long'] as const)) {
     const cost = await measure(way);
     say(
@@ -85,6 +107,7 @@ for (let round = 0; round < rounds; round += 1)
     );
     found[way].push(cost);
   }
+}
 const of = (way: Way, what: keyof Cost) => median(found[way].map((one) => one[what]));
 const both = (way: Way) => of(way, 'applier') + of(way, 'server');
 const ratio = both('short') / both('long');
@@ -96,6 +119,12 @@ show({
   ratio,
   against: 'the long way',
   goal: { text: 'at most 0.5 of the long way', met: ratio <= 0.5 },
+});
+show({
+  name: 'a plain insert',
+  value: `${whole(median(plain))} us a row`,
+  ratio: median(plain) / both('long'),
+  against: 'the long way',
 });
 show({ name: 'time of a transaction', value: `p50 ${of('short', 'p50').toFixed(2)} ms` });
 finish();

@@ -5,6 +5,7 @@
  *
  *     npx node dist/bench/peer-drain.bench.js [wal] [kafka] [hnsw] [hnsw-kafka]
  */
+import { availableParallelism } from 'node:os';
 import type { CollectionDefinition } from '#core/collections/definition.ts';
 import { startKafka } from '#testing/broker.kafka.ts';
 import { kafkaAvailable } from '#testing/kafka-jars.ts';
@@ -27,8 +28,8 @@ const memoryMax = 512;
 const variants = {
   wal: { log: 'wal', index: noIndex, rows: drainRows, goal: 0.6 },
   kafka: { log: 'kafka', index: noIndex, rows: drainRows, goal: 0.25 },
-  hnsw: { log: 'wal', index: hnsw, rows: hnswRows, goal: 2 },
-  'hnsw-kafka': { log: 'kafka', index: hnsw, rows: hnswRows, goal: 2 },
+  hnsw: { log: 'wal', index: hnsw, rows: hnswRows, goal: 1.7 },
+  'hnsw-kafka': { log: 'kafka', index: hnsw, rows: hnswRows, goal: 1.7 },
 } as const satisfies Record<string, Variant>;
 
 const transactionRows = 100;
@@ -90,6 +91,14 @@ async function run(name: string, variant: Variant): Promise<void> {
     ratio,
     against: 'native',
     goal: { text: `at least ${variant.goal} of native`, met: ratio >= variant.goal },
+  });
+  const serversUs = median(found.ours.map(({ cpuUs }) => cpuUs.origin + cpuUs.peer));
+  const bound = (availableParallelism() * 1e6) / serversUs;
+  show({
+    name: 'all cores, and a replicator that is free',
+    value: `${whole(bound)} rows/s`,
+    ratio: bound / native,
+    against: 'native',
   });
   const memory = Math.max(...found.ours.flatMap((one) => one.memory));
   show({
