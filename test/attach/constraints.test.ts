@@ -5,6 +5,7 @@
 import { expect, test } from '@jest/globals';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { countedRowByRow } from '../apply/whole.ts';
 import { attach, attachAll, rowsOf } from './attaching.ts';
 
 async function expectSame(cluster: TestCluster, table: string): Promise<void> {
@@ -98,6 +99,41 @@ test('rows with a foreign key wait for their parents and are never dropped', asy
       expect.stringMatching(/the deletion of a parent is parked until its effects on the referring rows/),
     ],
   });
+});
+
+test('a transaction whose rows refer to each other arrives whole, although foreign keys act', async () => {
+  await using cluster = await foundTestCluster({ count: 2 });
+  await cluster.everywhere(`
+    create table orders (id integer primary key, head integer, "$1" integer unique);
+    create table lines (id integer primary key, of integer not null references orders on delete cascade, tags text[]);
+    alter table orders add constraint head foreign key (head) references lines`);
+  cluster.replicate();
+  for (const name of ['orders', 'lines'])
+    await attachAll(cluster, name, { table: `public.${name}`, allow: { uniqueConstraints: true } });
+  const rowByRow = countedRowByRow();
+  const arrives = async (transaction: string): Promise<void> => {
+    await cluster.query(0, transaction);
+    await cluster.caughtUp();
+    expect(await cluster.query(1, 'select collection, key from pgquorum.parked')).toEqual([]);
+    for (const table of ['orders', 'lines'])
+      expect(await rowsOf(cluster, 1, table)).toEqual(await rowsOf(cluster, 0, table));
+  };
+  const newOrder = (id: number): string => `insert into orders values (${id}, null, ${id});
+    insert into lines values (${id}, ${id}, '{new}'); update orders set head = ${id} where id = ${id}`;
+  await arrives(newOrder(1));
+  await arrives(
+    `insert into lines values (10, 1); update orders set head = 10; delete from lines where id = 1`,
+  );
+  // The new order takes the unique value of one whose line is deleted by the foreign key.
+  await arrives(`delete from orders; ${newOrder(2)}; update orders set "$1" = 1`);
+  // With a trigger of the user, deferred keys are checked after each statement too.
+  await cluster.everywhere(`
+    alter table orders alter constraint head deferrable initially deferred;
+    alter table lines alter constraint lines_of_fkey deferrable initially deferred;
+    create function nothing() returns trigger language plpgsql as 'begin return null; end';
+    create trigger nothing after insert or update on orders for each row execute function nothing()`);
+  await arrives(newOrder(3));
+  expect(rowByRow()).not.toHaveProperty('constraint');
 });
 
 test('if the role may disable them, triggers and actions of users do not run again for replicated rows', async () => {

@@ -291,7 +291,7 @@ async function checkTouched(
   gone: readonly LocalState[],
 ): Promise<void> {
   const { rows } = await client.query<{ touched: string }>(touchedSql);
-  const watched = { collection, removing: true, acting: true, report: rows[0]!.touched };
+  const watched = { collection, kind: 'remove' as const, acting: true, report: rows[0]!.touched };
   const removed = new Set(gone.map(({ key }) => keyText(key)));
   for (const other of causedRows([watched], new Map([[collection, { removed, upserted: new Set() }]])).keys())
     throw new RowsStillReferenced(`rows of ${other} refer to rows that would be deleted`);

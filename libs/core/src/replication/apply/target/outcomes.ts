@@ -47,9 +47,11 @@ export class RowsStillReferenced extends Error {
   override readonly name = 'RowsStillRefer';
 }
 
-/** A constraint refused the temporary values for rows that exchange unique values. The transaction was rolled back. */
-export class ValuesNotFreed extends Error {
-  override readonly name = 'ValuesNotFreed';
+/**
+ * A constraint had refused the rows, and another way of writing them has not helped. The transaction was rolled back.
+ */
+export class AttemptUnfit extends Error {
+  override readonly name = 'AttemptUnfit';
 }
 
 /**

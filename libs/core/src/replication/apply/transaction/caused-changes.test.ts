@@ -7,7 +7,7 @@ const reportOf = (...lines: readonly (readonly [string, number, ...string[]])[])
   );
 const watched = (one: Partial<WatchedStatement>): WatchedStatement => ({
   collection: 'folders',
-  removing: true,
+  kind: 'remove',
   acting: true,
   report: reportOf(),
   ...one,
@@ -29,11 +29,11 @@ test('a removal causes what its foreign keys do to rows that the transaction doe
 });
 
 test('a row that is written and then changed once more is not what was written', () => {
-  const one = { removing: false, report: reportOf(['folders', 1, 'f3']) };
+  const one = { kind: 'write' as const, report: reportOf(['folders', 1, 'f3']) };
   expect(causedRows([watched(one)], written).size).toBe(0);
-  const twice = { removing: false, report: reportOf(['folders', 1, 'f3'], ['folders', 1, 'f3']) };
+  const twice = { kind: 'write' as const, report: reportOf(['folders', 1, 'f3'], ['folders', 1, 'f3']) };
   expect(causedRows([watched(twice)], written)).toEqual(new Map([['folders', [['f3']]]]));
-  const other = { removing: false, report: reportOf(['folders', 1, 'f3'], ['files', 1, 'd2']) };
+  const other = { kind: 'write' as const, report: reportOf(['folders', 1, 'f3'], ['files', 1, 'd2']) };
   expect(causedRows([watched(other)], written)).toEqual(new Map([['files', [['d2']]]]));
 });
 
@@ -41,4 +41,13 @@ test('a trigger that writes a collection is drift; one that finds nothing to wri
   const inner = (...ids: string[]) => watched({ acting: false, report: reportOf(['audit', 2, ...ids]) });
   expect(causedRows([inner()], written).size).toBe(0);
   expect(() => causedRows([inner('a')], written)).toThrow(/folders writes rows of collection audit/);
+});
+
+test('a statement for all tables touches each of its rows once, and causes the rest', () => {
+  const caused = (...lines: (readonly [string, number, ...string[]])[]) =>
+    causedRows([watched({ kind: 'together', report: reportOf(...lines) })], written);
+  expect(caused(['folders', 1, 'f1', 'f3'], ['files', 1, 'd1', 'd2'])).toEqual(new Map());
+  expect(caused(['files', 1, 'd2'], ['files', 1, 'd2', 'd3'])).toEqual(
+    new Map([['files', [['d2'], ['d3']]]]),
+  );
 });

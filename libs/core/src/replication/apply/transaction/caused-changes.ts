@@ -19,7 +19,8 @@ import { PgquorumError } from '../../../platform/errors/error.ts';
 /** One statement of a transaction, and the rows that it touched. */
 export interface WatchedStatement {
   readonly collection: string;
-  readonly removing: boolean;
+  /** `together` removes and writes the rows of all collections. */
+  readonly kind: 'remove' | 'write' | 'together';
   /** Whether foreign keys that reference the collection have actions, such as `on delete cascade`. */
   readonly acting: boolean;
   /** The report of the triggers, as text. */
@@ -43,7 +44,7 @@ export function causedRows(
   written: ReadonlyMap<string, WrittenKeys>,
 ): ReadonlyMap<string, readonly KeyTexts[]> {
   const caused = new Map<string, Map<string, KeyTexts>>();
-  for (const { collection: writing, removing, acting, report } of watched) {
+  for (const { collection: writing, kind, acting, report } of watched) {
     const own = new Set<string>();
     for (const line of report.split('\n').slice(1)) {
       const [collection, depth, keys] = JSON.parse(line) as ReportLine;
@@ -59,10 +60,13 @@ export function causedRows(
       const here = written.get(collection);
       for (const key of keys) {
         const text = keyText(key);
+        const isInTransaction = here?.removed.has(text) || here?.upserted.has(text);
         // The transaction deletes this row too, or writes it later.
-        if (removing && (here?.removed.has(text) || here?.upserted.has(text))) continue;
-        if (collection === writing && here?.upserted.has(text) && !own.has(text)) {
-          own.add(text);
+        if (kind === 'remove' && isInTransaction) continue;
+        const isOwn =
+          kind === 'together' ? isInTransaction : collection === writing && here?.upserted.has(text);
+        if (isOwn && !own.has(`${collection} ${text}`)) {
+          own.add(`${collection} ${text}`);
           continue;
         }
         let some = caused.get(collection);

@@ -30,7 +30,7 @@ import { quoteText } from '../../../postgres/identifier.ts';
 import { settled } from '../../../postgres/settled.ts';
 import { hasCondition } from '../../../postgres/sqlstate.ts';
 import { CollectionStatements } from '../target/collection-statements.pg.ts';
-import { RowsNeeded, ValuesNotFreed, type ApplyCounts, type NeededRow } from '../target/outcomes.ts';
+import { AttemptUnfit, RowsNeeded, type ApplyCounts, type NeededRow } from '../target/outcomes.ts';
 import type { ApplySession } from '../target/session.pg.ts';
 import { checkHeld, checkSkipped } from '../target/shard-roles.ts';
 import { checkMissing, missingColumns, type TargetColumn, type TargetTable } from '../target/target-table.ts';
@@ -45,6 +45,7 @@ import { isNothing, type RowSource } from './plan.ts';
 import { copyKeysMin, freeAssignments, RowWrites, type RowWriting } from './row-writes.pg.ts';
 import * as sql from './statements.ts';
 import { holdingSql, keyOrderSql } from './statements.ts';
+import { writeTogether } from './together.pg.ts';
 import { writeVersions } from './version-writes.pg.ts';
 
 /** Decides what to write in all collections of a transaction. Throws RowsNeeded if changes lack their rows. */
@@ -211,7 +212,8 @@ export class CollectionWork {
   /** Reads the rows that the writes need. `disturbed`: see mayChangeOtherRows. */
   async prepare(counts: ApplyCounts, { disturbed }: { readonly disturbed: boolean }): Promise<void> {
     const { planned, winners } = this.writing;
-    await this.fillRows(planned, { keeping: !disturbed && this.writes !== 'replace' && !this.lacking.any });
+    const needsWholeRows = disturbed || this.writes === 'replace' || this.writes === 'together';
+    await this.fillRows(planned, { keeping: !needsWholeRows && !this.lacking.any });
     counts.vanished += this.local.vanished;
     counts.written += winners.length;
     counts.skipped += this.passedCount + this.keys.size - winners.length;
@@ -286,20 +288,49 @@ export class CollectionWork {
    * this transaction also writes, the written row must remain. Returns whether there are rows to delete.
    */
   remove(sent: Promise<unknown>[]): boolean {
-    const gone = this.writing.winners.filter(
-      ({ work, plan }) => plan.winner!.version.deleted && this.local.present.has(keyText(work.key)),
-    );
+    const { gone } = this;
     if (gone.length === 0) return false;
-    this.watch(true, sent, () => {
-      sent.push(this.rows.remove(gone.map(({ work }) => work.key)));
+    this.watch('remove', sent, () => sent.push(this.rows.remove(gone)));
+    return true;
+  }
+
+  /** Deletes and writes the rows of all collections, in the place of `remove`. Returns whether there are any. */
+  static writeTogether(works: readonly CollectionWork[], sent: Promise<unknown>[]): boolean {
+    const tables = works.map((work) => ({
+      statements: work.statements,
+      gone: work.gone,
+      images: work.writing.winners.flatMap((one) => work.imageOf(one) ?? []),
+    }));
+    if (tables.every(({ gone, images }) => gone.length + images.length === 0)) return false;
+    const first = works[0]!;
+    first.watch('together', sent, () => sent.push(...writeTogether(first.statements.session, tables)), {
+      userTriggers: works.some(({ local }) => local.userTriggers),
+      acting: works.some(({ local }) => local.acting),
     });
     return true;
   }
 
+  private get gone(): KeyWork['key'][] {
+    return this.writing.winners.flatMap(({ work, plan }) =>
+      plan.winner!.version.deleted && this.local.present.has(keyText(work.key)) ? [work.key] : [],
+    );
+  }
+
+  /** The whole row to write. Null for a delete and for a delta. */
+  private imageOf({ work, plan }: Planned): RowImage | null {
+    const { version, row } = plan.winner!;
+    if (version.deleted || this.deltas.has(work)) return null;
+    return row.kind === 'incoming' ? work.writes[row.at]!.row! : this.returning.get(work)!;
+  }
+
   /** Makes the triggers report which rows `write` touches. */
-  private watch(removing: boolean, sent: Promise<unknown>[], write: () => void): void {
-    const { userTriggers, acting } = this.local;
-    if (!userTriggers && !acting) return write();
+  private watch(
+    kind: WatchedStatement['kind'],
+    sent: Promise<unknown>[],
+    write: () => unknown,
+    { userTriggers, acting }: Pick<LocalStates, 'userTriggers' | 'acting'> = this.local,
+  ): void {
+    if (!userTriggers && !acting) return void write();
     const { session, table } = this.statements;
     // Run deferred triggers now. At commit it would be too late to see which rows they write.
     if (userTriggers) sent.push(session.run('immediate', 'set constraints all immediate', []));
@@ -308,7 +339,7 @@ export class CollectionWork {
     const report = session.run<{ touched: string }>('touched', sql.touchedSql, []);
     sent.push(
       report.then(({ rows }) =>
-        this.watched.push({ collection: table.collection, removing, acting, report: rows[0]!.touched }),
+        this.watched.push({ collection: table.collection, kind, acting, report: rows[0]!.touched }),
       ),
     );
   }
@@ -321,7 +352,7 @@ export class CollectionWork {
   send(sent: Promise<unknown>[]): boolean {
     const { planned, winners, records } = this.writing;
     if (this.freeing !== null) this.free(this.freeing, sent);
-    this.watch(false, sent, () => this.writeRows(winners, sent));
+    if (this.writes !== 'together') this.watch('write', sent, () => this.writeRows(winners, sent));
     if (winners.length > 0) failpoint('apply-rows-written');
     writeVersions(this.statements, planned, sent, { copying: this.order !== null });
     if (planned.length > 0) failpoint('apply-versions-written');
@@ -347,7 +378,7 @@ export class CollectionWork {
       plan.winner!.version.deleted || !this.local.present.has(keyText(work.key)) ? [] : [work.key],
     );
     if (keys.length === 0) return;
-    this.watch(false, sent, () => {
+    this.watch('write', sent, () => {
       const freed = session.client.query(
         sql.freeRowsSql(table, assignments),
         this.statements.keyArrays(keys),
@@ -356,7 +387,7 @@ export class CollectionWork {
         freed.catch((cause: unknown) => {
           // A constraint refuses the temporary values, so the rows still block one another.
           throw hasCondition(cause, 'any_integrity_constraint_violation')
-            ? new ValuesNotFreed('a constraint refuses other values', { cause })
+            ? new AttemptUnfit('a constraint refuses other values', { cause })
             : cause;
         }),
       );
@@ -382,13 +413,10 @@ export class CollectionWork {
   private writeRows(winners: readonly Planned[], sent: Promise<unknown>[]): void {
     const images: RowImage[] = [];
     const fresh: RowImage[] = [];
-    for (const { work, plan } of winners) {
-      const { version, row } = plan.winner!;
-      if (version.deleted || this.deltas.has(work)) continue;
-      const absent = this.order !== null && !this.local.present.has(keyText(work.key));
-      (absent ? fresh : images).push(
-        row.kind === 'incoming' ? work.writes[row.at]!.row! : this.returning.get(work)!,
-      );
+    for (const one of winners) {
+      const image = this.imageOf(one);
+      const absent = this.order !== null && !this.local.present.has(keyText(one.work.key));
+      if (image !== null) (absent ? fresh : images).push(image);
     }
     // An update may give up a unique value that a new row needs.
     this.rows.updateAll([...this.deltas.values()], sent);

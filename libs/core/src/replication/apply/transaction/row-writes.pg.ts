@@ -14,7 +14,7 @@ import { groupByColumns } from './kept-values.pg.ts';
 import * as sql from './statements.ts';
 
 /** The protocol counts parameters in 16 bits. */
-const parametersMax = 60_000;
+export const parametersMax = 60_000;
 
 /** For this many keys or more, `copy` is cheaper than a prepared statement. */
 export const copyKeysMin = 16;
@@ -22,8 +22,9 @@ export const copyKeysMin = 16;
 /**
  * How rows are written. `copy`: insert rows that do not exist here, the cheapest way. `upsert`: check for existing
  * rows. `replace`: delete and insert in one statement, so that rows can exchange unique values in any order.
+ * `together`: write all tables in one statement, so that rows can refer to each other (together.pg.ts).
  */
-export type RowWriting = 'copy' | 'upsert' | 'replace';
+export type RowWriting = 'copy' | 'upsert' | 'replace' | 'together';
 
 export class RowWrites {
   private readonly statements: CollectionStatements;
@@ -172,7 +173,7 @@ export class RowWrites {
 
 type Values = readonly (Buffer | null)[];
 
-const arraysOf = (rows: readonly Values[], columns: readonly TargetColumn[]): ColumnArray[] =>
+export const arraysOf = (rows: readonly Values[], columns: readonly TargetColumn[]): ColumnArray[] =>
   columns.map((column, at) => ({ elementOid: column.typeOid, values: rows.map((values) => values[at]!) }));
 
 /** Divides rows that need one parameter per value. */

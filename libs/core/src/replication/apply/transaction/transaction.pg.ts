@@ -19,10 +19,10 @@ import { rollBack, beginPipelined, commitPipelined } from '../../../postgres/tra
 import { versionRows } from './prefer-row.pg.ts';
 import { causedRows } from './caused-changes.ts';
 import {
+  AttemptUnfit,
   CopyRefused,
   RowsStillReferenced,
   ShardRolesChanged,
-  ValuesNotFreed,
   type ApplyCounts,
 } from '../target/outcomes.ts';
 import type { RowWriting } from './row-writes.pg.ts';
@@ -104,15 +104,18 @@ export async function applyTransaction(session: ApplySession, request: ApplyRequ
 }
 
 async function applyAfterReading(session: ApplySession, request: ApplyRequest): Promise<ApplyCounts> {
-  let taken: unknown;
+  const hasSeveral = request.changes.length > 1;
+  let refusal: unknown;
   for (let retries = 0, writing: RowWriting = 'copy'; ;) {
     try {
       return await applyOnce(session, request, writing);
     } catch (cause) {
       if (cause instanceof CopyRefused && writing === 'copy') writing = 'upsert';
-      else if (isUniqueValueTaken(cause) && writing !== 'replace' && request.changes.length > 1)
-        [writing, taken] = ['replace', cause];
-      else if (cause instanceof ValuesNotFreed) throw taken;
+      else if (isUniqueValueTaken(cause) && writing !== 'replace' && writing !== 'together' && hasSeveral)
+        [writing, refusal] = ['replace', cause];
+      else if (hasCondition(cause, 'foreign_key_violation') && writing !== 'together' && hasSeveral)
+        [writing, refusal] = ['together', cause];
+      else if (cause instanceof AttemptUnfit) throw refusal;
       else if (cause instanceof ShardRolesChanged && retries < roleRetriesMax) retries += 1;
       else throw cause;
     } finally {
@@ -158,8 +161,11 @@ async function applyOnce(
     // Send the commit with the writes, to save a round trip. If a write fails, the commit becomes a rollback.
     const letGo = hold(session.client);
     try {
-      const removes = works.map((work) => work.remove(sent)).some(Boolean);
-      checked = works.map((work) => work.send(sent)).every(Boolean) && !removes && turn === undefined;
+      const mustCheck =
+        writing === 'together'
+          ? CollectionWork.writeTogether(works, sent)
+          : works.map((work) => work.remove(sent)).some(Boolean);
+      checked = works.map((work) => work.send(sent)).every(Boolean) && !mustCheck && turn === undefined;
       if (progress !== null && turn === undefined) sent.push(writeProgress(session, progress));
       // A commit without writes does not wait for the disk, and the versions found here may have been committed without
       // waiting either. So flush explicitly.
