@@ -67,7 +67,12 @@ export class Archiving implements AsyncDisposable {
     this.cluster = cluster;
     const { nodes } = cluster;
     this.#sessions = new Sessions(nodes, { application: 'test' });
-    this.#watch = new ArchiveWatch({ nodes, sessions: this.#sessions, settings: this.settings, logger: this.#logger });
+    this.#watch = new ArchiveWatch({
+      nodes,
+      sessions: this.#sessions,
+      settings: this.settings,
+      logger: this.#logger,
+    });
   }
 
   get #node(): ClusterNode {
@@ -86,7 +91,10 @@ export class Archiving implements AsyncDisposable {
     const abort = new AbortController();
     const schedule = { everyMs: 50, signal: abort.signal };
     const options = { node: this.#node, settings: this.settings, logger: this.#logger, fileBytes };
-    const done = Promise.all([runArchives(options, schedule), runHeartbeat(this.#node.address, 50, schedule)]);
+    const done = Promise.all([
+      runArchives(options, schedule),
+      runHeartbeat(this.#node.address, 50, schedule),
+    ]);
     this.#running = { abort, done };
   }
 
@@ -120,9 +128,19 @@ export class Archiving implements AsyncDisposable {
     const at = begun.at.toISOString();
     const node = { name, number, position: String(begun.position), at, postgres: '' };
     const manifest: Manifest = {
-      ...{ format: 1, id: backup, cluster: this.cluster.cluster, startedAt: at, finishedAt: at, nodes: [node] },
-      ...{ isOfAll: true, isScheduled: true, hasArchive: true },
-      ...{ nodeNumbers: [], collections: [], files: [], warnings: [] },
+      format: 1,
+      id: backup,
+      cluster: this.cluster.cluster,
+      startedAt: at,
+      finishedAt: at,
+      nodes: [node],
+      isOfAll: true,
+      isScheduled: true,
+      hasArchive: true,
+      nodeNumbers: [],
+      collections: [],
+      files: [],
+      warnings: [],
     };
     const target = await openTarget(this.settings);
     await target.write(manifestName(backup), JSON.stringify(manifest));
@@ -136,7 +154,10 @@ export class Archiving implements AsyncDisposable {
   }
 
   async untilReached(backup: TestBackup, { timeMs }: Pick<Moment, 'timeMs'>): Promise<void> {
-    await eventually('the archive has the moment', async () => (await archiveReach(backup)).last.timeMs >= timeMs);
+    await eventually(
+      'the archive has the moment',
+      async () => (await archiveReach(backup)).last.timeMs >= timeMs,
+    );
   }
 
   async replayed(backup: TestBackup, timeMs: number): Promise<string[]> {
@@ -145,10 +166,18 @@ export class Archiving implements AsyncDisposable {
       for (const table of ['rows', 'versions', 'conflicts'])
         await client.query(`create temp table ${table} as table ${backup.schema}.${table};
           create unique index on ${table} (id)`);
-      const tables = { collection: 'docs', keyColumns: ['id'], rows: 'rows', versions: 'versions', conflicts: 'conflicts' };
+      const tables = {
+        collection: 'docs',
+        keyColumns: ['id'],
+        rows: 'rows',
+        versions: 'versions',
+        conflicts: 'conflicts',
+      };
       await client.query(`set timezone = UTC`);
       await replayArchive(client, backup, await markBefore(backup, timeMs), [tables]);
-      return (await client.query<{ line: string }>(stateSql('rows', 'versions', 'conflicts'))).rows.map(({ line }) => line);
+      return (await client.query<{ line: string }>(stateSql('rows', 'versions', 'conflicts'))).rows.map(
+        ({ line }) => line,
+      );
     } finally {
       await client.end();
     }
@@ -159,8 +188,11 @@ export class Archiving implements AsyncDisposable {
   }
 
   async slots(): Promise<string[]> {
-    const sql = 'select slot_name from pg_replication_slots where database = current_database() and slot_name ~ $1';
-    return (await this.query<{ slot_name: string }>(sql, [archiveSlotPattern])).map(({ slot_name }) => slot_name);
+    const sql =
+      'select slot_name from pg_replication_slots where database = current_database() and slot_name ~ $1';
+    return (await this.query<{ slot_name: string }>(sql, [archiveSlotPattern])).map(
+      ({ slot_name }) => slot_name,
+    );
   }
 
   needs(): Promise<ArchiveNeeds> {
@@ -174,7 +206,10 @@ export class Archiving implements AsyncDisposable {
 
   /** Returns the reason. */
   untilEnded({ backup }: TestBackup): Promise<string> {
-    return eventually('the archive has ended', async () => (await this.archives()).find((one) => one.backup === backup)?.ended);
+    return eventually(
+      'the archive has ended',
+      async () => (await this.archives()).find((one) => one.backup === backup)?.ended,
+    );
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
