@@ -231,10 +231,11 @@ test('files that overlap give each row once', async () => {
   expect(rows).toBe(200);
 });
 
-test('a key that moves unseen, under another replica identity, ends the archive instead of mixing two rows', async () => {
+test('under another replica identity, a key that moves unseen ends the archive', async () => {
   await using archiving = await Archiving.open();
-  await archiving.query(`alter table docs add body text, add serial int not null; create unique index s on docs (serial);
-    alter table docs replica identity using index s; insert into docs values ('a', '[1,2,3]', '{}', ${largeText(`'a'`)}, 1)`);
+  await archiving.query(`alter table docs add body text, add serial int not null;
+    create unique index s on docs (serial); alter table docs replica identity using index s;
+    insert into docs values ('a', '[1,2,3]', '{}', ${largeText(`'a'`)}, 1)`);
   const backup = await archiving.backUp();
   archiving.start();
   await archiving.query(`update docs set metadata = '{"n": 1}'`);

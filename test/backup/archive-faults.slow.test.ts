@@ -19,7 +19,7 @@ const insertSql = `insert into docs (id, embedding) values ($1, '[1,2,3]')`;
 const createDocs = (scene: Scene) =>
   scene.call('PUT', '/v1/collections/docs', { dimension: 3, index: { type: 'none' } });
 
-test('a replicator that is killed at each step loses and repeats nothing, and health shows a target that fails', async () => {
+test('a replicator killed at each step loses and repeats nothing; health shows a target that fails', async () => {
   using folder = temporaryFolder();
   const env = archiveEnv(folder.path);
   await using scene = await Scene.start({ log: 'wal', databases: 1, members: 1, env });
@@ -32,7 +32,8 @@ test('a replicator that is killed at each step loses and repeats nothing, and he
   // This transaction is larger than a file.
   await scene.query(
     0,
-    `insert into docs select 'large' || n, '[1,2,3]', jsonb_build_object('a', repeat('x', 1000000)) from generate_series(0, 9) n`,
+    `insert into docs select 'large' || n, '[1,2,3]', jsonb_build_object('a', repeat('x', 1000000))
+      from generate_series(0, 9) n`,
   );
   for (const point of points) {
     await scene.query(0, insertSql, [point]);
@@ -72,7 +73,7 @@ test('a replicator that is killed at each step loses and repeats nothing, and he
   });
 });
 
-test('when the archived node is lost, a new backup continues on another; the old slot goes when it returns', async () => {
+test('a new backup continues when the archived node is lost; the old slot goes when it returns', async () => {
   using folder = temporaryFolder();
   await using servers = await startServers({ count: 3 });
   await using scene = await Scene.start({

@@ -25,7 +25,9 @@ test('a replay gives the tables that the node had at each moment, with the write
   // The WAL of these updates lacks the large value.
   await step(archiving.query(`update docs set metadata = '{"n": 1}', language = 'french' where id = 'a'`));
   await step(archiving.query(`update docs set id = 'moved' where id = 'b'; ${insert('b')}`));
-  await step(archiving.query(`update docs set id = 'twice' where id = 'moved'; delete from docs where id = 'c'`));
+  await step(
+    archiving.query(`update docs set id = 'twice' where id = 'moved'; delete from docs where id = 'c'`),
+  );
   await cluster.query(1, `${insert('a')} ${insert('remote')}`);
   cluster.replicate();
   await step(cluster.applied().then(() => cluster.caughtUp()));
@@ -57,7 +59,7 @@ test('a large transaction passes in small files, and no mark has a part of it', 
   expect(await archiving.replayed(backup, after.timeMs)).toEqual(after.state);
 });
 
-test('a damaged or missing file is an error for readers, and a missing one makes the schedule back up again', async () => {
+test('a damaged or missing file is an error for readers, and a missing one needs a new backup', async () => {
   await using archiving = await Archiving.open();
   const backup = await archiving.backUp();
   archiving.start();

@@ -1,4 +1,4 @@
-/** Health as metrics, for gateways and replicators. Each status and code has a series, so that an alert sees it go to 0. */
+/** Health as metrics, for gateways and replicators. Each code has a series, so that an alert sees it go to 0. */
 import { Gauge, type Registry } from '../../platform/observability/metrics.ts';
 import { healthStatuses, problemCodes, type Health } from './problem.ts';
 
