@@ -40,7 +40,7 @@ const shopShape = `select pg_get_constraintdef(oid) from pg_constraint where con
   union all select pg_get_triggerdef(oid) || tgenabled::text from pg_trigger where tgname = 'stamp'
   union all select obj_description('shop.orders'::regclass) || has_table_privilege('public', 'shop.orders', 'select')`;
 
-test('attached tables come back with types, sequences and foreign keys, into a new cluster and into their own', async () => {
+test('attached tables come back with types, sequences and foreign keys, in a new cluster and their own', async () => {
   await using cluster = await foundTestCluster({ count: 1 });
   using taking = new Taking(cluster);
   await cluster.query(0, shopSql);
@@ -101,7 +101,7 @@ test('attached tables come back with types, sequences and foreign keys, into a n
   expect(await shopRows(cluster)).toEqual(before);
 });
 
-test('the parts of a collection are joined, with writes that were on their way, and spread over the new nodes', async () => {
+test('parts are joined, with writes that were on their way, and spread over the new nodes', async () => {
   await using cluster = await foundTestCluster({ count: 3 });
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
   const definition = { ...testDefinition, shards: 3, replicationFactor: 2 };
@@ -168,7 +168,7 @@ test('the parts of a collection are joined, with writes that were on their way, 
   expect(await whole(cluster)).toHaveLength(60);
 });
 
-test('a node that is down converges afterwards, and its own write of a restored row is kept as a conflict', async () => {
+test('a node that is down converges, and its own write of a restored row is kept as a conflict', async () => {
   await using cluster = await foundTestCluster({ count: 3 });
   using taking = new Taking(cluster);
   await cluster.create('docs', { conflicts: crdtRules });
@@ -301,7 +301,7 @@ test('a restore that is cancelled while it loads leaves nothing', async () => {
     unit === 'rows' && done > 0
       ? Promise.reject(new PgquorumError('job_cancelled', 'a test'))
       : Promise.resolve();
-  const job = { id: 'a-job', checkpoint: null, report, reportLast: report };
+  const job = { id: 'a-job', checkpoint: null, report, reportLast: () => Promise.resolve() };
   const place = {
     target: await taking.target(),
     nodes: cluster.nodes,

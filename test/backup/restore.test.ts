@@ -66,9 +66,11 @@ test('an empty cluster gets rows, versions, conflicts, CRDT fields, requests and
 test('in the live cluster only the rows that differ are written, and counters go back on all nodes', async () => {
   await cluster.query(
     1,
-    `delete from docs where id like 'k_' and id <> 'k2' and id <> 'k3'; update docs set embedding = null where id = 'k10';
+    `delete from docs where id like 'k_' and id <> 'k2' and id <> 'k3';
+     update docs set embedding = null where id = 'k10';
      update docs set metadata = metadata where id = 'k11'; insert into docs values ('later', '[1,1,1]');
-     select pgquorum.crdt_change('docs', 'k2', '{"views": {"increment": 9}, "tags": {"add": "b"}, "title": {"set": 1}}')`,
+     select pgquorum.crdt_change('docs', 'k2',
+       '{"views": {"increment": 9}, "tags": {"add": "b"}, "title": {"set": 1}}')`,
   );
   await cluster.applied();
   const before = await cluster.state(0, 'docs');

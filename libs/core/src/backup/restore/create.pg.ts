@@ -93,8 +93,8 @@ export async function checkFree(
   if (rows.length > 0 && (await readLoaded(client, name)) === null)
     throw new PgquorumError(
       'table_exists',
-      `node ${node} has a relation ${tableSql(table)} that is not a collection. Attach it, and the restore overwrites ` +
-        'its rows. Or drop it, or restore under another name',
+      `node ${node} has a relation ${tableSql(table)} that is not a collection. Attach it, and the restore ` +
+        'overwrites its rows. Or drop it, or restore under another name',
     );
 }
 

@@ -8,11 +8,21 @@ import type { CollectionTable } from '../../collections/definition.ts';
 import { keyColumnsSql } from '../../collections/row-address.ts';
 import { keyTextSql } from '../../collections/trigger.ts';
 import { keyText, type ConflictRecord } from '../../model/changes/change.ts';
-import { advancesSql, conflictColumns, conflictId, recordToJson } from '../../model/changes/conflict-record.ts';
+import {
+  advancesSql,
+  conflictColumns,
+  conflictId,
+  recordToJson,
+} from '../../model/changes/conflict-record.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import { dotText, sameDot } from '../../model/clocks/dot.ts';
 import { conflictKind, mergeStates, type KeyState } from '../../model/versioning/merge.ts';
-import { versionFrom, type ShardNumber, type Version, type VersionFields } from '../../model/versioning/version.ts';
+import {
+  versionFrom,
+  type ShardNumber,
+  type Version,
+  type VersionFields,
+} from '../../model/versioning/version.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { runAll } from '../../schema/tables/own-tables.pg.ts';
 import type { BackupCollection, DumpPart } from '../format/manifest.ts';
@@ -53,7 +63,11 @@ const includesSql = (a: string, b: string): string =>
 const orderSql = (alias: string): string =>
   `(${['rank', 'epoch', 'hlc', 'origin', 'counter'].map((name) => `${alias}.${name}`).join(', ')})`;
 
-export async function mergeStage(client: pg.Client, collection: BackupCollection, sides: Sides): Promise<void> {
+export async function mergeStage(
+  client: pg.Client,
+  collection: BackupCollection,
+  sides: Sides,
+): Promise<void> {
   const { table, definition, dumps } = collection;
   const { from, into } = sides;
   const keys = keyColumnsSql(table);
@@ -69,13 +83,17 @@ export async function mergeStage(client: pg.Client, collection: BackupCollection
     `create table ${taken} as select ${keyColumnsSql(table, 'f.')} from ${from.versions} f
       left join ${into.versions} v on ${sameKeySql(table, 'v', 'f')} where v.hlc is null
       or ${orderSql('f')} > ${orderSql('v')} or ${includesSql('f', 'v')} and not ${includesSql('v', 'f')}`,
-    ...[into.rows, into.versions].map((name) => `delete from ${name} where (${keys}) in (select * from ${taken})`),
+    ...[into.rows, into.versions].map(
+      (name) => `delete from ${name} where (${keys}) in (select * from ${taken})`,
+    ),
     `insert into ${into.rows} (${columns}) overriding system value select ${columns} from ${from.rows}
       where (${keys}) in (select * from ${taken})`,
     `insert into ${into.versions} select * from ${from.versions} where (${keys}) in (select * from ${taken})`,
     `update ${into.versions} v set seen = nullif(m.seen, v.clock), crdt = m.crdt from ${merged} m
       where m.key = ${keyTextSql(table, 'v.')}`,
-    ...(['requests', 'unfolded'] as const).map((part) => `insert into ${into[part]} select * from ${from[part]}`),
+    ...(['requests', 'unfolded'] as const).map(
+      (part) => `insert into ${into[part]} select * from ${from[part]}`,
+    ),
     `drop table ${taken}, ${merged}`,
   ]);
   if (definition.conflicts.strategy !== 'vector-clock')
@@ -85,7 +103,9 @@ export async function mergeStage(client: pg.Client, collection: BackupCollection
 }
 
 function concurrentSql({ table, dumps }: BackupCollection, { from, into }: Sides): string {
-  const side = (v: string): string => `jsonb_build_object('fields', jsonb_build_array(${v}.rank, ${v}.epoch::text,
+  const side = (
+    v: string,
+  ): string => `jsonb_build_object('fields', jsonb_build_array(${v}.rank, ${v}.epoch::text,
     ${v}.hlc::text, ${v}.origin, ${v}.counter::text), 'clock', ${v}.clock, 'seen', ${seenSql(v)},
     'deleted', ${v}.deleted, 'request', ${v}.request, 'crdt', ${v}.crdt)`;
   const { columns } = dumps[0]!.rows;
@@ -132,22 +152,20 @@ function mergeKey(collection: string, { key, shard, ours, theirs, ourRow, theirR
   const { dot, hlc, crdt } = winner!.version;
   const records = losers
     .filter(({ version }) => !sameDot(version.dot, dot))
-    .map(
-      ({ version, row }): ConflictRecord => ({
-        id: conflictId(collection, keyText(key), version.dot),
-        collection,
-        key,
-        shard,
-        kind: conflictKind(winner!.version, version),
-        loser: version,
-        row,
-        winner: { dot, hlc },
-        state: 'open',
-        stateHlc: hlc,
-        stateOrigin: dot.origin,
-        decidedBy: 'lww',
-        reason: `${dotText(dot)} is greater by rank, epoch, time, node and counter`,
-      }),
-    );
+    .map(({ version, row }): ConflictRecord => ({
+      id: conflictId(collection, keyText(key), version.dot),
+      collection,
+      key,
+      shard,
+      kind: conflictKind(winner!.version, version),
+      loser: version,
+      row,
+      winner: { dot, hlc },
+      state: 'open',
+      stateHlc: hlc,
+      stateOrigin: dot.origin,
+      decidedBy: 'lww',
+      reason: `${dotText(dot)} is greater by rank, epoch, time, node and counter`,
+    }));
   return { state: { key: keyText(key), seen, crdt }, records };
 }

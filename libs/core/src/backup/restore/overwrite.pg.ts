@@ -52,16 +52,23 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
   const { source, live, stage } = overwriting;
   const { name, table } = live;
   if (keyColumnsSql(table) !== keyColumnsSql(source.table))
-    throw new PgquorumError('restore_refused', `${name} has another key than in the backup: restore under another name`);
+    throw new PgquorumError(
+      'restore_refused',
+      `${name} has another key than in the backup: restore under another name`,
+    );
   const existing = (await inspectTable(client, '', tableNameOf(table))).table!;
   const dumped = source.dumps[0]!.rows.columns;
   const columns = await commonColumns(client, existing, stage);
   const keys = `${stage.rows}_keys`;
-  await client.query(`create table ${keys} as ${differingKeysSql({ ...overwriting, columns })}; analyze ${keys}`);
+  await client.query(
+    `create table ${keys} as ${differingKeysSql({ ...overwriting, columns })}; analyze ${keys}`,
+  );
   const { rows } = await client.query<Difference['counts'] & { kept: number }>(
     `select ${['inserted', 'updated', 'deleted', 'kept']
       .map((step) => `(count(*) filter (where k.__step = '${step}'))::float8 as ${step}`)
-      .join(', ')}, (select count(*)::float8 from ${stage.rows} r where ${isWrittenSql(overwriting, 'r')}) as rows
+      .join(
+        ', ',
+      )}, (select count(*)::float8 from ${stage.rows} r where ${isWrittenSql(overwriting, 'r')}) as rows
      from ${keys} k`,
   );
   const { kept, ...counts } = rows[0]!;
@@ -69,9 +76,15 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
   const added = stored.filter((column) => !dumped.includes(column));
   const dropped = dumped.filter((column) => !stored.includes(column));
   const warnings = [
-    ...added.map((column) => `${name}: the backup has no column ${column}; restored rows keep it, or get its default`),
-    ...dropped.map((column) => `${name}: the table no longer has the column ${column}, so it is not restored`),
-    ...(kept > 0 ? [`${name}: ${kept} rows are not restored, because their keys have a later embedding model now`] : []),
+    ...added.map(
+      (column) => `${name}: the backup has no column ${column}; restored rows keep it, or get its default`,
+    ),
+    ...dropped.map(
+      (column) => `${name}: the table no longer has the column ${column}, so it is not restored`,
+    ),
+    ...(kept > 0
+      ? [`${name}: ${kept} rows are not restored, because their keys have a later embedding model now`]
+      : []),
   ];
   const staged = [{ name: stage.rows, columns: dumped }];
   const used = counts.inserted > 0 ? await usedNumbers(client, tableNameOf(table), staged) : [];
@@ -79,7 +92,11 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
   return { ...overwriting, keys, counts, columns, isReplaceable, used, warnings };
 }
 
-async function commonColumns(client: pg.Client, existing: ExistingTable, stage: Stage): Promise<Difference['columns']> {
+async function commonColumns(
+  client: pg.Client,
+  existing: ExistingTable,
+  stage: Stage,
+): Promise<Difference['columns']> {
   const { rows } = await client.query<{ name: string; type: string }>(
     `select a.attname as name, format_type(a.atttypid, a.atttypmod) as type from pg_attribute a
      where a.attrelid = $1::regclass and a.attnum > 0 and not a.attisdropped`,
@@ -88,12 +105,17 @@ async function commonColumns(client: pg.Client, existing: ExistingTable, stage: 
   return existing.columns.flatMap((column) => {
     const staged = rows.find(({ name }) => name === column.name);
     if (staged === undefined || column.generated !== '') return [];
-    return { ...column, value: `r.${quoteName(column.name)}${staged.type === column.type ? '' : `::text::${column.type}`}` };
+    return {
+      ...column,
+      value: `r.${quoteName(column.name)}${staged.type === column.type ? '' : `::text::${column.type}`}`,
+    };
   });
 }
 
 const isWrittenSql = ({ live, shards }: Overwriting, alias: string): string =>
-  shards === undefined ? 'true' : `(${shardSql(live.table, `${alias}.`)}) = any('{${shards.join()}}'::integer[])`;
+  shards === undefined
+    ? 'true'
+    : `(${shardSql(live.table, `${alias}.`)}) = any('{${shards.join()}}'::integer[])`;
 
 const fieldsSql = ({ live }: Overwriting, state: string): string =>
   `pgquorum.crdt_values(coalesce(${state}, '{}'), ${quoteText(JSON.stringify(live.definition.conflicts.crdt))})`;
@@ -118,13 +140,16 @@ function differingKeysSql(overwriting: Overwriting & Pick<Difference, 'columns'>
   const fields =
     crdt === undefined
       ? 'false'
-      : `s.crdt is distinct from ${present} and ${fieldsSql(overwriting, 's.crdt')} <> ${fieldsSql(overwriting, present)}`;
+      : `s.crdt is distinct from ${present}
+        and ${fieldsSql(overwriting, 's.crdt')} <> ${fieldsSql(overwriting, present)}`;
   const versions =
     crdt === undefined && models === undefined
       ? ''
       : `left join ${stage.versions} s on ${sameKeySql(table, 's', 'r')}
         left join ${versionTable(table)} v on ${sameKeySql(table, 'v', 'r')}`;
-  const keys = table.key.map(({ name }) => quoteName(name)).map((name) => `coalesce(t.${name}, r.${name}) as ${name}`);
+  const keys = table.key
+    .map(({ name }) => quoteName(name))
+    .map((name) => `coalesce(t.${name}, r.${name}) as ${name}`);
   return `select * from (
     select ${keys.join(', ')}, ${fields} as __fields, case when r.${first} is null then 'deleted'
       ${models === undefined ? '' : `when v.rank > s.rank then 'kept'`}
@@ -152,14 +177,21 @@ export async function writeDifferences(client: pg.Client, all: readonly Differen
   }
 }
 
-async function write(client: pg.Client, differences: readonly Difference[], replaces: boolean): Promise<void> {
+async function write(
+  client: pg.Client,
+  differences: readonly Difference[],
+  replaces: boolean,
+): Promise<void> {
   if (differences.length === 0) return;
   const enabling = await disableUsersTriggers(client, differences);
   const steps = differences.map((one) => stepsOf(one, replaces && one.isReplaceable));
   // Each part waits for the one before it, so a unique value is free before another row takes it.
   const parts = (['remove', 'update', 'insert'] as const)
     .flatMap((kind) => steps.flatMap((step) => step[kind] ?? []))
-    .map((part, at) => `step_${at} as (${part(at === 0 ? 'true' : `(select count(*) from step_${at - 1}) >= 0`)} returning 1)`);
+    .map(
+      (part, at) =>
+        `step_${at} as (${part(at === 0 ? 'true' : `(select count(*) from step_${at - 1}) >= 0`)} returning 1)`,
+    );
   await client.query(`with ${parts.join(', ')} select count(*) from step_${parts.length - 1}`);
   for (const one of differences) await restoreVersionParts(client, one);
   if (enabling.length > 0) await runAll(client, ['set constraints all immediate', ...enabling]);
@@ -167,16 +199,22 @@ async function write(client: pg.Client, differences: readonly Difference[], repl
 
 type Step = (after: string) => string;
 
-function stepsOf(difference: Difference, replaces: boolean): Record<'remove' | 'update' | 'insert', Step | null> {
+function stepsOf(
+  difference: Difference,
+  replaces: boolean,
+): Record<'remove' | 'update' | 'insert', Step | null> {
   const { live, stage, keys, columns } = difference;
   const { table } = live;
   const target = tableSql(table);
   const among = (step: string): string => `k.__step in ('${step}'${replaces ? `, 'updated'` : ''})`;
   const staged = `${stage.rows} r join ${keys} k on ${sameKeySql(table, 'k', 'r')}`;
-  const set = columns.filter((one) => isSet(difference, one)).map(({ name, value }) => `${quoteName(name)} = ${value}`);
+  const set = columns
+    .filter((one) => isSet(difference, one))
+    .map(({ name, value }) => `${quoteName(name)} = ${value}`);
   return {
     remove: (after) =>
-      `delete from ${target} t using ${keys} k where ${after} and ${among('deleted')} and ${sameKeySql(table, 'k', 't')}`,
+      `delete from ${target} t using ${keys} k
+        where ${after} and ${among('deleted')} and ${sameKeySql(table, 'k', 't')}`,
     update:
       replaces || set.length === 0
         ? null
@@ -193,7 +231,10 @@ function stepsOf(difference: Difference, replaces: boolean): Record<'remove' | '
  * A trigger of a user would change the restored rows, or repeat what it did when they were first written. Other
  * sessions never see it disabled: their writes wait for the commit. Returns the statements that enable it again.
  */
-async function disableUsersTriggers(client: pg.Client, differences: readonly Difference[]): Promise<string[]> {
+async function disableUsersTriggers(
+  client: pg.Client,
+  differences: readonly Difference[],
+): Promise<string[]> {
   const { rows } = await client.query<{ disable: string; enable: string }>(
     `select format('alter table %s disable trigger %I', g.tgrelid::regclass, g.tgname) as disable,
        format('alter table %s enable %s trigger %I', g.tgrelid::regclass,
@@ -202,7 +243,10 @@ async function disableUsersTriggers(client: pg.Client, differences: readonly Dif
        and ${isUsersTriggerSql} order by g.tgrelid, g.tgname`,
     [differences.map(({ live }) => tableSql(live.table))],
   );
-  await runAll(client, rows.map(({ disable }) => disable));
+  await runAll(
+    client,
+    rows.map(({ disable }) => disable),
+  );
   return rows.map(({ enable }) => enable);
 }
 

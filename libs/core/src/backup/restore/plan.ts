@@ -1,4 +1,4 @@
-/** Chooses the backup and the marks for a moment, and decides for each collection whether it is created or overwritten. */
+/** Chooses the backup and the marks for a moment, and decides which collections are created or overwritten. */
 import { twoNodes } from '../../cluster/topology/lease-names.ts';
 import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
 import { collectionNamed, presentNodes, type Topology } from '../../cluster/topology/topology.ts';

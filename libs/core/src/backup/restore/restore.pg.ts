@@ -466,7 +466,7 @@ function overwritten(name: string, all: readonly Difference[]): RestoredCollecti
   return { name, how: 'overwritten', ...counts };
 }
 
-/** The result of a job hides the message of a server. Here the operator needs it, as far as it has no values of rows. */
+/** The result of a job hides the message of a server. Here the operator needs it, unless it has values of rows. */
 async function explained<T>(node: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work();

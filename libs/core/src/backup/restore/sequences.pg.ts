@@ -35,7 +35,11 @@ export async function usedNumbers(
 }
 
 /** Moves by whole steps, so each node keeps its share of the numbers. Users may draw `margin` numbers meanwhile. */
-export async function advanceSequences(client: pg.Client, used: readonly UsedNumber[], margin: number): Promise<void> {
+export async function advanceSequences(
+  client: pg.Client,
+  used: readonly UsedNumber[],
+  margin: number,
+): Promise<void> {
   for (const { sequence, highest } of used)
     await client.query(
       `select setval(s.seqrelid, least(s.seqmax,

@@ -35,13 +35,21 @@ const isPrimaryKey = ({ kind, create }: TocEntry): boolean =>
 /** `leftOut` are the names of indexes that the caller builds itself. */
 export function originalScript(toc: Toc, leftOut: readonly string[]): TableScript {
   const { needed, table, rest } = split(toc);
-  const others = rest.filter((one) => !isPrimaryKey(one) && !(one.kind === 'INDEX' && leftOut.includes(one.tag)));
-  return { before: [...needed, table], primaryKey: rest.find(isPrimaryKey)?.create ?? undefined, after: statementsOf(others) };
+  const others = rest.filter(
+    (one) => !isPrimaryKey(one) && !(one.kind === 'INDEX' && leftOut.includes(one.tag)),
+  );
+  return {
+    before: [...needed, table],
+    primaryKey: rest.find(isPrimaryKey)?.create ?? undefined,
+    after: statementsOf(others),
+  };
 }
 
 const namePart = String.raw`(?:"(?:[^"]|"")+"|[^\s."]+)`;
 const creation = new RegExp(String.raw`^CREATE TABLE (${namePart}\.${namePart}) `);
-const indexHead = new RegExp(String.raw`^CREATE (?:UNIQUE )?INDEX ${namePart} ON ${namePart}\.${namePart} USING `);
+const indexHead = new RegExp(
+  String.raw`^CREATE (?:UNIQUE )?INDEX ${namePart} ON ${namePart}\.${namePart} USING `,
+);
 
 /**
  * The table as a copy, which may stand beside the original. It has the columns, the checks and the indexes, none of
@@ -57,6 +65,9 @@ export function copyScript(toc: Toc, name: string, leftOut: readonly string[]): 
   const indexes = rest
     .filter(({ kind, tag, create }) => kind === 'INDEX' && !leftOut.includes(tag) && indexHead.test(create!))
     // Further statements of the entry, such as `cluster on`, are about the original.
-    .map(({ create }) => create!.replace(indexHead, () => `CREATE INDEX ON ${name} USING `).split(';\n\nALTER ')[0]!);
+    .map(
+      ({ create }) =>
+        create!.replace(indexHead, () => `CREATE INDEX ON ${name} USING `).split(';\n\nALTER ')[0]!,
+    );
   return { before: [...needed, renamed], after: indexes };
 }

@@ -189,7 +189,11 @@ async function create(client: pg.Client, decided: Live, context: ReconcileContex
 }
 
 /** Returns true if a restore has loaded the tables of this collection here. Drops those of any other restore. */
-async function takeLoaded(client: pg.Client, decided: Live, { node, when }: ReconcileContext): Promise<boolean> {
+async function takeLoaded(
+  client: pg.Client,
+  decided: Live,
+  { node, when }: ReconcileContext,
+): Promise<boolean> {
   const { name, epoch, live } = decided;
   const loaded = await readLoaded(client, name);
   if (loaded !== null && loaded.restore === live.restore && loaded.epoch === epoch) {
