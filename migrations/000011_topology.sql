@@ -137,7 +137,7 @@ comment on column pgquorum.reconciled.problem is 'Why the next revision cannot b
 
 create view pgquorum.dump_obstacle as
 select format('role %I may not read all rows of table %I.%I', o.rolname, c.table_schema, c.table_name) as reason
-from pg_database d join pg_roles o on o.oid = d.datdba
+from pg_database d join pg_catalog.pg_roles o on o.oid = d.datdba
 cross join pgquorum.collection c left join pg_class r on r.oid = c.relation
 where d.datname = current_database() and (
   has_table_privilege(o.oid, r.oid, 'select') and has_schema_privilege(o.oid, r.relnamespace, 'usage') and (

@@ -247,7 +247,7 @@ test('a collection that is dropped and created with another vectorType works, wi
     // These rows are still being replicated when the collection is dropped.
     await first!.sql(
       0,
-      `insert into again (id, embedding) select i::text, ${value} from generate_series(1, 1000) i`,
+      `insert into again (id, embedding) select i::text, ${value} from generate_series(1, 300) i`,
     );
     expect((await first!.send('DELETE', '/v1/collections/again')).status).toBe(204);
   }

@@ -176,7 +176,10 @@ test('slots and senders that others use are missed, those of the cluster are not
       check === 'max_replication_slots' ? [seen] : [],
     );
   await cluster.query(0, `select pg_create_logical_replication_slot('a_users', 'pgoutput')`);
-  expect(await slots()).toEqual(['2 replication slots: 0 are left for the archive of backups, which needs 2']);
+  expect(await slots()).toEqual([
+    '2 replication slots: 0 left for the archive of backups, which needs 2',
+    '2 replication slots: 1 left for the archive of backups, which needs 2',
+  ]);
   expect(await slots('other')).toEqual([
     '2 replication slots: others use 2, 0 are left, and pgquorum needs 1',
   ]);

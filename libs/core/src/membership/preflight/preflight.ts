@@ -617,7 +617,7 @@ const room =
     if (left >= need)
       return [
         finding(inspection, check, 'warning', {
-          seen: `${max} ${what}: ${left - need} are left for the archive of backups, which needs ${ofArchives}`,
+          seen: `${max} ${what}: ${left - need} left for the archive of backups, which needs ${ofArchives}`,
           why: 'scheduled backups fail without them: each reads the changes until the next one has taken over',
           fix,
         }),
