@@ -182,6 +182,7 @@ test('slots and senders that others use are missed, those of the cluster are not
   ]);
   expect(await slots('other')).toEqual([
     '2 replication slots: others use 2, 0 are left, and pgquorum needs 1',
+    '2 replication slots: 0 left for the archive of backups, which needs 2',
   ]);
   expect(checks(await look(servers.nodes, 'other'))).toContain('identity');
   await cluster.query(0, `select pg_drop_replication_slot('a_users')`);
