@@ -3,8 +3,14 @@ import { execFileSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
-import { archiveFolder, fileName } from '#core/backup/archive/files.ts';
-import { archiveReach, listArchive, readArchive } from '#core/backup/archive/read.ts';
+import { archiveFolder, fileName, reachedName } from '#core/backup/archive/files.ts';
+import {
+  archiveReach,
+  checkArchive,
+  listArchive,
+  markBefore,
+  readArchive,
+} from '#core/backup/archive/read.ts';
 import { Frontier } from '#core/backup/archive/writer.pg.ts';
 import { manifestName } from '#core/backup/format/manifest.ts';
 import { dropCollection } from '#core/schema/create/change.pg.ts';
@@ -203,6 +209,21 @@ test('a node that lacks an archived commit, as after a restore, adds nothing to 
   archiving.start();
   expect(await archiving.untilEnded(backup)).toMatch(/the database was restored/);
   expect(await listArchive(backup)).toEqual(files);
+});
+
+test('the loss of the last files is found, although they leave no gap', async () => {
+  await using archiving = await Archiving.open();
+  const backup = await running(archiving);
+  await eventually('the end is stored', () =>
+    existsSync(join(archiving.folder, reachedName(backup.backup, 'n1'))),
+  );
+  await archiving.stop();
+  await checkArchive(backup);
+  rmSync(join(archiving.folder, archiveFolder(backup.backup, 'n1')), { recursive: true });
+  const missing = { code: 'backup_file_missing', detail: expect.stringContaining('the last files') };
+  await expect(checkArchive(backup)).rejects.toMatchObject(missing);
+  await expect(markBefore(backup, Infinity)).rejects.toMatchObject(missing);
+  expect(await markBefore(backup, Date.parse(backup.node.at))).toEqual((await archiveReach(backup)).first);
 });
 
 test('files that overlap give each row once', async () => {

@@ -101,6 +101,43 @@ test('attached tables come back with types, sequences and foreign keys, in a new
   expect(await shopRows(cluster)).toEqual(before);
 });
 
+test('a restore neither changes other tables nor converts values without saying so', async () => {
+  await using cluster = await foundTestCluster({ count: 1 });
+  using taking = new Taking(cluster);
+  await cluster.query(
+    0,
+    `create type mood as enum ('glad');
+     create table authors (id integer primary key, code text unique, fee numeric, mood mood)`,
+  );
+  await attach(cluster, 'authors', 'public.authors');
+  await cluster.query(0, `insert into authors values (1, 'a', 1.2345, 'glad')`);
+  await taking.backUp();
+  await cluster.query(
+    0,
+    `create table notes (author integer references authors on delete cascade,
+       code text references authors (code) on update cascade);
+     insert into authors values (2); update authors set code = 'b' where id = 1;
+     insert into notes values (2, null), (2, null), (1, 'b')`,
+  );
+  const refuses = (detail: RegExp, dryRun = false) =>
+    expect(restoreInto(cluster, taking, { dryRun })).rejects.toMatchObject({
+      code: 'restore_refused',
+      detail: expect.stringMatching(detail),
+    });
+  for (const dryRun of [true, false]) await refuses(/notes_author_fkey .* 2 rows of public.notes/, dryRun);
+  await cluster.query(0, 'update notes set author = 1');
+  await refuses(/notes_code_fkey .* 1 rows of public.notes/);
+  await cluster.query(0, `update notes set code = null; alter type mood rename value 'glad' to 'happy'`);
+  await refuses(/the column mood has now .* add the old one again/);
+  await cluster.query(0, `alter type mood add value 'glad'`);
+  await cluster.query(0, 'alter table authors alter fee type numeric(5, 1)');
+  expect((await restoreInto(cluster, taking)).warnings).toEqual([
+    expect.stringContaining('the column fee was numeric and is numeric(5,1) now'),
+  ]);
+  expect(await lines(cluster, 0, 'table authors')).toEqual(['(1,a,1.2,glad)']);
+  expect(await lines(cluster, 0, 'table notes')).toHaveLength(3);
+});
+
 test('parts are joined, with writes that were on their way, and spread over the new nodes', async () => {
   await using cluster = await foundTestCluster({ count: 3 });
   using taking = new Taking(cluster, { catchUpWithinMs: 0 });
@@ -240,7 +277,9 @@ test('columns that have changed and later models are reported, and the rest is r
      set local pgquorum.model = 'new'; update docs set embedding = '[2,2,2]' where id = 'b'`,
   );
   const { warnings } = await restoreInto(cluster, taking);
-  expect(warnings.join('\n')).toMatch(/no column added.*\n.*column gone.*\n.*1 rows are not restored/);
+  expect(warnings.join('\n')).toMatch(
+    /no column added.*\n.*column gone.*\n.*size was integer.*\n.*1 rows are not restored/,
+  );
   expect(
     await lines(cluster, 0, 'select id, size, added, rank from docs join pgquorum.version_docs using (id)'),
   ).toEqual(['(a,1,kept,1)', '(b,2,kept,2)', '(purged,1,default,1)']);

@@ -42,6 +42,12 @@ export interface ArchiveFile {
 
 export const archiveFolder = (backup: string, node: string): string => `${backup}/changes/${node}`;
 
+/**
+ * The last files of an archive leave no gap when they are lost. So this file, which lies outside of their folder, has
+ * the position at which the newest one ends.
+ */
+export const reachedName = (backup: string, node: string): string => `${backup}/reached-${node}`;
+
 const cursorText = ({ position, rows }: Cursor): string =>
   `${position.toString(16).padStart(16, '0')}.${String(rows).padStart(10, '0')}`;
 

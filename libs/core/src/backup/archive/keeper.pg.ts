@@ -21,7 +21,7 @@ import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { findManifest } from '../format/backups.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';
-import { archiveFolder } from './files.ts';
+import { archiveFolder, reachedName } from './files.ts';
 import { driftOf, marksSql, type ArchivedTable, type Marks } from './shape.pg.ts';
 import { archiveColumnsSql, archiveTablesSql, type ArchiveFacts } from './state.ts';
 import { ArchiveWriter, Frontier, type Checked } from './writer.pg.ts';
@@ -303,7 +303,10 @@ class KeptArchive {
       return this.#update('whole_at = $2, nodes = $3, in_parts = $4', wholeAt, nodes, inParts);
     }
     await this.#writing?.stop();
-    if (manifest === null) await target.removeFolder(archiveFolder(backup, name), { signal });
+    if (manifest === null) {
+      await target.remove(reachedName(backup, name), { signal });
+      await target.removeFolder(archiveFolder(backup, name), { signal });
+    }
     this.#isAbandoned = true;
   }
 

@@ -14,6 +14,7 @@ import {
   decodeEntries,
   isBefore,
   parseFileName,
+  reachedName,
   type ArchiveEntry,
   type ArchiveFile,
   type Chain,
@@ -35,7 +36,7 @@ export interface ArchiveReach {
   readonly first: Mark;
   /** The last mark that can be restored. */
   readonly last: Mark;
-  /** Describes a gap after `last`, if later files exist. */
+  /** Describes a gap after `last`, if later files exist or have existed. */
   readonly gap: string | null;
 }
 
@@ -60,13 +61,21 @@ export async function listArchive({
   return files;
 }
 
-const readChain = async (source: ArchiveSource): Promise<Chain> =>
-  chainOf(await listArchive(source), snapshotOf(source));
-
-const gapText = ({ target }: ArchiveSource, { end, afterGap }: Chain): string | null =>
-  afterGap &&
-  `the archive has a gap: a file before ${target.place}/${afterGap.name} is missing. This backup reaches only ` +
-    `to ${timeText(end.timeMs)}`;
+/** `gap` says what is missing after the end of the chain, or is null. */
+async function readChain(source: ArchiveSource): Promise<Chain & { readonly gap: string | null }> {
+  const { target, backup, node, signal } = source;
+  // The writer stores this after each file, so it is read before the files are listed.
+  const reached = String(await target.readWhole(reachedName(backup, node.name), { signal }));
+  const chain = chainOf(await listArchive(source), snapshotOf(source));
+  const reaches = `This backup reaches only to ${timeText(chain.end.timeMs)}`;
+  if (chain.afterGap !== null) {
+    const what = `a file before ${target.place}/${chain.afterGap.name} is missing`;
+    return { ...chain, gap: `the archive has a gap: ${what}. ${reaches}` };
+  }
+  if (!/^\d+$/.test(reached) || BigInt(reached) <= chain.end.position) return { ...chain, gap: null };
+  const folder = `${target.place}/${archiveFolder(backup, node.name)}`;
+  return { ...chain, gap: `the last files of the archive are missing in ${folder}. ${reaches}` };
+}
 
 const missing = (what: string): PgquorumError =>
   new PgquorumError(
@@ -77,7 +86,7 @@ const missing = (what: string): PgquorumError =>
 /** Lists the files, and reads none. A backup without an archive reaches only its snapshot. */
 export async function archiveReach(source: ArchiveSource): Promise<ArchiveReach> {
   const chain = await readChain(source);
-  return { first: snapshotOf(source), last: chain.end, gap: gapText(source, chain) };
+  return { first: snapshotOf(source), last: chain.end, gap: chain.gap };
 }
 
 /**
@@ -88,8 +97,7 @@ export async function markBefore(source: ArchiveSource, timeMs: number): Promise
   const chain = await readChain(source);
   const later = chain.files.findIndex((file) => file.timeMs > timeMs);
   if (later === -1) {
-    if (chain.afterGap !== null && timeMs > Math.ceil(chain.end.timeMs))
-      throw missing(gapText(source, chain)!);
+    if (chain.gap !== null && timeMs > Math.ceil(chain.end.timeMs)) throw missing(chain.gap);
     return chain.end;
   }
   const before = chain.files[later - 1];
@@ -123,7 +131,7 @@ export async function* readArchive(
     reached = file.to;
   }
   throw missing(
-    gapText(source, chain) ??
+    chain.gap ??
       `the archive in ${source.target.place}/${archiveFolder(source.backup, source.node.name)} lacks the file ` +
         `with the commit of ${timeText(mark.timeMs)}`,
   );
@@ -132,7 +140,7 @@ export async function* readArchive(
 /** Reads every file. Throws `backup_file_missing`, `backup_damaged` or `backup_key_missing`. */
 export async function checkArchive(source: ArchiveSource): Promise<{ files: number; last: Mark }> {
   const chain = await readChain(source);
-  if (chain.afterGap !== null) throw missing(gapText(source, chain)!);
+  if (chain.gap !== null) throw missing(chain.gap);
   for (const file of chain.files) for await (const _entries of readFile(source, file, file.to));
   return { files: chain.files.length, last: chain.end };
 }

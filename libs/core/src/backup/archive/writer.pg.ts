@@ -19,7 +19,15 @@ import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { manifestName } from '../format/manifest.ts';
 import type { BackupTarget } from '../targets/target.ts';
 import { RowDecoder } from './decoder.pg.ts';
-import { archiveFolder, chainOf, encodeEntry, fileName, type Cursor, type Mark } from './files.ts';
+import {
+  archiveFolder,
+  chainOf,
+  encodeEntry,
+  fileName,
+  reachedName,
+  type Cursor,
+  type Mark,
+} from './files.ts';
 import { listArchive } from './read.ts';
 import type { ArchivedTable } from './shape.pg.ts';
 
@@ -230,7 +238,14 @@ export class ArchiveWriter {
 
   async #flush(): Promise<void> {
     this.#writtenAtMs = performance.now();
-    if (await this.#writeCommitted(this.#options.signal)) await this.#store();
+    const { target, backup, node, signal } = this.#options;
+    if (await this.#writeCommitted(signal)) {
+      await this.#store();
+      await target.write(reachedName(backup, node.name), String(this.#written.position), {
+        signal,
+        plain: true,
+      });
+    }
     if (performance.now() - this.#checkedAtMs >= intervalsPerCheck * this.#options.intervalMs)
       await this.#check();
   }

@@ -37,7 +37,7 @@ export interface Difference extends Overwriting {
   readonly keys: string;
   readonly counts: RowCounts & { readonly rows: number };
   /** The columns that both sides have, each with its value in the staged row `r`. */
-  readonly columns: readonly (ExistingColumn & { readonly value: string })[];
+  readonly columns: readonly (ExistingColumn & { readonly value: string; readonly stagedType: string })[];
   /** Whether a row can be deleted and inserted again without any effect on other rows or columns. */
   readonly isReplaceable: boolean;
   readonly used: readonly UsedNumber[];
@@ -82,6 +82,13 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
     ...dropped.map(
       (column) => `${name}: the table no longer has the column ${column}, so it is not restored`,
     ),
+    ...columns
+      .filter(({ type, stagedType }) => type !== stagedType)
+      .map(
+        (column) =>
+          `${name}: the column ${column.name} was ${column.stagedType} and is ${column.type} now, so its values are ` +
+          'converted and may lose precision. A restore under another name has them as they were',
+      ),
     ...(kept > 0
       ? [`${name}: ${kept} rows are not restored, because their keys have a later embedding model now`]
       : []),
@@ -90,6 +97,61 @@ export async function findDifference(client: pg.Client, overwriting: Overwriting
   const used = counts.inserted > 0 ? await usedNumbers(client, tableNameOf(table), staged) : [];
   const isReplaceable = added.length === 0 && existing.referencedBy.length === 0;
   return { ...overwriting, keys, counts, columns, isReplaceable, used, warnings };
+}
+
+interface ActingKey {
+  readonly name: string;
+  readonly child: string;
+  readonly onDelete: boolean;
+  readonly onUpdate: boolean;
+  readonly pairs: readonly (readonly [child: string, parent: string])[];
+}
+
+/** The foreign keys with an action that refer to table $1, from other tables than those in $2. */
+const actingKeysSql = `select k.conname as name, k.conrelid::regclass::text as child,
+    k.confdeltype in ('c', 'n', 'd') as "onDelete", k.confupdtype in ('c', 'n', 'd') as "onUpdate",
+    (select json_agg(json_build_array(c.attname, p.attname)) from unnest(k.conkey, k.confkey) u(child, parent)
+      join pg_attribute c on c.attrelid = k.conrelid and c.attnum = u.child
+      join pg_attribute p on p.attrelid = k.confrelid and p.attnum = u.parent) as pairs
+  from pg_constraint k where k.contype = 'f' and k.conparentid = 0 and k.confrelid = $1::regclass
+    and k.conrelid <> all($2::text[]::regclass[]) order by 2, 1`;
+
+/** Throws if a foreign key would delete or change rows of a table that is not restored. No backup may have them. */
+export async function refuseSideEffects(client: pg.Client, all: readonly Difference[]): Promise<void> {
+  const restored = all.map(({ live }) => tableSql(live.table));
+  for (const difference of all) {
+    const { live } = difference;
+    const { rows: keys } = await client.query<ActingKey>(actingKeysSql, [tableSql(live.table), restored]);
+    for (const key of keys) {
+      const rows = await countAffected(client, difference, key);
+      if (rows > 0)
+        throw new PgquorumError(
+          'restore_refused',
+          `restoring ${live.name} would make the foreign key ${key.name} delete or change ${rows} rows of ` +
+            `${key.child}. Restore that table too, or change these rows first, or restore under another name`,
+        );
+    }
+  }
+}
+
+async function countAffected(client: pg.Client, difference: Difference, key: ActingKey): Promise<number> {
+  const { live, stage, keys, counts, columns } = difference;
+  const { table } = live;
+  const changes = columns
+    .filter((one) => isSet(difference, one) && key.pairs.some(([, parent]) => parent === one.name))
+    .map(({ name, value }) => `t.${quoteName(name)} is distinct from ${value}`);
+  const causes = [
+    ...(key.onDelete && counts.deleted > 0 ? [`k.__step = 'deleted'`] : []),
+    ...(key.onUpdate && counts.updated > 0 ? changes.map((one) => `k.__step = 'updated' and ${one}`) : []),
+  ];
+  if (causes.length === 0) return 0;
+  const refers = key.pairs.map(([child, parent]) => `c.${quoteName(child)} = t.${quoteName(parent)}`);
+  const { rows } = await client.query<{ rows: number }>(
+    `select count(*)::float8 as rows from ${keys} k join ${tableSql(table)} t on ${sameKeySql(table, 't', 'k')}
+       left join ${stage.rows} r on ${sameKeySql(table, 'r', 'k')} join ${key.child} c on ${refers.join(' and ')}
+     where ${causes.join(' or ')}`,
+  );
+  return rows[0]!.rows;
 }
 
 async function commonColumns(
@@ -107,6 +169,7 @@ async function commonColumns(
     if (staged === undefined || column.generated !== '') return [];
     return {
       ...column,
+      stagedType: staged.type,
       value: `r.${quoteName(column.name)}${staged.type === column.type ? '' : `::text::${column.type}`}`,
     };
   });

@@ -38,7 +38,7 @@ import {
   type Creation,
 } from './create.pg.ts';
 import { takeNumbersAbove } from './numbers.pg.ts';
-import { findDifference, writeDifferences, type Difference } from './overwrite.pg.ts';
+import { findDifference, refuseSideEffects, writeDifferences, type Difference } from './overwrite.pg.ts';
 import { planRestore, timeText } from './plan.ts';
 import type {
   PlannedCollection,
@@ -369,6 +369,7 @@ class Restore {
           await findDifference(client, { source: sources[at]!, live, shards, stage: stages[at]! }),
         );
       }
+      await refuseSideEffects(client, differences);
       return differences;
     };
     const options = { settings: loadSettings };
@@ -486,7 +487,17 @@ async function explained<T>(node: string, work: () => Promise<T>): Promise<T> {
     )
       throw jobWaits(`a shard has left node ${node} during the restore`, cause);
     if (classifySqlState(sqlstate) === 'retry') throw cause;
-    const { constraint } = cause as { constraint?: string };
+    const { constraint, where = '' } = cause as { constraint?: string; where?: string };
+    if (hasCondition(cause, 'any_data_exception')) {
+      const column = /^COPY [^,]+, line \d+, column ([^:]+):/.exec(where)?.[1];
+      throw new PgquorumError(
+        'restore_refused',
+        `${node}: a value in the backup does not fit the type that ${column ? `the column ${column}` : 'its column'} ` +
+          `has now (SQLSTATE ${sqlstate}). If the value of an enum was renamed, add the old one again. If the ` +
+          'column has another type, restore under another name',
+        { cause },
+      );
+    }
     const which = constraint === undefined ? '' : `, because of the constraint ${constraint}`;
     throw new PgquorumError('restore_refused', `${failedOn(node, cause)}${which}`, { cause });
   }
