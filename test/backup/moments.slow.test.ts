@@ -28,6 +28,8 @@ const counters = ['c0', 'c1', 'c2', 'c3'];
 interface Written {
   readonly id: string;
   readonly counter: string;
+  /** The operations on that counter that the node had seen, with this one. */
+  readonly seen: Readonly<Record<string, number>>;
   readonly version: {
     readonly key: string;
     readonly hlc: string;
@@ -57,10 +59,14 @@ async function writeRound(clients: readonly pg.Client[], round: number): Promise
         `select id as key, hlc::text, origin, counter::float8, clock, deleted from pgquorum.version_docs where id = $1`,
         [key],
       );
+      const counted = await client.query<Pick<Written, 'seen'>>(
+        'select coalesce(seen, clock) as seen from pgquorum.version_likes where id = $1',
+        [counter],
+      );
       ready[place]!.resolve();
       await Promise.all(ready.map(({ promise }) => promise));
       await client.query('commit');
-      return [{ id, counter, version: rows[0]! }];
+      return [{ id, counter, seen: counted.rows[0]!.seen, version: rows[0]! }];
     } catch (cause) {
       ready[place]!.resolve();
       // A deadlock with replication.
@@ -97,10 +103,14 @@ async function commitsOf(scene: Scene, place: number): Promise<Commit[]> {
   return commits;
 }
 
-function expectedState(written: readonly Written[]): string[] {
+/** `written` are the transactions before the moment. A change of a counter also brings the increments it has seen. */
+function expectedState(written: readonly Written[], all: readonly Written[]): string[] {
   const lines = written.map(({ id }) => `ledger tx-${id}.`);
+  const arrived = all.filter(({ counter, seen, version: { origin } }) =>
+    written.some((one) => one.counter === counter && one.seen[origin]! >= seen[origin]!),
+  );
   for (const id of counters)
-    lines.push(`counter ${id} ${written.filter(({ counter }) => counter === id).length}`);
+    lines.push(`counter ${id} ${arrived.filter(({ counter }) => counter === id).length}`);
   for (const [key, writes] of Map.groupBy(written, ({ version }) => version.key)) {
     const [winner, ...losers] = writes
       .filter(
@@ -250,7 +260,12 @@ test.each([
       const { reached } = await restore({ backup, to: new Date(timeMs).toISOString() }, place);
       expect(Date.parse(reached)).toBeLessThanOrEqual(timeMs);
       const state = await restoredState(fresh);
-      expect(state).toEqual(expectedState(written.filter(({ id }) => ids.has(id))));
+      expect(state).toEqual(
+        expectedState(
+          written.filter(({ id }) => ids.has(id)),
+          written,
+        ),
+      );
       states.add(state.join('\n'));
     }
     expect(states.size).toBeGreaterThan(1);
