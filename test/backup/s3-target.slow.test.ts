@@ -1,11 +1,13 @@
 /** Backup targets in a real S3 server, which the SDK finds by its usual variables and files. */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { randomBytes, randomUUID } from 'node:crypto';
-import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { copyFileSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
 import { GetObjectCommand, ListMultipartUploadsCommand, ListPartsCommand } from '@aws-sdk/client-s3';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from '@jest/globals';
+import { archiveReach } from '#core/backup/archive/read.ts';
+import { readManifest } from '#core/backup/format/backups.ts';
 import { BucketStorage, connectS3 } from '#core/backup/targets/bucket.s3.ts';
 import { holdBackup } from '#core/backup/targets/hold.ts';
 import { openTarget } from '#core/backup/targets/open.ts';
@@ -14,6 +16,8 @@ import { FaultProxy } from '#embedded/fault-proxy.ts';
 import { s3Available, S3Server } from '#testing/server.s3.ts';
 import { eventually } from '#testing/wait.ts';
 import { Scene, type JobBody } from '../membership/scene.ts';
+import { nowMsSql } from './archiving.ts';
+import { archiveEnv, scheduleOn } from './scheduling.ts';
 import { pgBin } from './taking.ts';
 import {
   inFuture,
@@ -265,4 +269,43 @@ function cutsEvery(bytes: number, times: number) {
       expect((await verify()).error).toEqual(failure('backup_file_missing'));
     },
   );
+
+  test('a new cluster is restored from an encrypted backup and its archive, but only with the right key', async () => {
+    using home = temporaryFolder();
+    using other = temporaryFolder();
+    const [key, wrongKey] = [await newKey(home.path), await newKey(other.path)];
+    const target = await open();
+    const start = async (env: Readonly<Record<string, string>>): Promise<Scene> => {
+      const all = { ...archiveEnv(target.place), ...env };
+      const scene = await Scene.start({ log: 'wal', databases: 1, members: 1, env: all });
+      scene.replicator.start();
+      return scene;
+    };
+    {
+      await using lost = await start({ PGQUORUM_BACKUP_RECIPIENTS: key.recipient });
+      await lost.call('PUT', '/v1/collections/docs', { dimension: 3, shards: 4 });
+      await lost.query(0, `insert into docs (id) values ('dumped'), ('deleted')`);
+      const backup = await scheduleOn(lost);
+      await lost.query(0, `insert into docs (id) values ('archived'); delete from docs where id = 'deleted'`);
+      const { ms } = (await lost.query<{ ms: number }>(0, nowMsSql))[0]!;
+      const node = (await readManifest(target, backup)).nodes[0]!;
+      await eventually(
+        'the archive has the changes',
+        async () => (await archiveReach({ target, backup, node })).last.timeMs > ms,
+      );
+    }
+    const identity = join(home.path, 'given.key');
+    copyFileSync(wrongKey.file, identity);
+    await using scene = await start({ PGQUORUM_BACKUP_IDENTITY_FILE: identity });
+    const restore = async () =>
+      scene.finished((await scene.call<{ job: JobBody }>('POST', '/v1/restores', {})).job.id);
+    expect((await restore()).error).toMatchObject({ code: 'backup_key_missing' });
+    expect(await scene.query(0, 'select from pgquorum.collection')).toEqual([]);
+    copyFileSync(key.file, identity);
+    expect(await restore()).toMatchObject({ state: 'done' });
+    expect(await scene.query(0, 'select id from docs order by id')).toEqual([
+      { id: 'archived' },
+      { id: 'dumped' },
+    ]);
+  });
 });

@@ -90,7 +90,9 @@ export class RowDecoder {
       const key = `${named} ${value.toString('hex')}`;
       if (this.#names.size > namesMax) this.#names.clear();
       if (!this.#names.has(key)) {
-        const { rows } = await this.#client.query<{ name: string }>(`select $1::${named}::text as name`, [value]);
+        const { rows } = await this.#client.query<{ name: string }>(`select $1::${named}::text as name`, [
+          value,
+        ]);
         this.#names.set(key, Buffer.from(rows[0]!.name, 'utf8'));
       }
       values[at] = this.#names.get(key);
@@ -99,6 +101,7 @@ export class RowDecoder {
 }
 
 function isOwnTombstone({ columns }: TableImage, values: readonly (Buffer | null | undefined)[]): boolean {
-  const isSet = (column: string): boolean => values[columns.findIndex(({ name }) => name === column)]?.[0] === 1;
+  const isSet = (column: string): boolean =>
+    values[columns.findIndex(({ name }) => name === column)]?.[0] === 1;
   return isSet('deleted') && !isSet('applied');
 }
