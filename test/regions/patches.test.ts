@@ -122,15 +122,30 @@ test('a vector that a trigger has changed along with the metadata is sent', asyn
   await expectAlike();
 });
 
-test('a replica with a concurrent vector keeps both rows whole', async () => {
-  const [home, other] = await put('both-sides', 1);
-  await cluster.query(
+/** Writes a vector on the other node, and then patches the metadata. Returns where that vector is afterwards. */
+async function patchBesideVector(id: string): Promise<string[]> {
+  const [home, other] = await put(id, 1);
+  await cluster.query(other, `update docs set embedding = array_fill(7, array[${dimension}]) where id = $1`, [
+    id,
+  ]);
+  await patch(id, ofMetadata(1));
+  const sql = 'select md5(t::text) from docs t where id = $1';
+  expect(await cluster.query(other, sql, [id])).toEqual(await cluster.query(home, sql, [id]));
+  const found = await cluster.query<{ place: string }>(
     other,
-    `update docs set embedding = array_fill(7, array[${dimension}]) where id = 'both-sides'`,
+    `select 'row' as place from docs where id = $1 and embedding::text like '[7,7,%'
+     union all select 'loser' from pgquorum.conflict
+     where key = $1 and state = 'open' and loser_row ->> 'embedding' like '[7,7,%'`,
+    [id],
   );
-  await patch('both-sides', ofMetadata(1));
-  const sql = `select md5(t::text) from docs t where id = 'both-sides'`;
-  expect(await cluster.query(other, sql)).toEqual(await cluster.query(home, sql));
-  const losers = `select loser_row ->> 'embedding' like '[7,7,%' as whole from pgquorum.conflict where state = 'open'`;
-  expect(await cluster.query(other, losers)).toEqual([{ whole: true }]);
+  return found.map(({ place }) => place);
+}
+
+test('a replica with a concurrent vector keeps both rows whole', async () => {
+  // Shortly after the gateway has found a node, a patch catches up first. It builds on the vector, without a conflict.
+  for (let turn = 0; ; turn++) {
+    const places = await patchBesideVector(`both-sides-${turn}`);
+    expect(places).toHaveLength(1);
+    if (places[0] === 'loser') return;
+  }
 });

@@ -23,7 +23,7 @@ import type { BackupTarget, Content } from '../targets/target.ts';
 import { countOpenConflicts, readPart, shapeOf, Tally } from './copy-table.pg.ts';
 import type { NodeSnapshot } from './snapshot.pg.ts';
 
-/** What one snapshot has of a collection. */
+/** A collection, as one snapshot sees it. */
 interface Holding {
   readonly snapshot: NodeSnapshot;
   /** The shards of which the node is a replica. */

@@ -1,4 +1,4 @@
-/** What must hold on a node before pgquorum is uninstalled. Each check throws `uninstall_refused` with a remedy. */
+/** The checks of a node before pgquorum is uninstalled. Each throws `uninstall_refused` with a remedy. */
 import type pg from 'pg';
 import type { Session } from '../../postgres/sessions.pg.ts';
 import { loadMigrations } from '../../postgres/migrate.pg.ts';
