@@ -45,7 +45,7 @@ const snapshotOf = ({ node }: ArchiveSource): Mark => ({
   timeMs: Date.parse(node.at),
 });
 
-const timeText = (timeMs: number): string => new Date(Math.ceil(timeMs)).toISOString();
+export const timeText = (timeMs: number): string => new Date(Math.ceil(timeMs)).toISOString();
 
 export async function listArchive({
   target,

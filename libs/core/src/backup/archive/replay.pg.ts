@@ -30,16 +30,12 @@ const heldBytesMax = 8 * 1024 * 1024;
 /** Approximate memory of a row, without its values. */
 const rowBytes = 600;
 
-/**
- * Changes of other collections are skipped. After an error the tables are in no defined state. `onMark` reports the
- * progress.
- */
+/** Changes of other collections are skipped. After an error the tables are in no defined state. */
 export async function replayArchive(
   client: pg.Client,
   source: ArchiveSource,
   mark: Mark,
   collections: readonly ReplayTables[],
-  onMark?: (reached: Mark) => void,
 ): Promise<void> {
   const byLabel = new Map<string, TableReplay>();
   for (const { collection, keyColumns, rows, versions, conflicts } of collections) {
@@ -54,8 +50,8 @@ export async function replayArchive(
   };
   for await (const entries of readArchive(source, mark))
     for (const entry of entries) {
-      if (entry.kind === 'commit') onMark?.(entry.mark);
-      else heldBytes += byLabel.get(labelOf(entry.row))?.add(entry.row, entry.formerKey) ?? 0;
+      if (entry.kind !== 'commit')
+        heldBytes += byLabel.get(labelOf(entry.row))?.add(entry.row, entry.formerKey) ?? 0;
       if (heldBytes > heldBytesMax) await flush();
     }
   await flush();

@@ -2,6 +2,7 @@
  * Looks after the archives of all nodes for the schedule. It says when only a new backup can keep the archive going,
  * and tells older archives when a newer one has taken over.
  */
+import type pg from 'pg';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Settings } from '../../platform/config/settings.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
@@ -111,7 +112,7 @@ export class ArchiveWatch {
     if (at === -1) return;
     for (const { node, slot, untilMs } of all.slice(at + 1).flatMap(({ parts }) => parts))
       if (untilMs === null)
-        await this.#on(node, (client) =>
+        await tryOnNode(this.#options.sessions, node, (client) =>
           client.query('update pgquorum.archive set until_at = $2 where slot = $1', [
             slot,
             new Date(all[at]!.wholeMs!),
@@ -125,31 +126,34 @@ export class ArchiveWatch {
     for (const archive of all.flatMap(({ parts }) => parts)) {
       const reason = archive.isRead ? null : overBudget(archive, settings.archiveWalBytesMax);
       if (reason !== null)
-        await this.#on(archive.node, (client) => endArchive(client, archive, reason, logger));
+        await tryOnNode(this.#options.sessions, archive.node, (client) =>
+          endArchive(client, archive, reason, logger),
+        );
     }
   }
 
   async #survey(name: string): Promise<Surveyed> {
-    const found = await this.#on(name, (client) =>
+    const found = await tryOnNode(this.#options.sessions, name, (client) =>
       client.query<Omit<Surveyed, 'name'>>(surveySql, [this.#options.settings.failureTimeoutMs]),
     );
     return { name, isJoining: false, isSilent: true, archives: null, ...found?.rows[0] };
   }
-
-  /** Returns null if the node does not answer or cannot write. */
-  async #on<T>(node: string, work: (client: Client) => Promise<T>): Promise<T | null> {
-    const { sessions } = this.#options;
-    try {
-      return await work(await sessions.on(node));
-    } catch (cause) {
-      if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
-      await sessions.close(node);
-      return null;
-    }
-  }
 }
 
-type Client = Parameters<typeof endArchive>[0];
+/** Returns null if the node does not answer or cannot write. Such a node must not stop the schedule. */
+export async function tryOnNode<T>(
+  sessions: Sessions<ClusterNode>,
+  node: string,
+  work: (client: pg.Client) => Promise<T>,
+): Promise<T | null> {
+  try {
+    return await work(await sessions.on(node));
+  } catch (cause) {
+    if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
+    await sessions.close(node);
+    return null;
+  }
+}
 
 /** A target that fails is no reason, because a new backup would meet the same target. */
 function whyStalled(newest: BackupArchive | undefined, nodes: readonly Surveyed[]): string | null {

@@ -7,7 +7,7 @@ import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
-import { archiveReach, markBefore } from '../archive/read.ts';
+import { archiveReach, markBefore, timeText } from '../archive/read.ts';
 import { listBackups, readManifest } from '../format/backups.ts';
 import type { BackupCollection, BackupNode, Manifest } from '../format/manifest.ts';
 import type { BackupTarget } from '../targets/target.ts';
@@ -35,8 +35,6 @@ interface Candidate {
 
 /** An archive that is being written is at most this far behind. */
 const archiveLagMs = 90_000;
-
-export const timeText = (timeMs: number): string => new Date(Math.ceil(timeMs)).toISOString();
 
 export async function planRestore(request: RestoreRequest, planning: Planning): Promise<RestorePlan> {
   const { topology } = planning;

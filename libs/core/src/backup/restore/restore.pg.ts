@@ -21,7 +21,7 @@ import { begin, dryRun, transactionWith } from '../../postgres/transaction.pg.ts
 import { CopyRefused } from '../../replication/apply/target/outcomes.ts';
 import { markNow, waitForCatchUp } from '../../replication/verify/catch-up.pg.ts';
 import { failedOn, withNodes, type OpenNode } from '../../schema/ddl/nodes.pg.ts';
-import { readArchive } from '../archive/read.ts';
+import { readArchive, timeText } from '../archive/read.ts';
 import { readManifest } from '../format/backups.ts';
 import type { BackupCollection, Manifest } from '../format/manifest.ts';
 import { holdBackup } from '../targets/hold.ts';
@@ -39,7 +39,7 @@ import {
 } from './create.pg.ts';
 import { takeNumbersAbove } from './numbers.pg.ts';
 import { findDifference, refuseSideEffects, writeDifferences, type Difference } from './overwrite.pg.ts';
-import { planRestore, timeText } from './plan.ts';
+import { planRestore } from './plan.ts';
 import type {
   PlannedCollection,
   RestoreCheckpoint,

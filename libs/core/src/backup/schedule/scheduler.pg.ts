@@ -32,10 +32,8 @@ import { every, type Schedule } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
-import { isUnreachable } from '../../postgres/sqlstate.ts';
-import { isWriteRefused } from '../../postgres/unwritable.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
-import { ArchiveWatch, type WatchOptions } from '../archive/watch.pg.ts';
+import { ArchiveWatch, tryOnNode, type WatchOptions } from '../archive/watch.pg.ts';
 import { markCounted, removeExpired, removeLeftovers } from '../retention/retention.ts';
 import { backupJob, type BackupResult } from '../take/backup-job.ts';
 import { openTarget, type TargetSettings } from '../targets/open.ts';
@@ -172,7 +170,7 @@ class Scheduler {
   async #follow(schedule: BackupSchedule): Promise<void> {
     const { running: run, failure } = this.#runs;
     if (run === null) return;
-    const job = await this.#on(run.node, async (home) => {
+    const job = await tryOnNode(this.#sessions, run.node, async (home) => {
       const stored = await readJob(home, run.job);
       return stored ?? startJob(home, requestOf(run, schedule), run.job);
     });
@@ -230,7 +228,7 @@ class Scheduler {
   }
 
   async #cancel(run: BackupRun): Promise<void> {
-    await this.#on(run.node, (home) => cancelJob(home, run.job)).catch((cause: unknown) => {
+    await tryOnNode(this.#sessions, run.node, (home) => cancelJob(home, run.job)).catch((cause: unknown) => {
       if (!isPgquorumError(cause) || !['job_finished', 'job_irrevocable'].includes(cause.code)) throw cause;
     });
   }
@@ -262,17 +260,6 @@ class Scheduler {
       });
   }
 
-  /** Returns null if the node does not answer or cannot write. Such a node must not stop the schedule. */
-  async #on<T>(node: string, work: (client: Client) => Promise<T>): Promise<T | null> {
-    try {
-      return await work(await this.#sessions.on(node));
-    } catch (cause) {
-      if (!isUnreachable(cause) && !isWriteRefused(cause)) throw cause;
-      await this.#sessions.close(node);
-      return null;
-    }
-  }
-
   async #store(changes: Partial<BackupRuns> | null): Promise<void> {
     this.#signal.throwIfAborted();
     const revision = this.#topology.settings.get(backupRunsSetting)?.revision ?? 0;
@@ -288,13 +275,11 @@ class Scheduler {
     // A stream has the events of one node.
     await Promise.all(
       nodes.map(({ name }) =>
-        this.#on(name, (client) => emitEvent(client, 'backup', { happened, ...about })),
+        tryOnNode(this.#sessions, name, (client) => emitEvent(client, 'backup', { happened, ...about })),
       ),
     );
   }
 }
-
-type Client = Parameters<typeof readJob>[0];
 
 const logLines: Readonly<Record<BackupHappening, string>> = {
   started: 'started a scheduled backup',
