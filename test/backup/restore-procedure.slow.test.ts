@@ -115,8 +115,9 @@ test('all nodes are destroyed, and the commands of the page bring back what was 
     expect(await lines(node, versionsSql)).toEqual(lostVersions);
     const numbers = `select from pgquorum.member where not retired and number <= ${lost.highest}`;
     expect(await lines(node, numbers)).toEqual([]);
-    await scene.query(node, `update docs set embedding = '[3,3,3]' where id = $1`, [`k${node + 2}`]);
   }
+  for (const node of [0, 1, 2])
+    await scene.query(node, `update docs set embedding = '[3,3,3]' where id = $1`, [`k${node + 2}`]);
   await scene.converged([0, 1, 2], 'docs');
   expect(await lines(0, `select from pgquorum.version_docs where origin > ${lost.highest}`)).toHaveLength(3);
   expect(await lines(0, 'select from pgquorum.conflict')).toEqual([]);
