@@ -1313,6 +1313,21 @@ export interface HealthProblem {
   readonly why: string;
   /** Tells the operator the next step. */
   readonly next: string;
+  /** The steps that a command can take. The first one never destroys. */
+  readonly actions: readonly HealthAction[];
+}
+
+export interface HealthAction {
+  /** The text for a button. */
+  readonly label: string;
+  /** A line for a POSIX shell. */
+  readonly command: string;
+  /** The id of the operation that does the same, if one call does. */
+  readonly operation?: string;
+  /** The parameters and the fields of the body of that operation, in one object. */
+  readonly input?: Readonly<Record<string, unknown>>;
+  /** The step can lose data or decisions. Ask before you take it. */
+  readonly destroys: boolean;
 }
 
 export interface ArchiveStatus {

@@ -157,7 +157,7 @@ test('rows that differ although nothing is on its way refuse a detach', async ()
   await cluster.caughtUp();
   await cluster.query(1, `begin; set local pgquorum.apply = 'on'; update unlike set word = 'other'; commit`);
   await expect(detach('unlike')).rejects.toMatchObject({
-    ...refusal('rows', /1 row differs.*POST \/v1\/verify/),
+    ...refusal('rows', /1 row differs.*pgquorum verify/),
     extra: { reason: 'rows', keys: ['7'] },
   });
   await cluster.query(2, 'alter table unlike add extra text');

@@ -267,14 +267,14 @@ const verified = async (body: object): Promise<void> => {
 test('a dead letter is one problem, also after a verification, and ends with its replay', async () => {
   await asSuper(`alter table docs add constraint only_here check (id <> 'dead')`);
   await gateway.sql(0, `insert into docs (id) values ('dead')`);
-  await followAdvice(gateway, { code: 'dead_letters', node: 'n2' }, async ({ says, call }) => {
+  await followAdvice(gateway, { code: 'dead_letters', node: 'n2' }, async ({ call }) => {
     await verified({ collection: 'docs' });
     expect(await codes()).not.toContain('nodes_differ');
-    const { items } = (await gateway.send('GET', says(/GET (\S+),/))).body as {
+    const { items } = (await call(/dead-letters list/)).body as {
       items: { id: string; message: string }[];
     };
     await asSuper(`alter table docs drop constraint ${/constraint "(\w+)"/.exec(items[0]!.message)![1]}`);
-    await call({ '{id}': items[0]!.id });
+    await call();
   });
   await verified({ collection: 'docs' });
 });
@@ -302,7 +302,7 @@ test.each([
     const metrics = (await gateway.send('GET', '/metrics')).body as string;
     expect(metricIn(metrics, 'pgquorum_problems', { code: 'nodes_differ' })).toBe(1);
     expect(metricIn(metrics, 'pgquorum_health', { status: 'healthy' })).toBe(0);
-    await call({ '<node>': 'n1' });
+    await call(deep ? /prefer:n1/ : undefined);
   });
   expect(await gateway.sql(1, `select from docs where id = 'lost'`)).toHaveLength(1);
 });

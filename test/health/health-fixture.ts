@@ -1,5 +1,7 @@
 /** Waits for what the health of a gateway says, and follows its advice. */
 import { expect } from '@jest/globals';
+import { allOperations } from '#api/catalog.ts';
+import type { Action } from '#core/platform/errors/actions.ts';
 import type { Health, HealthProblem } from '#core/health/problems/problem.ts';
 import { eventually } from '#testing/wait.ts';
 import type { Answer, TestGateway } from '../support/gateway-fixture.ts';
@@ -35,8 +37,25 @@ export const untilProblem = (gateway: Asked, fields: Fields): Promise<HealthProb
 export interface Advice extends HealthProblem {
   /** The part of `next` that matches, or its first group. Fails if `next` does not say this. */
   readonly says: (pattern: RegExp) => string;
-  /** Sends the first call in `next` that changes something, after replacing placeholders. Fails if it is refused. */
-  readonly call: (placeholders?: Readonly<Record<string, string>>) => Promise<Answer>;
+  /**
+   * Sends the call of an action: of the one whose command matches, or of the first one in `next` that changes
+   * something. Fails if there is none, or if the call is refused.
+   */
+  readonly call: (command?: RegExp) => Promise<Answer>;
+}
+
+const operationOf = ({ operation }: Action) => allOperations.find(({ id }) => id === operation);
+
+async function send(gateway: Asked, action: Action): Promise<Answer> {
+  const { method, path, params, body } = operationOf(action)!;
+  const input = action.input as Record<string, string>;
+  const rest = Object.entries(input).filter(([name]) => !(name in (params?.shape ?? {})));
+  const url = path.replaceAll(/\{(\w+)\}/g, (_, name: string) => encodeURIComponent(input[name]!));
+  const answer = await (body === undefined
+    ? gateway.send(method.toUpperCase(), `${url}?${new URLSearchParams(rest).toString()}`)
+    : gateway.send(method.toUpperCase(), url, { body: Object.fromEntries(rest) }));
+  if (answer.status >= 300) throw new Error(`${action.command} was refused: ${JSON.stringify(answer.body)}`);
+  return answer;
 }
 
 /**
@@ -54,17 +73,19 @@ export async function followAdvice(
     const [whole, group] = pattern.exec(problem.next)!;
     return group ?? whole;
   };
-  const call: Advice['call'] = async (placeholders = {}) => {
-    const text = Object.entries(placeholders).reduce(
-      (filled, [placeholder, value]) => filled.replaceAll(placeholder, value),
-      says(/(?:POST|PUT|PATCH|DELETE) \/v1\/[^\s,;]+(?: \{".*?\})?/),
-    );
-    const [method, path, ...json] = text.split(' ');
-    const body: unknown = json.length === 0 ? undefined : JSON.parse(json.join(' '));
-    const answer = await gateway.send(method!, path!, { body });
-    if (answer.status >= 300) throw new Error(`${text} was refused: ${JSON.stringify(answer.body)}`);
-    return answer;
+  const call: Advice['call'] = (pattern) => {
+    const placeOf = ({ command }: Action): number => problem.next.indexOf(command);
+    const [action] =
+      pattern === undefined
+        ? problem.actions
+            .filter((one) => placeOf(one) >= 0 && (operationOf(one)?.method ?? 'get') !== 'get')
+            .toSorted((a, b) => placeOf(a) - placeOf(b))
+        : problem.actions.filter(({ command }) => pattern.test(command));
+    if (action === undefined) throw new Error(`no such action: ${JSON.stringify(problem)}`);
+    return send(gateway, action);
   };
+  expect(problem.next).not.toContain('/v1/');
+  expect(problem.actions[0]).toMatchObject({ destroys: false });
   await follow({ ...problem, says, call });
   // The same problem with another cause has not ended.
   const { cause: _cause, what: _what, why: _why, next: _next, since: _since, ...about } = fields;

@@ -31,6 +31,21 @@ export const node = z
     primaryOf: z.int().nullable(),
   })
   .meta({ id: 'Node' });
+const action = z
+  .object({
+    label: z.string().describe('The text for a button.'),
+    command: z.string().describe('A line for a POSIX shell.'),
+    operation: z
+      .string()
+      .optional()
+      .describe('The id of the operation that does the same, if one call does.'),
+    input: z
+      .record(z.string(), z.unknown())
+      .optional()
+      .describe('The parameters and the fields of the body of that operation, in one object.'),
+    destroys: z.boolean().describe('The step can lose data or decisions. Ask before you take it.'),
+  })
+  .meta({ id: 'HealthAction' });
 const healthProblem = z
   .object({
     code: z.enum(problemCodes),
@@ -45,6 +60,7 @@ const healthProblem = z
     cause: z.enum(causes).describe('The kind of cause, for programs.'),
     why: z.string().describe('The cause, for people.'),
     next: z.string().describe('Tells the operator the next step.'),
+    actions: z.array(action).describe('The steps that a command can take. The first one never destroys.'),
   })
   .meta({ id: 'HealthProblem' });
 export const health = shows<Health>()(

@@ -1,5 +1,6 @@
 import { expect, test } from '@jest/globals';
 import { parseGrants, Rights } from '#core/platform/access/rights.ts';
+import { actions } from '#core/platform/errors/actions.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
 import { TopologyGate } from './topology-gate.ts';
@@ -31,6 +32,13 @@ test('fields that name nodes are left out, wherever answers have them, and texts
     problems: ['(hidden) to (hidden): paused', 'node n10 is none'],
   });
   expect(gate.show(answer, as('topology:read'))).toBe(answer);
+});
+
+test('actions that name a node are left out, and a harmless one remains', () => {
+  const naming = [actions.replay('n1.7'), actions.prefer('docs', 'n-2'), actions.declareLost('n1')];
+  const shown = (...more: object[]) => gate.show({ problems: [{ actions: [...naming, ...more] }] }, blind);
+  expect(shown(actions.lag())).toEqual({ problems: [{ actions: [actions.lag()] }] });
+  expect(shown(actions.resume())).toEqual({ problems: [{ actions: [actions.status(), actions.resume()] }] });
 });
 
 test('a problem of the cluster keeps its code and cause, and names no node', () => {

@@ -3,6 +3,7 @@
  * out of texts. The guard refuses such callers the routes about nodes.
  */
 import { nodeFields } from '#api/schemas.ts';
+import { offered, type Action } from '#core/platform/errors/actions.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Identity } from './identity.ts';
 
@@ -34,6 +35,10 @@ const textLists: ReadonlySet<string> = new Set(['problems', 'reasons', 'warnings
 
 type Fields = Readonly<Record<string, unknown>>;
 
+/** A command with a hidden name could not be run, so an action that names a node is left out. */
+const withoutNodes = (actions: readonly Action[], hide: (text: string) => string): Action[] =>
+  offered(actions.filter(({ command }) => hide(command) === command));
+
 export class TopologyGate {
   readonly #nodeNames: () => readonly string[];
 
@@ -63,7 +68,8 @@ export class TopologyGate {
       if (nodeFields.has(name)) continue;
       // In the answer of attach, `created` lists nodes. In that of put it is a boolean, which stays.
       if (name === 'created' && Array.isArray(value)) continue;
-      if (containers.has(name)) shown[name] = this.#inside(value, hide);
+      if (name === 'actions') shown[name] = withoutNodes(value as Action[], hide);
+      else if (containers.has(name)) shown[name] = this.#inside(value, hide);
       else if (texts.has(name) && typeof value === 'string') shown[name] = hide(value);
       else if (textLists.has(name) && Array.isArray(value))
         shown[name] = value.map((one) => (typeof one === 'string' ? hide(one) : this.#inside(one, hide)));

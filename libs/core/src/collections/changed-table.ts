@@ -3,6 +3,7 @@
  * renamed or replaced the table. Writes to such a table have no versions and do not reach the other nodes. The texts
  * say what happened and what to do. They appear in the health report and when a write is refused. Pure.
  */
+import { actions, advise, type Advice } from '../platform/errors/actions.ts';
 import { PgquorumError } from '../platform/errors/error.ts';
 
 /** A row of pgquorum.changed_table. */
@@ -23,23 +24,23 @@ export const changedTablesSql = `(select coalesce(json_agg(t), '[]') from pgquor
 export function changeAdvice(
   node: string,
   { collection, table, ...changed }: ChangedTable,
-): { readonly what: string; readonly next: string } {
+): Advice & { readonly what: string } {
   const about = `collection ${collection}: on node ${node}`;
-  const attach = `attach it again (POST /v1/collections/${collection}/attach)`;
-  const merge = `${attach} and say in "merge" which rows to keep`;
+  const attach = advise`attach it again (${actions.attach(collection, table)})`;
+  const merge = advise`${attach} and say with --merge which rows to keep`;
   const back = 'rename it back, or detach the collection';
   switch (changed.change) {
     case 'dropped':
       return {
         what: `${about} its table ${table} was dropped`,
-        next: `${attach} to restore it from the other nodes, or drop or detach the collection`,
+        ...advise`${attach} to restore it from the other nodes, or drop or detach the collection`,
       };
     case 'renamed':
       return { what: `${about} its table ${table} was renamed to ${changed.now_named}`, next: back };
     case 'replaced':
       return {
         what: `${about} another table has replaced ${table}, and writes to it are not replicated`,
-        next: merge,
+        ...merge,
       };
     case 'key':
       return {
@@ -54,7 +55,7 @@ export function changeAdvice(
     case 'triggers':
       return {
         what: `${about} triggers of pgquorum on ${table} are disabled or missing, and writes to it are not replicated`,
-        next: merge,
+        ...merge,
       };
   }
 }

@@ -3,6 +3,7 @@
  * are not sent to other nodes. The reader of the WAL records such writes. A deep verification that leaves no
  * differences clears the record. Pure.
  */
+import { actions, advise } from '../platform/errors/actions.ts';
 
 /** $1 collections, $2 when the rows were committed. */
 export const noteUnversionedSql = `update pgquorum.collection c
@@ -20,7 +21,7 @@ export const unversionedAdvice = (node: string, collection: string) => ({
   what:
     `collection ${collection}: on node ${node}, rows were written while the triggers of its table were disabled, ` +
     'so the other nodes do not have them',
-  next: `POST /v1/verify {"collection": "${collection}", "repair": "prefer:${node}"} sends them`,
+  ...advise`${actions.prefer(collection, node)} sends them; ${actions.compare(collection)} lists them first`,
 });
 
 export interface ChildTable {

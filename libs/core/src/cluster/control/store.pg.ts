@@ -49,7 +49,7 @@ const pollBackoff = { firstMs: 4, maxMs: 100, growth: 1.3 };
 const itself = 'pgquorum';
 
 const witnessAdvice =
-  '. Two voters need each other: when both are up again, add a witness (POST /v1/cluster/witness), so that one may ' +
+  '. Two voters need each other: when both are up again, add a witness (pgquorum nodes add --witness), so that one may ' +
   'be down';
 
 const askResumeSql = `update pgquorum.raft set resume_asked = pg_postmaster_start_time()
@@ -252,7 +252,7 @@ export class TopologyStore implements AsyncDisposable {
         throw new PgquorumError(
           'replicas_unavailable',
           'the cluster has no leader, or its leader has not confirmed the change in time: repeat the request. If ' +
-            'that does not help, GET /v1/cluster/health says why',
+            'that does not help, pgquorum status says why',
         );
       if (performance.now() >= askAt) {
         const running = await this.#runningMajority();

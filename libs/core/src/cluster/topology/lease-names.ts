@@ -88,5 +88,5 @@ export const twoNodes = (): PgquorumError =>
   new PgquorumError(
     'lease_unsupported',
     'the cluster has two nodes and no witness, so every lease would stand still when one of them fails: add a ' +
-      'witness (POST /v1/cluster/witness) or a third node',
+      'witness (pgquorum nodes add --witness) or a third node',
   );

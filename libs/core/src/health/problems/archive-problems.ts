@@ -1,5 +1,6 @@
 /** Finds out how far the archive of changes reaches, and whether it continues. Pure. */
 import { backupArchives, type BackupArchive, type NodeArchive } from '../../backup/archive/state.ts';
+import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import { newestMember, type Evidence } from './evidence.ts';
 import type { ArchiveStatus, Finding } from './problem.ts';
@@ -50,7 +51,7 @@ export function archiveFindings(evidence: Evidence): Finding[] {
       what: 'new changes are not archived, and would be lost with all nodes',
       ...otherwise(
         last?.broken ? `the archive of backup ${last.backup} has ended: ${last.broken}` : away,
-        'wait for the new backup that the schedule begins by itself; GET /v1/backups/schedule shows it',
+        advise`wait for the new backup that the schedule begins by itself; ${actions.backupSchedule()} shows it`,
       ),
     },
   ];

@@ -6,10 +6,11 @@ import {
   type BackupFailure,
   type BackupRuns,
 } from '../../cluster/topology/backup-schedule.ts';
+import { actions, advise } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import { whyNoDecisions } from './control-problems.ts';
 import { newestMember, type Evidence } from './evidence.ts';
-import type { Explanation, Finding } from './problem.ts';
+import { explanationOf, type Explanation, type Finding } from './problem.ts';
 
 /** `ofControl`: the findings about the Raft group, without which no backup begins. */
 export function backupScheduleFindings(evidence: Evidence, ofControl: readonly Finding[]): Finding[] {
@@ -30,9 +31,9 @@ export function backupScheduleFindings(evidence: Evidence, ofControl: readonly F
       ...whyFailed(failure),
     });
   } else if (nowMs > overdueAtMs(schedule, runs)) {
-    const { cause, why, next } = whyNoDecisions(evidence, ofControl) ?? whyLate(runs);
+    const explanation = explanationOf(whyNoDecisions(evidence, ofControl) ?? whyLate(runs));
     const what = `a scheduled backup is overdue; ${good}`;
-    findings.push({ code: 'backup_overdue', what, sinceMs: regularAtMs(schedule, runs), cause, why, next });
+    findings.push({ code: 'backup_overdue', what, sinceMs: regularAtMs(schedule, runs), ...explanation });
   }
   // If backups fail too, both usually have the same cause.
   if (retentionFailure !== null && failure === null)
@@ -57,6 +58,7 @@ const whyFailed = ({ code, detail }: BackupFailure): Explanation => ({
   cause: causes[code] ?? 'other',
   why: detail,
   next: 'remove that cause; the schedule tries again by itself, and at once if you set it again',
+  actions: [actions.backupSchedule()],
 });
 
 const whyLate = ({ running }: BackupRuns): Explanation =>
@@ -67,5 +69,5 @@ const whyLate = ({ running }: BackupRuns): Explanation =>
       )
     : otherwise(
         `its job on ${running.node} has not ended yet`,
-        `GET /v1/jobs/${running.job} shows its progress, or why it waits; wait for it, or choose a longer interval`,
+        advise`${actions.job(running.job)} shows its progress, or why it waits; wait for it, or choose a longer interval`,
       );

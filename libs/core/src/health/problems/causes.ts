@@ -2,17 +2,21 @@
  * Explains the text of an error. Errors reach health as texts, because other processes have stored them. The SQLSTATE
  * in a text decides, since the server may write its messages in any language. Pure.
  */
+import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
 import { sqlStateInText } from '../../postgres/sqlstate.ts';
 import type { Explanation } from './problem.ts';
 
-export const otherwise = (why: string, next: string): Explanation => ({ cause: 'other', why, next });
+export const otherwise = (why: string, next: string | Advice): Explanation => ({
+  cause: 'other',
+  why,
+  ...advise`${next}`,
+});
 
 export const diskFull = (node: string): Explanation => ({
   cause: 'disk_full',
   why: `the disk of node ${node} is full`,
-  next:
-    'free space there or enlarge the disk, and pgquorum continues by itself; "kept" in GET /v1/replication/lag ' +
-    'shows the WAL that is kept for other nodes',
+  ...advise`free space there or enlarge the disk, and pgquorum continues by itself; ${actions.lag()} shows the WAL
+    that is kept for other nodes`,
 });
 
 export const readOnly = (node: string, isStandby = false): Explanation => ({
@@ -45,8 +49,11 @@ export const noReplicator = (node: string): Explanation => ({
 export const catchingUp = (node: string): Explanation =>
   otherwise(
     `node ${node} still lacks changes that the other nodes have accepted while it was away`,
-    'wait; GET /v1/replication/lag shows how far it is',
+    advise`wait; ${actions.lag()} shows how far it is`,
   );
+
+export const ifLost = (node: string): Advice =>
+  advise`if node ${node} is gone for good, declare it lost with ${actions.declareLost(node)}`;
 
 const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) => Explanation])[] = [
   // changelog/wal/create-slot.pg.ts writes these two texts.
@@ -76,6 +83,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
       next:
         'on RDS and Aurora, grant rds_replication to the role; elsewhere, ' +
         'as a superuser, run there: alter role <role> replication',
+      actions: [actions.doctor()],
     }),
   ],
   [
@@ -84,6 +92,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
       cause: 'permission',
       why: `node ${node} refuses the login of pgquorum's role`,
       next: 'correct the password in the address of the node, pg_hba.conf, or the attribute LOGIN of the role',
+      actions: [actions.doctor()],
     }),
   ],
   [
@@ -100,6 +109,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
       cause: 'version',
       why: `Postgres on node ${node} is too old`,
       next: 'upgrade the server to a version that pgquorum supports',
+      actions: [actions.doctor()],
     }),
   ],
   [
@@ -108,6 +118,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
       cause: 'version',
       why: `pgvector on node ${node} is too old`,
       next: 'install a newer pgvector on the server, then run in the database: alter extension vector update',
+      actions: [actions.doctor()],
     }),
   ],
   [
@@ -123,7 +134,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     (node) => ({
       cause: 'version',
       why: `the schema on node ${node} is older than this process, for example after a restore`,
-      next: 'run: pgquorum migrate',
+      ...advise`run: ${actions.migrate()}`,
     }),
   ],
   [
@@ -163,7 +174,7 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
     (node) => ({
       cause: 'connection',
       why: `no server listens at the address of node ${node}`,
-      next: 'start the server; if it does not start, read its log and check its free disk space',
+      ...advise`start the server; if it does not start, read its log and check its free disk space; ${ifLost(node)}`,
     }),
   ],
 ];

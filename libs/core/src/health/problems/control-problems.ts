@@ -4,11 +4,12 @@
  */
 import type { MemberStatus } from '../../cluster/topology/member-status.ts';
 import { livenessNamed, livenessOf, presentNodes, witnessesOf } from '../../cluster/topology/topology.ts';
+import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
 import { isSilent, reportedTopology } from '../status/status.ts';
-import { catchingUp, otherwise } from './causes.ts';
+import { catchingUp, ifLost, otherwise } from './causes.ts';
 import { newestMember, type Evidence, type HealthLimits } from './evidence.ts';
 import { whyUnwritable } from './node-problems.ts';
-import type { Explanation, Finding } from './problem.ts';
+import { explanationOf, type Explanation, type Finding } from './problem.ts';
 
 const writesGoOn = 'writes and reads go on, but';
 const cannotWrite: readonly Finding['code'][] = ['node_read_only', 'node_disk_full', 'node_commits_hang'];
@@ -99,14 +100,14 @@ export const whyNoDecisions = (evidence: Evidence, ofControl: readonly Finding[]
   );
 
 /** The advice for voters that will not come back. */
-const ifGone = (missing: readonly string[], { witnesses }: Pick<Group, 'witnesses'>): string =>
+const ifGone = (missing: readonly string[], { witnesses }: Pick<Group, 'witnesses'>): Advice =>
   missing
     .map((name) =>
       witnesses.includes(name)
-        ? `if witness ${name} is gone for good, remove it with DELETE /v1/cluster/witness/${name}, and add another one`
-        : `if node ${name} is gone for good, declare it lost with DELETE /v1/replication/replicas/${name}?lost=true`,
+        ? advise`if witness ${name} is gone for good, remove it with ${actions.removeWitness(name)}, and add another one`
+        : ifLost(name),
     )
-    .join('; ');
+    .reduce((all, one) => advise`${all}; ${one}`);
 
 function tooFewVoters(missing: readonly string[], group: Group, ofNodes: readonly Finding[]): Finding {
   const { voters } = group;
@@ -125,14 +126,14 @@ function tooFewVoters(missing: readonly string[], group: Group, ofNodes: readonl
     why:
       'a decision needs a majority of the voters; ' +
       missing.map((name, at) => reasons[at]?.why ?? `${name} does not answer`).join('; '),
-    next: `bring back ${missing.join(' or ')}; ${ifGone(missing, group)}`,
+    ...advise`bring back ${missing.join(' or ')}; ${ifGone(missing, group)}`,
   };
 }
 
 /** Why these voters take no part, and how to bring them back. */
 function whyIdle(names: readonly string[], needs: string, { unwritable }: Group): Explanation {
   const own = unwritable.find(({ node }) => names.includes(node!));
-  if (own !== undefined) return { cause: own.cause, why: `${needs}, but ${own.why}`, next: own.next };
+  if (own !== undefined) return { ...explanationOf(own), why: `${needs}, but ${own.why}` };
   const list = names.join(', ');
   const why = `${needs}, but no replicator takes part for ${list}`;
   return { cause: 'no_replicator', why, next: `start the database and a replicator for ${list}` };
@@ -170,12 +171,12 @@ function noLeader({ nodes, limits }: Evidence, group: Group): Finding[] {
       sinceMs: Math.max(...times.map(({ atMs }) => atMs)),
       ...(idle.length > 0 && areTooMany([...idle, ...waiting], group)
         ? whyIdle(idle, 'an election needs a majority of the voters', group)
-        : usual),
+        : { ...usual, actions: [actions.leader()] }),
     },
   ];
 }
 
-const resume = 'POST /v1/cluster/resume';
+const resume = actions.resume();
 
 /** See raft/core/recovery.ts. */
 function waitingMembers({ limits }: Pick<Evidence, 'limits'>, group: Group): Finding[] {
@@ -194,30 +195,31 @@ function waitingMembers({ limits }: Pick<Evidence, 'limits'>, group: Group): Fin
 function whyWaiting({ name, waitsFor }: MemberStatus, group: Group): Explanation {
   const idle = missingFrom(group.running, group.voters);
   const needs = 'its last votes may be lost, so a majority of the other voters must answer it first';
-  const { cause, why, next } =
+  const usual =
     idle.length > 0
       ? whyIdle(idle, needs, group)
       : otherwise(needs, `check that the other replicators can reach node ${name}, and read their logs`);
+  const { cause, why } = usual;
   switch (waitsFor ?? 'majority') {
     case 'majority':
-      return { cause, why, next };
+      return usual;
     case 'time':
       return {
         cause,
         why,
-        next: `wait: it resumes by itself after PGQUORUM_RESUME_AFTER_MS, or at once with ${resume}; or ${next}`,
+        ...advise`wait: it resumes by itself after PGQUORUM_RESUME_AFTER_MS, or at once with ${resume}; or ${usual}`,
       };
     case 'setting':
       return {
         cause,
         why: `${why}, and PGQUORUM_RESUME_AFTER_MS is 0`,
-        next: `${next}; or, if the database of ${name} was not restored, go on now with ${resume}`,
+        ...advise`${usual}; or, if the database of ${name} was not restored, go on now with ${resume}`,
       };
     case 'loss':
       return {
         cause,
         why: `its database was restored, promoted or replaced; ${why}`,
-        next: `${next}; or go on now with ${resume}, which gives up decisions that only the missing voters have`,
+        ...advise`${usual}; or go on now with ${resume}, which gives up decisions that only the missing voters have`,
       };
   }
 }
@@ -245,7 +247,7 @@ function newGeneration({ nodes }: Evidence, group: Group): Finding[] {
         why,
         missing.length === 0
           ? 'wait: all voters are back'
-          : `${whyIdle(missing, why, group).next}; ${ifGone(missing, group)}`,
+          : advise`${whyIdle(missing, why, group)}; ${ifGone(missing, group)}`,
       ),
     },
   ];
@@ -298,23 +300,24 @@ function judgedByLeader({ nodes }: Evidence, group: Group, ofNodes: readonly Fin
   return [...nodes, ...witnesses].flatMap(({ name, liveness: state = 'up' }): Finding[] => {
     if (state === 'up') return [];
     const [code, text] = judgements[state];
+    const ofWitness = group.witnesses.includes(name)
+      ? advise`; its database must not be read-only or full; ${ifGone([name], group)}`
+      : '';
     const usual: Explanation =
       state === 'returning'
         ? catchingUp(name)
         : {
             cause: 'connection',
             why: `the leader has had no steady answers from node ${name}`,
-            next:
-              `check that node ${name} and its replicator run, and that the replicator of the leader reaches it` +
-              (group.witnesses.includes(name)
-                ? `; its database must not be read-only or full; ${ifGone([name], group)}`
-                : ''),
+            ...advise`check that node ${name} and its replicator run, and that the replicator of the leader reaches
+              it${ofWitness}`,
           };
-    const { cause, why, next } =
-      ofNodes.find((own) => own.node === name && absences.includes(own.code)) ?? usual;
+    const explanation = explanationOf(
+      ofNodes.find((own) => own.node === name && absences.includes(own.code)) ?? usual,
+    );
     const since = livenessNamed(topology, name)?.since;
     const sinceMs = since === undefined ? undefined : Date.parse(since);
     const mayWait = state === 'returning' ? 'apply' : undefined;
-    return [{ code, node: name, what: `node ${name} ${text}`, sinceMs, mayWait, cause, why, next }];
+    return [{ code, node: name, what: `node ${name} ${text}`, sinceMs, mayWait, ...explanation }];
   });
 }

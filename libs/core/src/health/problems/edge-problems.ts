@@ -1,4 +1,5 @@
 /** The problems of replication between nodes that can be reached. Pure. */
+import { actions, advise } from '../../platform/errors/actions.ts';
 import { describeEdge, describePause, failingEdges, isSilent, type Edge } from '../status/status.ts';
 import { catchingUp, explain, explainState, noReplicator, otherwise } from './causes.ts';
 import type { Evidence, ExaminedNode, HealthLimits } from './evidence.ts';
@@ -54,7 +55,10 @@ function stuck(ends: Ends): OfEdge {
       return lagging(ends);
     case 'resync': {
       const why = `node ${to.name} has missed changes, so all rows are compared and copied`;
-      const usual = otherwise(why, 'wait: it ends by itself, unless a collection is paused');
+      const usual = otherwise(
+        why,
+        advise`wait: it ends by itself, unless a collection is paused; ${actions.lag()} shows how far it is`,
+      );
       return { code: 'edge_resync', what, sinceMs, ...(known ?? usual) };
     }
     case 'joining': {
@@ -82,7 +86,7 @@ function lagging(ends: Ends): OfEdge {
   const { edge, from, to } = ends;
   const slow = otherwise(
     `node ${to.name} applies changes more slowly than they are written, or they do not arrive`,
-    `check the disk and processor of node ${to.name}, the network, and GET /v1/replication/throttle`,
+    advise`check the disk and processor of node ${to.name}, the network, and the limit that ${actions.throttle()} shows`,
   );
   return {
     code: 'edge_lagging',

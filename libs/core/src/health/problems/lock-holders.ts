@@ -60,6 +60,8 @@ export function explainLock(finding: Finding, all: readonly LockHolder[]): Expla
     cause: 'lock',
     why: `on node ${finding.node}, ${[...holders.slice(0, namedMax).map(describe), ...more].join('; ')}`,
     next: howToEnd(first.pid),
+    // The actions of the explanation that this one replaces would not help.
+    actions: [],
   };
 }
 

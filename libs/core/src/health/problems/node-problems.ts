@@ -3,11 +3,21 @@ import { changeAdvice } from '../../collections/changed-table.ts';
 import { drifts } from '../../model/clock-drift.ts';
 import { indexAdvice } from '../../collections/broken-index.ts';
 import { childAdvice, unversionedAdvice } from '../../collections/unversioned-writes.ts';
+import { actions, advise } from '../../platform/errors/actions.ts';
 import { sqlState } from '../../postgres/sqlstate.ts';
 import { livenessNamed } from '../../cluster/topology/topology.ts';
 import { reportedTopology, isSilent, noWritableNode } from '../status/status.ts';
 import type { NodeFacts } from '../status/report.ts';
-import { commitsHang, diskFull, explain, explainState, noReplicator, otherwise, readOnly } from './causes.ts';
+import {
+  commitsHang,
+  diskFull,
+  explain,
+  explainState,
+  ifLost,
+  noReplicator,
+  otherwise,
+  readOnly,
+} from './causes.ts';
 import type { Evidence, ExaminedNode, HealthLimits } from './evidence.ts';
 import type { Explanation, Finding } from './problem.ts';
 
@@ -32,7 +42,7 @@ export function nodeFindings({ nodes, limits, waiting = [] }: Evidence): Finding
       explain(problem, name) ??
       otherwise(
         problem,
-        'remove the cause, and the node joins by itself; pgquorum doctor checks its database',
+        advise`remove the cause, and the node joins by itself; ${actions.doctor()} checks its database`,
       );
     const what = `node ${name} is listed but cannot join: ${problem}`;
     return { code: 'node_cannot_join', node: name, what, ...explanation };
@@ -63,13 +73,11 @@ function unreachable(node: ExaminedNode, all: readonly ExaminedNode[]): OfNode {
   const explanation: Explanation =
     explain(problem ?? '', name) ??
     (problem?.includes('its database') === true || problem?.includes('the database at') === true
-      ? otherwise(problem, 'correct the address, restore the database, or declare the node lost')
+      ? otherwise(problem, advise`correct the address, or restore the database; ${ifLost(name)}`)
       : {
           cause: 'connection',
           why: `the server of node ${name} does not answer, or the connection to it breaks`,
-          next:
-            'check the server and the network; if the node will not come back, declare it lost: ' +
-            `DELETE /v1/replication/replicas/${name}?lost=true`,
+          ...advise`check the server and the network; ${ifLost(name)}`,
         });
   const what = `node ${name} cannot be reached${problem === null ? '' : `: ${problem}`}`;
   return { code: 'node_unreachable', what, sinceMs: lostSinceMs(node, all), ...explanation };
@@ -114,7 +122,8 @@ function unwritable(node: Reached): OfNode[] {
 function unfit({ name, unfit: problem }: ExaminedNode): OfNode[] {
   if (problem === undefined) return [];
   const explanation =
-    explain(problem, name) ?? otherwise(problem, 'run pgquorum doctor, which prints how to correct it');
+    explain(problem, name) ??
+    otherwise(problem, advise`run ${actions.doctor()}, which prints how to correct it`);
   return [{ code: 'node_unfit', what: `node ${name}: ${problem}`, ...explanation }];
 }
 
@@ -134,9 +143,9 @@ function silent(node: Reached, limits: HealthLimits): OfNode[] {
   const found = { code: 'node_silent', what } as const;
   if (facts.heartbeatMs! < facts.nowMs) {
     const explanation = whyUnwritable(node) ?? noReplicator(name);
-    const orRemove = `; if its join was cancelled, remove it with DELETE /v1/replication/replicas/${name}`;
-    const next = explanation.next + (facts.joining ? orRemove : '');
-    return [{ ...found, sinceMs: facts.heartbeatMs!, mayWait: 'heartbeat', ...explanation, next }];
+    const orRemove = advise`; if its join was cancelled, remove it with ${actions.removeNode(name)}`;
+    const advice = advise`${explanation}${facts.joining ? orRemove : ''}`;
+    return [{ ...found, sinceMs: facts.heartbeatMs!, mayWait: 'heartbeat', ...explanation, ...advice }];
   }
   const why = `the last heartbeat lies in the future, so the clock of node ${name} was set back`;
   return [{ ...found, cause: 'clock', why, next: `check that clock, and ${noReplicator(name).next}` }];
@@ -182,8 +191,9 @@ function differences(nodes: readonly ExaminedNode[]): Finding[] {
     .flatMap(({ details }) => details?.differences ?? [])
     .filter(({ collection }) => !explained.includes(collection));
   return [...Map.groupBy(found, ({ collection }) => collection)].map(([collection, reports]) => {
-    const repair = (how: string): string =>
-      `POST /v1/verify {"collection": "${collection}", "repair": "${how}"}`;
+    const choose = advise`${actions.compare(collection)} lists the keys; choose the node whose rows are right, then run
+      ${actions.prefer(collection, '<node>').command}`;
+    const choices = nodes.filter(isReached).map(({ name }) => actions.prefer(collection, name));
     const keys = Math.max(...reports.map((report) => report.keys));
     return {
       code: 'nodes_differ',
@@ -193,12 +203,11 @@ function differences(nodes: readonly ExaminedNode[]): Finding[] {
       ...(reports.some(({ inRows }) => inRows)
         ? otherwise(
             'rows were written without the triggers, so their versions cannot decide which row is right',
-            `choose the node whose rows are right, then ${repair('prefer:<node>')}; the result of the ` +
-              'verification in GET /v1/jobs lists the keys',
+            { ...choose, actions: [...choose.actions, ...choices] },
           )
         : otherwise(
             'a node has lost or refused changes, and the verification has not repaired that',
-            `${repair('merge')} repairs them; its result says why if a node refuses a row`,
+            advise`${actions.merge(collection)} repairs them; its result says why if a node refuses a row`,
           )),
     };
   });
@@ -236,7 +245,7 @@ const overBudget = ({ name, facts }: Reached, { walBudgetBytes: budget }: Health
       ...(active
         ? otherwise(
             'the reader of the slot is slower than the writers, or a long transaction holds the slot back',
-            `look at GET /v1/replication/lag, and for long transactions on node ${name}`,
+            advise`look at ${actions.lag()}, and for long transactions on node ${name}`,
           )
         : otherwise(
             'nobody reads the slot',
@@ -248,7 +257,8 @@ const overBudget = ({ name, facts }: Reached, { walBudgetBytes: budget }: Health
 /** The message of a dead letter may contain values of its row, so only the SQLSTATE is shown. */
 function deadLetters({ name, facts, details }: Reached): OfNode[] {
   if (facts.deadLetters === 0) return [];
-  const { sqlstate = null, sinceMs } = details?.oldestDeadLetter ?? {};
+  const { id, sqlstate = null, sinceMs } = details?.oldestDeadLetter ?? {};
+  const first = id === undefined ? '' : advise`, beginning with ${actions.replay(`${name}.${id}`)}`;
   const why =
     `node ${name} has refused these changes${sqlstate === null ? '' : `, the oldest with SQLSTATE ${sqlstate}`}` +
     ', so it differs from the other nodes in their rows';
@@ -259,7 +269,7 @@ function deadLetters({ name, facts, details }: Reached): OfNode[] {
       sinceMs,
       cause: explainState(sqlstate, name)?.cause ?? 'other',
       why,
-      next: 'read the reasons in GET /v1/dead-letters, remove them, then POST /v1/dead-letters/{id}/replay',
+      ...advise`read the reasons with ${actions.deadLetters()}, remove them, then replay the letters${first}`,
     },
   ];
 }
@@ -280,6 +290,7 @@ const tables = ({ name, facts, details }: Reached): OfNode[] => [
     cause: 'other',
     why: 'parts of the graph of the index are not connected, which can happen after a vacuum',
     ...indexAdvice(name, broken),
+    actions: [actions.collection(broken.collection)],
   })),
   ...facts.unversioned.map((collection): OfNode => ({
     code: 'rows_unversioned',

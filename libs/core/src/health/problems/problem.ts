@@ -1,4 +1,5 @@
 /** The answer of health: each problem says what is wrong, since when, why, and the next step. Pure. */
+import { offered, type Action, type Advice } from '../../platform/errors/actions.ts';
 
 /** Each code names a kind of problem. The codes are stable, and docs/operating/health.md explains each one. */
 export const problemCodes = [
@@ -54,11 +55,18 @@ export const causes = [
   'other',
 ] as const;
 
-export interface Explanation {
+export interface Explanation extends Advice {
   readonly cause: (typeof causes)[number];
   readonly why: string;
-  readonly next: string;
 }
+
+/** Only the explanation of a finding, for another finding that has the same cause. */
+export const explanationOf = ({ cause, why, next, actions }: Explanation): Explanation => ({
+  cause,
+  why,
+  next,
+  actions,
+});
 
 export interface HealthProblem extends Explanation {
   readonly code: (typeof problemCodes)[number];
@@ -69,6 +77,7 @@ export interface HealthProblem extends Explanation {
   readonly collection?: string;
   readonly what: string;
   readonly since: string;
+  readonly actions: readonly Action[];
 }
 
 export const healthStatuses = ['healthy', 'degraded', 'unavailable'] as const;
@@ -94,7 +103,7 @@ export interface Health {
 export type LockedWork = 'heartbeat' | 'apply' | 'parked' | 'topology' | 'index';
 
 /** A problem whose start time and blocking lock are not filled in yet. */
-export interface Finding extends Omit<HealthProblem, 'since'> {
+export interface Finding extends Omit<HealthProblem, 'since' | 'actions'>, Advice {
   /** Undefined if no database knows it. */
   readonly sinceMs?: number | undefined;
   /** Distinguishes problems that have the same code, nodes and collection. */
@@ -110,11 +119,14 @@ export class FirstSeen {
   /** Forgets the findings that are gone. */
   date(findings: readonly Finding[], nowMs: number): HealthProblem[] {
     const atMs = new Map<string, number>();
-    const problems = findings.map(({ sinceMs, object, mayWait: _, what, cause, why, next, ...about }) => {
-      const key = JSON.stringify([about.code, about.node, about.origin, about.collection, object]);
-      atMs.set(key, sinceMs ?? this.#atMs.get(key) ?? nowMs);
-      return { ...about, what, since: new Date(atMs.get(key)!).toISOString(), cause, why, next };
-    });
+    const problems = findings.map(
+      ({ sinceMs, object, mayWait: _, what, cause, why, next, actions, ...about }) => {
+        const key = JSON.stringify([about.code, about.node, about.origin, about.collection, object]);
+        atMs.set(key, sinceMs ?? this.#atMs.get(key) ?? nowMs);
+        const since = new Date(atMs.get(key)!).toISOString();
+        return { ...about, what, since, cause, why, next, actions: offered(actions) };
+      },
+    );
     this.#atMs = atMs;
     return problems;
   }

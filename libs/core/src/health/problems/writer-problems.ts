@@ -1,9 +1,10 @@
 /** Finds shards of leased collections that take no writes. Pure. */
+import { actions } from '../../platform/errors/actions.ts';
 import { otherwise } from './causes.ts';
 import { whyNoDecisions } from './control-problems.ts';
 import type { LeasedFacts } from '../status/report.ts';
 import type { Evidence } from './evidence.ts';
-import type { Explanation, Finding } from './problem.ts';
+import { explanationOf, type Explanation, type Finding } from './problem.ts';
 
 /** A new writer usually opens its shards within this time. */
 const openingMs = 2000;
@@ -33,9 +34,11 @@ export function writerFindings(evidence: Evidence, ofControl: readonly Finding[]
     if (closed.length === 0) return [];
     const holder = leases.get(closed[0]!)?.holder;
     const named = closed.slice(0, namedMax).join(', ') + (closed.length > namedMax ? ', …' : '');
-    const { cause, why, next } = undecided ?? whyClosed(holder);
+    const explanation = explanationOf(
+      undecided ?? { ...whyClosed(holder), actions: [actions.writers(collection)] },
+    );
     const what = `${closed.length} of the ${newest.shards} shards of ${collection} take no writes: ${named}`;
-    return [{ code: 'shards_without_writer', collection, what, cause, why, next }];
+    return [{ code: 'shards_without_writer', collection, what, ...explanation }];
   });
 }
 

@@ -87,8 +87,8 @@ const detailsSql = `select pg_is_in_recovery() as "isStandby",
   ${rowsSql(archiveFactsSql)} as archives,
   json_build_object('schedule', ${backupScheduleSql}, 'runs', ${backupRunsSql},
     'nowMs', ${msSql('clock_timestamp()')}) as backups,
-  (select to_json(d) from (select sqlstate, ${sinceSql('at')} from pgquorum.dead_letter order by at, id limit 1) d)
-    as "oldestDeadLetter",
+  (select to_json(d) from (select l.id::text, l.sqlstate, ${sinceSql('l.at')} from pgquorum.dead_letter l
+    order by l.at, l.id limit 1) d) as "oldestDeadLetter",
   array(select distinct collection from (select collection from pgquorum.dead_letter limit 10000) d
     where collection is not null) as "withDeadLetters",
   ${rowsSql(`select collection, sum(keys) as keys, bool_or(in_rows) as "inRows", ${sinceSql('min(since)')}

@@ -133,7 +133,11 @@ export interface NodeDetails {
     readonly nowMs: number;
   };
   readonly archives?: readonly ArchiveFacts[];
-  readonly oldestDeadLetter: { readonly sqlstate: string | null; readonly sinceMs: number } | null;
+  readonly oldestDeadLetter: {
+    readonly id: string;
+    readonly sqlstate: string | null;
+    readonly sinceMs: number;
+  } | null;
   readonly withDeadLetters: readonly string[];
   /** Differences that verifications found and did not repair. `inRows`: the versions do not show all of them. */
   readonly differences: readonly {

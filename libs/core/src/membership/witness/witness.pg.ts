@@ -82,7 +82,7 @@ export async function addWitness(witness: NodeAddress, options: WitnessOptions):
       throw new PgquorumError(
         'replicas_unavailable',
         `witness ${name} could not be added, and the cluster cannot decide now to take it back: repeat the ` +
-          `request, or remove the witness with DELETE /v1/cluster/witness/${name}`,
+          `request, or remove the witness with pgquorum nodes remove ${name}`,
         { cause },
       );
     });

@@ -143,14 +143,14 @@ export const errorCodes = {
     'NOT_FOUND',
     false,
     'There is no such collection',
-    'Create it with PUT /v1/collections/{name}.',
+    'Create it with `pgquorum collections create <name>`, or with PUT /v1/collections/{name}.',
   ),
   collection_exists: entry(
     409,
     'ALREADY_EXISTS',
     false,
     'The collection exists with a different definition',
-    'Read its definition with GET /v1/collections/{name}, or choose another name.',
+    'Read its definition with `pgquorum collections show <name>`, or choose another name.',
   ),
   restore_refused: entry(
     409,
@@ -171,7 +171,7 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'The table existed before it was attached, so DELETE does not remove it',
-    'Detach it first with POST /v1/collections/{name}/detach. Then drop the table yourself.',
+    'Detach it first with `pgquorum detach <name>`. Then drop the table yourself.',
   ),
   not_attached: entry(
     409,
@@ -288,7 +288,7 @@ export const errorCodes = {
     'NOT_FOUND',
     false,
     'There is no such node',
-    'List the nodes with GET /v1/cluster/nodes.',
+    'List the nodes with `pgquorum nodes`.',
   ),
   node_exists: entry(
     409,
@@ -415,7 +415,7 @@ export const errorCodes = {
     'DEADLINE_EXCEEDED',
     true,
     'No node has the write of the token yet',
-    'Try again, with a larger timeoutMs, or read without the token. GET /v1/replication/lag says which ' +
+    'Try again, with a larger timeoutMs, or read without the token. `pgquorum replicas` says which ' +
       'node is behind.',
   ),
   constraint_violated: entry(
@@ -502,7 +502,7 @@ export const errorCodes = {
     'NOT_FOUND',
     false,
     'There is no such dead letter',
-    'List the dead letters with GET /v1/dead-letters. This one may have been replayed or discarded.',
+    'List the dead letters with `pgquorum dead-letters`. This one may have been replayed or discarded.',
   ),
   replay_failed: entry(
     409,
@@ -518,7 +518,7 @@ export const errorCodes = {
     'NOT_FOUND',
     false,
     'There is no such conflict record',
-    'List the conflict records with GET /v1/conflicts.',
+    'List the conflict records with `pgquorum conflicts`.',
   ),
   position_expired: entry(
     410,
@@ -566,14 +566,14 @@ export const errorCodes = {
     'NOT_FOUND',
     false,
     'There is no such job',
-    'List the jobs with GET /v1/jobs. A job is deleted a week after it has ended.',
+    'List the jobs with `pgquorum jobs`. A job is deleted a week after it has ended.',
   ),
   backup_not_found: entry(
     404,
     'NOT_FOUND',
     false,
     'There is no such backup',
-    'List the backups of the target with GET /v1/backups.',
+    'List the backups of the target with `pgquorum backup list`.',
   ),
   pg_dump_missing: entry(
     500,
@@ -601,7 +601,7 @@ export const errorCodes = {
     'ABORTED',
     false,
     'The job was cancelled',
-    'Somebody sent DELETE /v1/jobs/{id}. Start the work again if you still want it.',
+    'Somebody has cancelled the job. Start the work again if you still want it.',
   ),
   job_irrevocable: entry(
     409,
@@ -678,7 +678,7 @@ export const errorCodes = {
     'UNAVAILABLE',
     true,
     'Too few replicas are available',
-    'Nothing was written. GET /v1/cluster/nodes shows which nodes are down. Try again.',
+    'Nothing was written. `pgquorum nodes` shows which nodes are down. Try again.',
   ),
   stale_shard_map: entry(503, 'UNAVAILABLE', true, 'The shard map has changed', 'Try again.'),
   timeout: entry(
@@ -737,7 +737,7 @@ export const errorCodes = {
     'UNAVAILABLE',
     true,
     'A node answers, but cannot do the work',
-    'GET /v1/cluster/health and the log of the server say what it lacks. Try again when that is repaired.',
+    '`pgquorum status` and the log of the server say what it lacks. Try again when that is repaired.',
   ),
 
   node_unreachable: entry(
@@ -766,7 +766,7 @@ export const errorCodes = {
     'FAILED_PRECONDITION',
     false,
     'A position in a change log is no longer available',
-    'The node copies the changes that it missed from the other nodes automatically. GET /v1/replication/lag ' +
+    'The node copies the changes that it missed from the other nodes automatically. `pgquorum replicas` ' +
       'shows `resync` until the copy is complete.',
   ),
   slot_in_use: entry(

@@ -183,7 +183,7 @@ export async function compareAll(options: HandOverOptions): Promise<void> {
       throw new PgquorumError(
         'not_ready',
         `${left} keys of ${collection} still differ between nodes after a repair: see dead letters, paused ` +
-          'collections and POST /v1/verify',
+          'collections and run pgquorum verify',
       );
   }
 }

@@ -167,8 +167,8 @@ async function refuseOpen(
     'conflicts_open',
     `collection ${name} has ${open} open ` +
       `${open === 1 ? 'conflict, whose losing row' : 'conflicts, whose losing rows'} would be lost: resolve them ` +
-      `(POST /v1/conflicts/resolve {"collection": "${name}"}), restore the losing rows (POST ` +
-      '/v1/conflicts/restore), or keep them in a table of your own ({"losers": "schema.table"})',
+      `(pgquorum conflicts resolve --collection ${name}), restore the losing rows (pgquorum conflicts restore ` +
+      `--collection ${name}), or keep them in a table of your own, which "losers" names (--losers schema.table)`,
     { extra: { open } },
   );
 }

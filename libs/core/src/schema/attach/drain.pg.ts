@@ -3,6 +3,7 @@
  * with what is in the way. The sessions are in no transaction, because a mark needs a heartbeat that commits.
  */
 import type { NodeAddress } from '../../platform/config/settings.ts';
+import { actions } from '../../platform/errors/actions.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { createLogger } from '../../platform/observability/logger.ts';
 import type { FoundNode } from '../../model/node-numbers.ts';
@@ -92,7 +93,7 @@ export class Drain {
       if (!isPgquorumError(cause) || cause.code !== 'timeout') throw cause;
       throw new PgquorumError(
         this.#code,
-        'a node has not answered or committed in time: GET /v1/cluster/health says which; repair it, and repeat ' +
+        'a node has not answered or committed in time: pgquorum status says which; repair it, and repeat ' +
           'the request',
         { cause, extra: { reason: 'behind' } },
       );
@@ -121,7 +122,7 @@ export class Drain {
     if (origin !== parkedPair)
       throw this.#refused(
         'behind',
-        `changes of ${origin} have not reached ${target} within ${withinMs} ms: check in GET /v1/cluster/health ` +
+        `changes of ${origin} have not reached ${target} within ${withinMs} ms: check with pgquorum status ` +
           'that a replicator runs, and repeat the request',
       );
     const { client } = this.#nodes.find(({ node }) => node.name === target)!;
@@ -148,7 +149,7 @@ export class Drain {
         throw this.#refused(
           'dead_letters',
           `node ${node.name} has ${count} dead ${count === 1 ? 'letter' : 'letters'} of ${collection}: read the ` +
-            `reasons in GET /v1/dead-letters?collection=${collection}, remove them, and replay the letters`,
+            `reasons with pgquorum dead-letters list, remove them, and replay the letters`,
         );
     }
   }
@@ -188,8 +189,7 @@ export class Drain {
     throw this.#refused(
       'rows',
       `at least ${differences} ${differences === 1 ? 'row differs' : 'rows differ'} between the nodes ` +
-        `(${kindsText(report)}): ${job}repair them with POST /v1/verify ` +
-        `{"collection": "${collection}", "repair": "prefer:<node>"}`,
+        `(${kindsText(report)}): ${job}repair them with ${actions.prefer(collection, '<node>').command}`,
       { keys: listed.slice(0, keysListed).map(({ key }) => key) },
     );
   }

@@ -123,7 +123,7 @@ export class TargetCatalog {
       throw new PgquorumError(
         'schema_drift',
         `the key column ${row.changed_key} of collection ${collection} was renamed, dropped or given another kind ` +
-          'of type on this node: see GET /v1/cluster/health',
+          'of type on this node: see pgquorum status',
       );
     const columns: TargetColumn[] = [];
     for (const column of row.columns) {

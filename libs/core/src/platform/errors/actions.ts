@@ -1,0 +1,101 @@
+/**
+ * The steps that advice can name, in health and in errors. Each constructor makes the label, the command and the call
+ * of one step from the same arguments, so that they cannot disagree. A test runs each command through the command
+ * line, and checks each input against the declaration of its operation. Pure.
+ */
+
+export interface Action {
+  readonly label: string;
+  /** A line for a POSIX shell. */
+  readonly command: string;
+  /** The id of the operation that does the same. Absent if no single call does. */
+  readonly operation?: string | undefined;
+  /** The parameters and the fields of the body of that operation, in one object. */
+  readonly input?: Readonly<Record<string, unknown>> | undefined;
+  /** The step can lose data or decisions, so a program must ask before it takes it. */
+  readonly destroys: boolean;
+}
+
+const quoted = (word: string): string =>
+  /^[\w.:/-]+$/.test(word) ? word : `'${word.replaceAll("'", String.raw`'\''`)}'`;
+
+const harmless = (label: string, words: string[], operation?: string, input = {}): Action => ({
+  label,
+  command: ['pgquorum', ...words].map(quoted).join(' '),
+  ...(operation !== undefined && { operation, input }),
+  destroys: false,
+});
+
+const destroying: typeof harmless = (...step) => ({ ...harmless(...step), destroys: true });
+
+export const actions = {
+  status: () => harmless('Check again', ['status'], 'getHealth'),
+  doctor: () => harmless('Check the databases', ['doctor']),
+  migrate: () => harmless('Update the schema', ['migrate']),
+  lag: () => harmless('Show the lag', ['replicas'], 'getLag'),
+  throttle: () => harmless('Show the bandwidth limit', ['throttle'], 'getThrottle'),
+  leader: () => harmless('Show the leader', ['leader'], 'getLeader'),
+  job: (id: string) => harmless('Show the job', ['jobs', 'show', id], 'getJob', { id }),
+  backupSchedule: () => harmless('Show the schedule', ['backup', 'schedule'], 'getBackupSchedule'),
+  writers: (collection: string) =>
+    harmless('Show the writers', ['writers', collection], 'listWriters', { collection }),
+  collection: (name: string) =>
+    harmless(`Show ${name}`, ['collections', 'show', name], 'getCollection', { name }),
+  attach: (name: string, table: string) =>
+    harmless(`Attach ${table} again`, ['attach', table, '--as', name], 'attachTable', { name, table }),
+  deadLetters: () => harmless('Show the dead letters', ['dead-letters', 'list'], 'listDeadLetters'),
+  replay: (id: string) =>
+    harmless('Replay the oldest', ['dead-letters', 'replay', id], 'replayDeadLetter', { id }),
+  compare: (collection: string) =>
+    harmless('Compare the nodes', ['verify', collection, '--deep'], 'verify', { collection, deep: true }),
+  merge: (collection: string) =>
+    harmless(`Repair ${collection}`, ['verify', collection, '--repair', 'merge'], 'verify', {
+      collection,
+      repair: 'merge',
+    }),
+  prefer: (collection: string, node: string) =>
+    destroying(`Keep the rows of ${node}`, ['verify', collection, '--repair', `prefer:${node}`], 'verify', {
+      collection,
+      repair: `prefer:${node}`,
+    }),
+  removeNode: (node: string) =>
+    destroying(`Remove ${node}`, ['nodes', 'remove', node], 'removeReplica', { node }),
+  declareLost: (node: string) =>
+    destroying(`Declare ${node} lost`, ['nodes', 'remove', node, '--lost'], 'removeReplica', {
+      node,
+      lost: true,
+    }),
+  removeWitness: (name: string) =>
+    destroying(`Remove witness ${name}`, ['nodes', 'remove', name], 'removeWitness', { name }),
+  resume: () => destroying('Go on without the missing voters', ['resume'], 'resumeVoters'),
+} satisfies Record<string, (...names: string[]) => Action>;
+
+/** The next step: a sentence for people, and the actions that it names. */
+export interface Advice {
+  readonly next: string;
+  readonly actions?: readonly Action[] | undefined;
+}
+
+/** A template in which an action stands for its command. The advice has the actions of all its parts. */
+export function advise(
+  texts: TemplateStringsArray,
+  ...parts: (string | Action | Advice)[]
+): Required<Advice> {
+  const inner = parts.map((part): Advice => {
+    if (typeof part === 'string') return { next: part };
+    return 'command' in part ? { next: part.command, actions: [part] } : part;
+  });
+  // A template may go on in the next line of the source.
+  const raw = texts.map((text) => text.replaceAll(/\n\s*/g, ' '));
+  return {
+    next: String.raw({ raw }, ...inner.map(({ next }) => next)),
+    actions: inner.flatMap((part) => part.actions ?? []),
+  };
+}
+
+/** The actions to offer. The first one is always harmless, so it is safe to take it without reading on. */
+export function offered(named: readonly Action[] = []): Action[] {
+  const all = [...new Map(named.map((action) => [action.command, action])).values()];
+  const safe = all.filter(({ destroys }) => !destroys);
+  return [...(safe.length > 0 ? safe : [actions.status()]), ...all.filter(({ destroys }) => destroys)];
+}
