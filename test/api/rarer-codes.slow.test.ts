@@ -15,7 +15,7 @@ import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { testInstallation } from '#testing/template.pg.ts';
-import { up } from '../../apps/cli/src/commands/up.ts';
+import { up } from '../../apps/cli/src/supervisor/up.ts';
 import { attach, runAttachJob, startAttachJob } from '../attach/attaching.ts';
 import { freshGateway, settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
 import { TopologyStore } from '#core/cluster/control/store.pg.ts';
@@ -125,7 +125,7 @@ test('a second cluster in one data folder', async () => {
   const lock = tryLock(openDataFolder(path, undefined, print).lockFile);
   process.env['PGQUORUM_DATA_DIR'] = path;
   try {
-    await expect(up([])).rejects.toMatchObject({ code: 'already_running' });
+    await expect(up()).rejects.toMatchObject({ code: 'already_running' });
   } finally {
     delete process.env['PGQUORUM_DATA_DIR'];
     if (isHeld(lock)) lock.release();

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { locks } from '#core/postgres/locks.ts';
-import { dumpMigratedSchema } from '../../apps/cli/src/commands/dump-schema.ts';
+import { dumpMigratedSchema } from '../../apps/cli/src/direct/dump-schema.ts';
 
 test('test/schema.sql is the dump of the migrated schema', async () => {
   expect(await dumpMigratedSchema()).toBe(readFileSync(join(projectRoot, 'test/schema.sql'), 'utf8'));

@@ -1,32 +1,93 @@
-/** The type of the commands of `pgquorum`. The program loads a command's file in commands/ when the user calls it. */
-import { isPgquorumError } from '#core/platform/errors/error.ts';
+/**
+ * How a command is declared. Parsing, help, completion and docs/reference/commands.md follow from the declaration.
+ *
+ * Every file in commands/ is loaded at each start, so it imports only light code: this file, text.ts, and types. `run`
+ * imports everything else when it needs it, with `await import(…)`. catalog.ts lists the commands.
+ */
+import type { Cli } from './cli.ts';
+import type { Option } from './options.ts';
 
-/** Resolves with the exit code. */
-export type RunCommand = (args: readonly string[]) => Promise<number>;
+type Options = Readonly<Record<string, Option<unknown>>>;
 
-export interface Command {
-  readonly name: string;
-  /** One line for the list of commands. */
+/** `<a>` is a text, `[a]` may be missing, and `<a...>` or `[a...]` is a list. */
+type Argument<Word> = Word extends `<${infer Name}...>` | `[${infer Name}...]`
+  ? Record<Name, string[]>
+  : Word extends `<${infer Name}>`
+    ? Record<Name, string>
+    : Word extends `[${infer Name}]`
+      ? Partial<Record<Name, string>>
+      : unknown;
+type Arguments<Use> = Use extends `${infer First} ${infer Rest}`
+  ? Argument<First> & Arguments<Rest>
+  : Argument<Use>;
+
+/** The values of the options. */
+export type Given<Declared extends Options> = {
+  readonly [Name in keyof Declared]: Declared[Name] extends Option<infer Value> ? Value : never;
+};
+
+interface Described {
+  /** The last word of the name, and the arguments: `drop <collection>`. The shell completes `collection` and `node`. */
+  readonly use: string;
+  /** One short line for lists of commands, without a full stop: `Drop a collection with its rows`. */
   readonly about: string;
-  /** The arguments, for the command's own help. */
-  readonly usage: string;
-  readonly load: () => Promise<RunCommand>;
+  /** Further sentences for the command's own help. */
+  readonly details?: string;
+  /** The name `dryRun` becomes `--dry-run`. */
+  readonly options?: Options;
+  /** Whole lines for the shell. A test parses them. */
+  readonly examples: readonly string[];
+  /** Adds `--yes`, for `cli.confirm`. */
+  readonly destroys?: boolean;
+  /** Adds `--no-wait`, for `cli.follow`. */
+  readonly startsJob?: boolean;
+  /** It runs until a signal arrives, and then stops in good order. It has no `--timeout`, and needs no reader. */
+  readonly serves?: boolean;
+  readonly hidden?: boolean;
+  readonly commands?: readonly Command[];
 }
 
-/** For commands without arguments. Prints a message and returns the exit code 2 if there are any. */
-export function refuseArguments(command: string, args: readonly string[]): number | undefined {
-  if (args.length === 0) return undefined;
-  process.stderr.write(`pgquorum ${command} takes no arguments, but got ${args.join(' ')}\n`);
-  return 2;
+export interface Command extends Described {
+  /** Resolves with the exit code, or with nothing for 0. It reports a failure by throwing. */
+  readonly run?: (given: never, cli: Cli) => Promise<number | void>;
 }
 
-/** Returns what `parse` returns. If it throws, prints its message and returns null: the exit code is then 2. */
-export function readArguments<T>(command: string, parse: () => T): T | null {
-  try {
-    return parse();
-  } catch (cause) {
-    const what = isPgquorumError(cause) ? cause.detail : (cause as Error).message;
-    process.stderr.write(`pgquorum ${command}: ${what}\npgquorum help ${command} shows the arguments\n`);
-    return null;
+export const command = <const Use extends string, Declared extends Options = Record<never, never>>(
+  declared: Described & {
+    readonly use: Use;
+    readonly options?: Declared;
+    readonly run: (given: Arguments<Use> & Given<Declared>, cli: Cli) => Promise<number | void>;
+  },
+): Command => declared;
+
+/** A name for several commands. Alone, it runs the command `list` if there is one, and otherwise prints its help. */
+export function group(use: string, about: string, commands: readonly Command[]): Command {
+  const { options, run } = commands.find((one) => one.use === 'list') ?? {};
+  const examples = commands.flatMap((one) => one.examples.slice(0, 1));
+  return { use, about, commands, examples, options, run };
+}
+
+export const nameOf = ({ use }: Command): string => use.split(' ')[0]!;
+
+export const exitCodes = { done: 0, failed: 1, usage: 2, notInTime: 3 } as const;
+
+/** Ends the command with a message, and with `hint` as the next step. */
+export class CommandError extends Error {
+  readonly code: string;
+  readonly hint: string;
+  readonly exitCode: number;
+
+  constructor(code: string, detail: string, more: { hint?: string; exitCode?: number } = {}) {
+    super(detail);
+    this.code = code;
+    this.hint = more.hint ?? '';
+    this.exitCode = more.exitCode ?? exitCodes.failed;
   }
 }
+
+/** The arguments are wrong. Without a hint, the message names the help of the command. */
+export const usageError = (detail: string, hint?: string): CommandError =>
+  new CommandError('usage', detail, { hint, exitCode: exitCodes.usage });
+
+/** Ends the command early, with success. */
+export class Finished extends Error {}

@@ -1,37 +1,158 @@
-/** Formats numbers and tables for a terminal. Pure. */
-import type { JobProgress } from '#core/jobs/job.ts';
+/**
+ * Formats text for a terminal. Pure.
+ *
+ * Text may come from rows, so no control character of it may reach a terminal. Styles are therefore not escape
+ * sequences but marks, which `forTerminal` replaces after it has made the text harmless.
+ */
+import type { JobProgress } from '../../../libs/client/index.ts';
 
-export const countText = (count: number): string => Math.round(count).toLocaleString('en-US');
+/** The marks are noncharacters of Unicode, from U+FDD0 on. Their order is that of these codes. */
+const styleCodes = [0, 1, 2, 31, 32, 33];
+const marks = /[\uFDD0-\uFDD5]/g;
+const style = (at: number) => (text: string) => `${String.fromCodePoint(0xfdd0 + at)}${text}\uFDD0`;
+export const [bold, dim, red, green, yellow] = [style(1), style(2), style(3), style(4), style(5)];
+
+/** Control characters, and those that change the direction of writing. */
+const controls = /[\p{Cc}\u202A-\u202E\u2066-\u2069]/gu;
+const escaped = (one: string): string => `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`;
+
+export const oneLine = (text: string): string =>
+  text.replaceAll(controls, (one) => (one === '\n' ? '\\n' : escaped(one)));
+
+export const forTerminal = (text: string, hasColor: boolean): string =>
+  text
+    .replaceAll(controls, (one) => (one === '\n' ? one : escaped(one)))
+    .replaceAll(marks, (mark) => (hasColor ? `\u001B[${styleCodes[mark.charCodeAt(0) - 0xfdd0]}m` : ''));
+
+/** `JSON.stringify` leaves some control characters as they are. */
+export const jsonLine = (value: unknown): string =>
+  `${JSON.stringify(value).replaceAll(controls, escaped)}\n`;
+
+export const withoutPasswords = (text: string): string =>
+  text
+    .replaceAll(/(:\/\/[^\s:/]*):(?!\d+\/)[^\s"]*@/g, '$1:***@')
+    .replaceAll(/(password=)[^\s&"']+/gi, '$1***');
+
+export const countText = (count: number): string =>
+  String(Math.round(count)).replaceAll(/\B(?=(\d{3})+$)/g, ',');
+
+/** `1 row`, `2 rows`. */
+export const counted = (count: number, noun: string): string =>
+  `${countText(count)} ${noun}${count === 1 ? '' : 's'}`;
 
 export function bytesText(bytes: number): string {
   const step = Math.min(4, Math.floor(Math.log10(Math.max(1, bytes)) / 3));
   return `${(bytes / 1000 ** step).toFixed(step === 0 ? 0 : 1)} ${['B', 'kB', 'MB', 'GB', 'TB'][step]}`;
 }
 
-const durationText = (seconds: number): string =>
-  seconds < 120 ? `${seconds} s` : `${Math.round(seconds / 60)} min`;
+export function durationText(ms: number): string {
+  if (ms < 1000) return `${Math.round(ms)} ms`;
+  const seconds = Math.round(ms / 1000);
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+  return seconds < 172_800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86_400)} days`;
+}
 
-export function progressText({
-  done,
-  total,
-  unit,
-  perSecond,
-  secondsLeft,
-}: Pick<JobProgress, 'done' | 'total' | 'unit'> &
-  Partial<Record<'perSecond' | 'secondsLeft', number | undefined>>): string {
+export const agoText = (time: string, nowMs = Date.now()): string =>
+  `${durationText(Math.max(1000, nowMs - Date.parse(time)))} ago`;
+
+export function progressText({ done, total, unit, perSecond, secondsLeft }: JobProgress): string {
   const amount = (value: number): string =>
     unit === 'bytes' ? bytesText(value) : `${countText(value)} ${unit}`;
   return [
     total === null ? amount(done) : `${Math.floor((100 * done) / Math.max(1, total))} % of ${amount(total)}`,
     ...(perSecond === undefined ? [] : [`${amount(perSecond)}/s`]),
-    ...(secondsLeft === undefined ? [] : [`${durationText(secondsLeft)} left`]),
+    ...(secondsLeft === undefined ? [] : [`${durationText(1000 * Math.max(1, secondsLeft))} left`]),
   ].join(', ');
 }
 
-/** The first row has the headings. */
-export function tableText(rows: readonly (readonly string[])[]): string {
-  const widths = rows[0]!.map((_, at) => rows.reduce((most, row) => Math.max(most, row[at]!.length), 0));
-  const lineOf = (row: readonly string[]): string =>
-    row.map((cell, at) => cell.padEnd(widths[at]!)).join('  ');
-  return rows.map((row) => `${lineOf(row).trimEnd()}\n`).join('');
+const narrow = /[\p{M}\u200B-\u200D\uFDD0-\uFDD5]/u;
+const wide =
+  /[\u1100-\u115F\u2E80-\uA4CF\uAC00-\uD7A3\uF900-\uFAFF\uFF01-\uFF60\u{1F300}-\u{1FAFF}\u{20000}-\u{3FFFD}]/u;
+
+/** How many columns of a terminal the text takes. */
+export function widthOf(text: string): number {
+  if (/^[ -~]*$/.test(text)) return text.length;
+  let width = 0;
+  for (const one of text) width += narrow.test(one) ? 0 : wide.test(one) ? 2 : 1;
+  return width;
 }
+
+export function shortened(text: string, width: number): string {
+  if (widthOf(text) <= width) return text;
+  let [kept, left] = ['', width - 1];
+  for (const one of text) {
+    if ((left -= widthOf(one)) < 0) break;
+    kept += one;
+  }
+  return `${kept}…${kept.search(marks) < 0 ? '' : '\uFDD0'}`;
+}
+
+/** Numbers stand on the right, lists are joined, and other objects are shown as JSON. */
+export type Cell = string | number | boolean | null | undefined | object;
+
+function cellText(cell: Cell): string {
+  if (cell === null || cell === undefined) return '-';
+  if (typeof cell === 'string') return cell;
+  if (typeof cell === 'number')
+    return Number.isInteger(cell) ? countText(cell) : String(Number(cell.toPrecision(4)));
+  if (typeof cell === 'boolean') return cell ? 'yes' : 'no';
+  return Array.isArray(cell) ? cell.map(cellText).join(', ') || '-' : JSON.stringify(cell);
+}
+
+/** Maps each heading to the function that gives its cell. */
+export type Columns<Row> = Readonly<Record<string, (row: Row) => Cell>>;
+
+const columnMin = 8;
+
+/** Shortens the widest columns until the table fits. The first one names the row, so it is shortened last. */
+export function tableText<Row>(rows: readonly Row[], columns: Columns<Row>, width = Infinity): string {
+  const cells = rows.map((row) => Object.values(columns).map((cell) => cell(row)));
+  const texts = [Object.keys(columns), ...cells.map((row) => row.map((cell) => oneLine(cellText(cell))))];
+  const widths = texts[0]!.map((_, at) =>
+    Math.min(
+      width,
+      texts.reduce((most, row) => Math.max(most, widthOf(row[at]!)), 0),
+    ),
+  );
+  for (let over = widths.reduce((sum, one) => sum + one + 2, -2) - width; over > 0; over--) {
+    const widest = Math.max(...widths.slice(1));
+    const at = widest > columnMin ? widths.indexOf(widest, 1) : widths.indexOf(Math.max(...widths));
+    if (widths[at]! > 1) widths[at]!--;
+  }
+  const isNumber = widths.map((_, at) => cells.some((row) => typeof row[at] === 'number'));
+  const padded = (text: string, at: number): string => {
+    const shown = shortened(text, widths[at]!);
+    const space = ' '.repeat(widths[at]! - widthOf(shown));
+    return isNumber[at] === true ? `${space}${shown}` : `${shown}${space}`;
+  };
+  const [heading, ...lines] = texts.map((row) => row.map(padded).join('  ').trimEnd());
+  return [dim(heading!), ...lines].join('\n');
+}
+
+/** One line for each name and value. Leaves out values that are undefined. */
+export function fieldsText(fields: Readonly<Record<string, Cell>>): string {
+  const entries = Object.entries(fields).filter(([, value]) => value !== undefined);
+  const width = Math.max(...entries.map(([name]) => name.length));
+  return entries
+    .map(([name, value]) => `${dim(oneLine(name).padEnd(width))}  ${oneLine(cellText(value))}`)
+    .join('\n');
+}
+
+/** The number of letters to add, remove or replace. */
+function distance(a: string, b: string): number {
+  let above = Array.from({ length: b.length + 1 }, (_, at) => at);
+  for (let i = 0; i < a.length; i++) {
+    const row = [i + 1];
+    for (let j = 0; j < b.length; j++)
+      row.push(Math.min(row[j]! + 1, above[j + 1]! + 1, above[j]! + (a[i] === b[j] ? 0 : 1)));
+    above = row;
+  }
+  return above[b.length]!;
+}
+
+/** The name that a misspelled word probably means. */
+export const closest = (word: string, names: readonly string[]): string | undefined =>
+  names
+    .filter((name) => distance(word, name) <= Math.min(2, name.length - 1))
+    .toSorted((a, b) => distance(word, a) - distance(word, b))[0];

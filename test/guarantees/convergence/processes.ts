@@ -54,7 +54,8 @@ export class AppProcess {
   /** Starts the process. `more` is added to its environment this time only. */
   start(more: Readonly<Record<string, string>> = {}): void {
     this.#isEnding = false;
-    const child = spawn(node, [join(projectRoot, `dist/apps/${this.#app}/src/main.js`)], {
+    const args = this.#app === 'cli' ? ['up'] : [];
+    const child = spawn(node, [join(projectRoot, `dist/apps/${this.#app}/src/main.js`), ...args], {
       env: cleanEnvironment({ ...this.#env, ...more }),
       stdio: ['ignore', 'pipe', 'pipe', 'ipc'],
     });

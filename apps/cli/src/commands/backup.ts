@@ -1,79 +1,57 @@
 /** `pgquorum backup` and its subcommands. */
-import { parseArgs } from 'node:util';
 import type { BackupView } from '#core/backup/format/manifest.ts';
 import type { BackupResult } from '#core/backup/take/backup-job.ts';
 import type { BackupVerified } from '#core/backup/verify/verify-job.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
-import { readArguments, type RunCommand } from '../command.ts';
-import { followJob, withGateway } from '../gateway.ts';
-import { bytesText, countText, tableText } from '../text.ts';
-import { backupSchedule } from './backup-schedule.ts';
+import type { BackupScheduleRequest, BackupScheduleStatus } from '../../../../libs/client/index.ts';
+import { command, CommandError, usageError } from '../command.ts';
+import { choice, duration, flag, option, readDuration, repeated, text, unitsMs } from '../options.ts';
+import { bytesText, countText, fieldsText } from '../text.ts';
 
-const common = { target: { type: 'string' }, json: { type: 'boolean' } } as const;
+export const target = text('place', 'A folder, or s3://bucket/prefix (default: PGQUORUM_BACKUP_TARGET)');
 
-const targetOf = ({ target }: { target?: string }) => (target === undefined ? {} : { target });
-
-function print(isJson: boolean | undefined, value: unknown, text: string): void {
-  process.stdout.write(isJson === true ? `${JSON.stringify(value)}\n` : text);
-}
-
-const rowsOf = (collections: BackupView['collections']): string =>
-  countText(collections.reduce((sum, { rows }) => sum + rows, 0));
+const rowsOf = (collections: BackupView['collections']): number =>
+  collections.reduce((sum, { rows }) => sum + rows, 0);
 const namesOf = (collections: BackupView['collections']): string =>
   collections.map(({ name }) => name).join(', ') || 'no collection';
 
-const create: RunCommand = async (args) => {
-  const options = { ...common, collection: { type: 'string', multiple: true } } as const;
-  const given = readArguments('backup', () => parseArgs({ args: [...args], options }).values);
-  if (given === null) return 2;
-  return withGateway(async (client) => {
-    const named = given.collection === undefined ? {} : { collections: given.collection };
-    const started = await client.backups.create({ ...targetOf(given), ...named });
-    const made = await followJob<BackupResult>(client, started);
-    for (const warning of made.warnings) process.stderr.write(`warning: ${warning}\n`);
-    const what = `${rowsOf(made.collections)} rows of ${namesOf(made.collections)}, ${bytesText(made.bytes)}`;
-    print(given.json, made, `backup ${made.id} is in ${made.target}: ${what}\n`);
-  });
-};
+const list = command({
+  use: 'list',
+  about: 'List the backups, newest first',
+  options: { target },
+  examples: ['pgquorum backup list'],
+  run: async (given, cli) => {
+    const page = await cli.client.backups.list({ target: given.target });
+    for (const id of page.damaged) cli.warn(`the manifest of ${id} cannot be read`);
+    const table = cli.table(
+      page.items,
+      {
+        ID: (one) => one.id,
+        TIME: (one) => one.at,
+        SIZE: (one) => bytesText(one.bytes),
+        ROWS: (one) => rowsOf(one.collections),
+        ARCHIVE: (one) => one.archive,
+        COLLECTIONS: (one) => namesOf(one.collections),
+        WARNINGS: (one) => one.warnings.join('; '),
+      },
+      `${page.target} has no backup`,
+    );
+    cli.print(page, table);
+  },
+});
 
-const list: RunCommand = async (args) => {
-  const given = readArguments('backup', () => parseArgs({ args: [...args], options: common }).values);
-  if (given === null) return 2;
-  return withGateway(async (client) => {
-    const page = await client.backups.list(targetOf(given));
-    const rows = page.items.map(({ id, at, bytes, archive, collections, warnings }) => [
-      id,
-      at,
-      bytesText(bytes),
-      rowsOf(collections),
-      archive ? 'yes' : 'no',
-      namesOf(collections),
-      warnings.join('; '),
-    ]);
-    const table = tableText([['ID', 'TIME', 'SIZE', 'ROWS', 'ARCHIVE', 'COLLECTIONS', 'WARNINGS'], ...rows]);
-    for (const id of page.damaged) process.stderr.write(`warning: the manifest of ${id} cannot be read\n`);
-    print(given.json, page, rows.length === 0 ? `${page.target} has no backup\n` : table);
-  });
-};
-
-const verify: RunCommand = async (args) => {
-  const options = { ...common, restore: { type: 'boolean' } } as const;
-  const parsed = readArguments('backup', () => {
-    const found = parseArgs({ args: [...args], options, allowPositionals: true });
-    if (found.positionals.length > 1) throw new Error('name one backup, or none for the newest');
-    return found;
-  });
-  if (parsed === null) return 2;
-  const { values: given, positionals } = parsed;
-  return withGateway(async (client) => {
-    let id = positionals[0];
+const verify = command({
+  use: 'verify [id]',
+  about: 'Check the files of a backup, by default of the newest',
+  options: { target, restore: flag('Also restore it on trial, on a temporary server') },
+  startsJob: true,
+  examples: ['pgquorum backup verify --restore'],
+  run: async ({ id, target, restore }, cli) => {
     if (id === undefined) {
-      const { items, damaged, target } = await client.backups.list({ ...targetOf(given), limit: 1 });
-      id = [...items.map((one) => one.id), ...damaged].toSorted().at(-1);
-      if (id === undefined) throw new PgquorumError('backup_not_found', `${target} has no backup`);
+      const page = await cli.client.backups.list({ target, limit: 1 });
+      id = [...page.items.map((one) => one.id), ...page.damaged].toSorted().at(-1);
+      if (id === undefined) throw new CommandError('backup_not_found', `${page.target} has no backup`);
     }
-    const started = await client.backups.verify(id, { ...targetOf(given), restore: given.restore === true });
-    const found = await followJob<BackupVerified>(client, started);
+    const found = await cli.follow<BackupVerified>(await cli.client.backups.verify(id, { target, restore }));
     const { files, bytes, archivedUntil, restored } = found;
     const lines = [
       `backup ${id} is whole: ${countText(files)} files, ${bytesText(bytes)}`,
@@ -82,14 +60,78 @@ const verify: RunCommand = async (args) => {
         ({ name, rows }) => `${name}: ${countText(rows)} rows were restored, and are equal`,
       ),
     ];
-    print(given.json, found, `${lines.join('\n')}\n`);
+    cli.print(found, lines.join('\n'));
+  },
+});
+
+function intervalText(ms: number): string {
+  const [unit, unitMs] = Object.entries(unitsMs).find(([, one]) => ms % one === 0)!;
+  return `${ms / unitMs}${unit}`;
+}
+
+function scheduleText({ schedule, running, nextAt, last, failure }: BackupScheduleStatus): string {
+  if (schedule === undefined) return 'no backups are scheduled, and no changes are archived';
+  const { count, ageMs } = schedule.keep;
+  const kept = [count && `${count} backups`, ageMs && `every moment of the last ${intervalText(ageMs)}`];
+  return fieldsText({
+    every: intervalText(schedule.everyMs),
+    keep: kept.filter(Boolean).join(', and '),
+    target: schedule.target,
+    verify: schedule.verify,
+    last: last === undefined ? 'none yet' : `${last.backup}, finished at ${last.finishedAt}`,
+    ...(running === undefined ? { next: nextAt } : { running: `${running.step}, in job ${running.jobId}` }),
+    failure: failure && `since ${failure.since}: ${failure.detail}`,
   });
-};
+}
 
-const subcommands = new Map<string | undefined, RunCommand>([
-  ['list', list],
-  ['schedule', backupSchedule],
-  ['verify', verify],
-]);
+const readLimit = (given: string) =>
+  /^\d+$/.test(given) ? (['count', Number(given)] as const) : (['ageMs', readDuration(given)] as const);
 
-export const backup: RunCommand = (args) => subcommands.get(args[0])?.(args.slice(1)) ?? create(args);
+const schedule = command({
+  use: 'schedule',
+  about: 'Show, set or end the schedule of backups',
+  details: 'A schedule also switches on the archive of changes, from which any moment can be restored.',
+  options: {
+    every: duration('The time between two backups'),
+    keep: repeated(option('n|time', 'How many backups to keep, or for how long', readLimit)),
+    target,
+    verify: choice('How each backup is checked', ['off', 'files', 'restore']),
+    off: flag('End the schedule and the archive; the backups stay'),
+  },
+  destroys: true,
+  examples: ['pgquorum backup schedule --every 6h --keep 7d', 'pgquorum backup schedule --off'],
+  run: async ({ every, keep, target, verify, off }, cli) => {
+    let request: BackupScheduleRequest | undefined;
+    if ((every ?? keep ?? target ?? verify) !== undefined) {
+      if (off) throw usageError('--off takes no other options');
+      if (every === undefined || keep === undefined) throw usageError('a schedule needs --every and --keep');
+      if (new Map(keep).size < keep.length) throw usageError('--keep takes one number and one time at most');
+      request = { everyMs: every, keep: Object.fromEntries(keep), verify: verify ?? 'off', target };
+    }
+    const { client } = cli;
+    if (off) {
+      await cli.confirm('This also ends the archive of changes, so later moments cannot be restored.');
+      await client.backups.deleteSchedule();
+    }
+    const status = await (request === undefined
+      ? client.backups.schedule()
+      : client.backups.setSchedule(request));
+    cli.print(status, scheduleText(status));
+  },
+});
+
+export const backup = command({
+  use: 'backup',
+  about: 'Make a backup, while everybody goes on writing',
+  options: { collection: repeated(text('collection', 'Only this collection')), target },
+  startsJob: true,
+  commands: [list, verify, schedule],
+  examples: ['pgquorum backup', 'pgquorum backup --collection docs', 'pgquorum backup list'],
+  run: async (given, cli) => {
+    const started = await cli.client.backups.create({ target: given.target, collections: given.collection });
+    const made = await cli.follow<BackupResult>(started);
+    for (const warning of made.warnings) cli.warn(warning);
+    const rows = `${countText(rowsOf(made.collections))} rows of ${namesOf(made.collections)}`;
+    cli.print(made, `backup ${made.id} is in ${made.target}: ${rows}, ${bytesText(made.bytes)}`);
+  },
+});

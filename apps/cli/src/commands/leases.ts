@@ -1,37 +1,47 @@
-import { parseArgs } from 'node:util';
-import type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
-import { readArguments, type RunCommand } from '../command.ts';
-import { openLeaseStore } from '../cluster.ts';
-import { tableText } from '../text.ts';
+import { command, group, usageError } from '../command.ts';
+import { flag, integer, text } from '../options.ts';
 
-const options = { prefix: { type: 'string' }, json: { type: 'boolean' } } as const;
-const limit = 1000;
+export const leases = command({
+  use: 'leases',
+  about: 'List the leases that are held',
+  options: { prefix: text('text', 'Only resources whose name begins like this') },
+  examples: ['pgquorum leases', 'pgquorum leases --prefix reports/'],
+  run: async ({ prefix }, cli) => {
+    const items = await (await import('../direct/leases.ts')).listLeases(prefix);
+    const table = cli.table(
+      items,
+      {
+        RESOURCE: (one) => one.resource,
+        HOLDER: (one) => one.holder,
+        EPOCH: (one) => one.epoch,
+        SINCE: (one) => one.since,
+        WAITING: (one) => one.waiting.join(', '),
+      },
+      'no lease is held',
+    );
+    cli.print({ items }, table);
+  },
+});
 
-export const leases: RunCommand = async (args) => {
-  const given = readArguments('leases', () => parseArgs({ args: [...args], options }).values);
-  if (given === null) return 2;
-  await using store = await openLeaseStore();
-  const items: LeaseInfo[] = [];
-  for (let isFull = true; isFull;) {
-    const page = await store.list({ prefix: given.prefix, after: items.at(-1)?.resource, limit });
-    items.push(...page);
-    isFull = page.length === limit;
-  }
-  process.stdout.write(given.json === true ? `${JSON.stringify({ items })}\n` : asText(items));
-  return 0;
-};
+const run = command({
+  use: 'run <resource> <command...>',
+  about: 'Run a command while holding a lease, and end it if the lease is lost',
+  details:
+    'Write -- before the command. It gets LEASE_RESOURCE, LEASE_EPOCH and LEASE_HOLDER. The exit code is that of ' +
+    'the command, or 3 if the lease was not granted in time, or 1 if it was lost. This needs the databases, and no ' +
+    'gateway.',
+  options: {
+    holder: text('name', 'The name that others see (default: host and process)'),
+    ttlMs: integer('How long the lease lasts without a renewal'),
+    waitMs: integer('How long to wait for the lease (default: no limit)', 0, 2 ** 31 - 1),
+    noWait: flag('Do not wait if somebody holds the lease'),
+  },
+  examples: ['pgquorum lease run nightly-report --no-wait -- ./report.sh'],
+  run: async ({ noWait, waitMs, ...given }, cli) => {
+    if (noWait && waitMs !== undefined) throw usageError('--wait-ms and --no-wait exclude each other');
+    const { runWithLease } = await import('../direct/leases.ts');
+    return runWithLease({ ...given, waitMs: noWait ? 0 : (waitMs ?? Infinity) }, cli);
+  },
+});
 
-function asText(items: readonly LeaseInfo[]): string {
-  if (items.length === 0) return 'no lease is held\n';
-  const rows = [
-    ['RESOURCE', 'HOLDER', 'EPOCH', 'SINCE', 'WAITING'],
-    ...items.map(({ resource, holder, epoch, since, waiting }) => [
-      resource,
-      holder,
-      epoch,
-      since,
-      waiting.join(', '),
-    ]),
-  ];
-  return tableText(rows);
-}
+export const lease = group('lease', 'Run a command under a lease, or release or transfer one', [run]);

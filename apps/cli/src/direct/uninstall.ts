@@ -1,62 +1,40 @@
-import { parseArgs } from 'node:util';
 import { cancelUninstall, uninstall, type UninstallReport } from '#core/membership/uninstall/uninstall.pg.ts';
 import { topicName } from '#core/model/names.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
-import { nodesOf } from '../cluster.ts';
-import { readArguments, type RunCommand } from '../command.ts';
-import { environmentWith, readSettings } from '../settings.ts';
+import type { Cli } from '../cli.ts';
+import { environmentWith } from '../settings.ts';
+import { nodesOf } from './cluster.ts';
 
-function parse(args: readonly string[]) {
-  const flag = { type: 'boolean', default: false } as const;
-  const { values } = parseArgs({
-    args: [...args],
-    options: {
-      'dry-run': flag,
-      yes: flag,
-      cancel: flag,
-      force: flag,
-      json: flag,
-      'wait-ms': { type: 'string' },
-    },
-  });
-  const { 'dry-run': dryRun, 'wait-ms': wait, yes, cancel, force, json } = values;
-  if ([dryRun, yes, cancel].filter(Boolean).length !== 1)
-    throw new Error(
-      'this ends replication for good: see what would happen with --dry-run, or confirm with --yes',
-    );
-  if (cancel && force) throw new Error('--cancel cannot be forced');
-  if (wait !== undefined && !/^\d+$/.test(wait))
-    throw new Error('--wait-ms must be a number of milliseconds');
-  return { dryRun, cancel, force, json, ...(wait === undefined ? {} : { waitMs: Number(wait) }) };
+interface Given {
+  readonly dryRun: boolean;
+  readonly cancel: boolean;
+  readonly force: boolean;
+  readonly waitMs: number | undefined;
 }
 
 /** Uses the databases and no gateway, because a gateway cannot serve a cluster that is half uninstalled. */
-export const uninstallCluster: RunCommand = async (args) => {
-  const given = readArguments('uninstall', () => parse(args));
-  if (given === null) return 2;
+export async function uninstallCluster(given: Given, cli: Cli): Promise<void> {
   armFaults(environmentWith({}));
-  const settings = readSettings();
+  const { settings } = cli;
   const options = {
     ...given,
     nodes: await nodesOf(settings),
     cluster: settings.cluster,
-    onStep: (step: string) => void process.stderr.write(`${step}\n`),
+    onStep: (step: string) => cli.note(step),
   };
-  const print = (result: object, lines: readonly string[]): void =>
-    void process.stdout.write(`${given.json ? JSON.stringify(result) : lines.join('\n')}\n`);
+  const print = (result: object, lines: readonly string[]): void => cli.print(result, lines.join('\n'));
   if (given.cancel) {
     const { opened, skipped } = await cancelUninstall(options);
     print({ opened, skipped }, [
       opened.length === 0 ? 'no node was closed' : `open to writes again: ${opened.join(', ')}`,
       ...skipped.map(describeSkipped),
     ]);
-    return 0;
+    return;
   }
   const report = await uninstall(options);
   print(report, [...describe(report, given.dryRun), ...advice(report, given, settings)]);
-  return 0;
-};
+}
 
 const contents = { losers: 'the losing rows of open conflicts', fields: 'the CRDT fields and models' };
 
@@ -80,7 +58,7 @@ function describe({ tables, databases, skipped }: UninstallReport, dryRun: boole
 
 function advice(
   { written }: UninstallReport,
-  { dryRun, force }: ReturnType<typeof parse>,
+  { dryRun, force }: Given,
   { kafkaBrokers, cluster }: Settings,
 ): string[] {
   const lines = force ? ['the nodes were not compared: each keeps the rows that it has'] : [];

@@ -10,18 +10,10 @@ import { testServerSettings } from '#embedded/server-settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { connect } from '#core/postgres/connect.pg.ts';
 import { migrate } from '#core/postgres/migrate.pg.ts';
-import { refuseArguments, type RunCommand } from '../command.ts';
 import { readSettings } from '../settings.ts';
 
 /** The dump needs a fixed major version, because each version of pg_dump writes the same schema differently. */
 const major = 18;
-
-export const dumpSchema: RunCommand = async (args) => {
-  const refused = refuseArguments('dump-schema', args);
-  if (refused !== undefined) return refused;
-  process.stdout.write(await dumpMigratedSchema());
-  return 0;
-};
 
 export async function dumpMigratedSchema(): Promise<string> {
   const { pgBin, pgImage } = readSettings();

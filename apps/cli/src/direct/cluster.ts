@@ -5,8 +5,8 @@ import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
 import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
 import { dataFolderPaths } from '#embedded/data-folder.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { readSettings } from './settings.ts';
-import { readClusterFile } from './supervisor/cluster-file.ts';
+import { readSettings } from '../settings.ts';
+import { readClusterFile } from '../supervisor/cluster-file.ts';
 
 /** Returns the nodes from the settings. If there are none, returns those of the embedded cluster that is running. */
 export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[]> {
@@ -15,7 +15,7 @@ export async function nodesOf(settings: Settings): Promise<readonly NodeAddress[
   if (running === undefined)
     throw new PgquorumError(
       'settings_invalid',
-      'PGQUORUM_NODES is not set, and no embedded cluster is running: set PGQUORUM_NODES, or run npm start first',
+      'PGQUORUM_NODES is not set, and no embedded cluster is running: set PGQUORUM_NODES, or run pgquorum up first',
     );
   return running.nodes.map((node) => ({ ...node, weight: 1 }));
 }

@@ -1,17 +1,10 @@
 import { preflight } from '#core/membership/preflight/preflight.pg.ts';
 import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
-import type { RunCommand } from '../command.ts';
-import { nodesOf } from '../cluster.ts';
-import { readSettings } from '../settings.ts';
+import type { Cli } from '../cli.ts';
+import { nodesOf } from './cluster.ts';
 
-export const doctor: RunCommand = async (args) => {
-  const foreign = args.filter((arg) => arg !== '--json');
-  if (foreign.length > 0) {
-    process.stderr.write(`pgquorum doctor takes only --json, but got ${foreign.join(' ')}
-`);
-    return 2;
-  }
-  const settings = readSettings();
+export async function doctor(cli: Cli): Promise<number> {
+  const { settings } = cli;
   const report = await preflight({
     nodes: await nodesOf(settings),
     cluster: settings.cluster,
@@ -19,9 +12,9 @@ export const doctor: RunCommand = async (args) => {
     clockDriftMaxMs: settings.clockDriftMaxMs,
     connectionsPerNode: settings.connectionsPerNode,
   });
-  process.stdout.write(args.includes('--json') ? `${JSON.stringify(report)}\n` : asText(report));
+  cli.print(report, asText(report));
   return report.ok ? 0 : 1;
-};
+}
 
 function asText({ ok, nodes, findings }: PreflightReport): string {
   const versionText = (version: number): string => `${Math.floor(version / 10_000)}.${version % 10_000}`;
@@ -39,5 +32,5 @@ function asText({ ok, nodes, findings }: PreflightReport): string {
     '',
     ok ? 'found no errors' : 'correct the errors: replication does not run before that, or can lose data',
   );
-  return `${lines.join('\n')}\n`;
+  return lines.join('\n');
 }

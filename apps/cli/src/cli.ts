@@ -1,0 +1,176 @@
+/**
+ * Everything that a running command needs from the frame: the gateway, output, questions and jobs. Commands print only
+ * through this class, so that `--json` holds everywhere and no control character reaches a terminal. Results go to
+ * standard output, and everything else to standard error.
+ */
+import { once } from 'node:events';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { dataFolderPaths } from '#embedded/data-folder.ts';
+import { PgquorumClient, type Job, type StartedJob } from '../../../libs/client/index.ts';
+import { CommandError, exitCodes, Finished, usageError, type Given } from './command.ts';
+import type { globalOptions } from './options.ts';
+import { eraseBar, Progress } from './progress.ts';
+import { readSettings } from './settings.ts';
+import { readClusterFile } from './supervisor/cluster-file.ts';
+import { colored, widthOfStream } from './terminal.ts';
+import { forTerminal, jsonLine, tableText, withoutPasswords, yellow, type Columns } from './text.ts';
+
+export type FrameOptions = Given<typeof globalOptions> & {
+  readonly yes?: boolean;
+  readonly noWait?: boolean;
+};
+
+/** The longest time that a timer can have. */
+export const foreverMs = 2 ** 31 - 1;
+
+export class Cli {
+  readonly options: FrameOptions;
+  /** Aborts when the time of `--timeout` is over. The client uses it. */
+  readonly signal: AbortSignal;
+  /** The job that the command waits for. */
+  jobId: string | undefined;
+  #settings: Settings | undefined;
+  #client: PgquorumClient | undefined;
+
+  constructor(options: FrameOptions, signal: AbortSignal) {
+    this.options = options;
+    this.signal = signal;
+  }
+
+  get settings(): Settings {
+    return (this.#settings ??= readSettings());
+  }
+
+  /** `--url`, or PGQUORUM_URL, or the embedded cluster that is running, or a gateway here that has these settings. */
+  get url(): string {
+    const { url, dataDir, tlsCertFile, httpPort } = this.settings;
+    const local = `${tlsCertFile === undefined ? 'http' : 'https'}://127.0.0.1:${httpPort}`;
+    return this.options.url ?? url ?? readClusterFile(dataFolderPaths(dataDir).clusterFile)?.http ?? local;
+  }
+
+  /** The frame reports the errors of the client, with a hint and the right exit code. */
+  get client(): PgquorumClient {
+    return (this.#client ??= this.connect({ signal: this.signal }));
+  }
+
+  /** Another client for the same gateway, for example one that goes on after `--timeout`. */
+  connect(more: { readonly signal?: AbortSignal; readonly retries?: number } = {}): PgquorumClient {
+    const { url } = this;
+    if (!/^https?:\/\/[^@]+$/.test(url) || !URL.canParse(url))
+      throw usageError(
+        `${url} is not the address of a gateway`,
+        'Write it as http://host:8080, without a user.',
+      );
+    const apiKey = this.options.apiKey ?? this.settings.apiKey;
+    const deadline = this.options.timeout === undefined ? {} : { deadlineMs: foreverMs };
+    return new PgquorumClient({ url, apiKey, ...deadline, ...more });
+  }
+
+  /** Prints a result: `value` as one line of JSON with `--json`, otherwise `text`. */
+  print(value: unknown, text: string): void {
+    this.#write(value, () => text);
+  }
+
+  /** Prints one of many results, and waits for a slow reader. Without `text`, it always prints JSON. */
+  async stream(value: unknown, text?: () => string): Promise<void> {
+    if (!this.#write(value, text)) await once(process.stdout, 'drain', { signal: this.signal });
+  }
+
+  #write(value: unknown, text: (() => string) | undefined): boolean {
+    const { stdout } = process;
+    if (stdout.isTTY) eraseBar();
+    return stdout.write(
+      this.options.json || text === undefined ? jsonLine(value) : `${colored(stdout, text())}\n`,
+    );
+  }
+
+  /** The text of a table that fits the terminal, or `empty` if there are no rows. */
+  table<Row>(rows: readonly Row[], columns: Columns<Row>, empty = 'none'): string {
+    return rows.length === 0 ? empty : tableText(rows, columns, widthOfStream(process.stdout));
+  }
+
+  /** Tells the user something that is not the result. */
+  note(text: string): void {
+    this.#tell({ note: withoutPasswords(forTerminal(text, false)) }, text);
+  }
+
+  warn(text: string): void {
+    this.#tell({ warning: withoutPasswords(text) }, `${yellow('warning:')} ${text}`);
+  }
+
+  #tell(value: object, text: string): void {
+    const { stderr } = process;
+    eraseBar();
+    stderr.write(this.options.json ? jsonLine(value) : `${colored(stderr, withoutPasswords(text))}\n`);
+  }
+
+  /** Whether there is a person who can answer a question. */
+  get canAsk(): boolean {
+    return process.stdin.isTTY && process.stderr.isTTY && !this.options.json;
+  }
+
+  /** Returns if the user agrees or gave `--yes`, and throws otherwise. `effect` says what would be destroyed. */
+  async confirm(effect: string): Promise<void> {
+    if (this.options.yes === true) return;
+    if (!this.canAsk) throw usageError(effect, 'Nothing was changed; add --yes to go on.');
+    const { createInterface } = await import('node:readline/promises');
+    this.note(effect);
+    const lines = createInterface({ input: process.stdin, output: process.stderr });
+    // Ctrl-C and Ctrl-D reject the question.
+    const answer = await lines.question('Go on? [y/N] ', { signal: this.signal }).catch(() => '');
+    lines.close();
+    if (!/^y(es)?$/i.test(answer.trim()))
+      throw new CommandError('declined', 'nothing was changed', { exitCode: exitCodes.usage });
+  }
+
+  /** A progress bar for work that the command does itself: `using bar = cli.progress('import')`. */
+  progress(label: string): Progress {
+    return new Progress(label, this.options.json);
+  }
+
+  /** Waits for the job that the command has started, and returns its result. With `--no-wait` the command ends here. */
+  async follow<Result>(started: StartedJob): Promise<Result> {
+    if (this.options.noWait !== true) return this.resultOf(started);
+    this.print(started, started.job.id);
+    if (!this.options.json)
+      this.note(`The job has started. To follow it: pgquorum jobs wait ${started.job.id}`);
+    throw new Finished();
+  }
+
+  /** Like `follow`, but it always waits. Ctrl-C cancels the job, and a second one ends the command at once. */
+  async resultOf<Result>({ job: { id } }: StartedJob): Promise<Result> {
+    const cancel = (): void =>
+      void this.client.jobs.cancel(id).then(
+        () => this.note(`cancelling job ${id}`),
+        (cause: Error) => this.note(`job ${id} goes on: ${cause.message}`),
+      );
+    process.once('SIGINT', cancel);
+    try {
+      const { result } = await this.watch(id);
+      if (result !== undefined) return result as Result;
+      throw new CommandError(
+        'permission_denied',
+        `job ${id} is done, but its result needs a key with topology:read`,
+      );
+    } finally {
+      process.off('SIGINT', cancel);
+    }
+  }
+
+  /** Shows the progress of a job until it is done. Throws if it fails. */
+  async watch(id: string): Promise<Job> {
+    let bar: Progress | undefined;
+    let reason: string | undefined;
+    const onProgress = ({ kind, state, progress, error }: Job): void => {
+      if (state === 'waiting' && error !== undefined && error.detail !== reason)
+        this.note(`will try again: ${(reason = error.detail)}`);
+      (bar ??= this.progress(kind)).update(progress, state === 'running' ? undefined : state);
+    };
+    this.jobId = id;
+    const job = await this.client.jobs
+      .wait(id, { onProgress, deadlineMs: foreverMs, signal: this.signal })
+      .finally(eraseBar);
+    this.jobId = undefined;
+    return job;
+  }
+}

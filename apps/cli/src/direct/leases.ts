@@ -1,0 +1,74 @@
+/** Leases, through the databases and without a gateway. So they need no key, and a lease ends with its process. */
+import {
+  checkHolder,
+  checkResource,
+  ttlMsRange,
+  type LeaseInfo,
+} from '#core/cluster/topology/lease-names.ts';
+import type { PgquorumError } from '#core/platform/errors/error.ts';
+import { integerParameter } from '#core/platform/requests/fields.ts';
+import type { Cli } from '../cli.ts';
+import { usageError } from '../command.ts';
+import { failureOf } from '../failure.ts';
+import { runGuarded } from '../guarded-command.ts';
+import { environmentWith } from '../settings.ts';
+import { jsonLine, oneLine } from '../text.ts';
+import { openLeaseStore } from './cluster.ts';
+
+const limit = 1000;
+
+export async function listLeases(prefix: string | undefined): Promise<LeaseInfo[]> {
+  await using store = await openLeaseStore();
+  const items: LeaseInfo[] = [];
+  for (let isFull = true; isFull;) {
+    const page = await store.list({ prefix, after: items.at(-1)?.resource, limit });
+    items.push(...page);
+    isFull = page.length === limit;
+  }
+  return items;
+}
+
+interface Given {
+  readonly resource: string;
+  readonly command: readonly string[];
+  readonly holder: string | undefined;
+  readonly ttlMs: number | undefined;
+  readonly waitMs: number;
+}
+
+/** Standard output belongs to the command, so all messages go to standard error. */
+export async function runWithLease(
+  { resource, holder, ttlMs, waitMs, command }: Given,
+  cli: Cli,
+): Promise<number> {
+  try {
+    checkResource(resource);
+    if (holder !== undefined) checkHolder(holder, '--holder');
+    if (ttlMs !== undefined) integerParameter('--ttl-ms', String(ttlMs), ttlMsRange);
+  } catch (cause) {
+    throw usageError(failureOf(cause).detail);
+  }
+  const print = (text: string, outcome: object): void =>
+    void process.stderr.write(cli.options.json ? jsonLine(outcome) : `pgquorum: ${oneLine(text)}\n`);
+  await using store = await openLeaseStore(ttlMs);
+  const outcome = await store.acquire(resource, { holder, waitMs });
+  if (outcome.kind === 'held') {
+    print(`${outcome.by.holder} holds the lease of ${resource} since ${outcome.by.since}`, outcome);
+    return 3;
+  }
+  await using lease = outcome.lease;
+  const env = environmentWith({
+    LEASE_RESOURCE: resource,
+    LEASE_EPOCH: lease.epoch,
+    LEASE_HOLDER: lease.holder,
+  });
+  const code = lease.isHeld ? await runGuarded(command, { env, permit: lease }) : null;
+  if (lease.isHeld && code !== null) return code;
+  const detail = (lease.signal.reason as PgquorumError | undefined)?.detail ?? 'it was not renewed in time';
+  print(`lost the lease of ${resource}, and ended the command: ${detail}`, {
+    kind: 'lost',
+    resource,
+    detail,
+  });
+  return 1;
+}

@@ -1,0 +1,97 @@
+/** The help of the program and of each command. Pure. */
+import { nameOf, type Command } from './command.ts';
+import { globalOptions, noWait, yes, type Option } from './options.ts';
+import { bold } from './text.ts';
+
+export type Catalog = Readonly<Record<string, readonly Command[]>>;
+type NamedOption = readonly [name: string, option: Option<unknown>];
+
+export const ownOptions = ({ options, destroys, startsJob }: Command): NamedOption[] =>
+  Object.entries({ ...(startsJob === true && { noWait }), ...(destroys === true && { yes }), ...options });
+
+export const longOf = (name: string): string =>
+  `--${name.replaceAll(/[A-Z]/g, (one) => `-${one.toLowerCase()}`)}`;
+
+export const flagsOf = ([name, { short, value }]: NamedOption): string =>
+  `${short === undefined ? '' : `-${short}, `}${longOf(name)}${value === undefined ? '' : ` <${value}>`}`;
+
+export const aboutOption = ({ about, isRequired }: Option<unknown>): string =>
+  isRequired === true ? `${about} (required)` : about;
+
+export const shown = (commands: readonly Command[] = []): Command[] =>
+  commands.filter(({ hidden }) => hidden !== true);
+
+const width = 100;
+const termMax = 30;
+
+/** Breaks the text into lines of the width. */
+export function folded(text: string, columns: number): string[] {
+  const lines = [''];
+  for (const word of text.split(/\s+/)) {
+    const last = lines.at(-1)!;
+    if (last === '' || last.length + 1 + word.length <= columns)
+      lines[lines.length - 1] = `${last} ${word}`.trim();
+    else lines.push(word);
+  }
+  return lines;
+}
+
+function terms(entries: readonly (readonly [term: string, about: string])[]): string[] {
+  const column = Math.max(12, ...entries.map(([term]) => term.length).filter((length) => length <= termMax));
+  return entries.flatMap(([term, about]) => {
+    const lines = folded(about, width - column - 4).map((line) => `${' '.repeat(column + 2)}${line}`);
+    return term.length > column
+      ? [term, ...lines]
+      : [`${term}${lines[0]!.slice(term.length)}`, ...lines.slice(1)];
+  });
+}
+
+const section = (title: string, lines: readonly string[]): string[] =>
+  lines.length === 0 ? [] : ['', bold(title), ...lines.map((line) => `  ${line}`)];
+
+const optionLines = (options: readonly NamedOption[]): string[] =>
+  terms(options.map((one) => [flagsOf(one), aboutOption(one[1])]));
+
+/** `parents` has the words before the command's own name. */
+export function commandHelp(parents: readonly string[], command: Command): string {
+  const { use, about, details, commands, examples, run } = command;
+  const options = ownOptions(command);
+  const before = ['pgquorum', ...parents].join(' ');
+  const usage = [
+    ...(run === undefined ? [] : [`${before} ${use}${options.length > 0 ? ' [options]' : ''}`]),
+    ...(commands === undefined ? [] : [`${before} ${nameOf(command)} <command>`]),
+  ];
+  return [
+    ...folded(`${about}. ${details ?? ''}`.trim(), width),
+    ...section('Usage', usage),
+    ...section('Commands', terms(shown(commands).map((one) => [one.use, one.about]))),
+    ...section('Options', optionLines(options)),
+    ...section('Examples', examples),
+    '',
+    'pgquorum help lists the options of all commands, such as --json and --url.',
+  ].join('\n');
+}
+
+/** The commands stand in two columns, so that all fit on a screen. */
+export function programHelp(catalog: Catalog): string {
+  const sections = Object.entries(catalog).map(
+    ([title, commands]) => [title, shown(commands).map(nameOf).join('  ')] as const,
+  );
+  return [
+    'pgquorum runs and manages a cluster of PostgreSQL databases with pgvector, each of which takes writes.',
+    ...section(
+      'Commands',
+      terms(sections).map((line) => line.replaceAll(/(?<=\S) (?=\S)/g, ', ')),
+    ),
+    ...section('Options of all commands', optionLines(Object.entries(globalOptions))),
+    ...section('Examples', terms(firstSteps)),
+    '',
+    'pgquorum help <command> explains a command, and pgquorum settings lists the settings.',
+    'Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not reached in time.',
+  ].join('\n');
+}
+
+export const firstSteps = [
+  ['pgquorum up', 'Run a cluster of three nodes on this machine'],
+  ['pgquorum status', 'See whether it is healthy, and what to do if not'],
+] as const;

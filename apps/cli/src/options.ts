@@ -1,0 +1,124 @@
+/** The kinds of options that a command can declare, each with the function that reads its value. */
+import { readFileSync } from 'node:fs';
+
+export interface Option<Value> {
+  readonly about: string;
+  /** The name of the value in help. A flag has none. The shell completes `collection` and `node`. */
+  readonly value?: string;
+  readonly choices?: readonly string[];
+  readonly short?: string;
+  readonly isRequired?: boolean;
+  /** The value if the option is missing. */
+  readonly fallback: Value;
+  /** Throws an error whose message says what to write instead. `before` is the value so far. */
+  read(text: string, before: unknown): Value;
+}
+
+type Optional<Value> = Option<Value | undefined>;
+
+export const option = <Value>(
+  value: string,
+  about: string,
+  read: (text: string) => Value,
+): Optional<Value> => ({
+  about,
+  value,
+  read,
+  fallback: undefined,
+});
+
+export const flag = (about: string): Option<boolean> => ({ about, fallback: false, read: () => true });
+
+export const text = (value: string, about: string): Optional<string> =>
+  option(value, about, (given) => given);
+
+export function readInteger(given: string, min = 0, max = Number.MAX_SAFE_INTEGER): number {
+  if (/^-?\d+$/.test(given) && Number(given) >= min && Number(given) <= max) return Number(given);
+  throw new Error(`write a whole number from ${min}${max === Number.MAX_SAFE_INTEGER ? '' : ` to ${max}`}`);
+}
+
+export const integer = (about: string, min?: number, max?: number): Optional<number> =>
+  option('n', about, (given) => readInteger(given, min, max));
+
+export const decimal = (about: string): Optional<number> =>
+  option('number', about, (given) => {
+    if (given.trim() !== '' && Number.isFinite(Number(given))) return Number(given);
+    throw new Error('write a number');
+  });
+
+export const choice = <const Value extends string>(
+  about: string,
+  choices: readonly Value[],
+): Optional<Value> => ({
+  ...option(choices.join('|'), about, (given) => {
+    const found = choices.find((one) => one === given);
+    if (found === undefined) throw new Error(`write one of ${choices.join(', ')}`);
+    return found;
+  }),
+  choices,
+});
+
+export const unitsMs = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1000, ms: 1 } as const;
+
+export function readDuration(given: string): number {
+  const [, number, unit] = /^(\d+(?:\.\d+)?)(ms|[dhms])$/.exec(given) ?? [];
+  if (unit === undefined) throw new Error('write a time such as 500ms, 30s, 5m, 6h or 7d');
+  return Math.round(Number(number) * unitsMs[unit as keyof typeof unitsMs]);
+}
+
+/** In milliseconds. */
+export const duration = (about: string): Optional<number> => option('time', about, readDuration);
+
+/** `@file` stands for the content of the file, and `@-` for standard input. So a secret need not be an argument. */
+export function readIndirect(given: string): string {
+  if (!given.startsWith('@')) return given;
+  try {
+    return readFileSync(given === '@-' ? 0 : given.slice(1), 'utf8').trim();
+  } catch (cause) {
+    throw new Error(`${given.slice(1)} cannot be read (${(cause as NodeJS.ErrnoException).code})`, { cause });
+  }
+}
+
+/** JSON, or `@file`. Only the gateway checks that it has the type. */
+export const json = <Value>(about: string): Optional<Value> =>
+  option('json', about, (given) => {
+    const content = readIndirect(given);
+    try {
+      return JSON.parse(content) as Value;
+    } catch (cause) {
+      const advice = `put it in single quotes and its names in double quotes, as in '{"year": 2024}', or write @file`;
+      throw new Error(`it is not JSON (${(cause as Error).message}); ${advice}`, { cause });
+    }
+  });
+
+export const required = <Value>(base: Optional<Value>): Option<Value> =>
+  ({ ...base, isRequired: true }) as Option<Value>;
+
+/** `given` is written as the user would write it. */
+export const withDefault = <Value>(base: Optional<Value>, given: string): Option<Value> =>
+  ({
+    ...base,
+    about: `${base.about} (default: ${given})`,
+    fallback: base.read(given, undefined),
+  }) as Option<Value>;
+
+/** The option may be given several times. */
+export const repeated = <Value>(base: Optional<Value>): Optional<Value[]> => ({
+  ...base,
+  about: `${base.about} (repeatable)`,
+  fallback: undefined,
+  read: (given, before) => [...((before as Value[] | undefined) ?? []), base.read(given, undefined)!],
+});
+
+export const consistency = choice('How many replicas must answer', ['one', 'quorum', 'all']);
+
+/** Every command has these. */
+export const globalOptions = {
+  json: flag('Print JSON: results to standard output, errors to standard error'),
+  url: text('url', 'The gateway (default: PGQUORUM_URL, or the cluster that runs here)'),
+  apiKey: option('key', 'The key for the gateway, or @file (default: PGQUORUM_API_KEY)', readIndirect),
+  timeout: duration('Give up after this time, with the exit code 3'),
+};
+
+export const yes = { ...flag('Do not ask before destroying'), short: 'y' };
+export const noWait = flag('Print the id of the job, and do not wait for its end');

@@ -1,0 +1,103 @@
+/** Reads the arguments with commander, by the declarations of the catalog. It runs no command and prints nothing. */
+import { Command as Parser, CommanderError, Option as ParsedOption } from 'commander';
+import type { FrameOptions } from './cli.ts';
+import { CommandError, nameOf, usageError, type Command } from './command.ts';
+import { commandHelp, flagsOf, longOf, ownOptions, programHelp, shown, type Catalog } from './help.ts';
+import { globalOptions, type Option } from './options.ts';
+import { closest } from './text.ts';
+
+export interface Call {
+  readonly kind: 'call';
+  readonly command: Command;
+  /** The words of the command's name. */
+  readonly path: readonly string[];
+  readonly given: FrameOptions & Readonly<Record<string, unknown>>;
+}
+
+export type Wish = Call | { readonly kind: 'help'; readonly text: string } | { readonly kind: 'version' };
+
+/** Throws a usage error if the arguments are wrong. */
+export function parse(catalog: Catalog, args: readonly string[]): Wish {
+  const root: Command = { use: 'pgquorum', about: '', examples: [], commands: Object.values(catalog).flat() };
+  const helpOf = (path: readonly string[], command: Command): string =>
+    command === root ? programHelp(catalog) : commandHelp(path.slice(0, -1), command);
+  let wish: Wish = { kind: 'version' };
+  const add = (parser: Parser, command: Command, path: readonly string[]): void => {
+    declare(parser, command, path);
+    parser.configureHelp({ formatHelp: () => helpOf(path, command) });
+    parser.configureOutput({
+      writeOut: (text) => void (text !== '\n' && (wish = { kind: 'help', text })),
+      outputError: () => undefined,
+      getOutHasColors: () => true,
+    });
+    parser.action(() => {
+      wish = callOf(parser, command, path) ?? { kind: 'help', text: helpOf(path, command) };
+    });
+    // Only the commands that the arguments name are built, which saves time at each start.
+    for (const one of command.commands ?? [])
+      if (args.includes(nameOf(one))) add(parser.command(nameOf(one)), one, [...path, nameOf(one)]);
+  };
+  const program = new Parser('pgquorum').enablePositionalOptions().version('');
+  add(program, root, []);
+  try {
+    program.parse(args[0] === 'help' ? [...args.slice(1), '--help'] : args, { from: 'user' });
+  } catch (cause) {
+    if (!(cause instanceof CommanderError)) throw cause;
+  }
+  return wish;
+}
+
+export const helpHint = (path: readonly string[]): string =>
+  path.length === 0
+    ? 'pgquorum help lists all commands.'
+    : `pgquorum help ${path.join(' ')} shows the arguments.`;
+
+const optionsOf = (command: Command): (readonly [string, Option<unknown>])[] => [
+  ...new Map([...Object.entries(globalOptions), ...ownOptions(command)]),
+];
+
+function declare(parser: Parser, command: Command, path: readonly string[]): void {
+  for (const word of command.use.split(' ').slice(1)) parser.argument(word);
+  parser.allowExcessArguments(command.commands !== undefined);
+  parser.exitOverride((cause) => {
+    if (cause.exitCode === 0) throw cause;
+    throw usageError(cause.message.replace(/^error: /, '').replace('\n', ' '), helpHint(path));
+  });
+  for (const [name, option] of optionsOf(command)) {
+    const parsed = new ParsedOption(flagsOf([name, option]));
+    // `--no-wait` is a flag of its own, not the opposite of `--wait`.
+    parsed.negate = false;
+    if (option.value !== undefined)
+      parsed.argParser((text, before) => {
+        try {
+          return option.read(text, before);
+        } catch (cause) {
+          if (cause instanceof CommandError) throw cause;
+          throw usageError(`${longOf(name)}: ${(cause as Error).message}`, helpHint(path));
+        }
+      });
+    parser.addOption(parsed);
+  }
+}
+
+/** Undefined for a group that has nothing to run. */
+function callOf(parser: Parser, command: Command, path: readonly string[]): Call | undefined {
+  const [word] = parser.args.slice(parser.registeredArguments.length);
+  if (command.commands !== undefined && word !== undefined) {
+    const meant = closest(word, shown(command.commands).map(nameOf));
+    const suggestion = meant === undefined ? '' : `Did you mean ${meant}? `;
+    throw usageError(`there is no command ${[...path, word].join(' ')}`, `${suggestion}${helpHint(path)}`);
+  }
+  if (command.run === undefined) return undefined;
+  const values = parser.optsWithGlobals();
+  const options = optionsOf(command).map(([name, { fallback, isRequired }]) => {
+    if (isRequired === true && values[name] === undefined)
+      throw usageError(`${longOf(name)} is missing`, helpHint(path));
+    return [name, values[name] ?? fallback];
+  });
+  const named = parser.registeredArguments.map((one, at) => [one.name(), parser.processedArgs[at]]);
+  const given = Object.fromEntries([...options, ...named]) as Call['given'];
+  if (command.serves === true && given.timeout !== undefined)
+    throw usageError(`${path.join(' ')} runs until it is stopped, and takes no --timeout`, helpHint(path));
+  return { kind: 'call', command, path, given };
+}

@@ -1,0 +1,246 @@
+/**
+ * `pgquorum up`, which `npm start` runs. It starts the embedded nodes (unless the settings name databases of the
+ * user), founds the cluster, and then starts the replicators and the gateway. SIGINT and SIGTERM stop everything: first
+ * the gateway, then the replicators, then the nodes.
+ */
+import { roundTripsOf } from '#core/platform/config/round-trips.ts';
+import { settingsTable, type NodeAddress, type Settings } from '#core/platform/config/settings.ts';
+import { serverAccount } from '#embedded/account.ts';
+import { EmbeddedCluster } from '#embedded/cluster.pg.ts';
+import { openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
+import { isHeld, tryLock } from '#embedded/lock.ts';
+import { Regions } from '#embedded/regions.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { clearUninstallMark } from '#core/postgres/uninstalled.pg.ts';
+import { listedNodes, namesNodes } from '#core/membership/discovery/discover.pg.ts';
+import { witnessesOf, type Topology } from '#core/cluster/topology/topology.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { openCluster } from '#core/membership/founding/open-cluster.pg.ts';
+import { readSettings } from '../settings.ts';
+import { Applications } from './applications.ts';
+import { readClusterFile, removeClusterFile, writeClusterFile } from './cluster-file.ts';
+import { ProcessRecord } from './leftovers.ts';
+import { StatusBoard } from '#core/health/status.pg.ts';
+
+export async function up(): Promise<number> {
+  const settings = readSettings();
+  const folder = openDataFolder(settings.dataDir, serverAccount(), print);
+  const lock = tryLock(folder.lockFile);
+  if (!isHeld(lock)) {
+    const running = readClusterFile(folder.clusterFile);
+    const where = running === undefined ? '' : `, at ${running.http}`;
+    throw new PgquorumError(
+      'already_running',
+      `pgquorum is already running in ${folder.root} (process ${lock.pid}${where}); ` +
+        'stop it first, or set another PGQUORUM_DATA_DIR',
+    );
+  }
+  try {
+    return await runUntilStopped(withFarElections(settings), folder);
+  } finally {
+    lock.release();
+  }
+}
+
+function print(line: string): void {
+  process.stderr.write(`${line}\n`);
+}
+
+/** An election timeout must be ten round trips or more. Timeouts that the user has changed stay as they are. */
+function withFarElections(settings: Settings): Settings {
+  const { electionTimeoutMinMs: minMs, electionTimeoutMaxMs: maxMs } = settings;
+  const { electionTimeoutMinMs: min, electionTimeoutMaxMs: max } = settingsTable;
+  if (settings.roundTripMs === undefined || minMs !== min.fallback || maxMs !== max.fallback) return settings;
+  const farthestMs = Math.max(...roundTripsOf(settings.roundTripMs).map(({ ms }) => ms));
+  const moreMs = Math.max(0, 10 * farthestMs - minMs);
+  return { ...settings, electionTimeoutMinMs: minMs + moreMs, electionTimeoutMaxMs: maxMs + moreMs };
+}
+
+/** Backups need no setting: they go to the data folder, with the programs of the embedded nodes. */
+const withBackups = (
+  settings: Settings,
+  folder: DataFolder,
+  servers: EmbeddedCluster | undefined,
+): Settings => ({
+  ...settings,
+  backupTarget: settings.backupTarget ?? folder.backups,
+  pgBin: settings.pgBin ?? servers?.pgBin,
+});
+
+async function openRegions(
+  settings: Settings,
+  nodes: readonly NodeAddress[],
+): Promise<Regions<NodeAddress> | undefined> {
+  if (settings.roundTripMs === undefined) return undefined;
+  const roundTrips = roundTripsOf(settings.roundTripMs);
+  const regions = await Regions.of(nodes);
+  for (const { between, ms } of roundTrips) regions.shape({ roundTripMs: ms }, between);
+  const pairs = roundTrips.map(({ between, ms }) => `${between.join('-')} ${ms} ms`).join(', ');
+  print(
+    `simulated round trips: ${pairs}; each replicator is beside its node, the gateway beside ${nodes[0]!.name}`,
+  );
+  return regions;
+}
+
+async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<number> {
+  const stop = stopSignal();
+  const record = new ProcessRecord(folder.childrenFile);
+  removeClusterFile(folder.clusterFile);
+  const left = await record.endLeftovers();
+  if (left.length > 0) print(`stopped processes of an earlier run: ${left.join(', ')}`);
+  const running = { children: [] as readonly number[], servers: [] as readonly number[] };
+  const note = (change: Partial<typeof running>) => record.update(Object.assign(running, change));
+
+  const servers = !namesNodes(settings)
+    ? new EmbeddedCluster({
+        folder,
+        ...settings,
+        print,
+        signal: stop.signal,
+        onChange: (pids) => note({ servers: pids }),
+      })
+    : undefined;
+  let applications: Applications | undefined;
+  let regions: Regions<NodeAddress> | undefined;
+  let clean = true;
+  try {
+    await servers?.start();
+    if (!stop.signal.aborted) {
+      const listed = servers?.nodes ?? (await listedNodes(settings, print));
+      const { nodes, topology } = await (servers === undefined ? openCluster : openEmbedded)({
+        nodes: listed,
+        cluster: settings.cluster,
+        log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
+        signal: stop.signal,
+        onWaiting: print,
+      });
+      // The cluster was opened with the real addresses, because it stores them.
+      regions = await openRegions(settings, listed);
+      applications = new Applications({
+        settings: withBackups(settings, folder, servers),
+        folder,
+        listed,
+        regions,
+        nodes: [...nodes, ...witnessesOf(topology)],
+        print,
+        onChange: (pids) => note({ children: pids }),
+      });
+      await serve(applications, { settings, folder, nodes, topology, stop });
+    }
+  } catch (cause) {
+    if (!stop.signal.aborted) throw cause;
+  } finally {
+    clean = await stopAll(applications, servers);
+    await regions?.[Symbol.asyncDispose]();
+    removeClusterFile(folder.clusterFile);
+    await record.close();
+    stop.dispose();
+  }
+  print('pgquorum stopped');
+  return clean ? 0 : 1;
+}
+
+async function serve(
+  applications: Applications,
+  options: {
+    settings: Settings;
+    folder: DataFolder;
+    nodes: readonly ClusterNode[];
+    topology: Topology;
+    stop: StopSignal;
+  },
+): Promise<void> {
+  const { settings, folder, nodes, topology, stop } = options;
+  await applications.start();
+  const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
+  try {
+    await applications.waitUntilReady(new StatusBoard(starting, settings, 100), stop.signal);
+  } finally {
+    await starting.close();
+  }
+  const { http, grpc } = applications.addresses;
+  const watched = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up', probeEveryMs: 5000, topology });
+  const updateClusterFile = (): void =>
+    writeClusterFile(folder.clusterFile, {
+      http,
+      grpc,
+      nodes: watched.all.map(({ address: { name, zone, url } }) => ({ name, zone, url })),
+    });
+  watched.onChange(() => {
+    updateClusterFile();
+    applications
+      .follow([...watched.all, ...watched.witnesses].map(({ name }) => name))
+      .catch((cause: unknown) => print(`a replicator could not be started: ${(cause as Error).message}`));
+  });
+  try {
+    updateClusterFile();
+    process.stdout.write(`pgquorum ready: dashboard ${http}/ HTTP ${http} gRPC ${grpc}\n`);
+    await stop.requested;
+  } finally {
+    await watched.close();
+  }
+}
+
+/**
+ * First the gateway stops, so that no new writes arrive. Then the replicators send what is left, and the nodes stop.
+ */
+async function stopAll(
+  applications: Applications | undefined,
+  servers: EmbeddedCluster | undefined,
+): Promise<boolean> {
+  const hard = await (applications?.stop() ?? []);
+  const hardServers = await (servers?.stop() ?? []);
+  for (const name of [...hard, ...hardServers.map((name) => `node ${name}`)])
+    print(`${name} did not stop in time and was killed`);
+  return hard.length + hardServers.length === 0;
+}
+
+interface StopSignal {
+  readonly signal: AbortSignal;
+  readonly requested: Promise<void>;
+  dispose(): void;
+}
+
+/**
+ * Aborts when the user wants to stop. One Ctrl-C reaches npm, its script and this process, and each of them passes it
+ * on. So one key press arrives several times, and a repeated signal cannot mean "stop harder". A process that hangs is
+ * killed after its time limit instead.
+ */
+function stopSignal(): StopSignal {
+  const controller = new AbortController();
+  const names = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
+  let resolve: () => void = () => undefined;
+  const requested = new Promise<void>((done) => (resolve = done));
+  const listener = () => {
+    if (!controller.signal.aborted) print('stopping');
+    controller.abort();
+    resolve();
+  };
+  for (const name of names) process.on(name, listener);
+  // Writing to a closed terminal causes an error. It must not prevent the stop.
+  for (const stream of [process.stdout, process.stderr]) stream.on('error', () => undefined);
+  return {
+    signal: controller.signal,
+    requested,
+    dispose: () => {
+      for (const name of names) process.off(name, listener);
+    },
+  };
+}
+
+/** Embedded nodes run only with this command, so nobody else could allow a new installation after an uninstall. */
+const openEmbedded: typeof openCluster = async (opening) => {
+  try {
+    return await openCluster(opening);
+  } catch (cause) {
+    if (!isPgquorumError(cause) || cause.code !== 'uninstalled') throw cause;
+    print(
+      'pgquorum was uninstalled from the embedded nodes: founding a new cluster beside their plain tables',
+    );
+    for (const node of opening.nodes)
+      await withConnection(node, { application: 'pgquorum up' }, clearUninstallMark);
+    return openCluster(opening);
+  }
+};
