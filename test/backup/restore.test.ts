@@ -94,6 +94,23 @@ test('in the live cluster only the rows that differ are written, and counters go
   expect(await cluster.state(0, 'docs')).toEqual(after);
 });
 
+test('the progress counts each row once, however many nodes load it, and its total does not change', async () => {
+  const seen: { done: number; total?: number | null }[] = [];
+  const report = async (progress: { done: number; total?: number | null; unit: string }): Promise<void> => {
+    if (progress.unit === 'rows') seen.push(progress);
+  };
+  await restoreInto(
+    cluster,
+    taking,
+    { as: 'counted' },
+    { id: request, checkpoint: null, report, reportLast: report },
+  );
+  expect(new Set(seen.map(({ total }) => total))).toEqual(new Set([101]));
+  const done = seen.map((progress) => progress.done);
+  expect(done).toEqual(done.toSorted((a, b) => a - b));
+  expect([done[0], done.at(-1)]).toEqual([0, 101]);
+});
+
 test('a collection under another name stands beside the original, and is replicated', async () => {
   const original = await cluster.state(0, 'docs');
   await restoreInto(cluster, taking, { collections: ['docs'], as: 'before' });

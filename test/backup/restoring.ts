@@ -1,5 +1,5 @@
 /** Restores backups into test clusters without replicators, and reads what a collection has. */
-import { restore } from '#core/backup/restore/restore.pg.ts';
+import { restore, type RestorePlace } from '#core/backup/restore/restore.pg.ts';
 import type { RestoreRequest, RestoreResult } from '#core/backup/restore/restore-job.ts';
 import type { BackupTarget } from '#core/backup/targets/target.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -17,12 +17,14 @@ export async function restoreInto(
   { nodes }: { readonly nodes: readonly ClusterNode[] },
   from: { target(): Promise<BackupTarget> },
   request: RestoreRequest = {},
+  job?: RestorePlace['job'],
 ): Promise<RestoreResult> {
   const logger = createLogger({ app: 'test', level: 'silent' });
   return restore(request, {
     target: await from.target(),
     nodes,
     logger,
+    job,
     signal: new AbortController().signal,
   });
 }

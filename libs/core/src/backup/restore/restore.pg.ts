@@ -137,7 +137,8 @@ class Restore {
   readonly #run: Run;
   #at: RestoreCheckpoint;
   readonly #warnings: Set<string>;
-  #lines = { done: 0, total: 0 };
+  /** Each node that loads collections has an entry, which counts lines of the dumps. */
+  readonly #loads: { readonly collections: readonly BackupCollection[]; done: number; total: number }[] = [];
 
   constructor(run: Run, at: RestoreCheckpoint) {
     this.#run = run;
@@ -174,10 +175,19 @@ class Restore {
     return this.#run.manifest.collections.find(({ name }) => name === source)!;
   }
 
+  /** Counts each row of the backup once. Nodes load at the same time, so the slowest one decides how far it is. */
   get #progress() {
-    // Each row is loaded with its version.
-    const { done, total } = this.#lines;
-    return { done: Math.floor(done / 2), total: Math.floor(total / 2), unit: 'rows' } as const;
+    let [done, total] = [0, 0];
+    for (const planned of this.#at.plan.collections) {
+      const source = this.#sourceOf(planned);
+      const parts = this.#loads
+        .filter(({ collections }) => collections.includes(source))
+        .map((load) => Math.min(1, load.done / Math.max(1, load.total)));
+      const part = this.#isDone(planned.name) ? 1 : parts.length === 0 ? 0 : Math.min(...parts);
+      done += Math.floor(part * source.rows);
+      total += source.rows;
+    }
+    return { done, total, unit: 'rows' } as const;
   }
 
   async #save(change: Partial<RestoreCheckpoint>): Promise<void> {
@@ -190,14 +200,16 @@ class Restore {
     return this.#save({ done: [...others, ...done] });
   }
 
-  /** Adds the collections, which one node is about to load, to the total of the progress. */
+  /** Enters the collections, which one node is about to load, in the progress. */
   #source(collections: readonly BackupCollection[]): StageSource {
     const { target, manifest, signal, job } = this.#run;
     const { marks } = this.#at.plan;
+    const load = { collections, done: 0, total: 0 };
+    this.#loads.push(load);
     for (const { rows, versions } of collections.flatMap((one) => usedDumps(one, marks)))
-      this.#lines.total += rows.rows + versions.rows;
+      load.total += rows.rows + versions.rows;
     const onLoaded = async (lines: number): Promise<void> => {
-      this.#lines.done += lines;
+      load.done += lines;
       await job?.report(this.#progress);
     };
     return { target, manifest, marks, signal, onLoaded, warn: (warning) => void this.#warnings.add(warning) };
