@@ -5,6 +5,7 @@ import { collectionOperations } from './features/collections.ts';
 import { conflictOperations } from './features/conflicts.ts';
 import { controlOperations } from './features/control.ts';
 import { deadLetterOperations } from './features/dead-letters.ts';
+import { embeddedOperations } from './features/embedded.ts';
 import { jobOperations } from './features/jobs.ts';
 import { leaseOperations } from './features/leases.ts';
 import { lineOperations } from './features/lines.ts';
@@ -31,6 +32,7 @@ export const api = {
   ...backupScheduleOperations,
   ...statusOperations,
   ...jobOperations,
+  ...embeddedOperations,
   ...gatewayOperations,
 };
 

@@ -80,6 +80,10 @@ export const routes = {
   listJobs: { method: 'GET', path: '/v1/jobs', repeatable: true },
   getJob: { method: 'GET', path: '/v1/jobs/{id}', repeatable: true },
   cancelJob: { method: 'DELETE', path: '/v1/jobs/{id}', repeatable: true },
+  listEmbeddedNodes: { method: 'GET', path: '/v1/embedded/nodes', repeatable: true },
+  stopEmbeddedNode: { method: 'POST', path: '/v1/embedded/nodes/{node}/stop', repeatable: true },
+  startEmbeddedNode: { method: 'POST', path: '/v1/embedded/nodes/{node}/start', repeatable: true },
+  makeConflict: { method: 'POST', path: '/v1/embedded/conflict', repeatable: false },
   getProcess: { method: 'GET', path: '/healthz', repeatable: true },
   getReadiness: { method: 'GET', path: '/readyz', repeatable: false },
   getMetrics: { method: 'GET', path: '/metrics', repeatable: true },
@@ -346,6 +350,29 @@ export class JobsCalls extends Calls {
   }
 }
 
+export class EmbeddedCalls extends Calls {
+  /** The embedded nodes. The list is empty if the cluster runs on other databases. */
+  async nodes(options?: CallOptions): Promise<Api.EmbeddedNodePage['items']> {
+    return (await this.transport.json<Api.EmbeddedNodePage>(requestTo(routes.listEmbeddedNodes), options))
+      .items;
+  }
+
+  /** Stops the Postgres of an embedded node, unless the cluster would lose its majority. */
+  stop(node: string, options?: CallOptions): Promise<Api.EmbeddedNode> {
+    return this.transport.json(requestTo(routes.stopEmbeddedNode, { node }), options);
+  }
+
+  /** Starts the Postgres of an embedded node that was stopped. */
+  start(node: string, options?: CallOptions): Promise<Api.EmbeddedNode> {
+    return this.transport.json(requestTo(routes.startEmbeddedNode, { node }), options);
+  }
+
+  /** Makes a conflict: two embedded nodes change the metadata of a row, and neither has seen the other. */
+  makeConflict(body: Api.ConflictingWrites, options?: CallOptions): Promise<Api.ConflictingNodes> {
+    return this.transport.json(requestTo(routes.makeConflict, {}, { body }), options);
+  }
+}
+
 export class Groups {
   readonly collections: CollectionsCalls;
   readonly conflicts: ConflictsCalls;
@@ -355,6 +382,7 @@ export class Groups {
   readonly leases: LeasesCalls;
   readonly backups: BackupsCalls;
   readonly jobs: JobsCalls;
+  readonly embedded: EmbeddedCalls;
 
   constructor(transport: Transport) {
     this.collections = new CollectionsCalls(transport);
@@ -365,5 +393,6 @@ export class Groups {
     this.leases = new LeasesCalls(transport);
     this.backups = new BackupsCalls(transport);
     this.jobs = new JobsCalls(transport);
+    this.embedded = new EmbeddedCalls(transport);
   }
 }

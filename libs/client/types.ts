@@ -1370,6 +1370,30 @@ export interface Job {
   readonly updatedAt: string;
 }
 
+export interface EmbeddedNodePage {
+  readonly items: readonly EmbeddedNode[];
+}
+
+export interface EmbeddedNode {
+  readonly name: string;
+  /** A node is `stopped` only on request. After a crash it is `starting`. */
+  readonly state: 'running' | 'starting' | 'stopped';
+}
+
+export interface ConflictingWrites {
+  readonly collection: string;
+  readonly id: string;
+  /** The fields that the first node sets. This write usually loses. */
+  readonly first: Metadata;
+  /** The fields that the second node sets. */
+  readonly second: Metadata;
+}
+
+export interface ConflictingNodes {
+  readonly first: string;
+  readonly second: string;
+}
+
 export interface Ready {
   readonly status: 'ready';
 }

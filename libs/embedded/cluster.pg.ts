@@ -4,6 +4,7 @@ import { backoffMs } from '#core/platform/backoff.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { serverAccount } from './account.ts';
+import type { EmbeddedNodeView, NodeRequest } from './channel.ts';
 import type { DataFolder } from './data-folder.ts';
 import { findPostgres, machineCacheDir } from './find-postgres.ts';
 import type { Installation } from './installation.ts';
@@ -29,6 +30,10 @@ export class EmbeddedCluster {
   readonly #options: ClusterOptions;
   readonly #stopping = new AbortController();
   readonly #repairs = new Map<EmbeddedNode, Promise<void>>();
+  /** The nodes that were stopped on request. Nothing stores this, so the next run starts all nodes. */
+  readonly #stopped = new Set<EmbeddedNode>();
+  /** Requests to stop and start nodes take turns. */
+  #lastRequest: Promise<unknown> = Promise.resolve();
   #nodes: EmbeddedNode[] = [];
   /** The folder of the programs, once the nodes are started. Undefined if they run in Docker. */
   pgBin: string | undefined;
@@ -82,11 +87,50 @@ export class EmbeddedCluster {
   /** Stops all nodes at the same time. Committed data stays. Returns the names of the nodes that had to be killed. */
   async stop(): Promise<string[]> {
     this.#stopping.abort();
-    await Promise.all(this.#repairs.values());
+    await Promise.all([this.#lastRequest, ...this.#repairs.values()]);
     const stopped = await Promise.all(
       this.#nodes.map(async (node) => ((await node.stop('fast')) ? undefined : node.name)),
     );
     return stopped.filter((name) => name !== undefined);
+  }
+
+  /** Carries out a request of the gateway, and returns all nodes as they are afterwards. */
+  async carryOut(request: NodeRequest): Promise<EmbeddedNodeView[]> {
+    const node = this.#nodes.find(({ name }) => request.kind !== 'list' && name === request.name);
+    if (node !== undefined) {
+      const done = this.#lastRequest.then(() =>
+        request.kind === 'stop' ? this.#stopOnRequest(node) : this.#startOnRequest(node),
+      );
+      this.#lastRequest = done.catch(() => undefined); // its caller gets the error
+      await done;
+    }
+    return this.#nodes.map((one) => ({
+      name: one.name,
+      state: this.#stopped.has(one) ? 'stopped' : this.#repairs.has(one) ? 'starting' : 'running',
+    }));
+  }
+
+  async #stopOnRequest(node: EmbeddedNode): Promise<void> {
+    if (this.#stopped.has(node)) return;
+    this.#stopped.add(node);
+    await this.#repairs.get(node);
+    await node.stop('fast');
+    this.#options.print(
+      `node ${node.name} was stopped on request; \`pgquorum nodes start ${node.name}\` starts it`,
+    );
+  }
+
+  /** If the start fails, the node stays stopped, and can be started again. */
+  async #startOnRequest(node: EmbeddedNode): Promise<void> {
+    if (!this.#stopped.has(node) || this.#stopping.signal.aborted) return;
+    await this.#startAgain(node);
+    this.#stopped.delete(node);
+  }
+
+  async #startAgain(node: EmbeddedNode): Promise<void> {
+    await node.startAgain();
+    this.#changed();
+    this.#options.print(`node ${node.name} is up again`);
   }
 
   /** Existing data decides the major version, because a server of another major cannot read it. */
@@ -127,7 +171,7 @@ export class EmbeddedCluster {
   #watch(node: EmbeddedNode): void {
     node.server.onExit((how) => {
       this.#changed();
-      if (this.#stopping.signal.aborted || this.#repairs.has(node)) return;
+      if (this.#stopping.signal.aborted || this.#repairs.has(node) || this.#stopped.has(node)) return;
       this.#options.print(`node ${node.name} ended unexpectedly (${how}) and will be restarted`);
       this.#repair(node);
     });
@@ -145,12 +189,9 @@ export class EmbeddedCluster {
    * does not start a second loop like this.
    */
   async #restart(node: EmbeddedNode): Promise<void> {
-    for (let pauses = 0; !this.#stopping.signal.aborted; pauses++) {
+    for (let pauses = 0; !this.#stopping.signal.aborted && !this.#stopped.has(node); pauses++) {
       try {
-        await node.startAgain();
-        this.#changed();
-        this.#options.print(`node ${node.name} is up again`);
-        return;
+        return await this.#startAgain(node);
       } catch (cause) {
         this.#options.print(`node ${node.name} does not start: ${(cause as Error).message}`);
       }

@@ -214,6 +214,16 @@ test('waiting for a job that somebody cancels ends with an error that says so', 
   });
 });
 
+test('a cluster on other databases has no embedded nodes to stop, to start, or to make a conflict on', async () => {
+  expect(await client.embedded.nodes()).toEqual([]);
+  for (const call of [
+    () => client.embedded.stop('n1'),
+    () => client.embedded.start('n1'),
+    () => client.embedded.makeConflict({ collection: 'docs', id: 'told', first: {}, second: {} }),
+  ])
+    await expect(call()).rejects.toMatchObject({ code: 'not_embedded', status: 409 });
+});
+
 test('there is a method for every route', async () => {
   const ignored = () => undefined; // the responses do not matter here
   const id = '00000000-0000-4000-8000-000000000000';
@@ -293,6 +303,10 @@ test('there is a method for every route', async () => {
     () => client.backups.schedule(),
     () => client.backups.setSchedule({ everyMs: 86_400_000, keep: { count: 7 } }),
     () => client.backups.deleteSchedule(),
+    () => client.embedded.nodes(),
+    () => client.embedded.stop('n1'),
+    () => client.embedded.start('n1'),
+    () => client.embedded.makeConflict({ collection: 'docs', id: 'a', first: {}, second: {} }),
     () => client.jobs.list(),
     () => client.jobs.get(id),
     () => client.jobs.cancel(id),

@@ -7,6 +7,7 @@ import { CollectionsModule } from './features/collections.ts';
 import { ConflictsModule } from './features/conflicts.ts';
 import { ControlModule } from './features/control.ts';
 import { DeadLettersModule } from './features/dead-letters.ts';
+import { EmbeddedNodesModule } from './features/embedded-nodes.ts';
 import { JobsModule } from './features/jobs.ts';
 import { LeasesModule } from './features/leases.ts';
 import { LinesModule } from './features/lines/lines.module.ts';
@@ -25,6 +26,7 @@ export const features = [
   ReplicationModule,
   StreamsModule,
   ControlModule,
+  EmbeddedNodesModule,
   LeasesModule,
   ShardsModule,
   BackupsModule,

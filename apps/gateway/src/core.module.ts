@@ -24,6 +24,7 @@ import { Writer } from '#core/data/writes/writer.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { connectionShares } from '#core/postgres/connection-shares.ts';
+import type { AskSupervisor } from '#embedded/channel.ts';
 import { GatewayMetrics } from './metrics.ts';
 
 export interface AppParts {
@@ -31,12 +32,15 @@ export interface AppParts {
   readonly nodes: Nodes;
   readonly metrics: GatewayMetrics;
   readonly logger: Logger;
+  /** Only if `pgquorum up` runs this gateway beside embedded nodes. */
+  readonly supervisor?: AskSupervisor | undefined;
 }
 
 type Token<T> = InjectionToken & ((symbol & { readonly of?: T }) | (abstract new (...parts: never) => T));
 
 export const settingsToken: Token<Settings> = Symbol('settings');
 export const loggerToken: Token<Logger> = Symbol('logger');
+export const supervisorToken: Token<AskSupervisor | null> = Symbol('supervisor');
 
 /** A provider whose factory is checked against what it injects. */
 export const provide = <T, const Parts extends readonly unknown[]>(
@@ -93,10 +97,11 @@ const shared = [
 @Global()
 @Module({})
 export class CoreModule {
-  static with({ settings, nodes, metrics, logger }: AppParts): DynamicModule {
+  static with({ settings, nodes, metrics, logger, supervisor }: AppParts): DynamicModule {
     const providers = [
       { provide: settingsToken, useValue: settings },
       { provide: loggerToken, useValue: logger },
+      { provide: supervisorToken, useValue: supervisor ?? null },
       { provide: Nodes, useValue: nodes },
       { provide: GatewayMetrics, useValue: metrics },
       ...shared,

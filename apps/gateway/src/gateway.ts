@@ -14,6 +14,7 @@ import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
+import type { AskSupervisor } from '#embedded/channel.ts';
 import type { Access } from './access/access.ts';
 import { AuditLog } from './access/audit.ts';
 import { checkBinding, Guard } from './access/guard.ts';
@@ -37,12 +38,16 @@ export interface Gateway {
   close(): Promise<void>;
 }
 
-export async function createGateway(settings: Settings, logger: Logger): Promise<Gateway> {
+export async function createGateway(
+  settings: Settings,
+  logger: Logger,
+  supervisor?: AskSupervisor,
+): Promise<Gateway> {
   checkBinding(settings);
   const certificates = readCertificates(settings);
   const opened = await openNodes(settings, logger);
   try {
-    return await listen({ settings, logger, opened, certificates });
+    return await listen({ settings, logger, opened, certificates, supervisor });
   } catch (cause) {
     await opened.close();
     throw cause;
@@ -54,9 +59,16 @@ interface ListenOptions {
   readonly logger: Logger;
   readonly opened: OpenNodes;
   readonly certificates: Certificates | null;
+  readonly supervisor: AskSupervisor | undefined;
 }
 
-async function listen({ settings, logger, opened, certificates }: ListenOptions): Promise<Gateway> {
+async function listen({
+  settings,
+  logger,
+  opened,
+  certificates,
+  supervisor,
+}: ListenOptions): Promise<Gateway> {
   const { nodes } = opened;
   const guard = new Guard(settings, {
     collectionOfConflict: async (id) =>
@@ -75,7 +87,7 @@ async function listen({ settings, logger, opened, certificates }: ListenOptions)
   const metrics = new GatewayMetrics(settings.cluster);
   const { adapter, sendError, routes } = createHttpAdapter({ settings, access, rights, metrics, logger });
   const app = await NestFactory.create<NestFastifyApplication>(
-    AppModule.with({ settings, nodes, metrics, logger }),
+    AppModule.with({ settings, nodes, metrics, logger, supervisor }),
     adapter,
     { bodyParser: false, logger: false, abortOnError: false },
   );

@@ -4,6 +4,7 @@ import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { armFaults } from '#core/platform/faults/arm.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
+import { supervisorOf } from '#embedded/channel.ts';
 import { createGateway } from './gateway.ts';
 
 const settingsFile = 'pgquorum.yaml';
@@ -19,7 +20,7 @@ async function run(): Promise<void> {
   const logger = createLogger({ app: 'gateway', level: settings.logLevel });
   const faults = armFaults(process.env);
   if (faults !== null) logger.warn({ faults }, 'failpoints or delays are active, for a test');
-  const gateway = await createGateway(settings, logger);
+  const gateway = await createGateway(settings, logger, supervisorOf(process));
   const ports = { http: gateway.httpPort, grpc: gateway.grpcPort };
   logger.info({ host: gateway.host, ...ports }, 'listening');
   process.send?.({ kind: 'listening', ...ports });

@@ -8,6 +8,7 @@ import type { StatusBoard } from '#core/health/status.pg.ts';
 import { stuckEdges } from '#core/health/status/status.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import type { NodeAddress, Settings } from '#core/platform/config/settings.ts';
+import type { AskSupervisor } from '#embedded/channel.ts';
 import type { DataFolder } from '#embedded/data-folder.ts';
 import type { Regions } from '#embedded/regions.ts';
 import { portOr } from '#embedded/ports.ts';
@@ -33,6 +34,8 @@ export interface ApplicationsOptions {
   readonly regions: Regions<NodeAddress> | undefined;
   /** All nodes and witnesses of the cluster. */
   readonly nodes: readonly { readonly name: string }[];
+  /** Carries out the gateway's requests about the embedded nodes, if there are any. */
+  readonly onRequest: AskSupervisor | undefined;
   readonly print: (line: string) => void;
   /** Called with the pids of all running processes when one starts or ends. */
   readonly onChange: (pids: readonly number[]) => void;
@@ -128,13 +131,14 @@ export class Applications {
     app: string,
     environment: () => NodeJS.ProcessEnv | Promise<NodeJS.ProcessEnv>,
   ): SupervisedChild {
-    const { folder, print, onChange } = this.#options;
+    const { folder, print, onChange, onRequest } = this.#options;
     return new SupervisedChild({
       name,
       entry: join(projectRoot, 'dist/apps', app, 'src/main.js'),
       environment,
       logFile: join(folder.logs, `${name}.log`),
       print,
+      onRequest: app === 'gateway' ? onRequest : undefined,
       onChange: () => onChange(this.#children.map((child) => child.pid).filter((pid) => pid !== undefined)),
     });
   }

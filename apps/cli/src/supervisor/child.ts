@@ -7,6 +7,7 @@
 import { spawn, type ChildProcess } from 'node:child_process';
 import { createInterface } from 'node:readline';
 import { backoffMs } from '#core/platform/backoff.ts';
+import { replyTo, supervisedFlag, type AskSupervisor } from '#embedded/channel.ts';
 import { LogFile, readLogLine } from './log.ts';
 
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };
@@ -22,6 +23,8 @@ export interface ChildOptions {
   readonly print: (line: string) => void;
   /** Called when the process starts or ends. */
   readonly onChange: () => void;
+  /** If set, the process may send requests about the embedded nodes. */
+  readonly onRequest?: AskSupervisor | undefined;
 }
 
 export class SupervisedChild {
@@ -53,20 +56,25 @@ export class SupervisedChild {
   }
 
   async start(): Promise<void> {
-    const { entry, environment, logFile, print, onChange } = this.#options;
+    const { entry, environment, logFile, print, onChange, onRequest } = this.#options;
     const env = await environment();
     if (this.#stopping) return;
     const log = new LogFile(logFile, { print });
     const startedAt = performance.now();
-    const child = spawn(process.execPath, [entry], {
+    const child = spawn(process.execPath, onRequest === undefined ? [entry] : [entry, supervisedFlag], {
       env,
-      stdio: ['ignore', 'pipe', 'pipe'],
+      stdio: ['ignore', 'pipe', 'pipe', onRequest === undefined ? 'ignore' : 'ipc'],
       detached: true,
     });
     this.#child = child;
-    for (const stream of [child.stdout, child.stderr]) {
+    for (const stream of [child.stdout!, child.stderr!]) {
       createInterface({ input: stream }).on('line', (line) => this.#onLine(line, log));
     }
+    child.on('message', async (message) => {
+      const reply = await replyTo(message, onRequest!);
+      // If the process has ended meanwhile, nobody waits for the reply.
+      if (reply !== undefined) child.send(reply, () => undefined);
+    });
     let ended = false;
     const end = (how: string) => {
       if (ended) return;

@@ -124,6 +124,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
         listed,
         regions,
         nodes: [...nodes, ...witnessesOf(topology)],
+        onRequest: servers?.carryOut.bind(servers),
         print,
         onChange: (pids) => note({ children: pids }),
       });

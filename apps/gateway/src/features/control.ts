@@ -217,5 +217,6 @@ function successor(reading: ControlReading, to: string | undefined): string {
   imports: [StatusModule, ReplicationModule],
   controllers: [ControlController],
   providers: [provide(ControlBoard, [Nodes], (nodes) => new ControlBoard(nodes))],
+  exports: [ControlBoard],
 })
 export class ControlModule {}

@@ -57,6 +57,26 @@ export function leaderView(state: ControlState): LeaderView {
   return { leader, term, since: since === null ? null : new Date(since).toISOString() };
 }
 
+/**
+ * Says why decisions or writes at QUORUM would stop without this node. Null if they would go on. The nodes in `away`
+ * do not count, although they may still have a report.
+ */
+export function whyNeeded(state: ControlState, name: string, away: readonly string[]): string | null {
+  const present = presentNodes(state.topology);
+  const groups = {
+    voters: present.filter(({ member }) => votersOf(state).includes(member)),
+    'nodes with data': present.filter(({ role, joining }) => role !== 'witness' && joining === null),
+  };
+  const stays = (node: TopologyNode): boolean =>
+    node.name !== name && !away.includes(node.name) && reportOf(state, node.member)?.isRunning === true;
+  for (const [kind, group] of Object.entries(groups)) {
+    const left = group.filter(stays).length;
+    if (group.some((node) => node.name === name) && left * 2 <= group.length)
+      return `without node ${name}, only ${left} of the ${group.length} ${kind} would run`;
+  }
+  return null;
+}
+
 export interface TopologyNodeView {
   readonly name: string;
   readonly number: number;

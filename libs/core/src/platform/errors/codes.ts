@@ -856,6 +856,20 @@ export const errorCodes = {
     'An embedded node cannot run',
     'The detail contains the error of Postgres and the path of its log.',
   ),
+  not_embedded: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The cluster has no embedded nodes',
+    'Only the embedded nodes of `pgquorum up` can do this. Stop and start your own databases with their own tools.',
+  ),
+  majority_needed: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The cluster needs this node for its majority',
+    'Start the other nodes first, with `pgquorum nodes start <name>`, and wait until they take part again.',
+  ),
   already_running: entry(
     500,
     'FAILED_PRECONDITION',

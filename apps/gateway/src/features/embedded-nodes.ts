@@ -1,0 +1,78 @@
+/** Serves the operations on the embedded nodes. `pgquorum up` stops and starts them, when this gateway asks it to. */
+import { Controller, Inject, Module } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { provokeConflict } from '#core/data/conflicts/provoke.pg.ts';
+import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
+import { defaultTimeoutMs } from '#core/data/writes/options.ts';
+import { ControlBoard } from '#core/health/decisions/board.pg.ts';
+import { whyNeeded } from '#core/health/decisions/views.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import type { AskSupervisor, EmbeddedNodeView } from '#embedded/channel.ts';
+import { supervisorToken } from '../core.module.ts';
+import { Serves } from '../serving/decorators.ts';
+import { ControlModule } from './control.ts';
+
+@Controller()
+export class EmbeddedNodesController {
+  /** Stops take turns. Otherwise two of them could each count on the other node for the majority. */
+  #lastStop: Promise<unknown> = Promise.resolve();
+
+  constructor(
+    @Inject(supervisorToken) private readonly supervisor: AskSupervisor | null,
+    @Inject(ControlBoard) private readonly board: ControlBoard,
+    @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,
+    @Inject(ReplicaRouter) private readonly router: ReplicaRouter,
+  ) {}
+
+  @Serves(api.listEmbeddedNodes)
+  async list(): Promise<Result<'listEmbeddedNodes'>> {
+    return { items: (await this.supervisor?.({ kind: 'list' })) ?? [] };
+  }
+
+  @Serves(api.stopEmbeddedNode)
+  stop({ node }: Input<'stopEmbeddedNode'>): Promise<Result<'stopEmbeddedNode'>> {
+    const stopped = this.#lastStop.then(() => this.#stop(node));
+    this.#lastStop = stopped.catch(() => undefined); // its caller gets the error
+    return stopped;
+  }
+
+  async #stop(name: string): Promise<EmbeddedNodeView> {
+    const ask = this.#required();
+    const nodes = await ask({ kind: 'list' });
+    if (named(nodes, name).state === 'running') {
+      const away = nodes.filter(({ state }) => state !== 'running').map((node) => node.name);
+      const why = whyNeeded(await this.board.read(), name, away);
+      if (why !== null) throw new PgquorumError('majority_needed', why);
+    }
+    return named(await ask({ kind: 'stop', name }), name);
+  }
+
+  @Serves(api.startEmbeddedNode)
+  async start({ node: name }: Input<'startEmbeddedNode'>): Promise<Result<'startEmbeddedNode'>> {
+    return named(await this.#required()({ kind: 'start', name }), name);
+  }
+
+  @Serves(api.makeConflict)
+  async conflict({ collection, ...writes }: Input<'makeConflict'>): Promise<Result<'makeConflict'>> {
+    this.#required();
+    const deadline = deadlineIn(defaultTimeoutMs);
+    const found = await this.directory.getToWrite(collection, deadline);
+    return provokeConflict(found, writes, { router: this.router, deadline });
+  }
+
+  #required(): AskSupervisor {
+    if (this.supervisor !== null) return this.supervisor;
+    throw new PgquorumError('not_embedded', 'this gateway was not started together with embedded nodes');
+  }
+}
+
+function named(nodes: readonly EmbeddedNodeView[], name: string): EmbeddedNodeView {
+  const node = nodes.find((one) => one.name === name);
+  if (node === undefined) throw new PgquorumError('node_not_found', `no embedded node is named ${name}`);
+  return node;
+}
+
+@Module({ imports: [ControlModule], controllers: [EmbeddedNodesController] })
+export class EmbeddedNodesModule {}

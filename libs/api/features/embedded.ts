@@ -1,0 +1,73 @@
+/** The embedded nodes of `pgquorum up`: an outage and a conflict on request, to see what the cluster does then. */
+import { z } from 'zod';
+import type { EmbeddedNodeView } from '#embedded/channel.ts';
+import { operations } from '../operation.ts';
+import { answer, emptyBody, filters, metadata, nodeName, shows } from '../schemas.ts';
+
+const embeddedNode = shows<EmbeddedNodeView>()(
+  z
+    .object({
+      name: z.string(),
+      state: z
+        .enum(['running', 'starting', 'stopped'])
+        .describe('A node is `stopped` only on request. After a crash it is `starting`.'),
+    })
+    .meta({ id: 'EmbeddedNode' }),
+);
+
+const ofOneNode = {
+  repeatable: true,
+  needs: ['cluster:admin'],
+  params: z.object({ node: nodeName }),
+  body: emptyBody,
+  bodyOptional: true,
+  answers: answer('The node.', embeddedNode),
+} as const;
+
+export const embeddedOperations = operations('embedded nodes', {
+  listEmbeddedNodes: {
+    summary: 'The embedded nodes. The list is empty if the cluster runs on other databases.',
+    guide: 'operating/nodes.md#stopping-an-embedded-node',
+    http: 'GET /v1/embedded/nodes',
+    client: { itemsOf: 'embedded.nodes' },
+    needs: ['cluster:admin'],
+    answers: answer(
+      'The nodes.',
+      z.object({ items: z.array(embeddedNode) }).meta({ id: 'EmbeddedNodePage' }),
+    ),
+  },
+  stopEmbeddedNode: {
+    summary: 'Stops the Postgres of an embedded node, unless the cluster would lose its majority.',
+    http: 'POST /v1/embedded/nodes/{node}/stop',
+    client: 'embedded.stop',
+    audit: { action: 'embedded.stop', fields: ['node'] },
+    ...ofOneNode,
+  },
+  startEmbeddedNode: {
+    summary: 'Starts the Postgres of an embedded node that was stopped.',
+    http: 'POST /v1/embedded/nodes/{node}/start',
+    client: 'embedded.start',
+    audit: { action: 'embedded.start', fields: ['node'] },
+    ...ofOneNode,
+  },
+  makeConflict: {
+    summary:
+      'Makes a conflict: two embedded nodes change the metadata of a row, and neither has seen the other.',
+    http: 'POST /v1/embedded/conflict',
+    client: 'embedded.makeConflict',
+    needs: ['cluster:admin'],
+    audit: { action: 'embedded.conflict', fields: ['collection', 'id'] },
+    body: z
+      .strictObject({
+        collection: filters.collection,
+        id: filters.text,
+        first: metadata.describe('The fields that the first node sets. This write usually loses.'),
+        second: metadata.describe('The fields that the second node sets.'),
+      })
+      .meta({ id: 'ConflictingWrites' }),
+    answers: answer(
+      'The nodes that took the writes. The conflict is recorded when the changes arrive.',
+      z.object({ first: z.string(), second: z.string() }).meta({ id: 'ConflictingNodes' }),
+    ),
+  },
+});

@@ -1,0 +1,56 @@
+/**
+ * The channel between the gateway and `pgquorum up`, which is its parent and supervises the embedded nodes. The gateway
+ * sends requests over the IPC channel of the process. It ends when that channel closes, so no request waits forever.
+ */
+import type { ErrorCode } from '#core/platform/errors/codes.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+
+/** With this argument, the gateway knows that its parent answers these requests. */
+export const supervisedFlag = '--embedded-nodes';
+
+export interface EmbeddedNodeView {
+  readonly name: string;
+  readonly state: 'running' | 'starting' | 'stopped';
+}
+
+export type NodeRequest =
+  { readonly kind: 'list' } | { readonly kind: 'stop' | 'start'; readonly name: string };
+
+/** Carries out a request, and returns all nodes as they are afterwards. */
+export type AskSupervisor = (request: NodeRequest) => Promise<readonly EmbeddedNodeView[]>;
+
+type Reply = { readonly id: number } & (
+  | { readonly nodes: readonly EmbeddedNodeView[] }
+  | { readonly error: { readonly code: ErrorCode; readonly detail: string } }
+);
+
+/** The side of the gateway. Undefined if no supervisor with embedded nodes has started this process. */
+export function supervisorOf(child: NodeJS.Process): AskSupervisor | undefined {
+  if (!child.argv.includes(supervisedFlag) || child.send === undefined) return undefined;
+  const waiting = new Map<number, (reply: Reply) => void>();
+  let lastId = 0;
+  child.on('message', (reply: Reply) => waiting.get(reply.id)?.(reply));
+  return async (request) => {
+    const id = (lastId += 1);
+    const reply = await new Promise<Reply>((resolve, reject) => {
+      waiting.set(id, resolve);
+      child.send!({ id, request }, (cause: Error | null) => cause !== null && reject(cause));
+    }).finally(() => waiting.delete(id));
+    if ('error' in reply) throw new PgquorumError(reply.error.code, reply.error.detail);
+    return reply.nodes;
+  };
+}
+
+/** The side of the supervisor. Never rejects. Returns undefined for a message that is no request. */
+export async function replyTo(message: unknown, carryOut: AskSupervisor): Promise<Reply | undefined> {
+  const { id, request } = message as { id: number; request?: NodeRequest };
+  if (request === undefined) return undefined;
+  try {
+    return { id, nodes: await carryOut(request) };
+  } catch (cause) {
+    const { code, detail } = isPgquorumError(cause)
+      ? cause
+      : new PgquorumError('embedded_failed', String(cause));
+    return { id, error: { code, detail } };
+  }
+}
