@@ -17,8 +17,8 @@ RUN npm ci --ignore-scripts
 COPY tsconfig.json tsconfig.build.json ./
 COPY libs libs
 COPY apps apps
-COPY scripts/bundle.mjs scripts/
-RUN npx tsc -p tsconfig.build.json && node scripts/bundle.mjs
+COPY scripts/bundle.mjs scripts/bundle-console.mjs scripts/
+RUN npx tsc -p tsconfig.build.json && node scripts/bundle.mjs && node scripts/bundle-console.mjs
 
 FROM ${POSTGRES_IMAGE}
 COPY --from=manifest /usr/local/bin/node /usr/local/bin/node
@@ -32,7 +32,6 @@ COPY --from=modules /app/node_modules node_modules
 COPY --from=modules /app/sbom.json ./
 COPY migrations migrations
 COPY libs/core/proto libs/core/proto
-COPY apps/gateway/dashboard apps/gateway/dashboard
 COPY --from=build /app/dist dist
 USER node
 EXPOSE 8080 50051

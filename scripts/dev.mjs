@@ -22,7 +22,15 @@ const prettier = (...args) =>
     ...args,
     '.',
   );
-const typecheckCache = ['--incremental', '--tsBuildInfoFile', 'node_modules/.cache/typecheck.tsbuildinfo'];
+const typecheck = (project, cache) =>
+  tool(
+    'typescript/bin/tsc',
+    '-p',
+    project,
+    '--incremental',
+    '--tsBuildInfoFile',
+    `node_modules/.cache/${cache}.tsbuildinfo`,
+  );
 
 const commands = {
   build: async () => {
@@ -30,7 +38,8 @@ const commands = {
     // Type declarations for programs that use the package. Nothing in this project needs them.
     return tool('typescript/bin/tsc', '-p', 'tsconfig.types.json', '--noCheck');
   },
-  typecheck: () => tool('typescript/bin/tsc', '-p', 'tsconfig.json', '--noEmit', ...typecheckCache),
+  typecheck: async () =>
+    Math.max(await typecheck('.', 'typecheck'), await typecheck('apps/console', 'console')),
   lint: () => tool('oxlint/bin/oxlint', '--type-aware', '--deny-warnings'),
   format: () => prettier('--write'),
   'format:check': () => prettier('--check'),

@@ -12,7 +12,6 @@ import { fileURLToPath } from 'node:url';
 export const projectRoot = dirname(dirname(fileURLToPath(import.meta.url)));
 /** The Node version that runs pgquorum. It is a dev dependency. */
 export const projectNode = join(projectRoot, 'node_modules/.bin/node');
-const builtFrom = join(projectRoot, 'dist/.built-from');
 
 /** Runs a program in the folder of the project, with the same terminal. Returns its exit code. */
 export function runHere(file, args, options = {}) {
@@ -90,27 +89,42 @@ export async function requireInstalled() {
  * Ends the process if that fails.
  */
 export async function buildIfStale() {
-  const sources = ['apps', 'libs', 'bench']
-    .flatMap((folder) => filesBelow(join(projectRoot, folder)))
-    .filter((file) => file.endsWith('.ts') && !file.endsWith('.test.ts'));
+  const below = (...folders) => folders.flatMap((folder) => filesBelow(join(projectRoot, folder)));
+  const ofConsole = below('apps/console');
+  const sources = below('apps', 'libs', 'bench').filter(
+    (file) => file.endsWith('.ts') && !file.endsWith('.test.ts') && !ofConsole.includes(file),
+  );
   const settings = [
     'tsconfig.json',
     'tsconfig.build.json',
     'scripts/bundle.mjs',
+    'scripts/bundle-console.mjs',
     'package-lock.json',
     'node_modules/typescript/package.json',
   ].map((file) => join(projectRoot, file));
+  await ifChanged('dist/.built-from', [...sources, ...settings], async () => {
+    process.stderr.write('building\n');
+    await buildStep('node_modules/typescript/bin/tsc', '-p', 'tsconfig.build.json', '--noCheck');
+    await buildStep('scripts/bundle.mjs');
+    removeOrphans(new Set(sources.map((file) => relative(projectRoot, file).replace(/\.ts$/, ''))));
+  });
+  // The console imports from libs. A change of the console alone needs no compiler.
+  await ifChanged('dist/console/.built-from', [...ofConsole, ...sources, ...settings], () =>
+    buildStep('scripts/bundle-console.mjs'),
+  );
+}
+
+/** Builds unless the file `record` says that the last build had the same inputs. */
+async function ifChanged(record, inputs, build) {
+  const builtFrom = join(projectRoot, record);
   const state = createHash('sha256');
-  for (const file of [...sources, ...settings].sort((a, b) => (a < b ? -1 : 1))) {
+  for (const file of inputs.sort((a, b) => (a < b ? -1 : 1))) {
     const { size, mtimeMs } = statSync(file);
     state.update(`${relative(projectRoot, file)} ${size} ${mtimeMs}\n`);
   }
   const fingerprint = state.digest('hex');
   if (existsSync(builtFrom) && readFileSync(builtFrom, 'utf8') === fingerprint) return;
-  process.stderr.write('building\n');
-  await buildStep('node_modules/typescript/bin/tsc', '-p', 'tsconfig.build.json', '--noCheck');
-  await buildStep('scripts/bundle.mjs');
-  removeOrphans(new Set(sources.map((file) => relative(projectRoot, file).replace(/\.ts$/, ''))));
+  await build();
   mkdirSync(dirname(builtFrom), { recursive: true });
   writeFileSync(builtFrom, fingerprint);
 }

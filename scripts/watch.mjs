@@ -8,7 +8,7 @@ import { projectRoot } from './prepare.mjs';
 
 /** Editors and formatters write several files within this time. */
 const quietMs = 300;
-const isSource = (name) => /\.(ts|mjs|sql|proto|html)$/.test(name ?? '');
+const isSource = (name) => /\.(tsx?|mjs|sql|proto|css)$/.test(name ?? '');
 
 /**
  * Runs a script until Ctrl-C. With `stops`, a change ends the running script, and the next one starts when it has

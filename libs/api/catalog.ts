@@ -3,6 +3,7 @@ import { backupScheduleOperations } from './features/backup-schedule.ts';
 import { backupOperations } from './features/backups.ts';
 import { collectionOperations } from './features/collections.ts';
 import { conflictOperations } from './features/conflicts.ts';
+import { consoleOperations } from './features/console.ts';
 import { controlOperations } from './features/control.ts';
 import { deadLetterOperations } from './features/dead-letters.ts';
 import { embeddedOperations } from './features/embedded.ts';
@@ -34,6 +35,7 @@ export const api = {
   ...jobOperations,
   ...embeddedOperations,
   ...gatewayOperations,
+  ...consoleOperations,
 };
 
 /** The first argument of the method that serves an operation. */

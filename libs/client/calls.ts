@@ -89,7 +89,9 @@ export const routes = {
   getMetrics: { method: 'GET', path: '/metrics', repeatable: true },
   getOverview: { method: 'GET', path: '/v1/overview', repeatable: true },
   getDocument: { method: 'GET', path: '/openapi.json', repeatable: true },
-  getDashboard: { method: 'GET', path: '/', repeatable: true },
+  getAccess: { method: 'GET', path: '/v1/access', repeatable: true },
+  getConsole: { method: 'GET', path: '/', repeatable: true },
+  getConsoleAsset: { method: 'GET', path: '/assets/{file}', repeatable: true },
 } as const;
 
 export class CollectionsCalls extends Calls {
@@ -373,6 +375,13 @@ export class EmbeddedCalls extends Calls {
   }
 }
 
+export class AccessCalls extends Calls {
+  /** Who the caller is, and which operations it may call. */
+  get(options?: CallOptions): Promise<Api.Access> {
+    return this.transport.json(requestTo(routes.getAccess), options);
+  }
+}
+
 export class Groups {
   readonly collections: CollectionsCalls;
   readonly conflicts: ConflictsCalls;
@@ -383,6 +392,7 @@ export class Groups {
   readonly backups: BackupsCalls;
   readonly jobs: JobsCalls;
   readonly embedded: EmbeddedCalls;
+  readonly access: AccessCalls;
 
   constructor(transport: Transport) {
     this.collections = new CollectionsCalls(transport);
@@ -394,5 +404,6 @@ export class Groups {
     this.backups = new BackupsCalls(transport);
     this.jobs = new JobsCalls(transport);
     this.embedded = new EmbeddedCalls(transport);
+    this.access = new AccessCalls(transport);
   }
 }

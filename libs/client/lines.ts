@@ -189,7 +189,7 @@ export async function* exportRows(
 }
 
 /** Returns complete lines only. Text after the last newline was cut off by a broken connection. */
-async function* linesOf(body: ReadableStream<Uint8Array>): AsyncGenerator<string, void> {
+async function* linesOf(body: ReadableStream<Uint8Array<ArrayBuffer>>): AsyncGenerator<string, void> {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';
   for (;;) {

@@ -60,7 +60,7 @@ export async function* serverEvents(
 }
 
 async function* eventsOf(
-  body: ReadableStream<Uint8Array>,
+  body: ReadableStream<Uint8Array<ArrayBuffer>>,
   end: AbortController,
 ): AsyncGenerator<ServerEvent, void> {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();

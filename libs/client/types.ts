@@ -1412,3 +1412,18 @@ export interface Overview {
   }[];
   readonly written: number;
 }
+
+export interface Access {
+  /** Whether this gateway asks for API keys or tokens. */
+  readonly needsKey: boolean;
+  /** The name of the caller in the audit log. Null if the request has no valid key or token. */
+  readonly principal: string | null;
+  /** The operations that the caller may call without naming a collection. */
+  readonly operations: readonly string[];
+  readonly collections: readonly {
+    /** The name of a collection, or the beginning of names followed by `*`. */
+    readonly pattern: string;
+    /** The operations that the caller may call on these collections. */
+    readonly operations: readonly string[];
+  }[];
+}

@@ -314,6 +314,7 @@ test('there is a method for every route', async () => {
     () => client.position('docs'),
     () => client.ready(),
     () => client.alive(),
+    () => client.access.get(),
     () => client.metrics(),
     () => client.document(),
   ];
@@ -323,6 +324,6 @@ test('there is a method for every route', async () => {
   expect(refused).not.toContain('unknown_field');
   expect(refused).not.toContain('route_not_found');
   const called = proxy.seen.map(({ method, path }) => operationOf(method, path.split('?')[0]!)?.operationId);
-  const routes = allOperations.map((route) => route.id).filter((route) => route !== 'getDashboard');
+  const routes = allOperations.map((route) => route.id).filter((route) => !route.startsWith('getConsole'));
   expect(new Set(called)).toEqual(new Set(routes));
 });

@@ -12,8 +12,8 @@ interface Banned {
   readonly broken: ProjectFile;
 }
 
-const product = /^(libs|apps)\/.*(?<!\.test)\.ts$/;
-const anyScript = /\.(ts|mjs)$/;
+const product = /^(libs|apps)\/.*(?<!\.test)\.tsx?$/;
+const anyScript = /\.(tsx?|mjs)$/;
 const inProduct = (text: string): ProjectFile => ({ path: 'libs/core/src/replication/apply/x.pg.ts', text });
 
 const swallowed = /\.catch\(\(\) => (undefined|null|\{\})\)/;
@@ -172,7 +172,7 @@ const banned: readonly Banned[] = [
     what: '@ts-ignore, lint switches and `as any`',
     pattern: /@ts-(ignore|nocheck|expect-error)|(ox|es)lint-disable|\bas any\b/,
     instead: 'a type that is true',
-    where: /\.ts$/,
+    where: /\.tsx?$/,
     except: /^test\/tidy\//,
     broken: inProduct('const a = b as any;'),
   },
@@ -189,6 +189,14 @@ const banned: readonly Banned[] = [
     instead: "esbuild's `external`, for a package that does not work in a bundle",
     where: /^scripts\/bundle\.mjs$/,
     broken: { path: 'scripts/bundle.mjs', text: 'const text = await readFile(path);' },
+  },
+  {
+    what: 'text that becomes HTML',
+    pattern:
+      /(inner|outer|insertAdjacent)HTML|dangerouslySetInnerHTML|setHTMLUnsafe|\bsrcdoc\b|document\.write/,
+    instead: 'children of elements, which stay text: rows come from strangers',
+    where: product,
+    broken: { path: 'apps/console/src/x.tsx', text: '<p dangerouslySetInnerHTML={{ __html: row }} />' },
   },
   {
     what: 'console',

@@ -34,7 +34,7 @@ interface Node {
  * Returns the functions with more than `linesMax` lines, including functions that are long because of nested ones. A
  * function without a name gets the name of what surrounds it.
  */
-export function longFunctions({ text }: ProjectFile, linesMax: number): FunctionLength[] {
+export function longFunctions({ path, text }: ProjectFile, linesMax: number): FunctionLength[] {
   const bytes = Buffer.from(text);
   const found: FunctionLength[] = [];
   const visit = (value: unknown, around: string): void => {
@@ -49,6 +49,10 @@ export function longFunctions({ text }: ProjectFile, linesMax: number): Function
     }
     for (const [key, child] of Object.entries(node)) if (key !== 'span') visit(child, name);
   };
-  visit(parseSync(text, { syntax: 'typescript', decorators: true, target: 'esnext' }).body, 'the module');
+  visit(
+    parseSync(text, { syntax: 'typescript', tsx: path.endsWith('.tsx'), decorators: true, target: 'esnext' })
+      .body,
+    'the module',
+  );
   return found;
 }

@@ -25,7 +25,7 @@ export const rooms = [
 const roomOf = (path: string): number => rooms.findIndex((room) => path.startsWith(`libs/core/src/${room}/`));
 
 /** A test may import whatever it needs to check its subject. */
-const isProduct = (path: string): boolean => /^(libs|apps)\/.*(?<!\.test|\.testing)\.ts$/.test(path);
+const isProduct = (path: string): boolean => /^(libs|apps)\/.*(?<!\.test|\.testing)\.tsx?$/.test(path);
 
 export const roomRule: Rule = {
   name: 'each room of the core imports only from those before it',

@@ -15,7 +15,7 @@ export interface Rule {
 }
 
 const isTest = (path: string): boolean => path.endsWith('.test.ts');
-const isScript = (path: string): boolean => /\.(ts|mjs)$/.test(path);
+const isScript = (path: string): boolean => /\.(tsx?|mjs)$/.test(path);
 /** The pure folders, and the few files elsewhere that they import. */
 const pureFiles = [
   /^libs\/core\/src\/(model|raft\/core|cluster\/topology)\/.*\.ts$/,
@@ -149,7 +149,7 @@ const folders: Rule = {
 
 const suffixes: readonly (readonly [where: RegExp, allowed: RegExp])[] = [
   [/^libs\//, /^(pg|kafka|s3|testing|property)$/],
-  [/^apps\//, /^(pg|controller|filter|guard|module|runner|server)$/],
+  [/^apps\//, /^(d|pg|controller|filter|guard|module|runner|server)$/],
   [/^bench\//, /^bench$/],
   [/^test\//, /^(slow|property)$/],
 ];
@@ -157,7 +157,7 @@ const suffixes: readonly (readonly [where: RegExp, allowed: RegExp])[] = [
 const names: Rule = {
   name: 'files are named in kebab-case, with an ending that is known where they are',
   check: ({ path }) => {
-    if (!path.endsWith('.ts')) return [];
+    if (!/\.tsx?$/.test(path)) return [];
     const [name, ...middle] = path.split('/').at(-1)!.split('.').slice(0, -1);
     const allowed = suffixes.find(([where]) => where.test(path))?.[1];
     const strange = middle.filter((part) => part !== 'test' && !(allowed?.test(part) ?? false));

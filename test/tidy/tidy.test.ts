@@ -79,7 +79,7 @@ describe('circles of imports', () => {
 describe('sizes', () => {
   test(`no function of the product or the benchmarks has more than ${functionLinesMax} lines`, () => {
     const long = files
-      .filter(({ path }) => /^(apps|libs|bench)\/.*\.ts$/.test(path) && !path.endsWith('.test.ts'))
+      .filter(({ path }) => /^(apps|libs|bench)\/.*\.tsx?$/.test(path) && !path.endsWith('.test.ts'))
       .flatMap((file) =>
         longFunctions(file, functionLinesMax).map(
           ({ name, lines }) => [`${file.path} ${name}`, lines] as const,

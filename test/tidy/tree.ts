@@ -16,7 +16,8 @@ export interface Import {
 /** Folders that are generated, installed or created by running the project, and are not part of it. */
 const elsewhere = new Set(['node_modules', 'dist', '.git', '.pgquorum', 'coverage']);
 /** Text files, which are the only ones that are checked. */
-const texts = /\.(ts|mjs|js|json|sql|md|yml|yaml|html|proto|sh|properties)$|(^|\/)(Dockerfile|run|\.[a-z]+)$/;
+const texts =
+  /\.(tsx?|css|mjs|js|json|sql|md|yml|yaml|html|proto|sh|properties)$|(^|\/)(Dockerfile|run|\.[a-z]+)$/;
 
 export function projectFiles(root: string): ProjectFile[] {
   const files: ProjectFile[] = [];

@@ -5,6 +5,7 @@ import { BackupScheduleModule } from './features/backup-schedule.ts';
 import { BackupsModule } from './features/backups.ts';
 import { CollectionsModule } from './features/collections.ts';
 import { ConflictsModule } from './features/conflicts.ts';
+import { ConsoleModule } from './features/console.ts';
 import { ControlModule } from './features/control.ts';
 import { DeadLettersModule } from './features/dead-letters.ts';
 import { EmbeddedNodesModule } from './features/embedded-nodes.ts';
@@ -33,6 +34,7 @@ export const features = [
   BackupScheduleModule,
   StatusModule,
   JobsModule,
+  ConsoleModule,
 ];
 
 @Module({ imports: features })

@@ -163,12 +163,4 @@ export const gatewayOperations = operations('operating', {
     needs: 'any key',
     answers: answer('This OpenAPI document.', z.object({ openapi: z.string() })),
   },
-  getDashboard: {
-    summary: 'A live page for browsers.',
-    http: 'GET /',
-    client: null,
-    // The page itself contains no data. Its calls do, and need the key.
-    needs: 'no key',
-    answers: text('The page.', 'text/html'),
-  },
 });

@@ -40,7 +40,7 @@ type Headers = Readonly<Record<string, string | string[] | undefined>>;
 
 const everyone: Identity = { principal: anonymous, rights: Rights.all };
 /** A caller without credentials, for operations that need none. */
-const nobody: Identity = { principal: anonymous, rights: Rights.none };
+export const nobody: Identity = { principal: anonymous, rights: Rights.none };
 
 export const isLoopbackHost = (host: string): boolean => {
   const bare = host.replace(/^\[|\]$/g, '').toLowerCase();
@@ -103,13 +103,13 @@ export class Guard {
   /** Throws `permission_denied`. */
   async check({ rights }: Identity, { operation, path, query }: Asked): Promise<void> {
     if (operation.topology === true && !rights.has('topology:read')) throw denied(['topology:read'], null);
-    const { needs, on, anywhere, params } = operation;
-    if (typeof needs === 'string' || rights.hasAny(needs)) return;
-    if (anywhere === true && rights.hasAnywhere(needs)) return;
+    if (allows(rights, operation, null)) return;
+    const { on, params } = operation;
+    const needs = operation.needs as readonly Capability[];
     if (on === 'conflict') return this.#checkConflict(rights, needs, path['id']);
     const name = on === undefined ? undefined : (params?.shape[on] === undefined ? query : path)[on];
     const collection = typeof name === 'string' && name !== '' ? name : null;
-    if (!rights.hasAny(needs, collection)) throw denied(needs, collection);
+    if (!allows(rights, operation, collection)) throw denied(needs, collection);
   }
 
   /** A caller without any right on the collection is not told whether the record exists. */
@@ -119,6 +119,18 @@ export class Guard {
     if (!rights.knows(collection)) throw new PgquorumError('conflict_not_found', `conflict ${text}`);
     if (!rights.hasAny(needs, collection)) throw denied(needs, collection);
   }
+}
+
+/** Whether the declaration allows the call on a collection. With null, the call names none. */
+export function allows(
+  rights: Rights,
+  { needs, on, anywhere, topology }: Operation,
+  collection: string | null,
+): boolean {
+  if (topology === true && !rights.has('topology:read')) return false;
+  if (typeof needs === 'string') return true;
+  if (anywhere === true && collection === null) return rights.hasAnywhere(needs);
+  return rights.hasAny(needs, on === undefined && anywhere !== true ? null : collection);
 }
 
 const denied = (needs: readonly string[], collection: string | null): PgquorumError =>
@@ -151,7 +163,7 @@ function checkOwnPage(headers: Headers, operation: Operation | undefined): void 
     throw refuse('without API keys, the gateway answers only requests to a loopback host');
   if (typeof origin === 'string' && (!URL.canParse(origin) || new URL(origin).host !== host))
     throw refuse('the request comes from a web page of another origin');
-  // Other pages may have a link to the live page, which contains no data itself.
+  // Other pages may have a link to the console, which contains no data itself.
   if (operation?.needs !== 'no key' && !ownSites.includes(headers['sec-fetch-site']))
     throw refuse('the request comes from a web page of another origin');
 }

@@ -1,7 +1,4 @@
 /** Reports the state of nodes and edges, and of the gateway itself. */
-import { createHash } from 'node:crypto';
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { Controller, Inject, Injectable, Module, Req, Res } from '@nestjs/common';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import { api, type Input, type Result } from '#api/catalog.ts';
@@ -16,7 +13,6 @@ import type { Health } from '#core/health/problems/problem.ts';
 import { StatusBoard, type NodeView } from '#core/health/status.pg.ts';
 import { replicaStatuses, type ReplicaView } from '#core/health/status/replica-status.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
-import { projectRoot } from '#core/platform/config/project-root.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
@@ -76,7 +72,6 @@ export class StatusViews {
 
 @Controller()
 class StatusController {
-  readonly #dashboard = new Dashboard();
   #document: object | undefined;
 
   constructor(
@@ -140,12 +135,6 @@ class StatusController {
   document(): object {
     return (this.#document ??= openApiDocument());
   }
-
-  @Route(api.getDashboard)
-  page(@Res({ passthrough: true }) reply: FastifyReply): string {
-    reply.headers(this.#dashboard.headers);
-    return this.#dashboard.html;
-  }
 }
 
 @Module({
@@ -157,35 +146,3 @@ class StatusController {
   exports: [StatusViews],
 })
 export class StatusModule {}
-
-/** The live page, a single HTML file. Its security policy only allows the script and the style in that file. */
-class Dashboard {
-  readonly html: string;
-  readonly headers: Readonly<Record<string, string>>;
-
-  constructor(file = join(projectRoot, 'apps/gateway/dashboard/index.html')) {
-    this.html = readFileSync(file, 'utf8');
-    const policy = [
-      `default-src 'none'`,
-      `script-src ${this.#hashes('script')}`,
-      `style-src ${this.#hashes('style')}`,
-      `connect-src 'self'`,
-      `img-src data:`,
-      `base-uri 'none'`,
-      `form-action 'none'`,
-      `frame-ancestors 'none'`,
-    ];
-    this.headers = {
-      'content-type': 'text/html; charset=utf-8',
-      'content-security-policy': policy.join('; '),
-      'referrer-policy': 'no-referrer',
-    };
-  }
-
-  #hashes(tag: string): string {
-    const found = [...this.html.matchAll(new RegExp(`<${tag}>([\\s\\S]*?)</${tag}>`, 'g'))];
-    return found
-      .map((match) => `'sha256-${createHash('sha256').update(match[1]!).digest('base64')}'`)
-      .join(' ');
-  }
-}

@@ -64,6 +64,11 @@ export class Rights {
     this.#grants = grants.filter(({ collections }) => collections !== null);
   }
 
+  /** `*`, and the names and patterns of collections for which there are further rights. */
+  get patterns(): string[] {
+    return [...new Set(['*', ...this.#grants.flatMap(({ collections }) => collections!)])];
+  }
+
   /** If `collection` is null, the caller needs the capability for all collections. */
   has(capability: Capability, collection: string | null = null): boolean {
     if (this.#everywhere.has(capability)) return true;

@@ -1,0 +1,114 @@
+/** Modal dialogs. The browser's own element keeps the focus inside, and closes on Escape. */
+import { X } from 'lucide-preact';
+import type { ComponentChildren } from 'preact';
+import { useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { useAction } from '../state/load.ts';
+import { Store, useStore } from '../state/store.ts';
+import { Button, Field } from './controls.tsx';
+import { ErrorNotice } from './feedback.tsx';
+import { classes, type Children } from './layout.tsx';
+
+interface DialogProps extends Children {
+  readonly title: string;
+  readonly description?: ComponentChildren;
+  readonly onClose: () => void;
+  readonly wide?: boolean;
+  /** More buttons at the bottom. */
+  readonly actions?: ComponentChildren;
+  /** Makes the dialog a form. It closes when `run` succeeds, unless that returns false, and shows the error otherwise. */
+  readonly submit?: {
+    readonly label: string;
+    readonly run: () => unknown;
+    readonly danger?: boolean | undefined;
+    readonly disabled?: boolean;
+  };
+}
+
+/** The dialog is open while it is rendered: `{isOpen && <Dialog …/>}`. */
+export function Dialog({ title, description, onClose, wide, actions, submit, children }: DialogProps) {
+  const id = useId();
+  const dialog = useRef<HTMLDialogElement>(null);
+  const action = useAction();
+  useLayoutEffect(() => {
+    const opener = document.activeElement as HTMLElement | null;
+    dialog.current!.showModal();
+    // The action may have removed the button that opened the dialog.
+    const refocus = (): void => (opener?.isConnected ? opener : document.querySelector('h1'))?.focus();
+    return () => void setTimeout(() => document.activeElement === document.body && refocus());
+  }, []);
+  const onSubmit = (event: Event): void => {
+    event.preventDefault();
+    if (submit && !submit.disabled) void action.run(async () => (await submit.run()) === false || onClose());
+  };
+  return (
+    <dialog ref={dialog} class={classes('dialog', wide && 'large')} aria-labelledby={id} onClose={onClose}>
+      <form onSubmit={onSubmit}>
+        <div class="dialog-head">
+          <h2 id={id}>{title}</h2>
+          {description && <div class="muted">{description}</div>}
+        </div>
+        <div class="dialog-body stack">
+          {children}
+          <ErrorNotice error={action.error} />
+        </div>
+        {(submit || actions) && (
+          <div class="dialog-foot">
+            {submit && <Button onClick={onClose}>Cancel</Button>}
+            {actions}
+            {submit && (
+              <Button
+                type="submit"
+                kind={submit.danger ? 'danger' : 'primary'}
+                disabled={submit.disabled}
+                busy={action.isBusy}
+              >
+                {submit.label}
+              </Button>
+            )}
+          </div>
+        )}
+        <Button kind="ghost" small icon={X} label="Close" onClick={onClose} />
+      </form>
+    </dialog>
+  );
+}
+
+export interface Question {
+  readonly title: string;
+  /** Says what will happen. */
+  readonly text: ComponentChildren;
+  /** The label of the button, such as "Drop collection". */
+  readonly action: string;
+  readonly danger?: boolean;
+  /** The user must type this name. For what cannot be undone. */
+  readonly typed?: string;
+  /** The dialog stays open while this runs, and shows its error. */
+  readonly run: () => unknown;
+}
+
+export const question = new Store<Question | undefined>(undefined);
+
+/** Asks before an action. */
+export const confirm = (asked: Question): void => question.set(asked);
+
+export function Confirmation() {
+  const asked = useStore(question);
+  return asked ? <Asking key={asked} asked={asked} /> : null;
+}
+
+function Asking({ asked }: { readonly asked: Question }) {
+  const { title, text, action, typed, danger = typed !== undefined, run } = asked;
+  const [given, setGiven] = useState('');
+  return (
+    <Dialog
+      title={title}
+      onClose={() => question.value === asked && question.set(undefined)}
+      submit={{ label: action, run, danger, disabled: typed !== undefined && given !== typed }}
+    >
+      {typeof text === 'string' ? <p>{text}</p> : text}
+      {typed !== undefined && (
+        <Field label={`Type ${typed} to confirm`} mono value={given} onChange={setGiven} />
+      )}
+    </Dialog>
+  );
+}

@@ -1,0 +1,76 @@
+/**
+ * The client, the key that it sends, and the rights of that key. The key stays in the storage of this tab. There is no
+ * cookie, so the browser never adds the key to a request of another page.
+ */
+import type { routes } from '#client/calls.ts';
+import { PgquorumClient, type Access, type CallOptions } from '#client/index.ts';
+import { Store } from './store.ts';
+
+export type OperationId = keyof typeof routes;
+
+export type Session =
+  | { readonly kind: 'unknown' }
+  | { readonly kind: 'signed-out'; readonly wasRefused: boolean }
+  | { readonly kind: 'signed-in'; readonly access: Access };
+
+export const session = new Store<Session>({ kind: 'unknown' });
+
+const keyItem = 'pgquorum.key';
+/** A proxy may serve the gateway below a path. */
+export const gatewayUrl = new URL('.', location.href).href.replace(/\/$/, '');
+
+/** `fetch` with the key. It ends the session if the gateway no longer accepts the key. */
+export async function fetchWithKey(input: RequestInfo | URL, init: RequestInit = {}): Promise<Response> {
+  const key = sessionStorage.getItem(keyItem);
+  const headers = new Headers(init.headers);
+  if (key !== null) headers.set('authorization', `Bearer ${key}`);
+  const response = await fetch(input, { ...init, headers });
+  if (response.status === 401 && key === sessionStorage.getItem(keyItem))
+    signOut({ wasRefused: key !== null });
+  return response;
+}
+
+export const client = new PgquorumClient({ url: gatewayUrl, fetch: fetchWithKey });
+
+/** Asks the gateway who the caller is. */
+export async function resumeSession(options: CallOptions): Promise<void> {
+  const access = await client.access.get(options);
+  if (access.principal === null) signOut({ wasRefused: sessionStorage.getItem(keyItem) !== null });
+  else session.set({ kind: 'signed-in', access });
+}
+
+/** Returns false if the gateway does not accept the key. */
+export async function signIn(apiKey: string): Promise<boolean> {
+  // Other characters cannot be sent in a header.
+  if (!/^[!-~]+$/.test(apiKey)) return false;
+  const access = await new PgquorumClient({ url: gatewayUrl, apiKey, retries: 0 }).access.get();
+  if (access.principal === null) return false;
+  sessionStorage.setItem(keyItem, apiKey);
+  session.set({ kind: 'signed-in', access });
+  return true;
+}
+
+export function signOut({ wasRefused = false } = {}): void {
+  sessionStorage.removeItem(keyItem);
+  session.set({ kind: 'signed-out', wasRefused });
+}
+
+const access = (): Access | undefined =>
+  session.value.kind === 'signed-in' ? session.value.access : undefined;
+
+/**
+ * Whether the gateway allows the operation: on this collection, or without naming one. A view offers and requests only
+ * what is allowed. The answer is the same as long as a view is mounted.
+ */
+export function may(operation: OperationId, collection?: string): boolean {
+  if (collection === undefined) return access()?.operations.includes(operation) ?? false;
+  const covers = (pattern: string): boolean =>
+    pattern.endsWith('*') ? collection.startsWith(pattern.slice(0, -1)) : pattern === collection;
+  return (
+    access()?.collections.some((one) => covers(one.pattern) && one.operations.includes(operation)) ?? false
+  );
+}
+
+/** Whether the operation is allowed on at least one collection. */
+export const maySomewhere = (operation: OperationId): boolean =>
+  access()?.collections.some(({ operations }) => operations.includes(operation)) ?? false;

@@ -1,0 +1,36 @@
+/** Light or dark. The system decides until the user chooses. */
+import { Store, useStore } from './store.ts';
+
+export type ThemeChoice = 'system' | 'light' | 'dark';
+
+const item = 'pgquorum.theme';
+const systemIsDark = matchMedia('(prefers-color-scheme: dark)');
+const stored = localStorage.getItem(item);
+
+export const themeChoice = new Store<ThemeChoice>(
+  stored === 'light' || stored === 'dark' ? stored : 'system',
+);
+const theme = new Store<'light' | 'dark'>('light');
+
+function apply(): void {
+  const ofSystem = systemIsDark.matches ? 'dark' : 'light';
+  const now = themeChoice.value === 'system' ? ofSystem : themeChoice.value;
+  document.documentElement.dataset['theme'] = now;
+  theme.set(now);
+}
+
+export function chooseTheme(choice: ThemeChoice): void {
+  localStorage.setItem(item, choice);
+  themeChoice.set(choice);
+  apply();
+}
+
+systemIsDark.addEventListener('change', apply);
+apply();
+
+/** A drawing on a canvas depends on this, and reads its colours with `tokenOf`. */
+export const useTheme = (): 'light' | 'dark' => useStore(theme);
+
+/** The present value of a token of tokens.css, such as `--accent`. */
+export const tokenOf = (name: `--${string}`): string =>
+  getComputedStyle(document.documentElement).getPropertyValue(name).trim();

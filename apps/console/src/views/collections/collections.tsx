@@ -1,0 +1,3 @@
+import { Page } from '../../parts/layout.tsx';
+
+export const CollectionsView = () => <Page title="Collections" />;

@@ -1,0 +1,3 @@
+import { Page } from '../../parts/layout.tsx';
+
+export const BackupsView = () => <Page title="Backups" />;

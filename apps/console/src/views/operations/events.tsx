@@ -1,0 +1,3 @@
+import { Page } from '../../parts/layout.tsx';
+
+export const EventsView = () => <Page title="Events" />;

@@ -1,0 +1,3 @@
+import { Page } from '../../parts/layout.tsx';
+
+export const JobsView = () => <Page title="Jobs" />;

@@ -1,0 +1,3 @@
+import { Page } from '../../parts/layout.tsx';
+
+export const RebalancingView = () => <Page title="Rebalancing" />;

@@ -1,0 +1,60 @@
+#!/usr/bin/env node
+/**
+ * Builds the console into dist/console: a page, and assets whose names contain a hash of their content. Each text file
+ * also gets compressed copies. A running gateway serves the new files at once.
+ */
+import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
+import { basename, dirname, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { brotliCompressSync, constants, gzipSync } from 'node:zlib';
+import { build } from 'esbuild';
+
+const root = dirname(dirname(fileURLToPath(import.meta.url)));
+const folder = join(root, 'dist/console');
+
+const { outputFiles } = await build({
+  absWorkingDir: root,
+  entryPoints: { console: 'apps/console/src/main.tsx', favicon: 'apps/console/favicon.svg' },
+  tsconfig: 'apps/console/tsconfig.json',
+  outdir: join(folder, 'assets'),
+  entryNames: '[name]-[hash]',
+  assetNames: '[name]-[hash]',
+  loader: { '.woff2': 'file', '.svg': 'copy' },
+  bundle: true,
+  minify: true,
+  format: 'esm',
+  target: 'es2023',
+  write: false,
+  logLevel: 'warning',
+});
+
+/** The addresses are relative, so that a proxy can serve the gateway below a path. */
+const asset = (ending) => `assets/${basename(outputFiles.find(({ path }) => path.endsWith(ending)).path)}`;
+
+const page = `<!doctype html>
+<html lang="en">
+  <head>
+    <meta charset="utf-8">
+    <meta name="viewport" content="width=device-width, initial-scale=1">
+    <meta name="color-scheme" content="light dark">
+    <title>pgquorum</title>
+    <link rel="icon" href="${asset('.svg')}" type="image/svg+xml">
+    <link rel="stylesheet" href="${asset('.css')}">
+    <script type="module" src="${asset('.js')}"></script>
+  </head>
+  <body><noscript>The console of pgquorum needs JavaScript.</noscript></body>
+</html>
+`;
+
+rmSync(folder, { recursive: true, force: true });
+mkdirSync(join(folder, 'assets'), { recursive: true });
+for (const { path, contents } of outputFiles) {
+  writeFileSync(path, contents);
+  if (path.endsWith('.woff2')) continue;
+  writeFileSync(`${path}.gz`, gzipSync(contents));
+  writeFileSync(
+    `${path}.br`,
+    brotliCompressSync(contents, { params: { [constants.BROTLI_PARAM_QUALITY]: 9 } }),
+  );
+}
+writeFileSync(join(folder, 'index.html'), page);
