@@ -14,7 +14,7 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { availableParallelism, tmpdir } from 'node:os';
-import { join, relative } from 'node:path';
+import { delimiter, join, relative } from 'node:path';
 import {
   buildIfStale,
   installIfMissing,
@@ -114,6 +114,7 @@ function missingTools() {
     ['kafka', kafkaProblem()],
     ['s3', isDaily ? undefined : programProblem(['weed', 'version'], 'SeaweedFS', 'conda-forge: seaweedfs')],
     ['age', programProblem(['age', '--version'], 'age', 'Debian: apt-get install age')],
+    ['chromium', isDaily ? undefined : chromiumProblem()],
     ...named.map((name) => [name, 'PGQUORUM_TEST_SKIP names it']),
   ]);
   return new Map([...found].filter(([, reason]) => reason !== undefined));
@@ -127,6 +128,13 @@ function dockerProblem() {
 
 function programProblem([program, ...args], name, where) {
   return spawnSync(program, args).status === 0 ? undefined : `${name} is not installed (${where})`;
+}
+
+function chromiumProblem() {
+  const folders = (process.env.PATH ?? '').split(delimiter);
+  const has = (name) => folders.some((folder) => existsSync(join(folder, name)));
+  if (['chromium', 'chromium-browser', 'google-chrome'].some(has)) return undefined;
+  return 'Chromium is not installed (Debian: apt-get install chromium)';
 }
 
 function kafkaProblem() {
