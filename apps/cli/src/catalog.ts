@@ -1,22 +1,45 @@
 /** All commands, in the sections and the order of the help. */
 import { backup } from './commands/backup.ts';
+import { bench } from './commands/bench.ts';
+import { attach, collections, detach } from './commands/collections.ts';
+import { conflicts, deadLetters } from './commands/conflicts.ts';
 import { doctor, dumpSchema, migrate, uninstall } from './commands/databases.ts';
+import { events, jobs } from './commands/jobs.ts';
 import { lease, leases } from './commands/leases.ts';
+import { leader, nodes, resume } from './commands/nodes.ts';
+import { replicas, sync, throttle, verify } from './commands/replication.ts';
 import { restore } from './commands/restore.ts';
+import { move, rebalance, shards, writers } from './commands/shards.ts';
+import { completion, settings } from './commands/shell.ts';
 import { status } from './commands/status.ts';
 import { up } from './commands/up.ts';
+import { deleteRows, get, patch, put, search, tail } from './commands/vectors.ts';
 import type { Catalog } from './help.ts';
 
 export const catalog: Catalog = {
-  Start: [up, doctor, status],
+  Start: [up, doctor, status, settings, completion],
 
-  Data: [],
+  Data: [collections, attach, detach, put, patch, get, deleteRows, search, tail],
 
-  Repair: [],
+  Repair: [conflicts, deadLetters, verify, sync],
 
-  Cluster: [leases, lease],
+  Cluster: [
+    nodes,
+    replicas,
+    shards,
+    move,
+    rebalance,
+    writers,
+    leader,
+    resume,
+    throttle,
+    jobs,
+    events,
+    leases,
+    lease,
+  ],
 
   Backups: [backup, restore],
 
-  Other: [migrate, uninstall, dumpSchema],
+  Other: [bench, migrate, uninstall, dumpSchema],
 };

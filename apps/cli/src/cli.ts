@@ -7,8 +7,8 @@ import { once } from 'node:events';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { dataFolderPaths } from '#embedded/data-folder.ts';
 import { PgquorumClient, type Job, type StartedJob } from '../../../libs/client/index.ts';
-import { CommandError, exitCodes, Finished, usageError, type Given } from './command.ts';
-import type { globalOptions } from './options.ts';
+import { CommandError, exitCodes, Finished, usageError } from './exit.ts';
+import type { Given, globalOptions } from './options.ts';
 import { eraseBar, Progress } from './progress.ts';
 import { readSettings } from './settings.ts';
 import { readClusterFile } from './supervisor/cluster-file.ts';
@@ -20,6 +20,12 @@ export type FrameOptions = Given<typeof globalOptions> & {
   readonly noWait?: boolean;
 };
 
+interface Page<Row> {
+  readonly items: readonly Row[];
+  readonly nextCursor?: string;
+  readonly unreachable?: readonly string[];
+}
+
 /** The longest time that a timer can have. */
 export const foreverMs = 2 ** 31 - 1;
 
@@ -29,6 +35,8 @@ export class Cli {
   readonly signal: AbortSignal;
   /** The job that the command waits for. */
   jobId: string | undefined;
+  /** After `--timeout`, the command has this time to clean up. */
+  graceMs = 1000;
   #settings: Settings | undefined;
   #client: PgquorumClient | undefined;
 
@@ -46,6 +54,14 @@ export class Cli {
     const { url, dataDir, tlsCertFile, httpPort } = this.settings;
     const local = `${tlsCertFile === undefined ? 'http' : 'https'}://127.0.0.1:${httpPort}`;
     return this.options.url ?? url ?? readClusterFile(dataFolderPaths(dataDir).clusterFile)?.http ?? local;
+  }
+
+  /** Whether the command may use the databases: they are known, and no other cluster's gateway may be meant. */
+  get hasDatabases(): boolean {
+    const { url, nodes, discovery, dataDir } = this.settings;
+    if (this.options.url !== undefined) return false;
+    if ((nodes ?? discovery) !== undefined) return true;
+    return url === undefined && readClusterFile(dataFolderPaths(dataDir).clusterFile) !== undefined;
   }
 
   /** The frame reports the errors of the client, with a hint and the right exit code. */
@@ -79,14 +95,22 @@ export class Cli {
   #write(value: unknown, text: (() => string) | undefined): boolean {
     const { stdout } = process;
     if (stdout.isTTY) eraseBar();
-    return stdout.write(
-      this.options.json || text === undefined ? jsonLine(value) : `${colored(stdout, text())}\n`,
-    );
+    const shown = this.options.json || text === undefined ? jsonLine(value) : `${colored(stdout, text())}\n`;
+    return shown === '\n' || stdout.write(shown);
   }
 
   /** The text of a table that fits the terminal, or `empty` if there are no rows. */
   table<Row>(rows: readonly Row[], columns: Columns<Row>, empty = 'none'): string {
     return rows.length === 0 ? empty : tableText(rows, columns, widthOfStream(process.stdout));
+  }
+
+  /** Prints a page of a list as a table, and says what the page lacks. */
+  list<Row>(page: Page<Row>, columns: Columns<Row>, empty: string): void {
+    this.print(page, this.table(page.items, columns, empty));
+    if (this.options.json) return;
+    if (page.unreachable?.length) this.warn(`these nodes could not be asked: ${page.unreachable.join(', ')}`);
+    if (page.nextCursor !== undefined)
+      this.note(`There are more: raise --limit, or add --cursor ${page.nextCursor}`);
   }
 
   /** Tells the user something that is not the result. */
@@ -144,17 +168,30 @@ export class Cli {
         () => this.note(`cancelling job ${id}`),
         (cause: Error) => this.note(`job ${id} goes on: ${cause.message}`),
       );
-    process.once('SIGINT', cancel);
-    try {
-      const { result } = await this.watch(id);
-      if (result !== undefined) return result as Result;
-      throw new CommandError(
-        'permission_denied',
-        `job ${id} is done, but its result needs a key with topology:read`,
-      );
-    } finally {
-      process.off('SIGINT', cancel);
-    }
+    using _ = this.onInterrupt(cancel);
+    const { result } = await this.watch(id);
+    if (result !== undefined) return result as Result;
+    throw new CommandError(
+      'permission_denied',
+      `job ${id} is done, but its result needs a key with topology:read`,
+    );
+  }
+
+  /**
+   * Calls `react` at the first Ctrl-C. A later one ends the process. npx passes the signal on, so one key press may
+   * arrive twice within a moment.
+   */
+  onInterrupt(react: () => void): Disposable {
+    let isFirst = true;
+    const dispose = (): void => void process.off('SIGINT', listener);
+    const listener = (): void => {
+      if (!isFirst) return;
+      isFirst = false;
+      setTimeout(dispose, 500).unref();
+      react();
+    };
+    process.on('SIGINT', listener);
+    return { [Symbol.dispose]: dispose };
   }
 
   /** Shows the progress of a job until it is done. Throws if it fails. */

@@ -1,13 +1,11 @@
 /**
  * How a command is declared. Parsing, help, completion and docs/reference/commands.md follow from the declaration.
  *
- * Every file in commands/ is loaded at each start, so it imports only light code: this file, text.ts, and types. `run`
- * imports everything else when it needs it, with `await import(…)`. catalog.ts lists the commands.
+ * Every file in commands/ is loaded at each start, so it imports only light code: the files of this folder, and
+ * types. `run` imports everything else when it needs it, with `await import(…)`. catalog.ts lists the commands.
  */
 import type { Cli } from './cli.ts';
-import type { Option } from './options.ts';
-
-type Options = Readonly<Record<string, Option<unknown>>>;
+import type { Given, Options } from './options.ts';
 
 /** `<a>` is a text, `[a]` may be missing, and `<a...>` or `[a...]` is a list. */
 type Argument<Word> = Word extends `<${infer Name}...>` | `[${infer Name}...]`
@@ -21,11 +19,6 @@ type Arguments<Use> = Use extends `${infer First} ${infer Rest}`
   ? Argument<First> & Arguments<Rest>
   : Argument<Use>;
 
-/** The values of the options. */
-export type Given<Declared extends Options> = {
-  readonly [Name in keyof Declared]: Declared[Name] extends Option<infer Value> ? Value : never;
-};
-
 interface Described {
   /** The last word of the name, and the arguments: `drop <collection>`. The shell completes `collection` and `node`. */
   readonly use: string;
@@ -37,7 +30,7 @@ interface Described {
   readonly options?: Options;
   /** Whole lines for the shell. A test parses them. */
   readonly examples: readonly string[];
-  /** Adds `--yes`, for `cli.confirm`. */
+  /** It calls `cli.confirm`, so its help shows `--yes`. */
   readonly destroys?: boolean;
   /** Adds `--no-wait`, for `cli.follow`. */
   readonly startsJob?: boolean;
@@ -49,14 +42,14 @@ interface Described {
 
 export interface Command extends Described {
   /** Resolves with the exit code, or with nothing for 0. It reports a failure by throwing. */
-  readonly run?: (given: never, cli: Cli) => Promise<number | void>;
+  readonly run?: (given: never, cli: Cli) => Promise<number | void> | void;
 }
 
 export const command = <const Use extends string, Declared extends Options = Record<never, never>>(
   declared: Described & {
     readonly use: Use;
     readonly options?: Declared;
-    readonly run: (given: Arguments<Use> & Given<Declared>, cli: Cli) => Promise<number | void>;
+    readonly run: (given: Arguments<Use> & Given<Declared>, cli: Cli) => Promise<number | void> | void;
   },
 ): Command => declared;
 
@@ -68,26 +61,3 @@ export function group(use: string, about: string, commands: readonly Command[]):
 }
 
 export const nameOf = ({ use }: Command): string => use.split(' ')[0]!;
-
-export const exitCodes = { done: 0, failed: 1, usage: 2, notInTime: 3 } as const;
-
-/** Ends the command with a message, and with `hint` as the next step. */
-export class CommandError extends Error {
-  readonly code: string;
-  readonly hint: string;
-  readonly exitCode: number;
-
-  constructor(code: string, detail: string, more: { hint?: string; exitCode?: number } = {}) {
-    super(detail);
-    this.code = code;
-    this.hint = more.hint ?? '';
-    this.exitCode = more.exitCode ?? exitCodes.failed;
-  }
-}
-
-/** The arguments are wrong. Without a hint, the message names the help of the command. */
-export const usageError = (detail: string, hint?: string): CommandError =>
-  new CommandError('usage', detail, { hint, exitCode: exitCodes.usage });
-
-/** Ends the command early, with success. */
-export class Finished extends Error {}

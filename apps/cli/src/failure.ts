@@ -2,7 +2,7 @@
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { PgquorumError as ClientError } from '../../../libs/client/error.ts';
 import type { Cli } from './cli.ts';
-import { CommandError, exitCodes } from './command.ts';
+import { CommandError, exitCodes } from './exit.ts';
 import { eraseBar } from './progress.ts';
 import { colored } from './terminal.ts';
 import { closest, forTerminal, jsonLine, red, withoutPasswords } from './text.ts';
@@ -17,18 +17,26 @@ export interface Failure {
 }
 
 const lateCodes = new Set(['connection_failed', 'deadline_exceeded', 'timeout', 'consistency_not_met']);
-const exitCodeOf = (code: string): number => (lateCodes.has(code) ? exitCodes.notInTime : exitCodes.failed);
+export const exitCodeOf = (code: string): number =>
+  lateCodes.has(code) ? exitCodes.notInTime : exitCodes.failed;
 
 export function failureOf(cause: unknown): Failure {
   if (cause instanceof CommandError)
-    return { code: cause.code, detail: cause.message, hint: cause.hint, exitCode: cause.exitCode };
+    return {
+      code: cause.code,
+      detail: cause.message,
+      hint: cause.hint,
+      exitCode: cause.exitCode,
+      more: cause.more,
+    };
   if (cause instanceof ClientError) {
     const { code, detail, hint, body } = cause;
     return { code, detail, hint, exitCode: exitCodeOf(code), more: body };
   }
   if (isPgquorumError(cause)) {
     const { code, detail, extra } = cause;
-    return { code, detail, hint: '', exitCode: exitCodeOf(code), more: extra };
+    const hint = detail.includes('unknown setting') ? 'pgquorum settings lists all settings.' : '';
+    return { code, detail, hint, exitCode: exitCodeOf(code), more: extra };
   }
   const detail = cause instanceof Error ? cause.message || cause.name : String(cause);
   const hint = 'NODE_DEBUG=pgquorum shows where this happened.';

@@ -1,13 +1,13 @@
 /** The help of the program and of each command. Pure. */
 import { nameOf, type Command } from './command.ts';
 import { globalOptions, noWait, yes, type Option } from './options.ts';
-import { bold } from './text.ts';
+import { bold, folded } from './text.ts';
 
 export type Catalog = Readonly<Record<string, readonly Command[]>>;
 type NamedOption = readonly [name: string, option: Option<unknown>];
 
 export const ownOptions = ({ options, destroys, startsJob }: Command): NamedOption[] =>
-  Object.entries({ ...(startsJob === true && { noWait }), ...(destroys === true && { yes }), ...options });
+  Object.entries({ ...options, ...(startsJob === true && { noWait }), ...(destroys === true && { yes }) });
 
 export const longOf = (name: string): string =>
   `--${name.replaceAll(/[A-Z]/g, (one) => `-${one.toLowerCase()}`)}`;
@@ -22,21 +22,8 @@ export const shown = (commands: readonly Command[] = []): Command[] =>
   commands.filter(({ hidden }) => hidden !== true);
 
 const width = 100;
-const termMax = 30;
 
-/** Breaks the text into lines of the width. */
-export function folded(text: string, columns: number): string[] {
-  const lines = [''];
-  for (const word of text.split(/\s+/)) {
-    const last = lines.at(-1)!;
-    if (last === '' || last.length + 1 + word.length <= columns)
-      lines[lines.length - 1] = `${last} ${word}`.trim();
-    else lines.push(word);
-  }
-  return lines;
-}
-
-function terms(entries: readonly (readonly [term: string, about: string])[]): string[] {
+function terms(entries: readonly (readonly [term: string, about: string])[], termMax = 30): string[] {
   const column = Math.max(12, ...entries.map(([term]) => term.length).filter((length) => length <= termMax));
   return entries.flatMap(([term, about]) => {
     const lines = folded(about, width - column - 4).map((line) => `${' '.repeat(column + 2)}${line}`);
@@ -72,19 +59,16 @@ export function commandHelp(parents: readonly string[], command: Command): strin
   ].join('\n');
 }
 
-/** The commands stand in two columns, so that all fit on a screen. */
+/** It has only the names of the commands, so that all fit on a screen. */
 export function programHelp(catalog: Catalog): string {
   const sections = Object.entries(catalog).map(
-    ([title, commands]) => [title, shown(commands).map(nameOf).join('  ')] as const,
+    ([title, commands]) => [title, shown(commands).map(nameOf).join(', ')] as const,
   );
   return [
-    'pgquorum runs and manages a cluster of PostgreSQL databases with pgvector, each of which takes writes.',
-    ...section(
-      'Commands',
-      terms(sections).map((line) => line.replaceAll(/(?<=\S) (?=\S)/g, ', ')),
-    ),
+    'pgquorum runs a cluster of PostgreSQL databases with pgvector, each of which takes writes.',
+    ...section('Commands', terms(sections)),
     ...section('Options of all commands', optionLines(Object.entries(globalOptions))),
-    ...section('Examples', terms(firstSteps)),
+    ...section('Examples', terms(firstSteps, width / 2)),
     '',
     'pgquorum help <command> explains a command, and pgquorum settings lists the settings.',
     'Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not reached in time.',
@@ -93,5 +77,8 @@ export function programHelp(catalog: Catalog): string {
 
 export const firstSteps = [
   ['pgquorum up', 'Run a cluster of three nodes on this machine'],
-  ['pgquorum status', 'See whether it is healthy, and what to do if not'],
+  ['pgquorum collections create docs --dimension 3', 'Create a collection'],
+  ["pgquorum put docs a --embedding '[1, 0, 0]'", 'Write a row'],
+  ['pgquorum search docs --like a', 'Find its neighbours'],
+  ['pgquorum status', 'See the health, and what to do'],
 ] as const;

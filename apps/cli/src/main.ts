@@ -5,14 +5,11 @@ import { debuglog } from 'node:util';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { isNodeNewEnough } from '#core/platform/node-version.ts';
 import { catalog } from './catalog.ts';
-import { CommandError, exitCodes, Finished } from './command.ts';
+import { CommandError, exitCodes, Finished } from './exit.ts';
 import { explained, failureOf, printFailure } from './failure.ts';
 import { helpHint, parse, type Call } from './program.ts';
 import { colored } from './terminal.ts';
 import { durationText, jsonLine } from './text.ts';
-
-/** After `--timeout`, a command has this time to clean up. */
-const graceMs = 1000;
 
 /**
  * scripts/run.mjs starts this program with a channel, which closes if the script is killed. Whoever killed it meant
@@ -54,23 +51,24 @@ async function run({ command, path, given }: Call): Promise<number> {
     printFailure(isBare ? { ...failure, hint: helpHint(path) } : failure, given.json);
     return failure.exitCode;
   };
-  const timers: NodeJS.Timeout[] = [];
+  let timer: NodeJS.Timeout | undefined;
   if (given.timeout !== undefined) {
-    const ms = Math.min(given.timeout, foreverMs - graceMs);
-    const late = new CommandError('timeout', `not done after ${durationText(ms)}`, {
-      exitCode: exitCodes.notInTime,
-    });
-    timers.push(setTimeout(() => over.abort(late), ms));
-    timers.push(setTimeout(() => void report(late).then((code) => process.exit(code)), ms + graceMs));
+    const detail = `not done after ${durationText(given.timeout)}`;
+    const late = new CommandError('timeout', detail, { exitCode: exitCodes.notInTime });
+    const giveUp = (): void => {
+      over.abort(late);
+      // Work on the databases does not watch the signal.
+      timer = setTimeout(() => void report(late).then((code) => process.exit(code)), cli.graceMs);
+    };
+    timer = setTimeout(giveUp, Math.min(given.timeout, foreverMs));
   }
   try {
-    return (
-      (await command.run!(given as never, cli).finally(() => timers.forEach(clearTimeout))) ?? exitCodes.done
-    );
+    return (await command.run!(given as never, cli)) ?? exitCodes.done;
   } catch (cause) {
-    return cause instanceof Finished
-      ? exitCodes.done
-      : report(over.signal.aborted ? over.signal.reason : cause);
+    if (cause instanceof Finished) return exitCodes.done;
+    return report(over.signal.aborted ? over.signal.reason : cause);
+  } finally {
+    clearTimeout(timer);
   }
 }
 
@@ -78,6 +76,10 @@ async function main(args: readonly string[]): Promise<number> {
   // The arguments after `--` belong to another program.
   const isJson = args.slice(0, args.includes('--') ? args.indexOf('--') : undefined).includes('--json');
   try {
+    if (args[0] === 'complete' && args[1] === '--') {
+      process.stdout.write(await (await import('./completion.ts')).completions(catalog, args.slice(2)));
+      return exitCodes.done;
+    }
     const wish = parse(catalog, args);
     if (wish.kind !== 'call' || wish.command.serves !== true) endWithReader(isJson);
     if (wish.kind === 'call') return await run(wish);

@@ -1,5 +1,6 @@
 /** The kinds of options that a command can declare, each with the function that reads its value. */
 import { readFileSync } from 'node:fs';
+import { usageError } from './exit.ts';
 
 export interface Option<Value> {
   readonly about: string;
@@ -13,6 +14,13 @@ export interface Option<Value> {
   /** Throws an error whose message says what to write instead. `before` is the value so far. */
   read(text: string, before: unknown): Value;
 }
+
+export type Options = Readonly<Record<string, Option<unknown>>>;
+
+/** The values of the options. */
+export type Given<Declared extends Options> = {
+  readonly [Name in keyof Declared]: Declared[Name] extends Option<infer Value> ? Value : never;
+};
 
 type Optional<Value> = Option<Value | undefined>;
 
@@ -75,16 +83,22 @@ export function readIndirect(given: string): string {
   try {
     return readFileSync(given === '@-' ? 0 : given.slice(1), 'utf8').trim();
   } catch (cause) {
-    throw new Error(`${given.slice(1)} cannot be read (${(cause as NodeJS.ErrnoException).code})`, { cause });
+    throw usageError(`the file ${given.slice(1)} cannot be read (${(cause as NodeJS.ErrnoException).code})`);
   }
 }
+
+/** A whole number of 64 bits keeps its digits on its way to the gateway. The types of Node lack these two features. */
+const keepDigits = (_: string, value: unknown, { source = '' }: { source?: string } = {}): unknown =>
+  /^-?\d{16,}$/.test(source)
+    ? (JSON as unknown as { rawJSON(text: string): unknown }).rawJSON(source)
+    : value;
 
 /** JSON, or `@file`. Only the gateway checks that it has the type. */
 export const json = <Value>(about: string): Optional<Value> =>
   option('json', about, (given) => {
     const content = readIndirect(given);
     try {
-      return JSON.parse(content) as Value;
+      return JSON.parse(content, keepDigits) as Value;
     } catch (cause) {
       const advice = `put it in single quotes and its names in double quotes, as in '{"year": 2024}', or write @file`;
       throw new Error(`it is not JSON (${(cause as Error).message}); ${advice}`, { cause });
@@ -111,6 +125,11 @@ export const repeated = <Value>(base: Optional<Value>): Optional<Value[]> => ({
 });
 
 export const consistency = choice('How many replicas must answer', ['one', 'quorum', 'all']);
+
+export const pageOptions = {
+  limit: withDefault(integer('How many', 1, 1000), '20'),
+  cursor: text('cursor', 'Continue an earlier list'),
+};
 
 /** Every command has these. */
 export const globalOptions = {

@@ -1,9 +1,10 @@
 /** Reads the arguments with commander, by the declarations of the catalog. It runs no command and prints nothing. */
 import { Command as Parser, CommanderError, Option as ParsedOption } from 'commander';
 import type { FrameOptions } from './cli.ts';
-import { CommandError, nameOf, usageError, type Command } from './command.ts';
+import { nameOf, type Command } from './command.ts';
+import { usageError } from './exit.ts';
 import { commandHelp, flagsOf, longOf, ownOptions, programHelp, shown, type Catalog } from './help.ts';
-import { globalOptions, type Option } from './options.ts';
+import { globalOptions, yes, type Option } from './options.ts';
 import { closest } from './text.ts';
 
 export interface Call {
@@ -24,13 +25,19 @@ export function parse(catalog: Catalog, args: readonly string[]): Wish {
   let wish: Wish = { kind: 'version' };
   const add = (parser: Parser, command: Command, path: readonly string[]): void => {
     declare(parser, command, path);
-    parser.configureHelp({ formatHelp: () => helpOf(path, command) });
+    parser.configureHelp({
+      formatHelp: () => {
+        refuseUnknown(parser, command, path);
+        return helpOf(path, command);
+      },
+    });
     parser.configureOutput({
       writeOut: (text) => void (text !== '\n' && (wish = { kind: 'help', text })),
       outputError: () => undefined,
       getOutHasColors: () => true,
     });
     parser.action(() => {
+      refuseUnknown(parser, command, path);
       wish = callOf(parser, command, path) ?? { kind: 'help', text: helpOf(path, command) };
     });
     // Only the commands that the arguments name are built, which saves time at each start.
@@ -52,8 +59,9 @@ export const helpHint = (path: readonly string[]): string =>
     ? 'pgquorum help lists all commands.'
     : `pgquorum help ${path.join(' ')} shows the arguments.`;
 
+/** Every command accepts `--yes`, so that a script need not know which ones ask. */
 const optionsOf = (command: Command): (readonly [string, Option<unknown>])[] => [
-  ...new Map([...Object.entries(globalOptions), ...ownOptions(command)]),
+  ...new Map([...Object.entries({ ...globalOptions, yes }), ...ownOptions(command)]),
 ];
 
 function declare(parser: Parser, command: Command, path: readonly string[]): void {
@@ -72,7 +80,6 @@ function declare(parser: Parser, command: Command, path: readonly string[]): voi
         try {
           return option.read(text, before);
         } catch (cause) {
-          if (cause instanceof CommandError) throw cause;
           throw usageError(`${longOf(name)}: ${(cause as Error).message}`, helpHint(path));
         }
       });
@@ -80,14 +87,16 @@ function declare(parser: Parser, command: Command, path: readonly string[]): voi
   }
 }
 
+function refuseUnknown(parser: Parser, command: Command, path: readonly string[]): void {
+  const [word] = parser.args.slice(parser.registeredArguments.length);
+  if (command.commands === undefined || word === undefined || word.startsWith('-')) return;
+  const meant = closest(word, shown(command.commands).map(nameOf));
+  const suggestion = meant === undefined ? '' : `Did you mean ${meant}? `;
+  throw usageError(`there is no command ${[...path, word].join(' ')}`, `${suggestion}${helpHint(path)}`);
+}
+
 /** Undefined for a group that has nothing to run. */
 function callOf(parser: Parser, command: Command, path: readonly string[]): Call | undefined {
-  const [word] = parser.args.slice(parser.registeredArguments.length);
-  if (command.commands !== undefined && word !== undefined) {
-    const meant = closest(word, shown(command.commands).map(nameOf));
-    const suggestion = meant === undefined ? '' : `Did you mean ${meant}? `;
-    throw usageError(`there is no command ${[...path, word].join(' ')}`, `${suggestion}${helpHint(path)}`);
-  }
   if (command.run === undefined) return undefined;
   const values = parser.optsWithGlobals();
   const options = optionsOf(command).map(([name, { fallback, isRequired }]) => {

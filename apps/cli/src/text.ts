@@ -12,6 +12,12 @@ const marks = /[\uFDD0-\uFDD5]/g;
 const style = (at: number) => (text: string) => `${String.fromCodePoint(0xfdd0 + at)}${text}\uFDD0`;
 export const [bold, dim, red, green, yellow] = [style(1), style(2), style(3), style(4), style(5)];
 
+/** The state of a node, an edge, a shard or a job, in a color that says how good it is. */
+export function stateText(state: string): string {
+  if (/^(healthy|alive|up|active|done)$/.test(state)) return green(state);
+  return /^(unavailable|down|failed)$/.test(state) ? red(state) : yellow(state);
+}
+
 /** Control characters, and those that change the direction of writing. */
 const controls = /[\p{Cc}\u202A-\u202E\u2066-\u2069]/gu;
 const escaped = (one: string): string => `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`;
@@ -86,6 +92,18 @@ export function shortened(text: string, width: number): string {
     kept += one;
   }
   return `${kept}…${kept.search(marks) < 0 ? '' : '\uFDD0'}`;
+}
+
+/** Breaks the text into lines of the width, between words. */
+export function folded(text: string, width: number): string[] {
+  const lines: string[] = [];
+  for (const word of text.trim().split(/ +/)) {
+    const last = lines.at(-1);
+    if (last !== undefined && widthOf(`${last} ${word}`) <= width)
+      lines[lines.length - 1] = `${last} ${word}`;
+    else lines.push(word);
+  }
+  return lines;
 }
 
 /** Numbers stand on the right, lists are joined, and other objects are shown as JSON. */

@@ -3,7 +3,8 @@ import type { BackupView } from '#core/backup/format/manifest.ts';
 import type { BackupResult } from '#core/backup/take/backup-job.ts';
 import type { BackupVerified } from '#core/backup/verify/verify-job.ts';
 import type { BackupScheduleRequest, BackupScheduleStatus } from '../../../../libs/client/index.ts';
-import { command, CommandError, usageError } from '../command.ts';
+import { command } from '../command.ts';
+import { CommandError, usageError } from '../exit.ts';
 import { choice, duration, flag, option, readDuration, repeated, text, unitsMs } from '../options.ts';
 import { bytesText, countText, fieldsText } from '../text.ts';
 

@@ -1,5 +1,6 @@
 /** The commands that work on the databases themselves, without a gateway. Their code is in direct/. */
-import { command, usageError } from '../command.ts';
+import { command } from '../command.ts';
+import { usageError } from '../exit.ts';
 import { flag, integer } from '../options.ts';
 
 export const doctor = command({

@@ -1,5 +1,8 @@
-import { command, group, usageError } from '../command.ts';
-import { flag, integer, text } from '../options.ts';
+import type { LeaseInfo } from '../../../../libs/client/index.ts';
+import type { Cli } from '../cli.ts';
+import { command, group } from '../command.ts';
+import { CommandError, usageError } from '../exit.ts';
+import { flag, integer, required, text } from '../options.ts';
 
 export const leases = command({
   use: 'leases',
@@ -7,7 +10,10 @@ export const leases = command({
   options: { prefix: text('text', 'Only resources whose name begins like this') },
   examples: ['pgquorum leases', 'pgquorum leases --prefix reports/'],
   run: async ({ prefix }, cli) => {
-    const items = await (await import('../direct/leases.ts')).listLeases(prefix);
+    const items: LeaseInfo[] = cli.hasDatabases
+      ? await (await import('../direct/leases.ts')).listLeases(prefix)
+      : [];
+    if (!cli.hasDatabases) for await (const one of cli.client.leases.all({ prefix })) items.push(one);
     const table = cli.table(
       items,
       {
@@ -44,4 +50,48 @@ const run = command({
   },
 });
 
-export const lease = group('lease', 'Run a command under a lease, or release or transfer one', [run]);
+async function heldLease(resource: string, cli: Cli): Promise<LeaseInfo> {
+  const held = await cli.client.leases.get(resource);
+  if (held !== null) return held;
+  throw new CommandError('lease_lost', `nobody holds the lease of ${resource}`, {
+    hint: 'pgquorum leases lists all.',
+  });
+}
+
+const changedHands = (resource: string): CommandError =>
+  new CommandError('lease_lost', `the lease of ${resource} has ended or changed hands meanwhile`);
+
+const release = command({
+  use: 'release <resource>',
+  about: 'End a lease, whoever holds it',
+  destroys: true,
+  examples: ['pgquorum lease release nightly-report'],
+  run: async ({ resource }, cli) => {
+    const { holder, epoch } = await heldLease(resource, cli);
+    await cli.confirm(`This takes the lease of ${resource} from ${holder}, whose writes are then refused.`);
+    const outcome = await cli.client.leases.release(resource, epoch);
+    if (outcome.kind === 'lost') throw changedHands(resource);
+    cli.print(outcome, `${holder} no longer holds the lease of ${resource}`);
+  },
+});
+
+const transfer = command({
+  use: 'transfer <resource>',
+  about: 'Give a lease to a holder that is waiting for it',
+  options: { to: required(text('holder', 'The new holder')) },
+  destroys: true,
+  examples: ['pgquorum lease transfer nightly-report --to worker-eu'],
+  run: async ({ resource, to }, cli) => {
+    const { holder, epoch } = await heldLease(resource, cli);
+    await cli.confirm(`This takes the lease of ${resource} from ${holder}, whose writes are then refused.`);
+    const outcome = await cli.client.leases.transfer(resource, epoch, to);
+    if (outcome.kind === 'lost') throw changedHands(resource);
+    cli.print(outcome, `${to} holds the lease of ${resource}`);
+  },
+});
+
+export const lease = group('lease', 'Run a command under a lease, or release or transfer one', [
+  run,
+  release,
+  transfer,
+]);

@@ -2,7 +2,8 @@
 import type { RestoreResult } from '#core/backup/restore/restore-job.ts';
 import type { PgquorumClient, RestoreRequest } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
-import { command, usageError } from '../command.ts';
+import { command } from '../command.ts';
+import { usageError } from '../exit.ts';
 import { failureOf } from '../failure.ts';
 import { flag, repeated, text } from '../options.ts';
 import { target } from './backup.ts';

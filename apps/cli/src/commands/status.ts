@@ -1,8 +1,52 @@
+/** `pgquorum status`. It asks the gateway if one is named, and otherwise or after a failure the databases. */
+import type { PgquorumClient, PgquorumError } from '../../../../libs/client/index.ts';
+import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
+import { exitCodes } from '../exit.ts';
+import { failureOf, isUnanswered } from '../failure.ts';
+import { flag } from '../options.ts';
+import { allProblemsText, statusText, type Status } from '../status-text.ts';
+import { widthOfStream } from '../terminal.ts';
+
+async function ofGateway(client: PgquorumClient, options = {}): Promise<Status> {
+  // A key without topology:read gets only the health.
+  const ifAllowed = (cause: PgquorumError): undefined => {
+    if (cause.status !== 403) throw cause;
+  };
+  const [health, nodes = [], lag] = await Promise.all([
+    client.cluster.health(options),
+    client.cluster.nodes(options).catch(ifAllowed),
+    client.replication.lag(options).catch(ifAllowed),
+  ]);
+  return { health, nodes, lagMs: lag?.maxMs ?? null };
+}
+
+async function read(cli: Cli): Promise<Status> {
+  if (!cli.hasDatabases) return ofGateway(cli.client);
+  const { url, nodes, discovery } = cli.settings;
+  // Databases that only the settings name may belong to another cluster than a gateway on this machine.
+  if (url !== undefined || (nodes ?? discovery) === undefined)
+    try {
+      return await ofGateway(cli.client, { deadlineMs: 5000, retries: 0 });
+    } catch (cause) {
+      cli.signal.throwIfAborted();
+      const what = isUnanswered(cause) ? 'does not answer' : `has failed (${failureOf(cause).code})`;
+      cli.warn(`the gateway at ${cli.url} ${what}; reading the databases`);
+    }
+  return (await import('../direct/status.ts')).readStatus(cli.settings);
+}
 
 export const status = command({
   use: 'status',
   about: 'Show the health of the cluster, with the cause and the next step for each problem',
-  examples: ['pgquorum status'],
-  run: async (_, cli) => (await import('../direct/status.ts')).status(cli),
+  details:
+    'It also works while no gateway runs, if it knows the databases. The exit code is 1 if there is a problem.',
+  options: { all: flag('Show every problem in full, instead of one screen') },
+  examples: ['pgquorum status', 'pgquorum status --all --url https://gateway.example.com'],
+  run: async ({ all }, cli) => {
+    const found = await read(cli);
+    const width = Math.min(100, widthOfStream(process.stdout));
+    cli.print(found.health, all ? allProblemsText(found) : statusText(found, { width, nowMs: Date.now() }));
+    return found.health.status === 'healthy' ? exitCodes.done : exitCodes.failed;
+  },
 });

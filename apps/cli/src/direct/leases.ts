@@ -8,7 +8,7 @@ import {
 import type { PgquorumError } from '#core/platform/errors/error.ts';
 import { integerParameter } from '#core/platform/requests/fields.ts';
 import type { Cli } from '../cli.ts';
-import { usageError } from '../command.ts';
+import { usageError } from '../exit.ts';
 import { failureOf } from '../failure.ts';
 import { runGuarded } from '../guarded-command.ts';
 import { environmentWith } from '../settings.ts';

@@ -1,7 +1,7 @@
 import { describe, expect, test } from '@jest/globals';
 import { serviceLinks } from '#testing/service-links.ts';
 import { PgquorumError } from '../errors/error.ts';
-import { describeSettings, loadSettings, settingsTable } from './settings.ts';
+import { loadSettings, settingsTable } from './settings.ts';
 
 function mistakes(env: Record<string, string>, yaml?: string): string[] {
   try {
@@ -214,13 +214,4 @@ describe('mistakes', () => {
   test('are not made of names that others use', () => {
     expect(loadSettings({ PATH: '/bin', PGHOST: 'h', PGQUORUM_TEST_SEED: '1' })).toEqual(loadSettings({}));
   });
-});
-
-test('help has a line for every setting, with default and unit', () => {
-  const lines = describeSettings();
-  expect(lines).toHaveLength(Object.keys(settingsTable).length);
-  expect(lines).toContain(
-    'PGQUORUM_SYNC_INTERVAL_MS (0 ms): How long a replicator waits for more changes before it applies a small batch.',
-  );
-  expect(lines.find((line) => line.startsWith('PGQUORUM_ZONE '))).toContain('(unset)');
 });

@@ -1,6 +1,6 @@
 /**
  * Every setting of pgquorum, in one typed table: name, default, unit, range and a description. Values come from the
- * environment or from `pgquorum.yaml`; the environment wins. All mistakes are reported together. `--help` and
+ * environment or from `pgquorum.yaml`; the environment wins. All mistakes are reported together. `pgquorum settings` and
  * docs/reference/settings.md are generated from this table.
  *
  * To add a setting, add it to `settingsTable`, or to one of its parts, which are the sections of the document.
@@ -895,14 +895,6 @@ function readYaml(yamlText: string, mistakes: string[]): Record<string, unknown>
     mistakes.push(`pgquorum.yaml: ${(cause as Error).message.split('\n')[0]}`);
   }
   return {};
-}
-
-/** The table as lines for `--help`. */
-export function describeSettings(): string[] {
-  return Object.values(settingsTable).map((entry) => {
-    const shown = entry.fallback === undefined ? 'unset' : String(entry.fallback);
-    return `${entry.env} (${shown}${'unit' in entry && entry.unit ? ` ${entry.unit}` : ''}): ${entry.about}`;
-  });
 }
 
 type Environment = Readonly<Record<string, string | undefined>>;

@@ -1,0 +1,111 @@
+/** `pgquorum bench`: a bounded load on a collection of its own. */
+import type { PgquorumClient } from '../../../../libs/client/index.ts';
+import type { Cli } from '../cli.ts';
+import { command } from '../command.ts';
+import { CommandError } from '../exit.ts';
+import { consistency, integer, withDefault, type Given } from '../options.ts';
+
+const options = {
+  rows: withDefault(integer('How many rows to write', 1, 10_000_000), '2000'),
+  dimension: withDefault(integer('The length of the vectors', 1, 2000), '128'),
+  batch: withDefault(integer('Rows in each request', 1, 5000), '100'),
+  requests: withDefault(integer('How many single writes, reads and searches', 1, 1_000_000), '200'),
+  concurrency: withDefault(integer('Requests at the same time', 1, 256), '4'),
+  consistency,
+};
+
+interface Phase {
+  readonly name: string;
+  readonly requests: number;
+  readonly rows: number;
+  send(at: number): Promise<unknown>;
+}
+
+function phasesOf(client: PgquorumClient, name: string, given: Given<typeof options>): Phase[] {
+  const { rows, batch, requests } = given;
+  const vector = (): Float32Array =>
+    Float32Array.from({ length: given.dimension }, () => Math.random() - 0.5);
+  const write = async (first: number, count: number): Promise<void> => {
+    const items = Array.from({ length: count }, (_, at) => ({ id: `r${first + at}`, embedding: vector() }));
+    const { results } = await client.vectors.upsert(name, items, { consistency: given.consistency });
+    const failed = results.find((one) => 'error' in one);
+    if (failed !== undefined) throw new CommandError(failed.error.code, failed.error.detail);
+  };
+  const single = { requests, rows: requests };
+  return [
+    {
+      name: 'write batches',
+      requests: Math.ceil(rows / batch),
+      rows,
+      send: (at) => write(at * batch, Math.min(batch, rows - at * batch)),
+    },
+    { name: 'write one', ...single, send: (at) => write(rows + at, 1) },
+    // At the level one, a read may reach a node before the write does. That costs the same, and is no error here.
+    { name: 'read one', ...single, send: (at) => client.vectors.getAll(name, [`r${at % rows}`]) },
+    { name: 'search', ...single, send: () => client.vectors.search(name, { embedding: vector(), k: 10 }) },
+  ];
+}
+
+async function measure(phase: Phase, concurrency: number, cli: Cli) {
+  const { name, requests, rows } = phase;
+  using bar = cli.progress(name);
+  const timesMs: number[] = [];
+  const startMs = performance.now();
+  let next = 0;
+  const work = async (): Promise<void> => {
+    while (next < requests) {
+      const sentMs = performance.now();
+      await phase.send(next++);
+      bar.update({ done: timesMs.push(performance.now() - sentMs), total: requests, unit: 'requests' });
+    }
+  };
+  await Promise.all(Array.from({ length: concurrency }, work));
+  const perSecond = Math.round((1000 * rows) / (performance.now() - startMs));
+  timesMs.sort((a, b) => a - b);
+  const at = (share: number): number => Math.round(10 * timesMs[Math.ceil(share * requests) - 1]!) / 10;
+  return { name, requests, perSecond, p50Ms: at(0.5), p95Ms: at(0.95), p99Ms: at(0.99), maxMs: at(1) };
+}
+
+export const bench = command({
+  use: 'bench',
+  about: 'Measure writes, reads and searches, on a collection that it removes afterwards',
+  details: 'The vectors are random, which is the hardest case for an index. The rate of batches counts rows.',
+  options,
+  examples: ['pgquorum bench', 'pgquorum bench --rows 100000 --dimension 768 --consistency all'],
+  run: async (given, cli) => {
+    const name = `bench_${crypto.randomUUID().slice(0, 8)}`;
+    const stop = new AbortController();
+    using _ = cli.onInterrupt(() =>
+      stop.abort(new CommandError('interrupted', 'the benchmark was interrupted')),
+    );
+    const load = cli.connect({ signal: AbortSignal.any([cli.signal, stop.signal]) });
+    // This client is never aborted, so that it knows whether the collection exists, and can remove it.
+    const client = cli.connect();
+    cli.graceMs = 60_000;
+    await client.collections.put(name, { dimension: given.dimension });
+    const items = [];
+    try {
+      cli.note(`measuring with the collection ${name}`);
+      for (const phase of phasesOf(load, name, given))
+        items.push(await measure(phase, given.concurrency, cli));
+    } finally {
+      stop.abort();
+      await client.collections
+        .drop(name)
+        .catch(() => cli.warn(`${name} is left: pgquorum collections drop ${name}`));
+    }
+    cli.list(
+      { items },
+      {
+        PHASE: (one) => one.name,
+        REQUESTS: (one) => one.requests,
+        'PER SECOND': (one) => one.perSecond,
+        'P50 MS': (one) => one.p50Ms,
+        'P95 MS': (one) => one.p95Ms,
+        'P99 MS': (one) => one.p99Ms,
+        'MAX MS': (one) => one.maxMs,
+      },
+      'none',
+    );
+  },
+});

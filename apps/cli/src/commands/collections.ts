@@ -1,0 +1,322 @@
+/** The commands that create, change and remove collections. */
+import type { AttachJob } from '#core/schema/attach/attach-progress.ts';
+import type { DdlJob } from '#core/schema/ddl/ddl-job.ts';
+import type {
+  AttachPreview,
+  Collection,
+  CollectionChange,
+  CollectionRequest,
+  ConflictRules,
+  PgquorumError,
+} from '../../../../libs/client/index.ts';
+import type { Cli } from '../cli.ts';
+import { command, group } from '../command.ts';
+import { CommandError, usageError } from '../exit.ts';
+import {
+  choice,
+  consistency,
+  duration,
+  flag,
+  integer,
+  json,
+  repeated,
+  text,
+  type Given,
+} from '../options.ts';
+import { bytesText, counted, countText, fieldsText } from '../text.ts';
+
+const metric = choice('The distance (default: cosine)', [
+  'cosine',
+  'l2',
+  'inner-product',
+  'l1',
+  'hamming',
+  'jaccard',
+]);
+const strategy = choice('How concurrent writes are decided', ['lww', 'vector-clock', 'crdt', 'custom']);
+
+const changeable = {
+  index: choice('The vector index', ['hnsw', 'ivfflat', 'none']),
+  textSearch: text('field', 'The field of the metadata that search --text uses'),
+  metadataIndex: flag('Index the metadata, for filters'),
+  conflicts: strategy,
+  consistency: { ...consistency, about: 'The default level of writes' },
+  writes: choice('leased: one node writes each shard', ['any', 'leased']),
+  definition: json<Partial<CollectionRequest>>('Any other fields of the definition, or @file'),
+};
+
+/** The options are added to `--definition`, and win. */
+function changeOf(given: Given<typeof changeable>): Partial<CollectionRequest> {
+  const { definition, index, textSearch, metadataIndex, conflicts, writes } = given;
+  return {
+    ...definition,
+    ...(index && { index: { ...definition?.index, type: index } }),
+    ...(conflicts && { conflicts: { ...definition?.conflicts, strategy: conflicts } }),
+    ...(textSearch && { textSearch: { language: definition?.textSearch?.language, field: textSearch } }),
+    ...(metadataIndex && { metadataIndex }),
+    ...(given.consistency && { consistency: given.consistency }),
+    ...(writes && { writes }),
+  };
+}
+
+const vectorsText = ({ definition }: Collection): string =>
+  `${definition.vectorType}(${definition.dimension})`;
+
+function partsText({ type, strategy: kind, ...more }: Readonly<Record<string, unknown>>): string {
+  const parts = Object.entries(more).map(([name, value]) => `${name} ${JSON.stringify(value)}`);
+  return [type ?? kind ?? [], ...parts].flat().join(', ');
+}
+
+const list = command({
+  use: 'list',
+  about: 'List the collections',
+  examples: ['pgquorum collections'],
+  run: async (_, cli) =>
+    cli.list(
+      { items: await cli.client.collections.list() },
+      {
+        NAME: (one) => one.name,
+        VECTORS: vectorsText,
+        METRIC: (one) => one.definition.metric,
+        INDEX: (one) => one.definition.index.type,
+        SHARDS: (one) => one.shards,
+        REPLICAS: (one) => String(one.definition.replicationFactor ?? 'all'),
+        CONFLICTS: (one) => one.definition.conflicts.strategy,
+        WRITES: (one) => one.definition.writes,
+      },
+      'There is no collection yet. To make one: pgquorum collections create docs --dimension 768',
+    ),
+});
+
+const show = command({
+  use: 'show <collection>',
+  about: 'Show the definition and the size of a collection',
+  examples: ['pgquorum collections show docs'],
+  run: async ({ collection }, cli) => {
+    const found = await cli.client.collections.get(collection);
+    const { definition: one } = found;
+    const fields = fieldsText({
+      name: found.name,
+      rows: found.rows,
+      size: bytesText(found.bytes),
+      vectors: `${vectorsText(found)}, ${one.metric}`,
+      index: partsText(one.index),
+      'metadata index': one.metadataIndex,
+      'text search': one.textSearch && partsText(one.textSearch),
+      shards: `${found.shards}, each on ${one.replicationFactor ?? 'all'} nodes`,
+      partitioning: one.partitioning && partsText(one.partitioning),
+      writes: one.writes,
+      consistency: one.consistency,
+      conflicts: partsText(one.conflicts),
+      attached: one.attached && partsText(one.attached),
+      created: found.createdAt,
+    });
+    cli.print(found, fields);
+  },
+});
+
+const create = command({
+  use: 'create <name>',
+  about: 'Create a collection on every node',
+  options: {
+    dimension: integer('The length of the vectors (required)', 1),
+    metric,
+    vectorType: choice('The type of the vectors', ['vector', 'halfvec', 'sparsevec', 'bit']),
+    shards: integer('The number of shards', 1),
+    replicationFactor: integer('How many nodes hold each shard (default: all)', 1),
+    ...changeable,
+  },
+  examples: [
+    'pgquorum collections create docs --dimension 768 --text-search title',
+    `pgquorum collections create big --dimension 1536 --definition '{"index": {"m": 32}}'`,
+  ],
+  run: async (given, cli) => {
+    const rest = changeOf(given);
+    const dimension = given.dimension ?? rest.dimension;
+    if (dimension === undefined) throw usageError('--dimension is missing');
+    const made = await cli.client.collections.put(given.name, {
+      ...rest,
+      dimension,
+      metric: given.metric ?? rest.metric,
+      vectorType: given.vectorType ?? rest.vectorType,
+      shards: given.shards ?? rest.shards,
+      replicationFactor: given.replicationFactor ?? rest.replicationFactor,
+    });
+    cli.print(made, `collection ${made.name} is ready: ${vectorsText(made)}, ${made.definition.metric}`);
+  },
+});
+
+const change = command({
+  use: 'change <collection>',
+  about: 'Change the indexes or the rules of a collection',
+  options: changeable,
+  startsJob: true,
+  examples: [
+    'pgquorum collections change docs --conflicts vector-clock',
+    `pgquorum collections change docs --definition '{"metadataIndex": false}'`,
+  ],
+  run: async (given, cli) => {
+    const request: CollectionChange = changeOf(given);
+    if (Object.keys(request).length === 0) throw usageError('name what is to change');
+    const { job, ...changed } = await cli.client.collections.change(given.collection, request);
+    if (job !== undefined) await cli.follow({ job });
+    cli.print(changed, `collection ${changed.name} is changed`);
+  },
+});
+
+const alter = command({
+  use: 'alter <collection> <statement>',
+  about: 'Run alter table or create index on all nodes, in a safe order',
+  destroys: true,
+  startsJob: true,
+  examples: ["pgquorum collections alter papers 'alter table papers add column year int'"],
+  run: async ({ collection, statement }, cli) => {
+    if (/\bdrop\s+(?!(default|not|constraint|index)\b)/i.test(statement))
+      await cli.confirm(`This drops a column of ${collection} with its values, on all nodes.`);
+    const done = await cli.follow<DdlJob['result']>(await cli.client.collections.ddl(collection, statement));
+    cli.print(done, `${collection} is altered on ${counted(done.nodes.length, 'node')}`);
+  },
+});
+
+const drop = command({
+  use: 'drop <collection>',
+  about: 'Drop a collection with its rows',
+  destroys: true,
+  examples: ['pgquorum collections drop docs'],
+  run: async ({ collection }, cli) => {
+    if (cli.options.yes !== true) {
+      const { rows } = await cli.client.collections.get(collection);
+      await cli.confirm(`This drops ${collection} with its ${counted(rows, 'row')}, on all nodes.`);
+    }
+    await cli.client.collections.drop(collection);
+    cli.print({ dropped: collection }, `collection ${collection} is dropped`);
+  },
+});
+
+export const collections = group('collections', 'List, create, change and drop collections', [
+  list,
+  show,
+  create,
+  change,
+  alter,
+  drop,
+]);
+
+function rowsText(rows: NonNullable<AttachPreview['rows']>, cli: Cli): string {
+  const nodes = cli.table(rows.nodes, {
+    NODE: (one) => one.node,
+    ROWS: (one) => one.rows,
+    'ONLY HERE': (one) => one.onlyHere,
+    'WOULD WIN': (one) => one.wins,
+  });
+  const sum = `Keys on several nodes: ${countText(rows.shared)}, of which ${countText(rows.differing)} differ.`;
+  const samples = cli.table(rows.samples, {
+    KEY: (one) => one.key,
+    NODES: (one) => one.nodes,
+    WINNER: (one) => one.winner,
+  });
+  return [nodes, sum, ...(rows.samples.length === 0 ? [] : [samples])].join('\n');
+}
+
+/** The gateway's message names a field of the request. This one names the option, below the report. */
+function explainRows(cause: PgquorumError, cli: Cli): never {
+  if (cause.code !== 'rows_differ') throw cause;
+  const rows = cause.body['rows'] as NonNullable<AttachPreview['rows']>;
+  if (!cli.options.json) cli.note(rowsText(rows, cli));
+  throw new CommandError(cause.code, 'several nodes have rows, and nothing was changed', {
+    hint: "--merge all keeps the rows of all nodes, and losing rows as conflicts. --merge only:<node> keeps one node's.",
+    more: { rows },
+  });
+}
+
+export const attach = command({
+  use: 'attach <table>',
+  about: 'Make an existing table a collection',
+  options: {
+    as: text('name', 'The name of the collection (default: that of the table)'),
+    dryRun: flag('Show what would happen, and change nothing'),
+    merge: text('all|only:node', 'Which rows stay if several nodes have some'),
+    updatedAt: text('column', 'The column whose time decides between such rows'),
+    embedding: text('column', 'The column with the vectors, if there are several'),
+    metadata: text('column', 'The jsonb column that filters use'),
+    metric,
+    shards: integer('The number of shards', 1),
+    conflicts: strategy,
+    allowUniqueConstraints: flag('Accept unique constraints beside the primary key'),
+    allowSequences: flag('Accept keys from a sequence'),
+    allowTrigger: repeated(text('name', 'Accept this trigger')),
+  },
+  destroys: true,
+  startsJob: true,
+  examples: [
+    'pgquorum attach public.papers --dry-run',
+    'pgquorum attach public.papers --merge all --updated-at updated_at',
+  ],
+  run: async (given, cli) => {
+    const { merge, embedding, metadata, shards } = given;
+    const table = given.table.includes('.') ? given.table : `public.${given.table}`;
+    const name = given.as ?? table.slice(table.indexOf('.') + 1);
+    const conflicts: ConflictRules | undefined = given.conflicts && { strategy: given.conflicts };
+    const allow = {
+      uniqueConstraints: given.allowUniqueConstraints,
+      sequences: given.allowSequences,
+      triggers: given.allowTrigger,
+    };
+    const request = {
+      table,
+      merge,
+      embedding,
+      metadata,
+      shards,
+      conflicts,
+      allow,
+      metric: given.metric,
+      updatedAtColumn: given.updatedAt,
+    };
+    const { client } = cli;
+    // The gateway compares all rows before it answers.
+    const slowly = { deadlineMs: 3_600_000 };
+    if (given.dryRun) {
+      const preview = await client.collections.previewAttach(name, request, slowly);
+      for (const warning of preview.warnings) cli.warn(warning);
+      const lines = [
+        `${table} would become the collection ${name}`,
+        ...(preview.created.length === 0
+          ? []
+          : [`The table would be created on ${preview.created.join(', ')}.`]),
+        ...(preview.rows === null ? [] : [rowsText(preview.rows, cli)]),
+      ];
+      return cli.print(preview, lines.join('\n'));
+    }
+    if (merge?.startsWith('only:') === true)
+      await cli.confirm(
+        `This deletes the rows of ${table} on all nodes except ${merge.slice('only:'.length)}.`,
+      );
+    const started = await client.collections
+      .attach(name, request, slowly)
+      .catch((cause: PgquorumError) => explainRows(cause, cli));
+    for (const warning of started.warnings) cli.warn(warning);
+    const done = await cli.follow<AttachJob['result']>(started);
+    const lost = done.conflicts
+      ? `\n${counted(done.conflicts, 'conflict')}: pgquorum conflicts list --collection ${name}`
+      : '';
+    cli.print(done, `${table} is the collection ${name} now${lost}`);
+  },
+});
+
+export const detach = command({
+  use: 'detach <collection>',
+  about: 'End the replication of a collection, and leave a plain table on each node',
+  options: {
+    losers: text('schema.table', 'Keep the losing rows of open conflicts in this new table'),
+    wait: duration('How long to wait for changes that are on their way (default: 20s)'),
+    force: flag('Detach even if the nodes differ; each keeps the rows that it has'),
+  },
+  destroys: true,
+  examples: ['pgquorum detach papers --losers public.papers_losers'],
+  run: async ({ collection, losers, wait, force }, cli) => {
+    if (force) await cli.confirm(`Changes of ${collection} that are on their way will never arrive.`);
+    await cli.client.collections.detach(collection, { losers, waitMs: wait, force, deadlineMs: 3_600_000 });
+    cli.print({ detached: collection }, `${collection} is a plain table now: each write stays on its node`);
+  },
+});

@@ -1,0 +1,208 @@
+/** The commands for the nodes of the cluster, their votes, and their leader. */
+import type { Leader, NodeRole } from '../../../../libs/client/index.ts';
+import { command, group } from '../command.ts';
+import { usageError } from '../exit.ts';
+import { decimal, flag, integer, readIndirect, text, withDefault } from '../options.ts';
+import { agoText, durationText, stateText } from '../text.ts';
+
+const list = command({
+  use: 'list',
+  about: 'List the nodes and witnesses',
+  examples: ['pgquorum nodes'],
+  run: async (_, cli) => {
+    const [nodes, topology] = await Promise.all([cli.client.cluster.nodes(), cli.client.cluster.topology()]);
+    const decided = new Map(topology.nodes.map((one) => [one.name, one]));
+    const roleOf = (id: string) => ({
+      role: decided.get(id)?.role,
+      leader: topology.leader === id,
+      lagMs: decided.get(id)?.lagMs ?? null,
+    });
+    const witnesses = topology.nodes
+      .filter(({ role }) => role === 'witness')
+      .map(({ name: id, number, zone, liveness }) => ({
+        id,
+        number,
+        zone,
+        status: liveness === 'up' ? 'alive' : liveness,
+      }));
+    const items = [...nodes, ...witnesses].map((one) => ({ ...one, ...roleOf(one.id) }));
+    const measured = (id: string) => nodes.find((one) => one.id === id);
+    cli.list(
+      { items },
+      {
+        NAME: (one) => one.id,
+        ZONE: (one) => one.zone,
+        STATUS: (one) => stateText(one.status),
+        ROLE: (one) => (one.leader ? 'leader' : one.role),
+        LAG: (one) => (one.lagMs === null ? null : durationText(one.lagMs)),
+        SHARDS: (one) => measured(one.id)?.shards,
+        CONFLICTS: (one) => measured(one.id)?.openConflicts,
+        'DEAD LETTERS': (one) => measured(one.id)?.deadLetters,
+      },
+      'no node',
+    );
+  },
+});
+
+const roleText = ({ name, role }: NodeRole): string => `${name} is a ${role}`;
+
+const add = command({
+  use: 'add <name> <database>',
+  about: 'Add a database to the cluster, and copy the rows into it',
+  details:
+    'The database is a Postgres URL. Write @file, or @- for standard input, to keep its password out of the arguments.',
+  options: {
+    zone: text('zone', 'Where the database runs'),
+    weight: decimal('Its share of the shards, compared with other nodes (default: 1)'),
+    learner: flag('It holds rows, but does not vote'),
+    witness: flag('It votes, but holds no rows'),
+    allowSequences: flag('Accept attached tables whose keys come from a sequence'),
+  },
+  startsJob: true,
+  examples: [
+    'pgquorum nodes add sydney @sydney.url --zone au',
+    'pgquorum nodes add tiebreak postgres://pgquorum@db3/witness --witness',
+  ],
+  run: async ({ name, database, zone, weight, learner, witness, allowSequences }, cli) => {
+    if (witness && (learner || weight !== undefined || allowSequences))
+      throw usageError('--witness takes only --zone');
+    const url = readIndirect(database);
+    const { client } = cli;
+    if (witness) {
+      const added = await client.cluster.addWitness({ name, url, zone });
+      return cli.print(added, roleText(added));
+    }
+    const request = { name, url, zone, weight, allow: allowSequences ? { sequences: true } : undefined };
+    const started = await (learner
+      ? client.cluster.addLearner(request)
+      : client.replication.addReplica(request));
+    cli.print(await cli.follow(started), `${name} has joined the cluster`);
+  },
+});
+
+const remove = command({
+  use: 'remove <node>',
+  about: 'Remove a node or a witness from the cluster',
+  details: 'A node first hands over its shards and its last writes. Its tables stay, as plain tables.',
+  options: {
+    lost: flag('The node cannot be reached, and will not return'),
+    despite: text('answer', 'With --lost: what answers at its address, although its data is gone'),
+    deleteTopics: flag('With Kafka: also delete its topics'),
+  },
+  destroys: true,
+  startsJob: true,
+  examples: ['pgquorum nodes remove sydney', 'pgquorum nodes remove sydney --lost'],
+  run: async ({ node, lost, despite, deleteTopics }, cli) => {
+    const { client } = cli;
+    const isWitness = (await client.cluster.topology()).nodes.some(
+      ({ name, role }) => name === node && role === 'witness',
+    );
+    await cli.confirm(
+      lost && !isWitness
+        ? `This declares ${node} lost for good. Writes that no other node has received are lost with it.`
+        : `This removes ${node} from the cluster for good.`,
+    );
+    if (isWitness) {
+      await client.cluster.removeWitness(node);
+      return cli.print({ node, lost: false }, `witness ${node} is removed`);
+    }
+    const started = await client.replication.removeReplica(node, {
+      lost,
+      despite,
+      topics: deleteTopics ? 'delete' : undefined,
+    });
+    cli.print(await cli.follow(started), `${node} is removed`);
+  },
+});
+
+const promote = command({
+  use: 'promote <node>',
+  about: 'Let a learner vote',
+  examples: ['pgquorum nodes promote sydney'],
+  run: async ({ node }, cli) => {
+    const now = await cli.client.cluster.removeLearner(node);
+    cli.print(now, roleText(now));
+  },
+});
+
+const demote = command({
+  use: 'demote <node>',
+  about: 'Take the vote from a node, which keeps its rows',
+  examples: ['pgquorum nodes demote sydney'],
+  run: async ({ node }, cli) => {
+    const now = await cli.client.cluster.addLearner({ name: node });
+    cli.print(now, roleText(now));
+  },
+});
+
+export const nodes = group('nodes', 'List, add and remove nodes', [list, add, remove, promote, demote]);
+
+const leaderText = ({ leader, term, since }: Leader): string =>
+  leader === null
+    ? 'There is no leader. pgquorum status says why.'
+    : `${leader} is the leader, in term ${term}${since === null ? '' : `, elected ${agoText(since)}`}`;
+
+const transfer = command({
+  use: 'transfer [node]',
+  about: 'Hand the leadership to this voter, or to any other',
+  examples: ['pgquorum leader transfer n2'],
+  run: async ({ node }, cli) => {
+    const now = await cli.client.cluster.transferLeader({ to: node });
+    cli.print(now, leaderText(now));
+  },
+});
+
+const history = command({
+  use: 'history',
+  about: 'List the last decisions of the cluster, newest first',
+  options: { limit: withDefault(integer('How many', 1, 1000), '20') },
+  examples: ['pgquorum leader history'],
+  run: async ({ limit }, cli) =>
+    cli.list(
+      { items: await cli.client.cluster.history({ limit }) },
+      {
+        INDEX: (one) => one.index,
+        AT: (one) => one.at,
+        BY: (one) => one.by,
+        WHAT: (one) => (one.refusal === null ? one.what : `${one.what} (refused: ${one.refusal.detail})`),
+      },
+      'no decision',
+    ),
+});
+
+const wait = command({
+  use: 'wait',
+  about: 'Wait until there is a leader, and no change of the cluster is under way',
+  details:
+    'It waits for a minute, or up to ten with --timeout. It is for scripts that take one step after the other.',
+  examples: ['pgquorum leader wait --timeout 2m'],
+  run: async (_, cli) => {
+    // The gateway gives up a little earlier than the command, because its answer has the reasons.
+    const timeoutMs = Math.min(600_000, Math.floor(0.9 * (cli.options.timeout ?? 60_000)));
+    const stable = await cli.client.cluster.waitForStable({ timeoutMs });
+    cli.print(stable, `the cluster is stable: ${leaderText(stable)}`);
+  },
+});
+
+export const leader = command({
+  use: 'leader',
+  about: 'Show the node that leads the decisions of the cluster',
+  commands: [transfer, history, wait],
+  examples: ['pgquorum leader', 'pgquorum leader transfer n2'],
+  run: async (_, cli) => {
+    const now = await cli.client.cluster.leader();
+    cli.print(now, leaderText(now));
+  },
+});
+
+export const resume = command({
+  use: 'resume',
+  about: 'Let the voters that wait after a restart go on without the missing ones',
+  destroys: true,
+  examples: ['pgquorum resume'],
+  run: async (_, cli) => {
+    await cli.confirm('All leases end, and decisions that only the missing voters know are lost.');
+    const done = await cli.client.cluster.resumeVoters();
+    cli.print(done, done.resumed.length === 0 ? 'no voter was waiting' : `${done.resumed.join(', ')} go on`);
+  },
+});

@@ -1,0 +1,197 @@
+/** The commands that show and move shards, and their writers. */
+import type { RebalancePlan, Shard } from '../../../../libs/client/index.ts';
+import type { Cli } from '../cli.ts';
+import { command } from '../command.ts';
+import { usageError } from '../exit.ts';
+import { choice, flag, integer, repeated, required, text } from '../options.ts';
+import { bytesText, counted, stateText, type Columns } from '../text.ts';
+
+const shardColumns: Columns<Shard> = {
+  SHARD: (one) => one.id,
+  STATUS: (one) => stateText(one.status),
+  PRIMARY: (one) => one.primary,
+  REPLICAS: (one) =>
+    `${one.replicas.join(', ')}${one.next === undefined ? '' : ` (moving to ${one.next.join(', ')})`}`,
+  ROWS: (one) => one.rows,
+  SIZE: (one) => (one.bytes === null ? null : bytesText(one.bytes)),
+  'WRITES/S': (one) => one.writesPerSecond,
+  'READS/S': (one) => one.readsPerSecond,
+};
+
+/** One request for all collections: the topology has each map, and an empty one means that all nodes hold all. */
+async function printShardsByNode(cli: Cli): Promise<void> {
+  const topology = await cli.client.cluster.topology();
+  const names = topology.nodes
+    .filter(({ role, state }) => role !== 'witness' && state !== 'lost')
+    .map(({ name }) => name);
+  const items = topology.collections.map(({ name, shards, map }) => {
+    const held = (node: string): number =>
+      map.length === 0 ? shards : map.filter(({ replicas }) => replicas.includes(node)).length;
+    const moving = map.filter(({ next }) => next !== null).length;
+    return {
+      collection: name,
+      shards,
+      moving,
+      byNode: Object.fromEntries(names.map((node) => [node, held(node)])),
+    };
+  });
+  cli.list(
+    { items },
+    {
+      COLLECTION: (one) => one.collection,
+      SHARDS: (one) => one.shards,
+      MOVING: (one) => one.moving,
+      ...Object.fromEntries(names.map((node) => [node, (one: (typeof items)[number]) => one.byNode[node]])),
+    },
+    'no collection',
+  );
+}
+
+export const shards = command({
+  use: 'shards [collection]',
+  about: 'List the shards of a collection, or count those of each node',
+  options: {
+    of: text('id', 'Show the shard of this row'),
+    hot: flag('Only shards that get far more requests than others'),
+  },
+  examples: ['pgquorum shards', 'pgquorum shards docs --of a', 'pgquorum shards --hot'],
+  run: async ({ collection, of, hot }, cli) => {
+    const { client } = cli;
+    if (of !== undefined) {
+      if (collection === undefined || hot) throw usageError('--of needs a collection, and takes no --hot');
+      const found = await client.cluster.shardOf(collection, of);
+      return cli.print(
+        found,
+        `shard ${found.shard}, on ${found.replicas.join(', ')}; its primary is ${found.primary ?? 'missing'}`,
+      );
+    }
+    if (hot) {
+      const items = (await client.cluster.hotShards()).filter(
+        (one) => one.collection === (collection ?? one.collection),
+      );
+      return cli.list({ items }, { COLLECTION: (one) => one.collection, ...shardColumns }, 'no shard is hot');
+    }
+    if (collection === undefined) return printShardsByNode(cli);
+    cli.list({ items: await client.cluster.shards(collection) }, shardColumns, 'no shard');
+  },
+});
+
+export const move = command({
+  use: 'move <collection> <shard>',
+  about: 'Move the replica of a shard to another node',
+  options: {
+    from: required(text('node', 'The node that gives it up')),
+    to: required(text('node', 'The node that gets it')),
+  },
+  startsJob: true,
+  examples: ['pgquorum move docs 3 --from n1 --to n4'],
+  run: async ({ collection, shard, from, to }, cli) => {
+    if (!/^\d+$/.test(shard)) throw usageError(`the shard must be a number, not ${shard}`);
+    const started = await cli.client.cluster.moveShard(collection, Number(shard), { from, to });
+    cli.print(await cli.follow(started), `shard ${shard} of ${collection} has moved from ${from} to ${to}`);
+  },
+});
+
+const stepsShown = 10;
+
+function planText({ summary, steps, nodes, notes }: RebalancePlan, cli: Cli): string {
+  if (steps.length === 0) return [summary, ...notes].join('\n');
+  const before = cli.table(nodes, {
+    NODE: (one) => one.name,
+    ZONE: (one) => one.zone,
+    STATE: (one) => stateText(one.state),
+    SHARDS: (one) => `${one.before.shards} to ${one.after.shards}`,
+    SIZE: (one) => `${bytesText(one.before.bytes)} to ${bytesText(one.after.bytes)}`,
+  });
+  const first = cli.table(steps.slice(0, stepsShown), {
+    STEP: (one) => one.kind,
+    COLLECTION: (one) => one.collection,
+    SHARD: (one) => one.shard,
+    FROM: (one) => one.from,
+    TO: (one) => one.to,
+    REASON: (one) => one.reason,
+  });
+  const more =
+    steps.length > stepsShown
+      ? [`and ${counted(steps.length - stepsShown, 'more step')}; --json lists all`]
+      : [];
+  return [summary, '', before, '', first, ...more, ...notes].join('\n');
+}
+
+export const rebalance = command({
+  use: 'rebalance',
+  about: 'Even out the shards between the nodes',
+  options: {
+    dryRun: flag('Show the plan, and change nothing'),
+    by: choice('The measure to even out (default: count)', ['count', 'bytes', 'load']),
+    mode: choice('Only set or show whether the cluster rebalances by itself', [
+      'on',
+      'suggest',
+      'off',
+      'default',
+      'show',
+    ]),
+  },
+  startsJob: true,
+  examples: [
+    'pgquorum rebalance --dry-run --by bytes',
+    'pgquorum rebalance',
+    'pgquorum rebalance --mode suggest',
+  ],
+  run: async ({ dryRun, by, mode }, cli) => {
+    const { client } = cli;
+    if (mode !== undefined) {
+      if (dryRun || by !== undefined) throw usageError('--mode takes no other options');
+      const now = await (mode === 'show'
+        ? client.cluster.rebalanceMode()
+        : client.cluster.setRebalanceMode(mode === 'default' ? null : mode));
+      return cli.print(now, `the mode is ${now.mode}${now.overridden ? '' : ', as PGQUORUM_REBALANCE says'}`);
+    }
+    if (dryRun) {
+      const plan = await client.cluster.planRebalance({ by });
+      return cli.print(plan, planText(plan, cli));
+    }
+    type Done = Record<'moved' | 'bytes' | 'preferred' | 'skipped', number> | null;
+    const done = await cli.follow<Done>(await client.cluster.rebalance({ by }));
+    const { moved = 0, bytes = 0, preferred = 0, skipped = 0 } = done ?? {};
+    cli.print(
+      done,
+      `moved ${counted(moved, 'shard')} (${bytesText(bytes)}); primaries changed: ${preferred}; steps skipped: ${skipped}`,
+    );
+  },
+});
+
+export const writers = command({
+  use: 'writers <collection> [transfer]',
+  about: 'List the node that writes each shard of a leased collection, or transfer shards to another',
+  options: {
+    to: text('node', 'With transfer: the new writer'),
+    shard: repeated(integer('With transfer: only this shard')),
+    automatic: flag('With transfer: let the order of placement decide again'),
+  },
+  examples: ['pgquorum writers orders', 'pgquorum writers orders transfer --to n1'],
+  run: async ({ collection, transfer, to, shard, automatic }, cli) => {
+    if (
+      transfer === undefined
+        ? (to ?? shard) !== undefined || automatic
+        : transfer !== 'transfer' || automatic === (to !== undefined)
+    )
+      throw usageError('write transfer after the collection, and either --to or --automatic');
+    const { client } = cli;
+    const items = await (transfer === undefined
+      ? client.cluster.writers(collection)
+      : client.cluster.transferWriters(collection, { to: to ?? null, shards: shard }));
+    cli.list(
+      { items },
+      {
+        SHARD: (one) => one.shard,
+        WRITER: (one) => one.writer,
+        OPEN: (one) => one.open,
+        EPOCH: (one) => one.epoch,
+        SINCE: (one) => one.since,
+        WISHED: (one) => one.wished,
+      },
+      'no writer',
+    );
+  },
+});

@@ -1,0 +1,208 @@
+/** The commands that write, read, search and watch single rows. */
+import type {
+  Embedding,
+  EmbeddingInput,
+  FailedItem,
+  Metadata,
+  SearchRequest,
+  StoredVector,
+  VectorPatch,
+  WrittenItem,
+} from '../../../../libs/client/index.ts';
+import type { Cli } from '../cli.ts';
+import { command } from '../command.ts';
+import { CommandError, exitCodes, usageError } from '../exit.ts';
+import { exitCodeOf } from '../failure.ts';
+import { consistency, decimal, flag, integer, json, required, text, withDefault } from '../options.ts';
+import { dim, fieldsText, oneLine } from '../text.ts';
+
+export const embedding = json<EmbeddingInput>('The vector, or @file');
+export const metadata = json<Metadata>('An object, or @file');
+const model = text('name', 'The model that made the vector');
+
+function embeddingText(vector: Embedding | null): string {
+  if (!Array.isArray(vector)) return JSON.stringify(vector);
+  return vector.length <= 8
+    ? `[${vector.join(', ')}]`
+    : `[${vector.slice(0, 6).join(', ')}, … ${vector.length} values]`;
+}
+
+const writtenText = (verb: string, { id, version, acks }: WrittenItem): string =>
+  // A key without topology:read gets no names of nodes.
+  `${oneLine(id)} is ${verb}: version ${version.text}${(acks as unknown) === undefined ? '' : `, on ${acks.join(', ')}`}`;
+
+/** Warns of each item that has failed. Returns the others, and the exit code. */
+function sorted<Item extends object>(items: readonly (Item | FailedItem)[], cli: Cli): [Item[], number] {
+  const failed = items.filter((item): item is FailedItem => 'error' in item);
+  for (const { id, error } of failed) cli.warn(oneLine(`${id}: ${error.detail}`));
+  const good = items.filter((item): item is Item => !('error' in item));
+  return [good, failed[0] === undefined ? exitCodes.done : exitCodeOf(failed[0].error.code)];
+}
+
+export const put = command({
+  use: 'put <collection> <id>',
+  about: 'Write a row, or replace it',
+  options: { embedding: required(embedding), metadata, model, consistency },
+  examples: [`pgquorum put docs a --embedding '[1, 0, 0]' --metadata '{"title": "Apples"}'`],
+  run: async (given, cli) => {
+    const item = { id: given.id, embedding: given.embedding, metadata: given.metadata, model: given.model };
+    const answer = await cli.client.vectors.upsert(given.collection, [item], {
+      consistency: given.consistency,
+    });
+    cli.print(answer, writtenText('written', answer.results[0] as WrittenItem));
+  },
+});
+
+export const patch = command({
+  use: 'patch <collection> <id>',
+  about: 'Change a part of a row',
+  options: {
+    metadata: { ...metadata, about: 'The fields to set; null removes one' },
+    embedding,
+    crdt: json<VectorPatch['crdt']>('Operations on CRDT fields'),
+    model,
+    ifMatch: text('version', 'Only if this is the current version'),
+    consistency,
+  },
+  examples: [
+    `pgquorum patch docs a --metadata '{"year": 2024}'`,
+    `pgquorum patch shop a --crdt '{"views": {"increment": 1}}'`,
+  ],
+  run: async (given, cli) => {
+    const { collection, id, crdt, ifMatch } = given;
+    const request = { crdt, metadata: given.metadata, embedding: given.embedding, model: given.model };
+    const written = await cli.client.vectors.patch(collection, id, request, {
+      ifMatch,
+      consistency: given.consistency,
+    });
+    cli.print(written, writtenText('changed', written));
+  },
+});
+
+const rowText = (row: StoredVector): string =>
+  fieldsText({
+    id: row.id,
+    embedding: embeddingText(row.embedding),
+    metadata: JSON.stringify(row.metadata),
+    crdt: JSON.stringify(row.crdt),
+    model: row.model,
+    version: row.version?.text,
+    ...Object.fromEntries(
+      (row.siblings ?? []).map((one) => [
+        `conflict ${one.conflictId}`,
+        one.deleted === true ? 'deleted' : JSON.stringify(one.metadata),
+      ]),
+    ),
+  });
+
+export const get = command({
+  use: 'get <collection> <ids...>',
+  about: 'Read rows by their ids',
+  details: 'The exit code is 1 if a row does not exist. Only --json shows a long vector in full.',
+  options: { consistency, siblings: flag('Also show the losing rows of open conflicts') },
+  examples: ['pgquorum get docs a b', 'pgquorum get docs a --consistency quorum --json'],
+  run: async ({ collection, ids, siblings, consistency: level }, cli) => {
+    const include = siblings ? 'siblings' : undefined;
+    const items = await cli.client.vectors.getAll(collection, ids, { consistency: level, include });
+    if (items.length === 1 && 'error' in items[0]!) {
+      const { code, detail } = items[0].error;
+      throw new CommandError(code, detail, { exitCode: exitCodeOf(code) });
+    }
+    const [rows, exitCode] = sorted<StoredVector>(items, cli);
+    cli.print({ items }, rows.map(rowText).join('\n\n'));
+    return exitCode;
+  },
+});
+
+export const deleteRows = command({
+  use: 'delete <collection> <ids...>',
+  about: 'Delete rows by their ids',
+  options: { consistency },
+  examples: ['pgquorum delete docs a b'],
+  run: async ({ collection, ids, consistency: level }, cli) => {
+    const answer = await cli.client.vectors.deleteAll(collection, ids, { consistency: level });
+    const [deleted, exitCode] = sorted<WrittenItem>(answer.results, cli);
+    cli.print(answer, deleted.map((one) => writtenText('deleted', one)).join('\n'));
+    return exitCode;
+  },
+});
+
+export const search = command({
+  use: 'search <collection>',
+  about: 'Find the rows nearest to a vector or to another row, or by their text',
+  options: {
+    embedding,
+    like: text('id', 'Search near the vector of this row'),
+    text: text('words', 'Search the text; with a vector, both ranks are combined'),
+    limit: { ...withDefault(integer('How many rows', 1), '10'), short: 'k' },
+    filter: json<Metadata>('Only rows whose metadata passes this filter'),
+    maxDistance: decimal('Only rows that are at most this far away'),
+    efSearch: integer('How many candidates an HNSW index keeps', 1),
+    exact: flag('Compare all rows instead of using the index'),
+    allowPartial: flag('Leave out the shards that no available node holds'),
+    explain: flag('Also show how each node has searched'),
+  },
+  examples: [
+    "pgquorum search docs --embedding '[1, 0, 0]' -k 3",
+    `pgquorum search docs --like a --filter '{"year": {"$gte": 2020}}'`,
+  ],
+  run: async (given, cli) => {
+    const { like: id, limit: k, filter, maxDistance, efSearch, exact, allowPartial, explain } = given;
+    if (given.embedding !== undefined && id !== undefined)
+      throw usageError('--embedding and --like exclude each other');
+    if ((given.embedding ?? id ?? given.text) === undefined)
+      throw usageError('give --embedding, --like or --text');
+    const near = { embedding: given.embedding, id, text: given.text };
+    const request = {
+      ...near,
+      k,
+      filter,
+      maxDistance,
+      efSearch,
+      exact,
+      allowPartial,
+      explain,
+      include: ['metadata'],
+    };
+    const answer = await cli.client.vectors.search(given.collection, request as SearchRequest);
+    if (answer.partial)
+      cli.warn(`only ${answer.shardsSearched} of ${answer.shardsTotal} shards were searched`);
+    const matches = cli.table(
+      answer.matches,
+      {
+        ID: (one) => one.id,
+        SCORE: (one) => one.score,
+        DISTANCE: (one) => one.distance,
+        METADATA: (one) => JSON.stringify(one.metadata),
+      },
+      'no row matches',
+    );
+    const ways = (answer.explain ?? []).map(({ node, way, ms }) => dim(`${node}: ${way}, ${ms} ms`));
+    cli.print(answer, [matches, ...ways].join('\n'));
+  },
+});
+
+export const tail = command({
+  use: 'tail <collection>',
+  about: 'Print the changes of a collection as they are committed, until Ctrl-C',
+  options: {
+    from: text('position', 'Continue after this position of an earlier --json output'),
+    limit: integer('End after so many changes', 1),
+  },
+  examples: ['pgquorum tail docs', 'pgquorum tail docs --json'],
+  run: async ({ collection, from, limit = Infinity }, cli) => {
+    const { client, signal } = cli;
+    // A stream would try to connect for ever.
+    await client.alive();
+    from ??= await client.position(collection, { signal });
+    cli.note(`waiting for changes of ${collection}`);
+    for await (const change of client.changes(collection, { from, signal })) {
+      const { committedAt, origin, op, key, row } = change;
+      const { id: _, embedding: __, ...columns } = row ?? {};
+      const values = Object.keys(columns).length === 0 ? '' : `  ${JSON.stringify(columns)}`;
+      await cli.stream(change, () => oneLine(`${dim(committedAt)}  ${origin}  ${op}  ${key}${values}`));
+      if (--limit === 0) return;
+    }
+    signal.throwIfAborted();
+  },
+});

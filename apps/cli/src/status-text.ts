@@ -1,0 +1,114 @@
+/** The text of `pgquorum status`: one screen, or every problem in full. Pure. */
+import type { Health, HealthProblem, Node } from '../../../libs/client/index.ts';
+import { agoText, bold, counted, dim, durationText, folded, oneLine, shortened, stateText } from './text.ts';
+
+export interface Status {
+  readonly health: Health;
+  readonly nodes: readonly Pick<Node, 'id' | 'status'>[];
+  readonly lagMs: number | null;
+}
+
+/** A screen has 24 lines. The prompt and a warning take two of them. */
+const linesMax = 22;
+
+function heading({ health: { status, healthyNodes, totalNodes, archive }, nodes, lagMs }: Status): string[] {
+  const byStatus = [...Map.groupBy(nodes, (node) => node.status)]
+    .toSorted(([a], [b]) => Number(a === 'alive') - Number(b === 'alive'))
+    .map(([state, some]) => `${some.map(({ id }) => id).join(', ')} ${stateText(state)}`);
+  return [
+    `${bold(stateText(status))}: ${healthyNodes} of ${totalNodes} nodes are alive`,
+    [...(lagMs === null ? [] : [`lag ${durationText(lagMs)}`]), ...byStatus].join('; '),
+    ...(archive
+      ? [`the archive reaches to ${archive.reachedAt}, ${Math.round(archive.lagMs / 1000)} s ago`]
+      : []),
+  ].filter((line) => line !== '');
+}
+
+export function allProblemsText(status: Status): string {
+  const problems = status.health.problems.flatMap(({ code, what, since, why, next, actions }) => [
+    '',
+    bold(what),
+    `  code:  ${code}`,
+    `  since: ${since}`,
+    `  why:   ${why}`,
+    `  next:  ${next}`,
+    ...actions.map(
+      ({ command, label, destroys }) => `  run:   ${command}  # ${label}${destroys ? ' (destroys)' : ''}`,
+    ),
+  ]);
+  return [...heading(status), ...problems].map(oneLine).join('\n');
+}
+
+/** Problems have one cause if their explanations differ only in names and numbers. Health lists causes first. */
+function byCause({ health, nodes }: Status): HealthProblem[][] {
+  const names = new Set([
+    ...nodes.map(({ id }) => id),
+    ...health.problems.map(({ collection }) => collection),
+  ]);
+  const pattern = ({ cause, why }: HealthProblem): string =>
+    `${cause} ${why.replaceAll(/[\w-]+/g, (word) => (names.has(word) || /\d/.test(word) ? '' : word))}`;
+  return [...Map.groupBy(health.problems, pattern).values()];
+}
+
+function subjectOf({ code, node, origin, collection }: HealthProblem): string {
+  const where = origin === undefined ? node : `${origin} to ${node}`;
+  return [collection, where].filter((part) => part !== undefined).join(' on ') || code;
+}
+
+interface Screen {
+  readonly width: number;
+  readonly nowMs: number;
+}
+
+function inFull([first, ...alike]: readonly HealthProblem[], { width, nowMs }: Screen): string[] {
+  const { what, why, next, since, actions } = first!;
+  const lines = (text: string, columns: number, most: number): string[] => {
+    const all = folded(oneLine(text), columns);
+    return [...all.slice(0, most - 1), all.slice(most - 1).join(' ')]
+      .filter((line) => line !== '')
+      .map((line) => shortened(line, columns));
+  };
+  const field = (name: string, text: string, most: number): string[] =>
+    lines(text, width - 9, most).map(
+      (line, at) => `  ${dim((at === 0 ? `${name}:` : '').padEnd(6))} ${line}`,
+    );
+  const command = actions.find((one) => !one.destroys && one.command !== 'pgquorum status')?.command;
+  return [
+    '',
+    ...lines(`${what} (${agoText(since, nowMs)})`, width, 2).map(bold),
+    ...(alike.length === 0
+      ? []
+      : field('also', `${alike.length} alike: ${alike.map(subjectOf).join(', ')}`, 1)),
+    ...field('why', why, 3),
+    ...field('next', next, 7),
+    // A command that is cut off would be another command.
+    ...(command === undefined || command.length > width - 9 ? [] : field('run', command, 1)),
+  ];
+}
+
+/** Shows as many causes in full as fit, and a line for each of the next ones. */
+export function statusText(status: Status, screen: Screen): string {
+  const lines = heading(status).map((line) => shortened(oneLine(line), screen.width));
+  const rest = byCause(status);
+  if (rest.length === 0) return lines.join('\n');
+  // The last two lines say how to see all. Up to three lines before them are kept for the other causes.
+  const room = (): number => linesMax - 2 - lines.length;
+  for (let isFirst = true; rest.length > 0; isFirst = false) {
+    const full = inFull(rest[0]!, screen);
+    if (!isFirst && full.length + Math.min(3, rest.length === 1 ? 0 : rest.length) > room()) break;
+    lines.push(...full);
+    rest.shift();
+  }
+  if (rest.length > 0 && room() > 1) lines.push('');
+  const brief = rest.splice(0, room() > 0 ? room() : 0);
+  for (const [first, ...alike] of brief)
+    lines.push(
+      shortened(
+        oneLine(`${alike.length === 0 ? '' : `${alike.length + 1} alike: `}${first!.what}`),
+        screen.width,
+      ),
+    );
+  const hidden = rest.length === 0 ? '' : `, ${rest.flat().length} not shown`;
+  const last = `${counted(status.health.problems.length, 'problem')}${hidden}. To see all in full: pgquorum status --all`;
+  return [...lines, '', dim(shortened(last, screen.width))].join('\n');
+}
