@@ -108,6 +108,19 @@ comment on table pgquorum.watched is
   'The state of each node (origin = target) and edge in the last event about it. So each change of state makes one'
   ' event, whichever process notices it.';
 
+create table pgquorum.sample (
+  at_ms bigint not null,
+  origins smallint[] not null,
+  targets smallint[] not null,
+  figures real[] not null,
+  constraint sample_pkey primary key (at_ms)
+);
+comment on table pgquorum.sample is
+  'Throughput and lag of the whole cluster in the last 24 hours, as the replicator of this node has seen them.';
+comment on column pgquorum.sample.at_ms is 'The start of the period, in milliseconds since 1970.';
+comment on column pgquorum.sample.figures is
+  'For each origin and target, the greatest lag in milliseconds. If both are the same node, its writes per second.';
+
 -- With the rights of pgquorum's role: the triggers of users' tables change records too.
 create function pgquorum.conflict_event() returns trigger
   language plpgsql security definer set search_path = pg_catalog, pg_temp as $$

@@ -4143,6 +4143,35 @@ COMMENT ON COLUMN pgquorum.resync.went_back IS 'This node went back to an earlie
 COMMENT ON COLUMN pgquorum.resync.after_key IS 'Copying continues after this key, in this collection and shard.';
 
 --
+-- Name: sample; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.sample (
+    at_ms bigint NOT NULL,
+    origins smallint[] NOT NULL,
+    targets smallint[] NOT NULL,
+    figures real[] NOT NULL
+);
+
+--
+-- Name: TABLE sample; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.sample IS 'Throughput and lag of the whole cluster in the last 24 hours, as the replicator of this node has seen them.';
+
+--
+-- Name: COLUMN sample.at_ms; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.sample.at_ms IS 'The start of the period, in milliseconds since 1970.';
+
+--
+-- Name: COLUMN sample.figures; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.sample.figures IS 'For each origin and target, the greatest lag in milliseconds. If both are the same node, its writes per second.';
+
+--
 -- Name: sent; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -4838,6 +4867,13 @@ ALTER TABLE ONLY pgquorum.request
 
 ALTER TABLE ONLY pgquorum.resync
     ADD CONSTRAINT resync_pkey PRIMARY KEY (origin, log);
+
+--
+-- Name: sample sample_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.sample
+    ADD CONSTRAINT sample_pkey PRIMARY KEY (at_ms);
 
 --
 -- Name: sent sent_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

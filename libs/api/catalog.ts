@@ -10,6 +10,7 @@ import { embeddedOperations } from './features/embedded.ts';
 import { jobOperations } from './features/jobs.ts';
 import { leaseOperations } from './features/leases.ts';
 import { lineOperations } from './features/lines.ts';
+import { overviewOperations } from './features/overview.ts';
 import { replicationOperations } from './features/replication.ts';
 import { shardOperations } from './features/shards.ts';
 import { gatewayOperations, statusOperations } from './features/status.ts';
@@ -32,6 +33,7 @@ export const api = {
   ...backupOperations,
   ...backupScheduleOperations,
   ...statusOperations,
+  ...overviewOperations,
   ...jobOperations,
   ...embeddedOperations,
   ...gatewayOperations,

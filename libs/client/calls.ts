@@ -77,6 +77,8 @@ export const routes = {
   deleteBackupSchedule: { method: 'DELETE', path: '/v1/backups/schedule', repeatable: true },
   listNodes: { method: 'GET', path: '/v1/cluster/nodes', repeatable: true },
   getHealth: { method: 'GET', path: '/v1/cluster/health', repeatable: true },
+  getOverview: { method: 'GET', path: '/v1/overview', repeatable: true },
+  getTraffic: { method: 'GET', path: '/v1/cluster/traffic', repeatable: true },
   listJobs: { method: 'GET', path: '/v1/jobs', repeatable: true },
   getJob: { method: 'GET', path: '/v1/jobs/{id}', repeatable: true },
   cancelJob: { method: 'DELETE', path: '/v1/jobs/{id}', repeatable: true },
@@ -87,7 +89,6 @@ export const routes = {
   getProcess: { method: 'GET', path: '/healthz', repeatable: true },
   getReadiness: { method: 'GET', path: '/readyz', repeatable: false },
   getMetrics: { method: 'GET', path: '/metrics', repeatable: true },
-  getOverview: { method: 'GET', path: '/v1/overview', repeatable: true },
   getDocument: { method: 'GET', path: '/openapi.json', repeatable: true },
   getAccess: { method: 'GET', path: '/v1/access', repeatable: true },
   getConsole: { method: 'GET', path: '/', repeatable: true },
@@ -285,9 +286,14 @@ export class ClusterCalls extends Calls {
     return this.transport.json(requestTo(routes.getHealth), options);
   }
 
-  /** The data of the live page at /. */
+  /** Health, the leader, the nodes and what flows between them, in one answer. */
   overview(options?: CallOptions): Promise<Api.Overview> {
     return this.transport.json(requestTo(routes.getOverview), options);
+  }
+
+  /** Writes per second and lag over the last hours. */
+  traffic(query: Api.TrafficQuery = {}, options?: CallOptions): Promise<Api.Traffic> {
+    return this.transport.json(requestTo(routes.getTraffic, {}, { query }), options);
   }
 }
 

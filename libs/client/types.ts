@@ -1338,6 +1338,82 @@ export interface ArchiveStatus {
   readonly lagMs: number;
 }
 
+export interface Overview {
+  readonly at: string;
+  readonly health: Health;
+  /** Null during an election, and while no majority of the voters runs. */
+  readonly leader: string | null;
+  readonly term: number;
+  readonly since: string | null;
+  /** Their number. Null if no node answers. */
+  readonly collections: number | null;
+  /** With the witnesses. */
+  readonly nodes: readonly OverviewNode[];
+  readonly edges: readonly OverviewEdge[];
+}
+
+export interface OverviewNode {
+  readonly name: string;
+  readonly zone: string;
+  readonly role: 'voter' | 'learner' | 'witness';
+  readonly status: 'alive' | 'degraded' | 'suspect' | 'down' | 'returning' | 'joining' | 'leaving';
+  readonly shards: number | null;
+  readonly openConflicts: number | null;
+  readonly deadLetters: number | null;
+  /** Rows written on this node in the last seconds, also by SQL. */
+  readonly writesPerSecond: number | null;
+}
+
+export interface OverviewEdge {
+  readonly from: string;
+  readonly to: string;
+  readonly ms: number | null;
+  readonly bytes: number | null;
+  readonly kept: number | null;
+  /** Number of changes that may be missing. It can be slightly too high while the origin is being written. */
+  readonly changes: number | null;
+  /** Number of these changes that are parked. */
+  readonly parked: number | null;
+  /** The age of the oldest parked change. */
+  readonly parkedMs: number | null;
+  readonly applied: string | null;
+  readonly state: EdgeState;
+  /** The reason for the state. */
+  readonly problem: string | null;
+  /** Changes applied in the last seconds. Null unless this gateway was asked shortly before. */
+  readonly changesPerSecond: number | null;
+}
+
+export interface TrafficQuery {
+  /** How far to look back. Default: 3600000. */
+  readonly rangeMs?: number;
+}
+
+export interface Traffic {
+  /** The start of the first step. */
+  readonly from: string;
+  readonly stepMs: number;
+  /** The length of each series. At most 360. */
+  readonly steps: number;
+  readonly nodes: readonly NodeTraffic[];
+  readonly edges: readonly EdgeTraffic[];
+  /** Nodes whose samples could not be read. The others have theirs. */
+  readonly unreachable: readonly string[];
+}
+
+export interface NodeTraffic {
+  readonly name: string;
+  /** The average of each step. Null (in gRPC: NaN) if nothing was measured. */
+  readonly writesPerSecond: readonly (number | null)[];
+}
+
+export interface EdgeTraffic {
+  readonly from: string;
+  readonly to: string;
+  /** The greatest lag in each step. Null (in gRPC: NaN) if nothing was measured. */
+  readonly lagMs: readonly (number | null)[];
+}
+
 export interface JobQuery {
   readonly state?: JobState;
   readonly kind?: string;
@@ -1396,21 +1472,6 @@ export interface ConflictingNodes {
 
 export interface Ready {
   readonly status: 'ready';
-}
-
-export interface Overview {
-  readonly at: string;
-  readonly health: Health;
-  readonly nodes: readonly Node[];
-  readonly lag: Lag;
-  readonly conflicts: readonly {
-    readonly id: string;
-    readonly collection: string;
-    readonly key: string;
-    readonly kind: string;
-    readonly foundAt: string;
-  }[];
-  readonly written: number;
 }
 
 export interface Access {

@@ -288,6 +288,7 @@ test('there is a method for every route', async () => {
     () => client.cluster.setRebalanceMode(null),
     () => client.cluster.hotShards(),
     () => client.cluster.overview(),
+    () => client.cluster.traffic({ rangeMs: 60_000 }),
     () => client.cluster.writers('docs'),
     () => client.cluster.transferWriters('docs', { to: null }),
     () => client.leases.list({ prefix: 'a/' }),

@@ -116,6 +116,7 @@ const cases: Case[] = [
   ],
   ['health', ['GET', '/v1/cluster/health'], ['Cluster/GetHealth', {}], ['root', 'watcher', 'seer']],
   ['nodes', ['GET', '/v1/cluster/nodes'], ['Cluster/ListNodes', {}], ['root', 'seer']],
+  ['traffic', ['GET', '/v1/cluster/traffic'], ['Cluster/GetTraffic', {}], ['root', 'seer']],
   ['lag', ['GET', '/v1/replication/lag'], ['Replication/Lag', {}], ['root', 'seer']],
   [
     'shards',
@@ -210,9 +211,6 @@ describe('a caller', () => {
 
   test('sees keys of rows only where it may read them', async () => {
     await addRecord(gateway, { collection: 'docs', key: 'a secret key', row: { id: 'a' }, counter: 9 });
-    const seen = async (who: string) => JSON.stringify((await http(who, 'GET', '/v1/overview')).body);
-    expect(await seen('root')).toContain('a secret key');
-    expect(await seen('seer')).not.toContain('a secret key');
     const told = ['root', 'seer'].map((who) => {
       const client = new GrpcClient(gateway.gateway.grpcPort, `${who}-key`);
       clients.set(`${who} listens`, client);

@@ -12,6 +12,7 @@ import { EmbeddedNodesModule } from './features/embedded-nodes.ts';
 import { JobsModule } from './features/jobs.ts';
 import { LeasesModule } from './features/leases.ts';
 import { LinesModule } from './features/lines/lines.module.ts';
+import { OverviewModule } from './features/overview.ts';
 import { ReplicationModule } from './features/replication.ts';
 import { ShardsModule } from './features/shards.ts';
 import { StatusModule } from './features/status.ts';
@@ -33,6 +34,7 @@ export const features = [
   BackupsModule,
   BackupScheduleModule,
   StatusModule,
+  OverviewModule,
   JobsModule,
   ConsoleModule,
 ];

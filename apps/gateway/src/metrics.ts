@@ -23,7 +23,6 @@ export class GatewayMetrics {
   readonly #writes: Counter<'collection' | 'outcome'>;
   readonly #secondReads: Counter<'node' | 'outcome'>;
   readonly #leaseCalls: Counter<'call' | 'outcome'>;
-  #written = 0;
 
   constructor(cluster: string) {
     this.registry = createRegistry({ app: 'gateway', cluster });
@@ -73,13 +72,7 @@ export class GatewayMetrics {
     this.#secondReads.inc({ node: late, outcome });
   }
 
-  /** The number of items that this process has written since its start. */
-  get written(): number {
-    return this.#written;
-  }
-
   countWrite(collection: string, outcome: string): void {
-    if (outcome === 'ok') this.#written += 1;
     this.#writes.inc({ collection, outcome });
   }
 

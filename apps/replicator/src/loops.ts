@@ -7,6 +7,7 @@ import { until, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/nodes/clock-drift.pg.ts';
+import { samplePeriodMs } from '#core/health/traffic/samples.ts';
 import { watchReplication } from '#core/health/watch/watch.pg.ts';
 import { witnessesOf, type TopologyNode } from '#core/cluster/topology/topology.ts';
 import { runCompactor } from '#core/replication/folding/compactor.pg.ts';
@@ -144,9 +145,17 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
   {
     name: 'watch',
     everyMs: (settings) => 2 * settings.heartbeatIntervalMs,
-    does: 'writes events when the state of a node or an edge changes',
+    does: 'writes events when the state of a node or an edge changes, and samples throughput and lag',
     run: (r) => (schedule, node) =>
-      watchReplication({ node, board: r.view.board, lagExceededMs: r.settings.lagExceededMs }, schedule),
+      watchReplication(
+        {
+          node,
+          board: r.view.board,
+          lagExceededMs: r.settings.lagExceededMs,
+          samplePeriodMs: samplePeriodMs(r.settings.heartbeatIntervalMs),
+        },
+        schedule,
+      ),
   },
   {
     name: 'feed',

@@ -32,7 +32,7 @@ const learnerRequest = z.strictObject({
   allow: wire(addRequest.shape.allow.unwrap().optional(), allowSequences),
 });
 
-const leaderFields = {
+export const leaderFields = {
   leader: z
     .string()
     .nullable()
@@ -42,7 +42,7 @@ const leaderFields = {
 };
 const leader = shows<LeaderView>()(z.object(leaderFields).meta({ id: 'Leader' }));
 const stable = z.object({ index: z.int(), ...leaderFields }).meta({ id: 'Stable' });
-const role = z.enum(['voter', 'learner', 'witness']);
+export const role = z.enum(['voter', 'learner', 'witness']);
 const nodeRole = z
   .object({ name: z.string(), role, index: z.int().describe('A topology with this index has the role.') })
   .meta({ id: 'NodeRole' });

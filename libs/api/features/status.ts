@@ -5,8 +5,6 @@ import { breakerStates } from '#core/cluster/nodes/breaker.ts';
 import { operations } from '../operation.ts';
 import { answer, seesCluster, shortPage, shortPageQuery, shows, time } from '../schemas.ts';
 import { httpOnly } from '../wire.ts';
-import { conflict } from './conflicts.ts';
-import { lag } from './replication.ts';
 
 export const node = z
   .object({
@@ -131,29 +129,6 @@ export const gatewayOperations = operations('operating', {
     needs: seesCluster,
     topology: true,
     answers: text('The metrics.', 'text/plain'),
-  },
-  getOverview: {
-    summary: 'The data of the live page at /.',
-    http: 'GET /v1/overview',
-    client: 'cluster.overview',
-    // Its list of conflicts covers all collections.
-    needs: seesCluster,
-    topology: true,
-    answers: answer(
-      'The state of all nodes.',
-      z
-        .object({
-          at: time,
-          health,
-          nodes: z.array(node),
-          lag,
-          conflicts: z.array(
-            conflict.pick({ id: true, collection: true, key: true, kind: true, foundAt: true }),
-          ),
-          written: z.int(),
-        })
-        .meta({ id: 'Overview' }),
-    ),
   },
   getDocument: {
     summary: 'This OpenAPI document.',

@@ -226,7 +226,7 @@ export class Callers implements Disposable {
   #status(): Request {
     const name = this.#collection();
     const paths = `/readyz /metrics /v1/overview /v1/cluster/health /v1/cluster/nodes /v1/cluster/leader
-      /v1/cluster/topology /v1/cluster/history /v1/cluster/stable?timeoutMs=${this.#timeoutMs()}
+      /v1/cluster/traffic /v1/cluster/topology /v1/cluster/history /v1/cluster/stable?timeoutMs=${this.#timeoutMs()}
       /v1/cluster/shards/${name} /v1/cluster/shards/${name}/of/key1 /v1/cluster/hot-shards
       /v1/cluster/writers/leased /v1/cluster/rebalance/mode /v1/replication/lag /v1/replication/replicas
       /v1/replication/throttle /v1/conflicts /v1/conflicts/count /v1/dead-letters /v1/jobs /v1/leases

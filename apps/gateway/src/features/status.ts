@@ -1,13 +1,11 @@
 /** Reports the state of nodes and edges, and of the gateway itself. */
-import { Controller, Inject, Injectable, Module, Req, Res } from '@nestjs/common';
-import type { FastifyReply, FastifyRequest } from 'fastify';
+import { Controller, Inject, Injectable, Module, Res } from '@nestjs/common';
+import type { FastifyReply } from 'fastify';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { openApiDocument } from '#api/generate/openapi.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { ShardPlacement } from '#core/cluster/topology/shard-placement.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
-import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
-import { conflictQuery } from '#core/data/conflicts/query.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import type { Health } from '#core/health/problems/problem.ts';
 import { StatusBoard, type NodeView } from '#core/health/status.pg.ts';
@@ -17,7 +15,6 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { provide, settingsToken } from '../core.module.ts';
-import { identityOf } from '../http/call.ts';
 import { GatewayMetrics } from '../metrics.ts';
 import { Route, Serves } from '../serving/decorators.ts';
 
@@ -78,7 +75,6 @@ class StatusController {
     @Inject(StatusViews) private readonly status: StatusViews,
     @Inject(StatusBoard) private readonly board: StatusBoard,
     @Inject(GatewayMetrics) private readonly metrics: GatewayMetrics,
-    @Inject(ConflictStore) private readonly conflicts: ConflictStore,
   ) {}
 
   @Serves(api.listNodes)
@@ -109,28 +105,6 @@ class StatusController {
     return this.metrics.text();
   }
 
-  @Route(api.getOverview)
-  async overview(@Req() request: FastifyRequest): Promise<Result<'getOverview'>> {
-    const { rights } = identityOf(request);
-    const [nodes, lag, health, conflicts] = await Promise.all([
-      this.status.nodes(),
-      this.status.lag(),
-      this.status.health(),
-      this.conflicts.list(conflictQuery({ state: 'open', limit: 10 }), deadlineIn(defaultTimeoutMs)),
-    ]);
-    return {
-      at: new Date().toISOString(),
-      health,
-      nodes,
-      lag,
-      // Only conflicts of rows that the caller may read, because the list shows their keys.
-      conflicts: conflicts.items.flatMap(({ id, collection, key, kind, foundAt }) =>
-        rights.seesKeysOf(collection) ? [{ id, collection, key, kind, foundAt }] : [],
-      ),
-      written: this.metrics.written,
-    };
-  }
-
   @Route(api.getDocument)
   document(): object {
     return (this.#document ??= openApiDocument());
@@ -143,6 +117,6 @@ class StatusController {
     StatusViews,
     provide(StatusBoard, [Nodes, settingsToken], (nodes, settings) => new StatusBoard(nodes, settings)),
   ],
-  exports: [StatusViews],
+  exports: [StatusViews, StatusBoard],
 })
 export class StatusModule {}

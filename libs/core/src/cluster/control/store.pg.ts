@@ -49,8 +49,8 @@ const pollBackoff = { firstMs: 4, maxMs: 100, growth: 1.3 };
 const itself = 'pgquorum';
 
 const witnessAdvice =
-  '. Two voters need each other: when both are up again, add a witness (pgquorum nodes add --witness), so that one may ' +
-  'be down';
+  '. Two voters need each other: when both are up again, add a witness (pgquorum nodes add --witness), so that ' +
+  'one may be down';
 
 const askResumeSql = `update pgquorum.raft set resume_asked = pg_postmaster_start_time()
   where server_started <> pg_postmaster_start_time()`;

@@ -8,13 +8,13 @@ import type { ChangedTable } from '../../collections/changed-table.ts';
 import { sentTypes, typeSql, type SentType } from '../../collections/definition.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { toCommonMoment } from '../../platform/common-moment.ts';
-import { PgquorumError } from '../../platform/errors/error.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { connectionProblem, createPool, type Server } from '../../postgres/connect.pg.ts';
 import { ConnectionBudget, detectLostClient } from '../../postgres/connection-budget.pg.ts';
 import { statusConnections } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { quoteName, quoteText } from '../../postgres/identifier.ts';
-import { withSession, type SessionOptions } from '../../postgres/session.pg.ts';
+import { deadlineIn, withSession, type SessionOptions } from '../../postgres/session.pg.ts';
 import { isConnectionError, isStalePlan, hasCondition } from '../../postgres/sqlstate.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
 import { Breaker, type BreakerState } from './breaker.ts';
@@ -475,4 +475,26 @@ export async function onFirst<T>(
     }
   }
   throw new PgquorumError('replicas_unavailable', 'no node could serve the request', { cause: last });
+}
+
+type Asked<T> =
+  { readonly node: Node; readonly answer: T } | { readonly node: Node; readonly failure: unknown };
+
+/** Asks these nodes at once. A node that does not answer delays the result by at most `withinMs`. */
+export function askEach<T>(
+  nodes: readonly Node[],
+  withinMs: number,
+  ask: (client: pg.PoolClient) => Promise<T>,
+): Promise<Asked<T>[]> {
+  return Promise.all(
+    nodes.map(async (node) => {
+      try {
+        return { node, answer: await node.run(deadlineIn(sessionTimeoutMs(node.address, withinMs)), ask) };
+      } catch (failure) {
+        const silent = isPgquorumError(failure) && failure.code === 'timeout';
+        if (!silent && !isNodeFailure(failure)) throw failure;
+        return { node, failure };
+      }
+    }),
+  );
 }

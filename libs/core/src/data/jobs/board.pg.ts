@@ -2,10 +2,9 @@
  * Lists, starts and cancels the jobs of all nodes, for a gateway. A job is a row on one node, its home. While that node
  * is down, nothing is known about the job.
  */
-import type pg from 'pg';
-import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
-import { isNodeFailure, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import { askEach, onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import {
   checkJobId,
@@ -17,13 +16,9 @@ import {
   type JobView,
 } from '../../jobs/job.ts';
 import { cancelJob, listJobs, readJob, startJob } from '../../jobs/job-store.pg.ts';
-import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 
 const startWithinMs = 10_000;
 const answerWithinMs = 3000;
-
-type Asked<T> =
-  { readonly node: Node; readonly answer: T } | { readonly node: Node; readonly failure: unknown };
 
 export interface JobList {
   readonly items: JobView[];
@@ -53,7 +48,7 @@ export class JobBoard {
 
   /** Nodes with a fresh heartbeat. The replicator of a node writes the heartbeat, and also runs the node's jobs. */
   async #served(): Promise<ReadonlySet<Node>> {
-    const asked = await this.#ask(this.#nodes.live, async (client) => {
+    const asked = await askEach(this.#nodes.live, answerWithinMs, async (client) => {
       const { rows } = await client.query<{ fresh: boolean }>(
         `select clock_timestamp() - h.at < $1 * interval '1 millisecond' as fresh from pgquorum.heartbeat h
           join pgquorum.node n on n.number = h.number`,
@@ -65,7 +60,7 @@ export class JobBoard {
   }
 
   async list(query: JobQuery): Promise<JobList> {
-    const asked = await this.#ask(this.#nodes.all, (client) => listJobs(client, query));
+    const asked = await askEach(this.#nodes.all, answerWithinMs, (client) => listJobs(client, query));
     const pages = asked.flatMap((one) =>
       'answer' in one ? [one.answer.map((job) => jobView(job, one.node.name))] : [],
     );
@@ -89,7 +84,7 @@ export class JobBoard {
     act: (client: Parameters<typeof readJob>[0], id: string) => Promise<Job | null>,
   ): Promise<JobView> {
     const id = checkJobId(given);
-    const asked = await this.#ask(this.#nodes.all, (client) => act(client, id));
+    const asked = await askEach(this.#nodes.all, answerWithinMs, (client) => act(client, id));
     for (const one of asked)
       if ('answer' in one && one.answer !== null) return jobView(one.answer, one.node.name);
     const lost = asked.filter((one) => 'failure' in one);
@@ -100,23 +95,5 @@ export class JobBoard {
         { cause: lost[0]!.failure },
       );
     throw new PgquorumError('job_not_found', `job ${id}`);
-  }
-
-  /** Asks all nodes at once. A node that does not answer delays the result only briefly. */
-  async #ask<T>(nodes: readonly Node[], ask: (client: pg.PoolClient) => Promise<T>): Promise<Asked<T>[]> {
-    return Promise.all(
-      nodes.map(async (node) => {
-        try {
-          return {
-            node,
-            answer: await node.run(deadlineIn(sessionTimeoutMs(node.address, answerWithinMs)), ask),
-          };
-        } catch (failure) {
-          const silent = isPgquorumError(failure) && failure.code === 'timeout';
-          if (!silent && !isNodeFailure(failure)) throw failure;
-          return { node, failure };
-        }
-      }),
-    );
   }
 }

@@ -69,5 +69,6 @@ const whyLate = ({ running }: BackupRuns): Explanation =>
       )
     : otherwise(
         `its job on ${running.node} has not ended yet`,
-        advise`${actions.job(running.job)} shows its progress, or why it waits; wait for it, or choose a longer interval`,
+        advise`${actions.job(running.job)} shows its progress, or why it waits; wait for it, or choose a
+          longer interval`,
       );

@@ -104,7 +104,8 @@ const ifGone = (missing: readonly string[], { witnesses }: Pick<Group, 'witnesse
   missing
     .map((name) =>
       witnesses.includes(name)
-        ? advise`if witness ${name} is gone for good, remove it with ${actions.removeWitness(name)}, and add another one`
+        ? advise`if witness ${name} is gone for good, remove it with ${actions.removeWitness(name)}, and add
+            another one`
         : ifLost(name),
     )
     .reduce((all, one) => advise`${all}; ${one}`);

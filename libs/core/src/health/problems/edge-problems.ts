@@ -86,7 +86,8 @@ function lagging(ends: Ends): OfEdge {
   const { edge, from, to } = ends;
   const slow = otherwise(
     `node ${to.name} applies changes more slowly than they are written, or they do not arrive`,
-    advise`check the disk and processor of node ${to.name}, the network, and the limit that ${actions.throttle()} shows`,
+    advise`check the disk and processor of node ${to.name}, the network, and the limit that
+      ${actions.throttle()} shows`,
   );
   return {
     code: 'edge_lagging',

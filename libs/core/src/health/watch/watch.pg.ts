@@ -2,17 +2,20 @@
  * Watches all replicas and edges, and writes an event to one node when a state changes. An event stream reads only one
  * node, so each node gets the events about all nodes. A lock makes sure that only one process does this for a node. But
  * the lock is not what prevents duplicate events: the transaction that writes an event compares the state with the last
- * reported one.
+ * reported one. The same readings make the samples of throughput and lag.
  */
 import type pg from 'pg';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
+import { msSql } from '../../postgres/time.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { replicaStatuses } from '../status/replica-status.ts';
-import type { StatusBoard } from '../status.pg.ts';
+import type { ClusterStatus, StatusBoard } from '../status.pg.ts';
+import { storeSample } from '../traffic/samples.pg.ts';
+import { Sampler } from '../traffic/samples.ts';
 import { eventOf, keyOf, observe, debounced, type Observation, type Transition } from './watch.ts';
 
 export interface WatchOptions {
@@ -20,6 +23,7 @@ export interface WatchOptions {
   readonly node: ClusterNode;
   readonly board: StatusBoard;
   readonly lagExceededMs: number;
+  readonly samplePeriodMs: number;
 }
 
 /** Runs until the signal aborts or the node is lost. */
@@ -29,35 +33,59 @@ export async function watchReplication(options: WatchOptions, schedule: Schedule
   await NodeLock.hold(address, 'watch', schedule, (lock) =>
     withConnection(address, connection, (client) => {
       const seen = new Map<string, string>();
+      const sampler = new Sampler(options.node.name, options.samplePeriodMs);
       return every(schedule, async () => {
         await lock.check();
-        await poll(client, options, seen);
+        const status = await options.board.read();
+        const emitted = await readEmitted(client);
+        await sample(client, sampler, { status, emitted, node: options.node.name });
+        await poll(client, { status, emitted, seen, lagExceededMs: options.lagExceededMs });
       });
     }),
   );
 }
 
-async function poll(client: pg.Client, options: WatchOptions, seen: Map<string, string>): Promise<void> {
-  const { reports, edges, readAtMs } = await options.board.read();
+/** The states that were reported last, and for how long they have lasted, by keyOf. */
+type Emitted = ReadonlyMap<string, { readonly state: string; readonly forMs: number }>;
+
+interface Round {
+  readonly status: ClusterStatus;
+  readonly emitted: Emitted;
+}
+
+async function sample(client: pg.Client, sampler: Sampler, round: Round & { readonly node: string }) {
+  const own = round.status.reports.find(({ name }) => name === round.node);
+  const ended = sampler.add(round.status, (target) => {
+    const edge = round.emitted.get(keyOf({ kind: 'edge', origin: own!.number, target }));
+    return edge?.state === 'down' ? edge.forMs : 0;
+  });
+  if (ended !== null && own?.facts?.unwritable === null) await storeSample(client, ended);
+}
+
+async function poll(
+  client: pg.Client,
+  round: Round & { readonly seen: Map<string, string>; readonly lagExceededMs: number },
+): Promise<void> {
+  const { reports, edges, readAtMs } = round.status;
   const numbers = new Map(reports.map(({ name, number }) => [name, number]));
-  const emitted = await readEmitted(client);
+  const emitted = new Map([...round.emitted].map(([key, { state }]) => [key, state]));
   const observations = observe({
     replicas: replicaStatuses(reports, edges, readAtMs),
     edges,
     numberOf: (name) => numbers.get(name)!,
-    lagExceededMs: options.lagExceededMs,
+    lagExceededMs: round.lagExceededMs,
     emitted,
   });
-  const changed = debounced(observations, seen, emitted);
+  const changed = debounced(observations, round.seen, emitted);
   if (changed.length > 0) await emit(client, changed);
 }
 
-async function readEmitted(client: pg.Client): Promise<Map<string, string>> {
-  const { rows } = await client.query<Omit<Observation, 'facts'>>({
+async function readEmitted(client: pg.Client): Promise<Emitted> {
+  const { rows } = await client.query<Omit<Observation, 'facts'> & { forMs: number }>({
     name: 'emitted',
-    text: 'select kind, origin, target, state from pgquorum.watched',
+    text: `select kind, origin, target, state, ${msSql('clock_timestamp() - since')} as "forMs" from pgquorum.watched`,
   });
-  return new Map(rows.map((row) => [keyOf(row), row.state]));
+  return new Map(rows.map((row) => [keyOf(row), row]));
 }
 
 async function emit(client: pg.Client, observations: readonly Observation[]): Promise<void> {

@@ -1,0 +1,76 @@
+/** The cluster at a glance. The number of statements depends on neither the collections nor the callers. */
+import { Controller, Inject, Module } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { rangeMsDefault } from '#api/features/overview.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { nodeNamed } from '#core/cluster/topology/topology.ts';
+import { ControlBoard } from '#core/health/decisions/board.pg.ts';
+import { leaderView, reportOf } from '#core/health/decisions/views.ts';
+import { StatusBoard } from '#core/health/status.pg.ts';
+import { Flows, writesPerSecond } from '#core/health/traffic/rates.ts';
+import { readTraffic } from '#core/health/traffic/samples.pg.ts';
+import { samplePeriodMs } from '#core/health/traffic/samples.ts';
+import type { Settings } from '#core/platform/config/settings.ts';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { settingsToken } from '../core.module.ts';
+import { Serves } from '../serving/decorators.ts';
+import { ControlModule } from './control.ts';
+import { StatusModule } from './status.ts';
+
+const noFigures = { shards: null, openConflicts: null, deadLetters: null, writesPerSecond: null };
+
+@Controller()
+class OverviewController {
+  readonly #flows = new Flows();
+
+  constructor(
+    @Inject(settingsToken) private readonly settings: Settings,
+    @Inject(Nodes) private readonly nodes: Nodes,
+    @Inject(StatusBoard) private readonly board: StatusBoard,
+    @Inject(ControlBoard) private readonly control: ControlBoard,
+  ) {}
+
+  @Serves(api.getOverview)
+  async overview(): Promise<Result<'getOverview'>> {
+    const [status, health, control] = await Promise.all([
+      this.board.read(),
+      this.board.health(),
+      // The overview is needed most when no node answers.
+      this.control.read().catch((cause: unknown) => {
+        if (isPgquorumError(cause) && cause.code === 'replicas_unavailable') return null;
+        throw cause;
+      }),
+    ]);
+    const nodes = this.board.nodeViews(status).map((view, at) => ({
+      name: view.id,
+      zone: view.zone,
+      role: nodeNamed(this.nodes.topology, view.id)?.role ?? 'voter',
+      status: view.status,
+      shards: view.shards,
+      openConflicts: view.openConflicts,
+      deadLetters: view.deadLetters,
+      writesPerSecond: writesPerSecond(status.reports[at]!.facts),
+    }));
+    const witnesses = this.nodes.witnesses.map(({ name, zone, role, member }) => {
+      const report = control === null ? undefined : reportOf(control, member);
+      const state = report === undefined ? 'down' : report.isRunning ? 'alive' : 'suspect';
+      return { name, zone, role, status: state, ...noFigures } as const;
+    });
+    return {
+      at: new Date(status.readAtMs).toISOString(),
+      health,
+      ...(control === null ? { leader: null, term: 0, since: null } : leaderView(control)),
+      collections: control && [...control.topology.collections.values()].filter(({ live }) => live).length,
+      nodes: [...nodes, ...witnesses],
+      edges: this.#flows.of(status),
+    };
+  }
+
+  @Serves(api.getTraffic)
+  traffic({ rangeMs = rangeMsDefault }: Input<'getTraffic'>): Promise<Result<'getTraffic'>> {
+    return readTraffic(this.nodes, rangeMs, samplePeriodMs(this.settings.heartbeatIntervalMs));
+  }
+}
+
+@Module({ imports: [StatusModule, ControlModule], controllers: [OverviewController] })
+export class OverviewModule {}

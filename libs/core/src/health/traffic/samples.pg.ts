@@ -1,0 +1,95 @@
+/** Stores the samples of samples.ts on one node, and reads those of all nodes as series for a chart. */
+import type pg from 'pg';
+import { askEach } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { samplesKeptMs, type Sample } from './samples.ts';
+
+const pointsMax = 360;
+const answerWithinMs = 5000;
+
+/** Samples in the future exist if a clock was set back. A period may have been sampled by the replicator before. */
+const storeSql = `with forgotten as (
+    delete from pgquorum.sample where at_ms < $1::bigint - ${samplesKeptMs} or at_ms > $1::bigint + 3600000
+  )
+  insert into pgquorum.sample (at_ms, origins, targets, figures) values ($1, $2, $3, $4) on conflict do nothing`;
+
+export async function storeSample(client: pg.Client, { atMs, figures }: Sample): Promise<void> {
+  const columns = (['origin', 'target', 'value'] as const).map((name) => figures.map((one) => one[name]));
+  await client.query({ name: 'sample', text: storeSql, values: [atMs, ...columns] });
+}
+
+/** One value for each step. Null where nothing was measured. */
+type Series = (number | null)[];
+
+export interface Traffic {
+  /** The start of the first step. */
+  readonly from: string;
+  readonly stepMs: number;
+  readonly steps: number;
+  readonly nodes: readonly { readonly name: string; readonly writesPerSecond: Readonly<Series> }[];
+  readonly edges: readonly { readonly from: string; readonly to: string; readonly lagMs: Readonly<Series> }[];
+  /** The nodes whose samples could not be read. */
+  readonly unreachable: readonly string[];
+}
+
+interface StoredSeries {
+  readonly from: string;
+  readonly to: string;
+  /** Step, value, and the number of samples behind it. */
+  readonly points: readonly (readonly [number, number, number])[];
+}
+
+/** $1 the start, $2 the length of a step, $3 the end. A node keeps its name when it takes a new number. */
+const readSql = `select o.name as "from", t.name as "to", json_agg(json_build_array(p.step, p.value, p.samples)) as points
+  from (
+    select (s.at_ms - $1::bigint) / $2::bigint as step, f.origin, f.target, count(*) as samples,
+      round((case when f.origin = f.target then avg(f.value) else max(f.value) end)::numeric, 2) as value
+    from pgquorum.sample s, unnest(s.origins, s.targets, s.figures) f(origin, target, value)
+    where s.at_ms >= $1::bigint and s.at_ms < $3::bigint group by 1, 2, 3
+  ) p join pgquorum.member o on o.number = p.origin join pgquorum.member t on t.number = p.target
+  group by o.name, t.name`;
+
+/** The steps begin at multiples of their length, so all gateways have the same ones. One statement for each node. */
+export async function readTraffic(nodes: Nodes, rangeMs: number, periodMs: number): Promise<Traffic> {
+  const stepMs = Math.ceil(rangeMs / pointsMax / periodMs) * periodMs;
+  const steps = Math.ceil(rangeMs / stepMs);
+  // The present period has no sample yet.
+  const endMs = (Math.floor((Date.now() - periodMs) / stepMs) + 1) * stepMs;
+  const fromMs = endMs - steps * stepMs;
+  const read = async (client: pg.PoolClient) =>
+    (await client.query<StoredSeries>(readSql, [fromMs, stepMs, endMs])).rows;
+  const answers = (await askEach(nodes.live, answerWithinMs, read)).filter((one) => 'answer' in one);
+  if (answers.length === 0)
+    throw new PgquorumError('replicas_unavailable', 'no node could be asked for its samples');
+  const all = answers.flatMap(({ answer }) => answer);
+  const series = [...Map.groupBy(all, ({ from, to }) => `${from} ${to}`)]
+    .toSorted(([a], [b]) => a.localeCompare(b, 'en', { numeric: true }))
+    .map(([, stored]) => ({ from: stored[0]!.from, to: stored[0]!.to, values: merged(stored, steps) }));
+  return {
+    from: new Date(fromMs).toISOString(),
+    stepMs,
+    steps,
+    nodes: series.flatMap(({ from, to, values }) =>
+      from === to ? { name: from, writesPerSecond: values } : [],
+    ),
+    edges: series.flatMap(({ from, to, values }) => (from === to ? [] : { from, to, lagMs: values })),
+    unreachable: nodes.all.flatMap((node) => (answers.some((one) => one.node === node) ? [] : node.name)),
+  };
+}
+
+/**
+ * Of lags, the greatest one that any node has seen counts. Of writes, the figure with the most samples counts, and of
+ * these the first one: nodes read at different moments, so they may count a burst in different steps.
+ */
+function merged(stored: readonly StoredSeries[], steps: number): Series {
+  const values: Series = Array.from({ length: steps }, () => null);
+  const ranks: number[] = [];
+  for (const { from, to, points } of stored) {
+    for (const [step, value, samples] of points) {
+      const rank = from === to ? samples : value;
+      if (rank > (ranks[step] ?? -1)) [values[step], ranks[step]] = [value, rank];
+    }
+  }
+  return values;
+}

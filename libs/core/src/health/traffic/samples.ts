@@ -1,0 +1,110 @@
+/**
+ * Makes the samples of throughput and lag that the nodes keep. A replicator reads the status of all nodes anyway
+ * (watch.pg.ts), and sums these readings up for each period. So each node has the figures of the whole cluster, and the
+ * past of a node can be seen while that node is down. Pure.
+ */
+import type { Edge, NodeReport } from '../status/status.ts';
+
+export const samplesKeptMs = 24 * 3_600_000;
+
+/** Ten heartbeats, so that a sample has five readings. */
+export const samplePeriodMs = (heartbeatIntervalMs: number): number =>
+  Math.max(1000, 10 * heartbeatIntervalMs);
+
+/** The greatest lag of an edge in ms. If `origin` and `target` are the same node, its writes per second. */
+export interface Figure {
+  readonly origin: number;
+  readonly target: number;
+  readonly value: number;
+}
+
+/** Has no figure for what was not measured. */
+export interface Sample {
+  /** The start of its period. */
+  readonly atMs: number;
+  readonly figures: readonly Figure[];
+}
+
+export interface Reading {
+  readonly reports: readonly NodeReport[];
+  readonly edges: readonly Edge[];
+  readonly readAtMs: number;
+}
+
+/** For how long this node has reported the edge to a target as down. 0 if it has not. */
+export type DownFor = (target: number) => number;
+
+export class Sampler {
+  readonly #node: string;
+  readonly #periodMs: number;
+  #before: Reading | null = null;
+  /** By target: the time up to which it had the changes of this node, when it last answered. */
+  readonly #reachedMs = new Map<string, number>();
+  readonly #lags = new Map<string, Figure>();
+  readonly #writes = new Map<number, { count: number; ms: number }>();
+
+  /** `node` keeps the samples. */
+  constructor(node: string, periodMs: number) {
+    this.#node = node;
+    this.#periodMs = periodMs;
+  }
+
+  /** Returns the sample of the period before, if this reading is the first one of a period. */
+  add(reading: Reading, downFor: DownFor): Sample | null {
+    const before = this.#before;
+    this.#before = reading;
+    const atMs = this.#periodOf(before ?? reading);
+    const sample = atMs === this.#periodOf(reading) ? null : { atMs, figures: this.#takeFigures() };
+    this.#addLags(reading, downFor);
+    // The writes of a longer pause belong to periods that have no sample.
+    if (before !== null && reading.readAtMs - before.readAtMs <= this.#periodMs)
+      this.#addWrites(before, reading);
+    return sample;
+  }
+
+  #periodOf({ readAtMs }: Reading): number {
+    return readAtMs - (readAtMs % this.#periodMs);
+  }
+
+  #takeFigures(): Figure[] {
+    const writes = [...this.#writes].map(([node, { count, ms }]) => ({
+      origin: node,
+      target: node,
+      value: (1000 * count) / ms,
+    }));
+    const figures = [...writes, ...this.#lags.values()];
+    this.#writes.clear();
+    this.#lags.clear();
+    return figures;
+  }
+
+  /** Each write of a row draws a dot, also a write by SQL. A node that was restored takes a new number. */
+  #addWrites(before: Reading, { reports }: Reading): void {
+    for (const { number, facts } of reports) {
+      const was = before.reports.find((report) => report.number === number)?.facts;
+      if (facts === null || was == null || facts.dot < was.dot || facts.nowMs <= was.nowMs) continue;
+      const { count, ms } = this.#writes.get(number) ?? { count: 0, ms: 0 };
+      this.#writes.set(number, { count: count + facts.dot - was.dot, ms: ms + facts.nowMs - was.nowMs });
+    }
+  }
+
+  #addLags({ reports, edges, readAtMs }: Reading, downFor: DownFor): void {
+    const byName = new Map(reports.map((report) => [report.name, report]));
+    for (const edge of edges) {
+      const [from, to] = [byName.get(edge.from)!, byName.get(edge.to)!];
+      const isOwn = from.name === this.#node;
+      if (isOwn && edge.ms !== null) this.#reachedMs.set(to.name, readAtMs - edge.ms);
+      // A target that does not answer gets nothing. Only the origin can tell: others may be cut off themselves.
+      const ms = isOwn && to.facts === null ? this.#awayMs(to, readAtMs, downFor) : edge.ms;
+      if (from.facts === null || ms === null) continue;
+      const key = `${from.number} ${to.number}`;
+      const value = Math.max(ms, this.#lags.get(key)?.value ?? 0);
+      this.#lags.set(key, { origin: from.number, target: to.number, value });
+    }
+  }
+
+  #awayMs({ name, number }: NodeReport, nowMs: number, downFor: DownFor): number {
+    if (!this.#reachedMs.has(name)) this.#reachedMs.set(name, nowMs - downFor(number));
+    return Math.max(0, nowMs - this.#reachedMs.get(name)!);
+  }
+}
