@@ -202,11 +202,14 @@ create table pgquorum.gateway_request (
   request uuid not null,
   body_hash text collate "C" not null,
   at timestamptz not null default clock_timestamp(),
+  plan jsonb,
   constraint gateway_request_pkey primary key (request)
 );
 create index gateway_request_at on pgquorum.gateway_request (at);
 comment on table pgquorum.gateway_request is
   'Idempotency keys that this node has seen, with the hash of the body: the same key with another body is refused.';
+comment on column pgquorum.gateway_request.plan is
+  'For a delete or patch by filter: the keys that it has found, or its job. A repeat uses the same.';
 
 -- In SQL, so that the row is locked while the patch is merged: of two patches at once neither is lost.
 create function pgquorum.merge_patch(target jsonb, patch jsonb) returns jsonb

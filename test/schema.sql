@@ -3303,7 +3303,8 @@ COMMENT ON TABLE pgquorum.gap IS 'Collections of which this node did not publish
 CREATE TABLE pgquorum.gateway_request (
     request uuid NOT NULL,
     body_hash text NOT NULL COLLATE pg_catalog."C",
-    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    plan jsonb
 );
 
 --
@@ -3311,6 +3312,12 @@ CREATE TABLE pgquorum.gateway_request (
 --
 
 COMMENT ON TABLE pgquorum.gateway_request IS 'Idempotency keys that this node has seen, with the hash of the body: the same key with another body is refused.';
+
+--
+-- Name: COLUMN gateway_request.plan; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.gateway_request.plan IS 'For a delete or patch by filter: the keys that it has found, or its job. A repeat uses the same.';
 
 --
 -- Name: heartbeat; Type: TABLE; Schema: pgquorum; Owner: -

@@ -10,10 +10,11 @@ test('a collection in the path of a route is what its rights look at', () => {
   }
 });
 
-test('what changes something and is neither a write of vectors nor a renewal is audited', () => {
+test('what changes something and is neither a write of vectors by id nor a renewal is audited', () => {
   for (const { id, method, tag, audit, needs, rpc } of allOperations) {
     const reads =
-      method === 'get' || /^(vectors|search)$/.test(tag) || /^(importVectors|renewLease)$/.test(id);
+      method === 'get' ||
+ (/^(vectors|search)$/.test(tag) && !/^(delete|patch)Vectors$/.test(id)) || /^(importVectors|renewLease)$/.test(id);
     expect([id, audit !== undefined]).toEqual([id, !reads]);
     if (needs === 'no key') expect(rpc).toBeUndefined();
   }

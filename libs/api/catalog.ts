@@ -12,6 +12,7 @@ import { leaseOperations } from './features/leases.ts';
 import { lineOperations } from './features/lines.ts';
 import { overviewOperations } from './features/overview.ts';
 import { replicationOperations } from './features/replication.ts';
+import { rowOperations } from './features/rows.ts';
 import { shardOperations } from './features/shards.ts';
 import { gatewayOperations, statusOperations } from './features/status.ts';
 import { streamOperations } from './features/streams.ts';
@@ -21,6 +22,7 @@ import type { InputOf, Operation, ResultOf } from './operation.ts';
 export const api = {
   ...collectionOperations,
   ...vectorOperations,
+  ...rowOperations,
   ...searchOperations,
   ...lineOperations,
   ...conflictOperations,

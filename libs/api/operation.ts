@@ -47,7 +47,10 @@ export interface Declaration {
   /** The call is about nodes by name, so it also needs `topology:read`. */
   readonly topology?: true;
   /** This is an administrative call. The audit log shows it under this action, with these fields of the request. */
-  readonly audit?: { readonly action: string; readonly fields: readonly string[] };
+  readonly audit?: {
+ readonly action: string; readonly fields: readonly string[];
+ /** Only calls that have one of these fields are logged. */
+ readonly onlyWith?: readonly string[] };
   /**
    * The call lasts as long as the caller wants. It takes no slot of the running requests, so its method must limit it.
    */

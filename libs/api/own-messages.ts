@@ -1,5 +1,6 @@
 /** Converts the messages that are written by hand for the hot paths, and that other operations use too. */
 import { fenceText } from '#core/cluster/topology/lease-names.ts';
+import type { EmbeddingView } from '#core/data/writes/embedding.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
 
@@ -27,6 +28,13 @@ export function readEmbedding(message: EmbeddingMessage | null | undefined): unk
   }
   return bits ?? f32le ?? Float32Array.from(values);
 }
+
+export const showEmbedding = (embedding: EmbeddingView): EmbeddingMessage => {
+  if (typeof embedding === 'string') return { bits: embedding };
+  if ('indices' in embedding) return { sparse: embedding };
+  const floats = Float32Array.from(embedding);
+  return { f32le: Buffer.from(floats.buffer, floats.byteOffset, floats.byteLength) };
+};
 
 export interface FenceMessage {
   readonly resource?: string;

@@ -146,6 +146,8 @@ const failuresMax = 6;
 export interface ExportRequest {
   readonly path: string;
   readonly include: string | undefined;
+  /** As JSON. */
+  readonly filter: string | undefined;
   readonly after: string | undefined;
   readonly token: string | undefined;
   readonly float32: boolean;
@@ -158,14 +160,14 @@ type ExportLine =
 /** Ends after the last row. Throws errors that would occur again after a retry. */
 export async function* exportRows(
   transport: Transport,
-  { path, include, token, float32, signal, ...request }: ExportRequest,
+  { path, include, filter, token, float32, signal, ...request }: ExportRequest,
 ): AsyncGenerator<ExportedVector, void> {
   let { after } = request;
   for (let failures = 0; ; failures += 1) {
     const end = new AbortController();
     const either = signal === undefined ? end.signal : AbortSignal.any([signal, end.signal]);
     try {
-      const query = { after, include, token, embedding: float32 ? 'base64' : undefined };
+      const query = { after, include, filter, token, embedding: float32 ? 'base64' : undefined };
       const response = await transport.open({ method: 'GET', path, query, repeatable: true }, either);
       for await (const line of linesOf(response.body!)) {
         const row = JSON.parse(line) as ExportLine;

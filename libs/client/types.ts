@@ -263,6 +263,14 @@ export interface FailedItem {
   readonly error: Problem;
 }
 
+export interface ChangedRows {
+  /** The number of rows that were deleted or patched. */
+  readonly count: number;
+  readonly consistency: Consistency;
+  /** A read or search with this token sees the write. Null if a node does not report its position. */
+  readonly token: string | null;
+}
+
 export interface ReadQuery {
   readonly consistency?: Consistency;
   /** How long the gateway tries before it fails with timeout. */
@@ -324,6 +332,50 @@ export interface WrittenVector {
   readonly consistency: Consistency;
   /** A read or search with this token sees the write. Null if a node does not report its position. */
   readonly token: string | null;
+}
+
+export interface ListRequest {
+  readonly filter?: Readonly<Record<string, unknown>> | null;
+  readonly limit?: number;
+  /** The `nextCursor` of the previous page. */
+  readonly cursor?: string;
+  /** Default: the metadata. */
+  readonly include?: readonly ('embedding' | 'metadata' | 'version' | 'crdt')[];
+  /** The token from the answer to a write. The answer then includes that write. */
+  readonly token?: string;
+}
+
+export interface VectorPage {
+  readonly items: readonly ListedVector[];
+  readonly nextCursor?: string;
+}
+
+export interface ListedVector {
+  readonly id: string;
+  readonly embedding?: Embedding | null;
+  readonly metadata?: unknown;
+  readonly crdt?: unknown;
+  /** With the embedding, if the collection lists models. */
+  readonly model?: string | null;
+  readonly version?: Version | null;
+}
+
+export interface CountRequest {
+  readonly filter?: Readonly<Record<string, unknown>> | null;
+  /** The token from the answer to a write. The answer then includes that write. */
+  readonly token?: string;
+}
+
+export interface VectorCount {
+  readonly count: number;
+}
+
+export interface PatchWhereRequest {
+  readonly filter?: Readonly<Record<string, unknown>> | null;
+  /** Allows a filter that is missing or empty, and so means all rows. */
+  readonly all?: boolean;
+  /** A JSON merge patch. */
+  readonly metadata: Metadata;
 }
 
 /** Searches near an embedding, or near the vector with this id. Send exactly one of them. */

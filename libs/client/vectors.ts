@@ -8,7 +8,9 @@ import type {
   AttachPreview,
   AttachRequest,
   ChangedCollection,
+  ChangedRows,
   CollectionChange,
+  CountRequest,
   DetachRequest,
   ExportedVector,
   FailedItem,
@@ -16,6 +18,9 @@ import type {
   ImportItem,
   ImportReport,
   LeaseInfo,
+  ListedVector,
+  ListRequest,
+  PatchWhereRequest,
   ReadQuery,
   SearchAnswer,
   SearchBatchAnswer,
@@ -23,7 +28,9 @@ import type {
   StartedJob,
   StoredVector,
   StoredVectors,
+  VectorCount,
   VectorItem,
+  VectorPage,
   VectorPatch,
   WriteAnswer,
   WriteQuery,
@@ -51,7 +58,10 @@ export interface ImportOptions extends WriteOptions {
   /** Skips this number of items. To continue an interrupted import, pass the `line` of its last report. */
   readonly from?: number;
 }
-export interface ExportOptions {
+/** The rows that pass `filter`. A filter that is missing or empty needs `all: true`. */
+export type ChosenRows = Omit<PatchWhereRequest, 'metadata'>;
+
+export interface ExportOptions extends Pick<ListRequest, 'filter'> {
   /** Starts after the vector with this id. */
   readonly after?: string;
   readonly include?: readonly ('version' | 'crdt')[];
@@ -145,6 +155,43 @@ export class Vectors extends Calls {
     return this.#write(requestTo(routes.deleteVectors, { collection }, { body: { ids } }), options);
   }
 
+  /** Deletes the rows that pass a filter. If they are many, the answer is a job: see `jobs.wait`. */
+  deleteWhere(collection: string, { filter, all }: ChosenRows, options?: WriteOptions): Promise<ChangedRows | StartedJob> {
+    return this.#write(requestTo(routes.deleteVectors, { collection }, { body: { filter, all } }), options);
+  }
+
+  /** Merges `metadata` into the rows that pass a filter. If they are many, the answer is a job: see `jobs.wait`. */
+  patchWhere(collection: string, body: PatchWhereRequest, options?: WriteOptions): Promise<ChangedRows | StartedJob> {
+    return this.#write(requestTo(routes.patchVectors, { collection }, { body }), options);
+  }
+
+  /** One page of the rows that pass a filter, in key order. Only a page without `nextCursor` is the last one. */
+  async list(collection: string, body: ListRequest = {}, options?: SearchOptions): Promise<VectorPage> {
+    const page = await this.transport.json<VectorPage>(
+      requestTo(routes.listVectors, { collection }, { body, query: { timeoutMs: options?.timeoutMs } }),
+      options,
+    );
+    return { ...page, items: page.items.map((item) => this.#shown(item)) };
+  }
+
+  /** The rows of all pages of `list`. `limit` is the size of a page, and the options apply to each page. */
+  async *all(collection: string, request: ListRequest = {}, options?: SearchOptions): AsyncGenerator<ListedVector, void> {
+    let { cursor } = request;
+    do {
+      const page = await this.list(collection, { ...request, cursor }, options);
+      yield* page.items;
+      cursor = page.nextCursor;
+    } while (cursor !== undefined);
+  }
+
+  /** The exact number of rows that pass a filter. */
+  count(collection: string, body: CountRequest = {}, options?: SearchOptions): Promise<VectorCount> {
+    return this.transport.json(
+      requestTo(routes.countVectors, { collection }, { body, query: { timeoutMs: options?.timeoutMs } }),
+      options,
+    );
+  }
+
   async get(collection: string, id: string, options?: GetOptions): Promise<StoredVector> {
     return this.#shown(
       await this.transport.json<StoredVector>(
@@ -223,16 +270,17 @@ export class Vectors extends Calls {
     );
   }
 
-  /** All vectors of a collection, each once. If the connection breaks, the export continues automatically. */
+  /** All vectors that pass the filter, each once. If the connection breaks, the export continues automatically. */
   export(
     collection: string,
-    { after, include, token, signal }: ExportOptions = {},
+    { after, include, filter, token, signal }: ExportOptions = {},
   ): AsyncGenerator<ExportedVector, void> {
     const { path } = requestTo(routes.exportVectors, { collection });
     return exportRows(this.transport, {
       path,
       after,
       include: include?.join(','),
+      filter: filter == null ? undefined : JSON.stringify(filter),
       token,
       signal,
       float32: this.#float32,

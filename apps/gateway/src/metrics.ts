@@ -72,8 +72,8 @@ export class GatewayMetrics {
     this.#secondReads.inc({ node: late, outcome });
   }
 
-  countWrite(collection: string, outcome: string): void {
-    this.#writes.inc({ collection, outcome });
+  countWrite(collection: string, outcome: string, items = 1): void {
+    this.#writes.inc({ collection, outcome }, items);
   }
 
   observeRequest(labels: { route: string; method: string; status: number }, seconds: number): void {

@@ -6,6 +6,7 @@ import { backupWork } from '#core/backup/take/backup-work.pg.ts';
 import { verifyBackupJob } from '#core/backup/verify/verify-job.ts';
 import { verifyBackupWork } from '#core/backup/verify/verify-work.pg.ts';
 import { bulkDecisionJob, bulkDecisionWork } from '#core/data/conflicts/bulk-decision.pg.ts';
+import { changeRowsWork, deleteRowsJob, patchRowsJob } from '#core/data/rows/change-job.pg.ts';
 import type { JobWorks } from '#core/jobs/job.ts';
 import { indexJob, indexWork } from '#core/schema/ddl/index-job.pg.ts';
 import { importIndexJob, importIndexWork } from '#core/schema/ddl/import-index.pg.ts';
@@ -48,6 +49,8 @@ export function jobWorks(r: Replication): JobWorks {
     ...backupJob.runBy(backupWork({ settings, logger })),
     ...verifyBackupJob.runBy(verifyBackupWork({ settings, logger, startNode: throwAwayNodes(settings) })),
     ...ddlJob.runBy(ddlWork),
+    ...deleteRowsJob.runBy(changeRowsWork({ settings, logger })),
+    ...patchRowsJob.runBy(changeRowsWork({ settings, logger })),
     ...importIndexJob.runBy(importIndexWork),
     ...indexJob.runBy(indexWork),
     ...moveJob.runBy(moveWork(shards)),

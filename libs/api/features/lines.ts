@@ -109,7 +109,7 @@ export const lineOperations = operations('streams', {
     answers: { 200: { description: 'One progress line per second.', schema: importReport, type: linesType } },
   },
   exportVectors: {
-    summary: 'All vectors, one per line, in the format that an import accepts.',
+    summary: 'All vectors, or those that pass a filter, one per line, in the format that an import accepts.',
     guide: 'guides/import-export.md#export',
     http: 'GET /v1/collections/{collection}/export',
     rpc: 'Vectors/Export',
@@ -129,6 +129,7 @@ export const lineOperations = operations('streams', {
       after: key
         .optional()
         .describe('Continues after the vector with this id, the last one of an interrupted export.'),
+      filter: z.string().optional().describe('A metadata filter as JSON. Default: all vectors.'),
       embedding: z.enum(['numbers', 'base64']).optional(),
       include: z.string().optional().describe('Comma-separated list of version, crdt.'),
       token: token.optional(),

@@ -9,8 +9,10 @@ import { keyBytesMax } from '#core/data/writes/item.ts';
 import type { ItemResult } from '#core/data/writes/writer.pg.ts';
 import { consistencySchema } from '#core/platform/config/levels.ts';
 import { choice } from '#core/platform/requests/fields.ts';
+import { checkedByCollection } from '../input.ts';
 import { operations } from '../operation.ts';
 import {
+  accepted,
   answer,
   embedding,
   embeddingInput,
@@ -26,7 +28,7 @@ import {
 } from '../schemas.ts';
 
 export const key = z.string().min(1).max(keyBytesMax);
-const timeoutMs = integer(1, 300_000)
+export const timeoutMs = integer(1, 300_000)
   .optional()
   .describe('How long the gateway tries before it fails with timeout.');
 const consistency = consistencySchema.optional();
@@ -188,16 +190,28 @@ export const patchRequest = z
   })
   .meta({ id: 'VectorPatch', minProperties: 1 });
 
+export const filter = checkedByCollection(z.record(z.string(), z.unknown()).nullable().optional());
+export const included = z.array(z.enum(['embedding', 'metadata', 'version', 'crdt']));
+
+/** The fields that choose the rows of a delete or patch by filter. */
+export const chosenRows = {
+  filter,
+  all: z.boolean().optional().describe('Allows a filter that is missing or empty, and so means all rows.'),
+};
+export const changedRows = z
+  .object({ count: z.int().describe('The number of rows that were deleted or patched.'), ...writtenWith })
+  .meta({ id: 'ChangedRows' });
+
 export const searchRequest = z
   .strictObject({
     embedding: embeddingInput.optional(),
     id: key.optional(),
     k: integer(1, kMax).optional(),
-    filter: z.record(z.string(), z.unknown()).nullable().optional(),
+    filter,
     exact: z.boolean().optional(),
     efSearch: integer(1, efSearchMax).optional(),
     probes: integer(1, listsMax).optional(),
-    include: z.array(z.enum(['embedding', 'metadata', 'version', 'crdt'])).optional(),
+    include: included.optional(),
     maxDistance: z.number().optional(),
     text: z
       .string()
@@ -245,7 +259,8 @@ export const vectorOperations = operations('vectors', {
     answers: answer('One result for each item, in the order of the items.', writeAnswer),
   },
   deleteVectors: {
-    summary: 'Deletes vectors by their ids.',
+    summary: 'Deletes vectors by their ids, or all that pass a filter.',
+    guide: 'guides/rows-by-filter.md',
     http: 'POST /v1/collections/{collection}/vectors/delete',
     rpc: 'Vectors/Delete',
     ownMessages: { request: 'DeleteRequest', response: 'WriteResponse' },
@@ -255,8 +270,16 @@ export const vectorOperations = operations('vectors', {
     query: writeQuery,
     params: inCollection,
     headers: writeHeaders,
-    body: idsRequest,
-    answers: answer('One result for each id, in the order of the ids.', writeAnswer),
+    fenced: true,
+    audit: { action: 'vectors.delete-where', fields: ['collection', 'all'], onlyWith: ['filter', 'filterJson', 'all'] },
+    body: idsRequest.partial().extend(chosenRows),
+    answers: {
+      ...answer(
+        'For ids, one result for each, in their order. For a filter, the number of deleted rows.',
+        z.union([writeAnswer, changedRows]),
+      ),
+      ...accepted,
+    },
   },
   getVectors: {
     summary: 'Reads vectors by their ids.',

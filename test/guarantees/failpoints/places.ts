@@ -13,6 +13,7 @@ type Place =
   | 'join'
   | 'leave'
   | 'shards'
+  | 'rows'
   | 'backup'
   | 'restore'
   | 'uninstall';
@@ -55,6 +56,7 @@ const placeOf: Readonly<Record<Failpoint, Place>> = {
   'backfill-agreed': 'attach',
   'backfill-committed': 'attach',
   'restore-committed': 'restore',
+  'rows-changed': 'rows',
   'job-checkpointed': 'attach',
   'job-worked': 'attach',
   'purge-horizon-raised': 'purge',

@@ -28,6 +28,7 @@ export class AuditLog {
 
   write({ operation, principal, requestId, transport, fields, outcome }: AuditedCall): void {
     if (operation.audit === undefined) return;
+    if (operation.audit.onlyWith?.some((name) => fields.some((place) => valueIn(place, name))) === false) return;
     this.#logger.info(
       {
         principal,
@@ -42,14 +43,16 @@ export class AuditLog {
   }
 }
 
+const valueIn = (place: unknown, name: string): unknown =>
+  typeof place === 'object' && place !== null && Object.hasOwn(place, name)
+    ? (place as Record<string, unknown>)[name]
+    : undefined;
+
 function targetOf(names: readonly string[], places: readonly unknown[]): Record<string, unknown> {
   const target: Record<string, unknown> = {};
   for (const name of names)
     for (const place of places) {
-      const value =
-        typeof place === 'object' && place !== null && Object.hasOwn(place, name)
-          ? (place as Record<string, unknown>)[name]
-          : undefined;
+      const value = valueIn(place, name);
       if (!['string', 'number', 'boolean'].includes(typeof value) || Object.hasOwn(target, name)) continue;
       target[name] = typeof value === 'string' ? value.slice(0, shownMax) : value;
     }

@@ -2,22 +2,14 @@
  * Converts the messages about vectors, which are written by hand. In a message as the loader returns it, names
  * are camelCase, 64-bit integers are texts, and absent fields are missing.
  */
-import { readEmbedding, showVersion, type EmbeddingMessage, type FenceMessage } from '#api/own-messages.ts';
+import { readEmbedding, showEmbedding, showVersion, type EmbeddingMessage, type FenceMessage } from '#api/own-messages.ts';
 import { readJson } from '#api/wire.ts';
 import type { Sibling } from '#core/data/conflicts/siblings.ts';
 import type { StoredVector } from '#core/data/reads/stored-vector.ts';
 import type { Receipt } from '#core/data/writes/acknowledgement.ts';
-import type { EmbeddingView } from '#core/data/writes/embedding.ts';
 import { type PgquorumError } from '#core/platform/errors/error.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
 import { problemOf } from '../http/problem.ts';
-
-export const showEmbedding = (embedding: EmbeddingView): EmbeddingMessage => {
-  if (typeof embedding === 'string') return { bits: embedding };
-  if ('indices' in embedding) return { sparse: embedding };
-  const floats = Float32Array.from(embedding);
-  return { f32le: Buffer.from(floats.buffer, floats.byteOffset, floats.byteLength) };
-};
 
 export interface ItemMessage {
   readonly id?: string;

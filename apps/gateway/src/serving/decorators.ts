@@ -130,7 +130,11 @@ function httpAnswer({ toHttp, answers }: Operation, result: unknown, reply: Fast
     return body;
   }
   if (answers[202] === undefined || !isObject(result) || result['job'] === undefined) return result;
-  const job = result['job'] as JobView;
+  return { ...result, ...accept(reply, result['job'] as JobView) };
+}
+
+/** Answers that a job has started. */
+export function accept(reply: FastifyReply, job: JobView): object {
   reply.code(202).header('location', `/v1/jobs/${job.id}`);
-  return { ...result, ...acceptedJob(job) };
+  return acceptedJob(job);
 }

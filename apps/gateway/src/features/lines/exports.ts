@@ -1,9 +1,11 @@
-/** Exports of whole collections. A gateway serves a limited number at once. When it stops, they end with an error. */
+/** Exports of collections. A gateway serves a limited number at once. When it stops, they end with an error. */
 import type { OnModuleDestroy } from '@nestjs/common';
 import type { CollectionRow } from '#core/collections/catalog.pg.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import type { Exporter } from '#core/data/exports/exporter.pg.ts';
-import { parseExportOptions, type ExportedRow, type ExportOptions } from '#core/data/exports/line.ts';
+import { parseExportOptions, type ExportOptions } from '#core/data/exports/line.ts';
+import type { PageRow } from '#core/data/rows/page.pg.ts';
+import { parseRowFilter } from '#core/data/search/statement.ts';
 import { idChecks } from '#core/data/writes/attached.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { checkKey } from '#core/data/writes/item.ts';
@@ -17,7 +19,7 @@ export interface OpenExport {
   readonly collection: CollectionRow;
   readonly options: ExportOptions;
   /** Rejects if rows are missing. */
-  readonly pages: AsyncGenerator<readonly ExportedRow[], void>;
+  readonly pages: AsyncGenerator<readonly PageRow[], void>;
   /** Aborts when the client has disconnected or the gateway stops. */
   readonly signal: AbortSignal;
 }
@@ -39,8 +41,9 @@ export class ExportOperations implements OnModuleDestroy {
       const collection = await this.#directory.get(name, deadlineIn(defaultTimeoutMs, signal));
       if (options.after !== null) idChecks(collection).checkId?.(checkKey(options.after));
       if (options.token !== null) checkTokenOf(options.token, name);
+      const filter = parseRowFilter(collection, options.filter);
       this.#exporter.checkLive(collection);
-      const pages = untilEnd(this.#exporter.pages(collection, { ...options, signal }), signal);
+      const pages = untilEnd(this.#exporter.pages(collection, { ...options, filter, signal }), signal);
       return { collection, options, pages, signal };
     });
   }

@@ -1,9 +1,10 @@
 /** Import and export as streams of messages. For the import, each vector is a line: the bytes of its message. */
 import { Controller, Inject } from '@nestjs/common';
 import { api } from '#api/catalog.ts';
-import { readFence, showVersion } from '#api/own-messages.ts';
+import { readFence, showEmbedding, showVersion } from '#api/own-messages.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
-import { floatBytes, type ExportedRow } from '#core/data/exports/line.ts';
+import { floatBytes } from '#core/data/exports/line.ts';
+import type { PageRow } from '#core/data/rows/page.pg.ts';
 import type { ParseLine } from '#core/data/imports/line.ts';
 import { embeddingOfText } from '#core/data/writes/embedding.ts';
 import { parseItem } from '#core/data/writes/item.ts';
@@ -15,7 +16,6 @@ import { messageType } from '../../grpc/message-types.ts';
 import {
   given,
   readItem,
-  showEmbedding,
   showItemError,
   type ItemMessage,
   type WriteOptionsMessage,
@@ -41,6 +41,7 @@ interface ExportMessage {
   readonly after?: string;
   readonly include?: readonly string[];
   readonly token?: string;
+  readonly filterJson?: string;
 }
 
 @Controller()
@@ -80,12 +81,12 @@ export class LinesGrpcController {
 
   @Rpc(api.exportVectors)
   async *export(
-    { collection = '', after, include, token }: ExportMessage,
+    { collection = '', after, include, token, filterJson: filter }: ExportMessage,
     { caller }: CallContext,
   ): AsyncGenerator<object> {
     const over = new AbortController();
     const nameOf = (number: number) => this.nodes.nameOf(number);
-    const query = given({ after, token, include: include?.join(','), embedding: 'base64' });
+    const query = given({ after, token, filter, include: include?.join(','), embedding: 'base64' });
     try {
       const found = await this.exports.open(collection, query, { ...caller, signal: signalOf(caller, over) });
       for await (const page of found.pages)
@@ -125,8 +126,8 @@ const showReport = ({ error: _, errors = [], token, ...report }: NamedProgress):
   errors: errors.map(({ line, id, error }) => ({ line, id: id ?? '', error: showItemError(error) })),
 });
 
-function* partsOf(page: readonly ExportedRow[]): Generator<readonly ExportedRow[], void> {
-  let rows: ExportedRow[] = [];
+function* partsOf(page: readonly PageRow[]): Generator<readonly PageRow[], void> {
+  let rows: PageRow[] = [];
   let bytes = 0;
   for (const row of page) {
     rows.push(row);
@@ -139,7 +140,7 @@ function* partsOf(page: readonly ExportedRow[]): Generator<readonly ExportedRow[
 }
 
 function showRow(
-  row: ExportedRow,
+  row: PageRow,
   { collection, options }: Pick<OpenExport, 'collection' | 'options'>,
   nameOf: NameOfNode,
 ): object {

@@ -1,8 +1,9 @@
 /** Serves vectors and searches over gRPC. Messages get the form of HTTP, so that both use the same checks. */
 import { Controller, Inject } from '@nestjs/common';
 import { api } from '#api/catalog.ts';
-import { readEmbedding, readFence, showVersion, type EmbeddingMessage } from '#api/own-messages.ts';
-import { readJson } from '#api/wire.ts';
+import { readEmbedding, readFence, showEmbedding, showVersion, type EmbeddingMessage } from '#api/own-messages.ts';
+import { job } from '#api/schemas.ts';
+import { readJson, writeValue } from '#api/wire.ts';
 import type { SearchResult } from '#core/data/search/result.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
@@ -12,7 +13,6 @@ import {
   given,
   readItem,
   receiptOf,
-  showEmbedding,
   showItemError,
   showReceipt,
   showStored,
@@ -49,14 +49,13 @@ export class VectorsGrpcController {
   }
 
   @Rpc(api.deleteVectors)
-  async remove(request: IdsMessage, context: CallContext): Promise<object> {
-    return showWrite(
-      await this.vectors.removeAll(
-        request.collection ?? '',
-        { ids: request.ids ?? [] },
-        writeCall(request, context),
-      ),
-    );
+  async remove(request: DeleteMessage, context: CallContext): Promise<object> {
+    const { collection = '', ids = [], filterJson, all } = request;
+    const chosen = given({ filter: readJson('filter_json', filterJson), all });
+    const body = ids.length === 0 && Object.keys(chosen).length > 0 ? chosen : { ids, ...chosen };
+    const answer = await this.vectors.removeAll(collection, body, writeCall(request, context));
+    if ('results' in answer) return showWrite(answer);
+    return 'job' in answer ? { job: writeValue(answer.job, job) } : { ...answer, token: answer.token ?? '' };
   }
 
   @Rpc(api.getVectors)
@@ -182,6 +181,11 @@ interface IdsMessage {
   readonly include?: readonly string[];
   readonly token?: string;
   readonly options?: WriteOptionsMessage | null;
+}
+
+interface DeleteMessage extends IdsMessage {
+  readonly filterJson?: string;
+  readonly all?: boolean;
 }
 
 interface CrdtOperationMessage {

@@ -8,7 +8,7 @@ import type { ItemResult } from '#core/data/writes/writer.pg.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { bodyOf, patchCall, readCall, writeCall } from '../../http/call.ts';
 import { problemOf } from '../../http/problem.ts';
-import { Route } from '../../serving/decorators.ts';
+import { accept, Route } from '../../serving/decorators.ts';
 import { VectorOperations, type WriteAnswer } from './vectors.ts';
 
 @Controller()
@@ -21,8 +21,13 @@ export class VectorsHttpController {
   }
 
   @Route(api.deleteVectors)
-  async removeAll(@Param('collection') collection: string, @Req() request: FastifyRequest): Promise<object> {
-    return showWrite(await this.vectors.removeAll(collection, bodyOf(request), writeCall(request)));
+  async removeAll(
+    @Param('collection') collection: string,
+    @Req() request: FastifyRequest,
+    @Res({ passthrough: true }) reply: FastifyReply,
+  ): Promise<object> {
+    const answer = await this.vectors.removeAll(collection, bodyOf(request), writeCall(request));
+    return 'results' in answer ? showWrite(answer) : 'job' in answer ? accept(reply, answer.job) : answer;
   }
 
   @Route(api.getVectors)

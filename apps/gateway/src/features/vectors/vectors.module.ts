@@ -2,9 +2,13 @@ import { Module } from '@nestjs/common';
 import { ReadRates } from '#core/shards/plan/load.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { LevelReader } from '#core/data/reads/level-reader.pg.ts';
 import { Reader } from '#core/data/reads/reader.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
+import { ChangeCalls } from '#core/data/rows/change-call.pg.ts';
+import { RowChanger } from '#core/data/rows/changer.pg.ts';
+import { RowScanner } from '#core/data/rows/scanner.pg.ts';
 import { Searcher } from '#core/data/search/searcher.pg.ts';
 import { Patcher } from '#core/data/writes/patcher.pg.ts';
 import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
@@ -15,9 +19,10 @@ import { provide, settingsToken } from '../../core.module.ts';
 import { GatewayMetrics } from '../../metrics.ts';
 import { VectorsGrpcController } from './grpc.controller.ts';
 import { VectorsHttpController } from './http.controller.ts';
+import { RowsController } from './rows.ts';
 import { VectorOperations } from './vectors.ts';
 @Module({
-  controllers: [VectorsHttpController, VectorsGrpcController],
+  controllers: [VectorsHttpController, VectorsGrpcController, RowsController],
   providers: [
     provide(
       Patcher,
@@ -25,14 +30,22 @@ import { VectorOperations } from './vectors.ts';
       (router, replicator, shared) => new Patcher({ router, replicator, shared }),
     ),
     provide(
+      LevelReader,
+      [ReplicaRouter, QuorumReplicator, ReplicaStates],
+      (router, replicator, states) => new LevelReader({ router, replicator, states }),
+    ),
+    provide(
       Reader,
-      [ReplicaRouter, QuorumReplicator, ReplicaStates, GatewayMetrics],
-      (router, replicator, states, metrics) =>
-        new Reader({
-          router,
-          levels: new LevelReader({ router, replicator, states }),
-          onSecondRead: (read) => metrics.countSecondRead(read),
-        }),
+      [ReplicaRouter, LevelReader, GatewayMetrics],
+      (router, levels, metrics) =>
+        new Reader({ router, levels, onSecondRead: (read) => metrics.countSecondRead(read) }),
+    ),
+    provide(RowScanner, [ReplicaRouter], (router) => new RowScanner(router)),
+    provide(
+      ChangeCalls,
+      [ReplicaRouter, QuorumReplicator, JobBoard, RowScanner, Writer, LevelReader],
+      (router, replicator, jobs, scanner, writer, levels) =>
+        new ChangeCalls({ router, replicator, jobs, changer: new RowChanger({ scanner, writer, levels }) }),
     ),
     provide(
       Searcher,
@@ -42,9 +55,9 @@ import { VectorOperations } from './vectors.ts';
     ),
     provide(
       VectorOperations,
-      [settingsToken, CollectionDirectory, Writer, Patcher, Reader, Searcher, GatewayMetrics, ReadRates],
-      (settings, directory, writer, patcher, reader, searcher, metrics, reads) =>
-        new VectorOperations({ settings, directory, writer, patcher, reader, searcher, metrics, reads }),
+      [settingsToken, CollectionDirectory, Writer, Patcher, ChangeCalls, Reader, Searcher, GatewayMetrics, ReadRates],
+      (settings, directory, writer, patcher, changes, reader, searcher, metrics, reads) =>
+        new VectorOperations({ settings, directory, writer, patcher, changes, reader, searcher, metrics, reads }),
     ),
   ],
 })

@@ -5,6 +5,7 @@ import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts
 import { parseIfMatch } from '#core/data/writes/if-match.ts';
 import type { Reader } from '#core/data/reads/reader.pg.ts';
 import type { ReadResult, StoredVector } from '#core/data/reads/stored-vector.ts';
+import { parseChange, type ChangeCalls, type ChangeRequest } from '#core/data/rows/change-call.pg.ts';
 import { attempt, parseSearches } from '#core/data/search/batch.ts';
 import { parseSearch, type SearchRequest } from '#core/data/search/request.ts';
 import type { SearchOutcome, SearchResult } from '#core/data/search/result.ts';
@@ -39,6 +40,9 @@ export interface WriteAnswer {
   readonly token: string | null;
 }
 
+/** The answer to a delete or patch by filter. */
+export type ChangeAnswer = Awaited<ReturnType<ChangeCalls['run']>>;
+
 /** The result for one vector. */
 export type Written = Exclude<ItemResult, { error: unknown }> & Pick<WriteAnswer, 'consistency' | 'token'>;
 
@@ -48,6 +52,7 @@ export class VectorOperations {
   readonly #where: ContextParts;
   readonly #writer: Writer;
   readonly #patcher: Patcher;
+  readonly #changes: ChangeCalls;
   readonly #reader: Reader;
   readonly #searcher: Searcher;
   readonly #metrics: GatewayMetrics;
@@ -58,6 +63,7 @@ export class VectorOperations {
     directory: CollectionDirectory;
     writer: Writer;
     patcher: Patcher;
+    changes: ChangeCalls;
     reader: Reader;
     searcher: Searcher;
     metrics: GatewayMetrics;
@@ -68,6 +74,7 @@ export class VectorOperations {
     this.#where = parts;
     this.#writer = parts.writer;
     this.#patcher = parts.patcher;
+    this.#changes = parts.changes;
     this.#reader = parts.reader;
     this.#searcher = parts.searcher;
     this.#metrics = parts.metrics;
@@ -104,7 +111,22 @@ export class VectorOperations {
     }
   }
 
-  async removeAll(name: string, body: unknown, call: WriteCall): Promise<WriteAnswer> {
+  /** Deletes or patches the rows that pass a filter. */
+  async changeWhere(name: string, request: ChangeRequest, call: WriteCall): Promise<ChangeAnswer> {
+    const verb = request.metadata === undefined ? 'delete' : 'patch';
+    const context = await writeContextOf(this.#where, name, verb, call);
+    const answer = await this.#changes.run(context, parseChange(context.collection, request));
+    if ('count' in answer) this.#metrics.countWrite(name, 'ok', answer.count);
+    return answer;
+  }
+
+  /** Deletes by ids or by a filter. */
+  async removeAll(name: string, body: unknown, call: WriteCall): Promise<WriteAnswer | ChangeAnswer> {
+    if (isObject(body) && ('filter' in body || 'all' in body || !('ids' in body))) {
+      checkFields(body, '', ['ids', 'filter', 'all']);
+      if ('ids' in body) throw invalid('ids: cannot be sent together with filter or all');
+      return this.changeWhere(name, body, call);
+    }
     const ids = this.#batch(body, 'ids');
     const context = await writeContextOf(this.#where, name, 'delete', call);
     return this.#answer(

@@ -3,8 +3,10 @@
  * is complete. Pure.
  */
 import type { CollectionDefinition } from '../../collections/definition.ts';
-import { versionView, type NameOfNode, type VersionColumns } from '../../model/versioning/version-view.ts';
+import { versionView, type NameOfNode } from '../../model/versioning/version-view.ts';
 import { checkFields, invalid, oneOf } from '../../platform/requests/fields.ts';
+import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import type { PageRow } from '../rows/page.pg.ts';
 import { jsonOfEmbedding } from '../writes/embedding.ts';
 import { modelOfRank } from '../writes/model.ts';
 import { decodeToken, type Token } from '../writes/token.ts';
@@ -17,18 +19,10 @@ export interface ExportWanted {
   readonly crdt: boolean;
 }
 
-export interface ExportedRow extends VersionColumns {
-  readonly id: string;
-  /** A Buffer for dense vectors if `base64` was requested, in pgvector's binary format. Otherwise text. */
-  readonly embedding: string | Buffer | null;
-  /** JSON text. */
-  readonly metadata: string | null;
-  readonly rank: number;
-  readonly crdt?: unknown;
-}
-
 export interface ExportOptions extends ExportWanted {
   readonly version: boolean;
+  /** Not checked yet: that needs the collection. */
+  readonly filter: unknown;
   readonly after: string | null;
   readonly token: Token | null;
 }
@@ -36,18 +30,29 @@ export interface ExportOptions extends ExportWanted {
 const included = ['version', 'crdt'] as const;
 
 export function parseExportOptions(query: Readonly<Record<string, unknown>>): ExportOptions {
-  checkFields(query, '', ['after', 'embedding', 'include', 'token']);
+  checkFields(query, '', ['after', 'embedding', 'filter', 'include', 'token']);
   const { after = null, embedding = 'numbers', include = '', token } = query;
   if (after !== null && typeof after !== 'string') throw invalid('after: must be the id of a vector');
   if (typeof include !== 'string') throw invalid('include: must be a comma-separated list');
   const names = include === '' ? [] : include.split(',').map((name) => oneOf('include', name, included));
   return {
     after,
+    filter: parseFilterText(query['filter']),
     token: token === undefined ? null : decodeToken(token),
     embedding: oneOf('embedding', embedding, ['numbers', 'base64']),
     version: names.includes('version'),
     crdt: names.includes('crdt'),
   };
+}
+
+function parseFilterText(text: unknown): unknown {
+  if (text === undefined) return null;
+  try {
+    if (typeof text === 'string') return parseLossless(text);
+  } catch {
+    // The code below refuses it.
+  }
+  throw invalid('filter: must be a filter as JSON');
 }
 
 export interface LineContext {
@@ -58,7 +63,7 @@ export interface LineContext {
 }
 
 /** Copies texts from the database that are JSON already, without parsing them. */
-export function exportLine(row: ExportedRow, { definition, version, nameOf }: LineContext): string {
+export function exportLine(row: PageRow, { definition, version, nameOf }: LineContext): string {
   const { models } = definition.conflicts;
   const model = models === undefined ? null : modelOfRank(row.rank, models);
   const fields = [`"id":${JSON.stringify(row.id)}`, `"embedding":${embeddingJson(row.embedding)}`];
@@ -69,13 +74,13 @@ export function exportLine(row: ExportedRow, { definition, version, nameOf }: Li
   return `{${fields.join(',')}}\n`;
 }
 
-function versionOf(row: ExportedRow, nameOf: NameOfNode | null): object {
+function versionOf(row: PageRow, nameOf: NameOfNode | null): object {
   if (nameOf !== null) return versionView(row, nameOf);
   const { origin: _, ...rest } = versionView(row, String);
   return rest;
 }
 
-function embeddingJson(embedding: ExportedRow['embedding']): string {
+function embeddingJson(embedding: PageRow['embedding']): string {
   if (embedding === null) return 'null';
   if (typeof embedding !== 'string') return `{"base64":"${floatBytes(embedding).toString('base64')}"}`;
   return jsonOfEmbedding(embedding).text;

@@ -45,6 +45,16 @@ const confirmedStatement = statement(
     from pgquorum.node n`,
 );
 
+/** A restored database may lack writes that it acknowledged before, until a resync has copied them. */
+export async function checkConfirmed(client: pg.PoolClient, node: Node): Promise<void> {
+  const { rows } = await client.query<{ confirmed: boolean }>(confirmedStatement);
+  if (rows[0]?.confirmed !== true)
+    throw new PgquorumError(
+      'node_unreachable',
+      `the database of node ${node.name} was restarted or replaced, and the other nodes have not confirmed it yet`,
+    );
+}
+
 export interface LevelReadOptions {
   readonly level: Exclude<Consistency, 'one'>;
   readonly deadline: Deadline;
@@ -288,16 +298,10 @@ export class LevelReader {
   ): Promise<T> {
     const expected = expectHolders(collection, items, this.#router.nodes);
     const work = async (client: pg.PoolClient): Promise<T> => {
-      const [found, confirmed] = await readExpecting(client, expected, () => [
+      const [found] = await readExpecting(client, expected, () => [
         read(client),
-        client.query<{ confirmed: boolean }>(confirmedStatement),
+        checkConfirmed(client, node),
       ]);
-      // A restored database may lack writes that it acknowledged before, until a resync has copied them.
-      if (confirmed.rows[0]?.confirmed !== true)
-        throw new PgquorumError(
-          'node_unreachable',
-          `the database of node ${node.name} was restarted or replaced, and the other nodes have not confirmed it yet`,
-        );
       onRead?.(found);
       const now = Date.now();
       if ([...found.versions.values()].some(({ hlc }) => hlc != null && mayBeUnflushed(BigInt(hlc), now)))

@@ -19,6 +19,8 @@ const conditionsMax = 256;
 /** `$in` with more values than this does not use the index, which is searched once for each value. */
 const indexedValuesMax = 1000;
 
+export type Filter = Readonly<Record<string, unknown>>;
+
 /** Binds a value and returns its placeholder, e.g. `$3`. */
 export type Bind = (value: unknown) => string;
 
@@ -207,6 +209,24 @@ export function isServedByIndex(filter: unknown): boolean {
     );
   });
 }
+
+/** Whether a valid filter is empty, however that is written: `{"$and": [{}]}`, `{"$or": [{}, …]}`. */
+export const passesAll = (filter: Filter): boolean => constantOf(filter) === true;
+
+/** The result that a filter has for every row. Null if it depends on the row. */
+function constantOf(filter: Filter): boolean | null {
+  const parts = Object.entries(filter).map(([key, value]) => {
+    if (key === '$and' || key === '$or') return combined((value as Filter[]).map(constantOf), key === '$or');
+    if (key !== '$not') return isOperators(value) && (value['$in'] as unknown[] | undefined)?.length === 0 ? false : null;
+    const inner = constantOf(value as Filter);
+    return inner === null ? null : !inner;
+  });
+  return combined(parts, false);
+}
+
+/** `decisive` is the value of one part that decides the whole: true for `or`, false for `and`. */
+const combined = (parts: readonly (boolean | null)[], decisive: boolean): boolean | null =>
+  parts.includes(decisive) ? decisive : parts.includes(null) ? null : !decisive;
 
 const isScalar = (value: unknown): boolean =>
   typeof value !== 'object' || value === null || isRawNumber(value);

@@ -14,9 +14,9 @@ import { idSql } from '../../collections/row-address.ts';
 import { versionTable } from '../../collections/trigger.ts';
 import { sameKey } from '../../collections/unversioned-rows.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
-import { notSupported } from '../../platform/requests/fields.ts';
+import { isObject, notSupported } from '../../platform/requests/fields.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
-import { compileFilter, type Bind } from './filter.ts';
+import { compileFilter, type Bind, type Filter } from './filter.ts';
 import { efSearchMax, type SearchRequest } from './request.ts';
 import type { SearchPlan } from './plan.ts';
 
@@ -128,36 +128,51 @@ const probesByLists = (table: CollectionTable): string =>
     where i.oid = to_regclass(${quoteText(quoteTable({ schema: table.schema, name: indexName(table) }))})
     and o.option_name = 'lists'), ${probesDefault})::text`;
 
+/** The condition that a filter sets for the table's alias `t`. `isIndexed`: the metadata has an index to be used. */
+export function rowFilterSql(
+  { table, definition }: Collection,
+  filter: unknown,
+  { bind, isIndexed }: { readonly bind: Bind; readonly isIndexed: boolean },
+): string {
+  const metadata = metadataColumn(table);
+  if (metadata === null) throw notSupported('filter', 'the table has no metadata column');
+  const fields = definition.conflicts.crdt;
+  // A subquery instead of a join, so that the index can still return the rows in order.
+  const state = `(select f.crdt from ${versionTable(table)} f where ${sameKey(table, 'f.', 't.')})`;
+  return compileFilter(filter, {
+    bind,
+    column: `t.${quoteName(metadata)}`,
+    lookUp: isIndexed
+      ? (documents) =>
+          // `offset 0` makes the server look up each document separately. Otherwise it may read the whole table for
+          // each.
+          `t.ctid = any(array(select f.row from unnest(${documents}) d(document),
+            lateral (select i.ctid as row from ${tableSql(table)} i
+            where i.${quoteName(metadata)} @> d.document offset 0) f))`
+      : undefined,
+    crdt: fields === undefined ? undefined : { fields, state },
+  });
+}
+
+/** Throws if the filter is invalid. Returns null if it is missing or `{}`. */
+export function parseRowFilter(collection: Collection, filter: unknown): Filter | null {
+  if (filter == null || (isObject(filter) && Object.keys(filter).length === 0)) return null;
+  rowFilterSql(collection, filter, { bind: () => '$1', isIndexed: false });
+  return filter as Filter;
+}
+
 /** The conditions that rows must meet, on the table's alias `t`. */
 function conditionsOf(
-  { table, definition }: Collection,
+  collection: Collection,
   { filter }: SearchRequest,
   { shards, way, bind }: Pick<Wanted, 'shards'> & Partial<Wanted> & { readonly bind: Bind },
 ): string[] {
+  const { table } = collection;
   const conditions: string[] = [];
-  if (filter !== null) {
-    const metadata = metadataColumn(table);
-    if (metadata === null) throw notSupported('filter', 'the table has no metadata column');
-    const fields = definition.conflicts.crdt;
-    // A subquery instead of a join, so that the index can still return the rows in order.
-    const state = `(select f.crdt from ${versionTable(table)} f where ${sameKey(table, 'f.', 't.')})`;
+  if (filter !== null)
     conditions.push(
-      compileFilter(filter, {
-        bind,
-        column: `t.${quoteName(metadata)}`,
-        lookUp:
-          way?.kind === 'all' && way.isFilterIndexed
-            ? (documents) =>
-                // `offset 0` makes the server look up each document separately. Otherwise it may read the whole table
-                // for each.
-                `t.ctid = any(array(select f.row from unnest(${documents}) d(document),
-                  lateral (select i.ctid as row from ${tableSql(table)} i
-                  where i.${quoteName(metadata)} @> d.document offset 0) f))`
-            : undefined,
-        crdt: fields === undefined ? undefined : { fields, state },
-      }),
+      rowFilterSql(collection, filter, { bind, isIndexed: way?.kind === 'all' && way.isFilterIndexed }),
     );
-  }
   if (shards !== null)
     conditions.push(
       `(select f.shard from ${versionTable(table)} f where ${sameKey(table, 'f.', 't.')})

@@ -35,6 +35,7 @@ import {
   type LevelContext,
 } from './acknowledgement.ts';
 import type { Fencing } from './fencing.ts';
+import type { KeyItem } from './item.ts';
 import type { Unchanged } from './patch-delta.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
@@ -177,26 +178,34 @@ export class QuorumReplicator {
    * The first replica of a shard has all of its writes, unless another node has stood in for it, because it was down or
    * its table was locked. So has the writer of a leased collection. Any other node may lack the last ones.
    */
-  async catchUp(
-    { collection, level, deadline }: LevelContext,
-    node: Node,
-    item: { readonly id: string; readonly shard: ShardNumber; readonly isFirst: boolean },
-  ): Promise<void> {
-    const { nodes } = this.#router;
+  async catchUp(context: LevelContext, node: Node, item: KeyItem & { readonly isFirst: boolean }): Promise<void> {
+    const isCurrent = item.isFirst && this.#router.nodes.isSteady(node) && !node.holdsBack(context.collection.name);
+    if (!isCurrent) await this.catchUpAll(context, node, [item]);
+  }
+
+  /** As `catchUp`, for many rows, and also on the first replica. */
+  async catchUpAll(context: LevelContext, node: Node, items: readonly KeyItem[]): Promise<void> {
+    const { collection, level, deadline } = context;
     if (level === 'one' || collection.writers !== undefined) return;
-    if (item.isFirst && nodes.isSteady(node) && !node.holdsBack(collection.name)) return;
     await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
-    const sets = replicaSets(collection, item.shard, nodes);
+    const groups = Map.groupBy(items, ({ shard }) => JSON.stringify(replicaSets(collection, shard, this.#router.nodes)));
+    for (const group of groups.values()) await this.#bringMajority(context, node, group);
+  }
+
+  /** The shards of the items must have the same replicas. */
+  async #bringMajority({ collection, deadline }: LevelContext, node: Node, items: readonly KeyItem[]): Promise<void> {
+    const { nodes } = this.#router;
+    const sets = replicaSets(collection, items[0]!.shard, nodes);
     const answered = new Set([node.name]);
     let refusal: unknown;
     const isEnough = (): boolean => isMet('quorum', sets, answered);
     if (isEnough()) return;
     const wanted = {
       table: collection.table,
-      keys: [keyOf(collection, item.id)],
+      keys: items.map(({ id }) => keyOf(collection, id)),
       durable: new Set<string>(),
       deadline,
-      expected: expectHolders(collection, [item], nodes),
+      expected: expectHolders(collection, items, nodes),
     };
     const bringFrom = async (other: Node, unchanged?: Unchanged): Promise<void> => {
       const states = await this.#states.read(other, { ...wanted, unchanged }).catch((cause: unknown) => {

@@ -37,6 +37,8 @@ export interface WriteKind<T extends KeyItem, R = NodeOutcome> {
     options: Omit<WriteOptions<T>, 'table'>,
   ) => Promise<R>;
   readonly bytesOf: (item: T) => number;
+  /** The write depends on the rows as they are. So the coordinator first gets what a majority has of them. */
+  readonly readsRows?: true;
 }
 
 export const upserting: WriteKind<WriteItem> = {

@@ -231,7 +231,7 @@ function proveNew<T extends KeyItem>({
 }
 
 /** Writes in several round trips, so that `write` can send statements that depend on earlier results. */
-function writeInSteps<T extends KeyItem>(
+export function writeInSteps<T extends KeyItem>(
   options: WriteOptions<T>,
   write: (items: readonly T[]) => Promise<readonly WrittenKey[]>,
 ): Promise<NodeOutcome> {

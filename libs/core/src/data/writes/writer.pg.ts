@@ -109,14 +109,14 @@ export class Writer {
   }
 
   upsert(context: WriteContext, parsed: readonly ParsedItem<WriteItem>[]): Promise<WriteResults> {
-    return this.#write(context, parsed, upserting);
+    return this.write(context, parsed, upserting);
   }
 
   remove(context: WriteContext, parsed: readonly ParsedItem<KeyItem>[]): Promise<WriteResults> {
-    return this.#write(context, parsed, deleting);
+    return this.write(context, parsed, deleting);
   }
 
-  async #write<T extends KeyItem>(
+  async write<T extends KeyItem>(
     context: WriteContext,
     parsed: readonly ParsedItem<T>[],
     verb: WriteKind<T>,
@@ -201,6 +201,7 @@ export class Writer {
             items,
             outcomes.readBack,
           );
+          if (parts.verb.readsRows) await this.#replicator.catchUpAll({ ...context, collection }, node, items);
           try {
             const outcome = await this.#shared.write(node, {
               verb: parts.verb,

@@ -43,6 +43,7 @@ export const failpoints = [
   'backfill-agreed', // attached table: other nodes have the versions of equal rows, this node has not committed them
   'backfill-committed', // a batch has its versions, the job's checkpoint is older
   'restore-committed', // one node has committed restored rows, the job's checkpoint may be older
+  'rows-changed', // a batch of a delete or patch by filter is written, the job's checkpoint is older
   'job-checkpointed', // a job's checkpoint is stored
   'job-worked', // a job's work is done, its row does not say so yet
   'purge-horizon-raised', // a horizon is raised on one node

@@ -1,0 +1,60 @@
+/** Serves the operations on rows by filter. */
+import { Controller, Inject } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
+import { listRows } from '#core/data/rows/list.ts';
+import { RowScanner, type Scan } from '#core/data/rows/scanner.pg.ts';
+import { parseRowFilter } from '#core/data/search/statement.ts';
+import { defaultTimeoutMs, parseToken } from '#core/data/writes/options.ts';
+import { checkTokenOf } from '#core/data/writes/token.ts';
+import { limitDefault } from '#core/platform/requests/list-query.ts';
+import { deadlineIn } from '#core/postgres/session.pg.ts';
+import { given } from '../../grpc/messages.ts';
+import type { Call } from '../../serving/caller.ts';
+import { Serves } from '../../serving/decorators.ts';
+import { VectorOperations } from './vectors.ts';
+
+@Controller()
+export class RowsController {
+  constructor(
+    @Inject(ReplicaRouter) private readonly router: ReplicaRouter,
+    @Inject(RowScanner) private readonly scanner: RowScanner,
+    @Inject(VectorOperations) private readonly vectors: VectorOperations,
+  ) {}
+
+  @Serves(api.listVectors)
+  async list(input: Input<'listVectors'>, call: Call): Promise<Result<'listVectors'>> {
+    const { limit = limitDefault, cursor, include = ['metadata'] } = input;
+    const nameOf = (number: number): string => this.router.nodes.nameOf(number);
+    const request = { ...(await this.#scan(input, call)), limit, cursor, include, nameOf };
+    // The answer has texts of JSON where its schema has their values.
+    return (await listRows(this.scanner, request)) as Result<'listVectors'>;
+  }
+
+  @Serves(api.countVectors)
+  async count(input: Input<'countVectors'>, call: Call): Promise<Result<'countVectors'>> {
+    return { count: await this.scanner.count(await this.#scan(input, call)) };
+  }
+
+  @Serves(api.patchVectors)
+  patch(input: Input<'patchVectors'>, call: Call): Promise<Result<'patchVectors'>> {
+    const { collection, filter, all, metadata, idempotencyKey = null, lease } = input;
+    const { consistency, coordinator, onTimeout, timeoutMs = call.timeoutMs } = input;
+    const request = { filter, all, metadata };
+    return this.vectors.changeWhere(collection, request, {
+      caller: call,
+      options: given({ consistency, coordinator, onTimeout, timeoutMs }),
+      idempotencyKey,
+      lease,
+      body: JSON.stringify(request),
+    });
+  }
+
+  async #scan(input: Input<'countVectors'>, call: Call): Promise<Scan> {
+    const deadline = deadlineIn(input.timeoutMs ?? call.timeoutMs ?? defaultTimeoutMs, call.signal);
+    const collection = await this.router.directory.get(input.collection, deadline);
+    const token = parseToken(input.token);
+    if (token !== null) checkTokenOf(token, collection.name);
+    return { collection, deadline, token, filter: parseRowFilter(collection, input.filter) };
+  }
+}

@@ -1,0 +1,130 @@
+/**
+ * A delete or patch by filter that is too large for one request. The job writes like a gateway does, with connections
+ * of its own.
+ *
+ * The keys of a batch are stored in the checkpoint before they are written, and the id of the job is the idempotency
+ * key of all its writes. So after a crash the same batch is repeated, and no row is changed or counted twice.
+ */
+import { PostgresLeaseNetwork } from '../../cluster/leases/network.pg.ts';
+import { RenewedLeases } from '../../cluster/leases/renewals.ts';
+import { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { ShardPlacement, type PlacementSettings } from '../../cluster/topology/shard-placement.ts';
+import { defineJob, type JobHandle, type JobNode, type JobRequest, type JobWork } from '../../jobs/job.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import { deadlineIn } from '../../postgres/session.pg.ts';
+import { CollectionDirectory } from '../collections/directory.pg.ts';
+import { LevelReader } from '../reads/level-reader.pg.ts';
+import { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { Fencing } from '../writes/fencing.ts';
+import { QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
+import { ReplicaStates } from '../writes/replica-states.pg.ts';
+import { SharedWrites } from '../writes/shared-writes.pg.ts';
+import { Writer, type WriteContext } from '../writes/writer.pg.ts';
+import { RowChanger, type Batch, type RowChange } from './changer.pg.ts';
+import { RowScanner } from './scanner.pg.ts';
+
+interface RowsJob {
+  readonly arguments: Pick<WriteContext, 'onTimeout'> & {
+    readonly collection: string;
+    /** The job must not touch a later collection with the same name. */
+    readonly epoch: number;
+    readonly consistency: WriteContext['level'];
+  };
+  /** The change is JSON text, so that long numbers stay as they are. It has values of rows. */
+  readonly secret: Pick<WriteContext, 'fence'> & { readonly change: string };
+  readonly unit: 'rows';
+  /** The batch is found, and may or may not be written. `count` does not include it. */
+  readonly checkpoint: Batch & { readonly count: number; readonly total: number };
+  readonly result: { readonly count: number };
+}
+
+export const deleteRowsJob = defineJob<RowsJob>({ kind: 'delete-rows', unit: 'rows' });
+export const patchRowsJob = defineJob<RowsJob>({ kind: 'patch-rows', unit: 'rows' });
+
+export const changeJobRequest = (
+  { collection: { name, epoch }, level, onTimeout, fence }: WriteContext,
+  change: RowChange,
+): JobRequest =>
+  (change.metadata === null ? deleteRowsJob : patchRowsJob).request(
+    { collection: name, epoch, consistency: level, onTimeout },
+    { change: JSON.stringify(change), fence },
+  );
+
+const batchTimeoutMs = 120_000;
+const countTimeoutMs = 3_600_000;
+
+interface WorkOptions {
+  readonly settings: PlacementSettings & { readonly cluster: string };
+  readonly logger: Logger;
+}
+
+export const changeRowsWork =
+  (options: WorkOptions): JobWork<RowsJob> =>
+  async (job, { nodes }) => {
+    await using parts = openParts(nodes, options);
+    await parts.router.nodes.probeBriefly();
+    return await changeRows(job, parts);
+  };
+
+async function changeRows(
+  job: JobHandle<RowsJob>,
+  { router, scanner, changer }: ReturnType<typeof openParts>,
+): Promise<RowsJob['result']> {
+  const { collection: name, epoch, consistency: level, onTimeout } = job.arguments;
+  const change = parseLossless(job.secret.change) as RowChange;
+  const keyed = { principal: 'job', idempotencyKey: job.id, verb: 'change', body: '' };
+  const context = async (timeoutMs = batchTimeoutMs): Promise<WriteContext> => {
+    const deadline = deadlineIn(timeoutMs, job.signal);
+    const collection = await router.directory.getToWrite(name, deadline);
+    if (collection.epoch !== epoch)
+      throw new PgquorumError('collection_not_found', `collection ${name} was dropped while the job ran`);
+    return { collection, deadline, level, onTimeout, keyed, coordinator: 'primary', fence: job.secret.fence };
+  };
+  let at = job.checkpoint;
+  if (at === null) {
+    const { collection, deadline } = await context(countTimeoutMs);
+    const total = await scanner.count({ collection, deadline, filter: change.filter });
+    at = { count: 0, total, ...(await changer.find(await context(), change, null)) };
+  }
+  for (;;) {
+    await job.report({ done: at.count, total: Math.max(at.count, at.total), unit: 'rows' }, at);
+    const written = at.ids.length === 0 ? 0 : (await changer.write(await context(), change, at.ids)).count;
+    failpoint('rows-changed');
+    const count: number = at.count + written;
+    if (at.next === null) {
+      await job.report({ done: count, total: count, unit: 'rows' }, { count, total: count, ids: [], next: null });
+      return { count };
+    }
+    at = { count, total: at.total, ...(await changer.find(await context(), change, at.next)) };
+  }
+}
+
+function openParts(members: readonly JobNode[], { settings, logger }: WorkOptions) {
+  const nodes = new Nodes(members, { poolMax: 2, application: 'pgquorum rows' });
+  const placement = new ShardPlacement(nodes.all, settings);
+  nodes.onChange(() => placement.place(nodes.all));
+  const router = new ReplicaRouter({ nodes, placement, directory: new CollectionDirectory(nodes) });
+  const states = new ReplicaStates({ nodes, logger, sessionsMax: 1 });
+  const leases = new RenewedLeases(
+    new PostgresLeaseNetwork(settings.cluster, () => nodes.all.map(({ address }) => address)),
+  );
+  const replicator = new QuorumReplicator({ router, states, logger, fencing: new Fencing(leases.reader, performance) });
+  const scanner = new RowScanner(router);
+  const changer = new RowChanger({
+    scanner,
+    writer: new Writer({ router, replicator, shared: new SharedWrites() }),
+    levels: new LevelReader({ router, replicator, states }),
+  });
+  return {
+    router,
+    scanner,
+    changer,
+    async [Symbol.asyncDispose]() {
+      await Promise.all([states.close(), leases.close()]);
+      await nodes.close();
+    },
+  };
+}

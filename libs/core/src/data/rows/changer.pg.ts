@@ -1,0 +1,155 @@
+/**
+ * Deletes or patches the rows that pass a filter, a batch of keys at a time:
+ *
+ * 1. The keys are found on as many replicas as the level needs. So one of them has each write that was acknowledged at
+ *    QUORUM, however far the others lag.
+ * 2. The usual writer takes the keys (writes/writer.pg.ts). Their coordinator first gets what a majority has of them.
+ *    Then it locks the rows, tests the filter again, and changes those that still pass.
+ *
+ * A batch that is repeated under the same idempotency key writes nothing again, and has the same count.
+ */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { metadataColumn, tableNameOf } from '../../collections/definition.ts';
+import { hasAnyIdSql, idSql } from '../../collections/row-address.ts';
+import { sameKey } from '../../collections/unversioned-rows.ts';
+import { lockRowsStatement, versionsStatement } from '../../collections/write-statements.ts';
+import { weakest } from '../../model/consistency.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { textArray } from '../../postgres/binary-array.ts';
+import { quoteName, quoteTable } from '../../postgres/identifier.ts';
+import { settled } from '../../postgres/settled.ts';
+import type { LevelReader } from '../reads/level-reader.pg.ts';
+import type { Bind, Filter } from '../search/filter.ts';
+import { rowFilterSql } from '../search/statement.ts';
+import { metadataBytesMax, type KeyItem } from '../writes/item.ts';
+import type { WriteKind } from '../writes/shared-writes.pg.ts';
+import { tokenText } from '../writes/token.ts';
+import { checkVersioned, run, writeInSteps, type WrittenKey } from '../writes/transaction.pg.ts';
+import type { WriteContext, Writer } from '../writes/writer.pg.ts';
+import type { RowScanner } from './scanner.pg.ts';
+
+/** The number of rows in a batch. Users of a row wait for one batch at most. */
+export const batchRows = 500;
+
+export interface RowChange {
+  /** Null: all rows. */
+  readonly filter: Filter | null;
+  /** JSON text of a merge patch. Null: the rows are deleted. */
+  readonly metadata: string | null;
+}
+
+export interface Batch {
+  readonly ids: readonly string[];
+  /** The next batch begins after this key. Null: this is the last one. */
+  readonly next: string | null;
+}
+
+export interface ChangedRows {
+  readonly count: number;
+  /** The level that all writes have reached. */
+  readonly consistency: Consistency;
+  readonly token: string | null;
+}
+
+export interface ChangerParts {
+  readonly scanner: RowScanner;
+  readonly writer: Writer;
+  readonly levels: LevelReader;
+}
+
+export class RowChanger {
+  readonly #parts: ChangerParts;
+
+  constructor(parts: ChangerParts) {
+    this.#parts = parts;
+  }
+
+  async find(
+    { collection, deadline, level }: WriteContext,
+    { filter }: RowChange,
+    after: string | null,
+  ): Promise<Batch> {
+    const columns = { embedding: null, metadata: false, crdt: false };
+    const scan = { collection, deadline, level, filter, columns, after, limit: batchRows };
+    const { rows, next } = await this.#parts.scanner.page(scan);
+    return { ids: rows.map(({ id }) => id), next };
+  }
+
+  /** Throws the first error. Rows on other nodes may have been changed then. */
+  async write(context: WriteContext, change: RowChange, ids: readonly string[]): Promise<ChangedRows> {
+    const { collection, deadline, level } = context;
+    const items = ids.map((id) => ({ id, shard: shardOf(id, collection.table) }));
+    const { results, token } = await this.#parts.writer.write(
+      context,
+      items.map((item) => ({ ok: true, item })),
+      changing(change),
+    );
+    throwFirstError(results);
+    // A row that does not pass on its coordinator may still pass on the others, for example if an earlier try has
+    // deleted it there and then failed. A read at the level brings them the state of the coordinator.
+    const left = items.filter((_, at) => 'error' in results[at]!);
+    if (level !== 'one' && left.length > 0) {
+      const read = await this.#parts.levels.read(collection, left, { level, deadline, siblings: false, token: null });
+      if (context.onTimeout === 'fail') throwFirstError([...read.values()]);
+    }
+    const reached = results.flatMap((result) => ('error' in result ? [] : [result.reached ?? level]));
+    return { count: reached.length, consistency: weakest(reached) ?? level, token: tokenText(token) };
+  }
+}
+
+function throwFirstError(results: readonly (object | { readonly error: PgquorumError })[]): void {
+  for (const result of results) if ('error' in result && result.error.code !== 'vector_not_found') throw result.error;
+}
+
+/** Keys whose row does not pass the filter count as not found. */
+const changing = (change: RowChange): WriteKind<KeyItem> => ({
+  readsRows: true,
+  bytesOf: () => 0,
+  writeOn: (_node, collection, given) => {
+    const { table } = collection;
+    const options = { ...given, table };
+    const { client } = options;
+    return writeInSteps(options, async (items) => {
+      const ids = textArray(items.map(({ id }) => id));
+      const values: unknown[] = [ids];
+      const text = changeSql(collection, change, (value) => `$${values.push(value)}`);
+      const [, changed, versions] = await settled([
+        run(client, lockRowsStatement(table, change.metadata === null ? 'update' : 'no key update'), [ids]),
+        // A separate statement after the lock: its snapshot includes the writes that the lock waited for.
+        client.query<{ id: string; isTooLarge: boolean }>(text, values),
+        run<WrittenKey>(client, versionsStatement(table), [ids]),
+      ]);
+      if (changed.rows.some(({ isTooLarge }) => isTooLarge))
+        throw new PgquorumError(
+          'invalid_metadata',
+          `metadata: this patch would make the metadata of a row larger than ${metadataBytesMax} bytes`,
+        );
+      const keys = new Set(changed.rows.map(({ id }) => id));
+      const written = versions.rows.filter(({ id }) => keys.has(id));
+      await checkVersioned(options, [...keys], written);
+      return written;
+    });
+  },
+});
+
+/** $1: the ids. `is true` keeps the server from finding the rows by an index on the metadata instead of by their keys. */
+function changeSql(
+  collection: CollectionRow,
+  { filter, metadata }: RowChange,
+  bind: Bind,
+): string {
+  const { table } = collection;
+  const rows = quoteTable(tableNameOf(table));
+  const passes = filter === null ? 'true' : rowFilterSql(collection, filter, { bind, isIndexed: false });
+  const chosen = `${hasAnyIdSql(table, 't')} and (${passes}) is true`;
+  const id = `${idSql(table, 't')} as id`;
+  if (metadata === null) return `delete from ${rows} t where ${chosen} returning ${id}, false as "isTooLarge"`;
+  const column = quoteName(metadataColumn(table)!);
+  // As for a single patch, metadata that is too large already may stay so. The subquery sees the row as it was.
+  return `update ${rows} t set ${column} = pgquorum.merge_patch(t.${column}, ${bind(metadata)}::jsonb) where ${chosen}
+    returning ${id}, case when octet_length(t.${column}::text) > ${metadataBytesMax} then
+      octet_length(t.${column}::text) > (select coalesce(octet_length(o.${column}::text), 0) from ${rows} o
+        where ${sameKey(table, 'o.', 't.')}) else false end as "isTooLarge"`;
+}

@@ -1,0 +1,90 @@
+/** A page of a list of rows, as a caller gets it: filled from as many scans as that takes, with a cursor. */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { checkId } from '../../collections/row-address.ts';
+import { versionView, type NameOfNode, type VersionView } from '../../model/versioning/version-view.ts';
+import { invalid } from '../../platform/requests/fields.ts';
+import { JsonText } from '../../platform/requests/json-text.ts';
+import { remainingMs } from '../../postgres/session.pg.ts';
+import type { Include } from '../search/request.ts';
+import { jsonOfEmbedding, type EmbeddingView } from '../writes/embedding.ts';
+import { modelOfRank } from '../writes/model.ts';
+import type { PageRow } from './page.pg.ts';
+import type { RowScanner, Scan } from './scanner.pg.ts';
+
+const listBytesMax = 16 * 1024 * 1024;
+
+export interface ListedVector {
+  readonly id: string;
+  readonly embedding?: JsonText<EmbeddingView> | null;
+  readonly metadata?: JsonText | null;
+  readonly crdt?: unknown;
+  readonly model?: string | null;
+  readonly version?: VersionView | null;
+}
+
+export interface ListRequest extends Omit<Scan, 'shards' | 'level'> {
+  readonly limit: number;
+  readonly cursor: string | undefined;
+  readonly include: readonly Include[];
+  readonly nameOf: NameOfNode;
+}
+
+/** Answers with a shorter page when half of the time is over. So a list gets through a table of any size. */
+export async function listRows(
+  scanner: RowScanner,
+  request: ListRequest,
+): Promise<{ items: ListedVector[]; nextCursor?: string }> {
+  const { collection, deadline, limit, include } = request;
+  const columns = {
+    embedding: include.includes('embedding') ? 'numbers' : null,
+    metadata: include.includes('metadata'),
+    crdt: include.includes('crdt'),
+  } as const;
+  const rows: PageRow[] = [];
+  let after = request.cursor === undefined ? null : parseCursor(request.cursor, collection);
+  let bytes = 0;
+  do {
+    // One more row shows whether there is another page.
+    const page = await scanner.page({ ...request, columns, after, limit: limit + 1 - rows.length });
+    rows.push(...page.rows);
+    for (const { embedding, metadata } of page.rows) bytes += (embedding?.length ?? 0) + (metadata?.length ?? 0);
+    after = rows.length > limit ? rows[limit - 1]!.id : page.next;
+  } while (
+    after !== null &&
+    rows.length <= limit &&
+    bytes < listBytesMax &&
+    remainingMs(deadline) > deadline.timeoutMs / 2
+  );
+  const items = rows.slice(0, limit).map((row) => listed(row, request));
+  return after === null ? { items } : { items, nextCursor: makeCursor(collection, after) };
+}
+
+function listed(row: PageRow, { collection, include, nameOf }: ListRequest): ListedVector {
+  const { id, embedding, metadata, crdt } = row;
+  const { models } = collection.definition.conflicts;
+  return {
+    id,
+    ...(include.includes('embedding') && {
+      embedding: embedding === null ? null : jsonOfEmbedding(embedding as string),
+      ...(models !== undefined && { model: modelOfRank(row.rank, models) }),
+    }),
+    ...(include.includes('metadata') && { metadata: metadata === null ? null : new JsonText(metadata) }),
+    ...(crdt !== undefined && { crdt }),
+    ...(include.includes('version') && { version: row.hlc === null ? null : versionView(row, nameOf) }),
+  };
+}
+
+/** A cursor is a key. It stays valid when that row is deleted. */
+const makeCursor = ({ name }: CollectionRow, id: string): string =>
+  Buffer.from(`${name}/${id}`).toString('base64url');
+
+function parseCursor(cursor: string, collection: CollectionRow): string {
+  const id = Buffer.from(cursor, 'base64url').toString().slice(collection.name.length + 1);
+  try {
+    checkId(collection.table, id);
+    if (makeCursor(collection, id) === cursor) return id;
+  } catch {
+    // It is no key of this collection. The code below refuses it.
+  }
+  throw invalid('cursor: must be a cursor from an earlier answer of this list');
+}

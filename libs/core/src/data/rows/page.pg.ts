@@ -1,0 +1,200 @@
+/**
+ * Reads the next rows that pass a filter on one node, in key order, or counts them. A page is limited by its number of
+ * rows, by their size, and by the number of keys that it passes over. So it ends soon even if few rows match.
+ */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { embeddingColumn, metadataColumn, tableNameOf, typeSql } from '../../collections/definition.ts';
+import { idSql, keyColumnsSql, keyPartsSql } from '../../collections/row-address.ts';
+import { shardSql, versionTable } from '../../collections/trigger.ts';
+import { sameKey } from '../../collections/unversioned-rows.ts';
+import type { VersionColumns } from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Querying } from '../../postgres/driver/statements.pg.ts';
+import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
+import { settled } from '../../postgres/settled.ts';
+import { isServedByIndex, type Bind, type Filter } from '../search/filter.ts';
+import { rowFilterSql } from '../search/statement.ts';
+
+const pageBytes = 2 * 1024 * 1024;
+/** The number of keys that one page passes over at most. */
+export const windowKeys = 20_000;
+
+export interface Selection {
+  /** Null: all rows. */
+  readonly filter: Filter | null;
+  readonly shards: readonly ShardNumber[];
+}
+
+export interface Columns {
+  /** `base64`: the numbers of dense vectors as bytes. Everything else is text. Null: no embeddings. */
+  readonly embedding: 'numbers' | 'base64' | null;
+  readonly metadata: boolean;
+  readonly crdt: boolean;
+}
+
+export interface PageWanted extends Selection {
+  readonly columns: Columns;
+  /** The page begins after this key, which need not exist. Null: at the beginning. */
+  readonly after: string | null;
+  readonly limit: number;
+  /** Walks the versions of a single shard instead of the table. That misses rows without a version. */
+  readonly byVersions?: true;
+}
+
+/** The columns of the version are null if the row has none. */
+export interface PageRow extends VersionColumns {
+  readonly id: string;
+  /** A Buffer for dense vectors if `base64` was requested, in pgvector's binary format. Otherwise text. */
+  readonly embedding: string | Buffer | null;
+  /** JSON text. */
+  readonly metadata: string | null;
+  readonly rank: number;
+  readonly crdt?: unknown;
+}
+
+export interface Page {
+  readonly rows: readonly PageRow[];
+  /** The next page begins after this key. Null: this is the last page. */
+  readonly next: string | null;
+}
+
+interface FoundRow extends PageRow {
+  /** False for a key that only marks the end of the window. */
+  readonly passes: boolean;
+  /** Whether no key follows that the page has not looked at. */
+  readonly isEnd: boolean;
+}
+
+const rowsOf = ({ table }: CollectionRow): string => quoteTable(tableNameOf(table));
+
+const usesIndex = ({ definition }: CollectionRow, filter: Filter | null): boolean =>
+  definition.metadataIndex === true && isServedByIndex(filter);
+
+/** The condition for the row `t`. A node may still have rows of shards that it gave up, so the shard is checked too. */
+function selectedSql(
+  collection: CollectionRow,
+  { filter, shards }: Selection,
+  how: { readonly bind: Bind; readonly isIndexed: boolean },
+): string {
+  const { table } = collection;
+  const passes = filter === null ? 'true' : rowFilterSql(collection, filter, how);
+  return shards.length === table.shards
+    ? passes
+    : `${passes} and ${shardSql(table, 't.')} = any(${how.bind(shards)}::int[])`;
+}
+
+/** The keys of a page, as `key0` and so on. The last key of a full window is among them even if it does not pass. */
+function keysSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): string {
+  const { table } = collection;
+  const { filter, shards, after, limit, byVersions } = wanted;
+  const alias = byVersions ? 'v' : 't';
+  const keys = keyColumnsSql(table, `${alias}.`);
+  const conditions = [after === null ? 'true' : `(${keys}) > (${keyPartsSql(table, `${bind(after)}::text`)})`];
+  let [passes, window] = ['true', windowKeys];
+  if (byVersions) {
+    const test = filter === null ? 'true' : rowFilterSql(collection, filter, { bind, isIndexed: false });
+    conditions.push(`v.shard = ${bind(shards[0])}`);
+    passes = `select ${test} from ${rowsOf(collection)} t where ${sameKey(table, 'v.', 't.')}`;
+  } else if (usesIndex(collection, filter)) {
+    conditions.push(selectedSql(collection, wanted, { bind, isIndexed: true }));
+    window = limit;
+  } else passes = selectedSql(collection, wanted, { bind, isIndexed: false });
+  return `select w.* from (
+      select ${table.key.map(({ name }, at) => `${alias}.${quoteName(name)} as key${at}`).join(', ')},
+        (${passes}) is true as passes, row_number() over (order by ${keys}) = ${window} as ends_window
+      from ${byVersions ? versionTable(table) : rowsOf(collection)} ${alias} where ${conditions.join(' and ')}
+      order by ${keys} limit ${window}) w
+    where w.passes or w.ends_window order by ${table.key.map((_, at) => `w.key${at}`).join(', ')} limit ${limit}`;
+}
+
+/** The size of a value after reading. Only compressed values must be decompressed to know it. */
+const sizeSql = (column: string | null): string =>
+  column === null
+    ? '0'
+    : `coalesce(case when pg_column_compression(t.${quoteName(column)}) is null then
+      pg_column_size(t.${quoteName(column)}) else octet_length(t.${quoteName(column)}::text) end, 0)`;
+
+function pageSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): string {
+  const { table, definition } = collection;
+  const { columns, limit } = wanted;
+  const key = table.key.map((part, at) => ({ ...part, name: `key${at}` }));
+  const order = (alias: string): string => keyColumnsSql({ ...table, key }, alias);
+  const isOfKey = (alias: string): string =>
+    table.key.map(({ name }, at) => `${alias}.${quoteName(name)} = p.key${at}`).join(' and ');
+  const vector = columns.embedding === null ? null : embeddingColumn(table);
+  const metadata = columns.metadata ? metadataColumn(table) : null;
+  const bytes = `${sizeSql(vector)} + ${sizeSql(metadata)}`;
+  const isDense = definition.vectorType === 'vector' || definition.vectorType === 'halfvec';
+  const shown =
+    vector !== null && columns.embedding === 'base64' && isDense
+      ? `public.vector_send(r.embedding::${typeSql.vector})`
+      : 'r.embedding::text';
+  const fields = columns.crdt ? definition.conflicts.crdt : undefined;
+  const crdt =
+    fields === undefined ? '' : `, pgquorum.crdt_values(r.crdt, ${quoteText(JSON.stringify(fields))}) as crdt`;
+  return `select ${idSql({ ...table, key }, 'r')} as id, r.passes, ${shown} as embedding, r.metadata::text as metadata,
+      r.rank, r.hlc::text as hlc, r.origin, r.counter::text as counter, r.clock${crdt},
+      r.place = r.found and r.found < ${limit} and not r.ends_window as "isEnd"
+    from (
+      select p.*, v.rank, v.hlc, v.origin, v.counter, v.clock, v.crdt,
+        ${vector === null ? 'null::text' : `t.${quoteName(vector)}`} as embedding,
+        ${metadata === null ? 'null::text' : `t.${quoteName(metadata)}`} as metadata,
+        sum(${bytes}) over before - (${bytes}) as bytes_before, row_number() over before as place,
+        count(*) over () as found
+      from (${keysSql(collection, wanted, bind)}) p
+      left join ${rowsOf(collection)} t on p.passes and ${isOfKey('t')}
+      left join ${versionTable(table)} v on p.passes and ${isOfKey('v')}
+      window before as (order by ${order('p.')} rows unbounded preceding)
+    ) r where r.bytes_before < ${pageBytes} order by ${order('r.')}`;
+}
+
+/** Runs a statement with a setting of the planner. The caller must have begun a transaction. */
+async function queryWith<R extends object>(
+  client: Querying,
+  [setting, isOn]: readonly [string, boolean],
+  sql: (bind: Bind) => string,
+): Promise<R[]> {
+  const values: unknown[] = [];
+  const text = sql((value) => `$${values.push(value)}`);
+  const [, { rows }] = await settled([
+    client.query('select set_config($1, $2, true)', [setting, String(isOn)]),
+    client.query<R>(text, values),
+  ]);
+  return rows;
+}
+
+export async function readPage(client: Querying, collection: CollectionRow, wanted: PageWanted): Promise<Page> {
+  // With a bitmap scan of the primary key, each page would read and sort the whole rest of the table.
+  const bitmaps = ['enable_bitmapscan', !wanted.byVersions && usesIndex(collection, wanted.filter)] as const;
+  const rows = await queryWith<FoundRow>(client, bitmaps, (bind) => pageSql(collection, wanted, bind));
+  const last = rows.at(-1);
+  return { rows: rows.filter(({ passes }) => passes), next: last === undefined || last.isEnd ? null : last.id };
+}
+
+export async function countRows(client: Querying, collection: CollectionRow, selection: Selection): Promise<number> {
+  const isIndexed = usesIndex(collection, selection.filter);
+  const [row] = await queryWith<{ count: number }>(
+    client,
+    ['enable_seqscan', true],
+    (bind) => `select count(*)::float8 as count from ${rowsOf(collection)} t
+      where ${selectedSql(collection, selection, { bind, isIndexed })}`,
+  );
+  return row!.count;
+}
+
+/** Sorts ids as the table sorts its keys. Only Postgres knows the order of all types and collations. */
+export async function sortIds(
+  client: Querying,
+  { table }: CollectionRow,
+  ids: readonly string[],
+): Promise<string[]> {
+  const key = table.key.map((part) => ({
+    ...part,
+    type: part.collation === undefined ? part.type : `${part.type} collate ${part.collation}`,
+  }));
+  const { rows } = await client.query<{ id: string }>(
+    `select u.id from unnest($1::text[]) u(id) order by ${keyPartsSql({ ...table, key }, 'u.id')}`,
+    [ids],
+  );
+  return rows.map(({ id }) => id);
+}

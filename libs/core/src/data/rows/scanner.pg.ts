@@ -1,0 +1,192 @@
+/**
+ * Finds rows by a filter across the nodes, a page at a time, and counts them. Lists, exports, and deletes and patches
+ * by filter all read through here.
+ *
+ * Each node is asked only for the shards that it is to answer for, and confirms afterwards that it still holds them.
+ * If a node fails or a shard has moved, the next replica is asked. A shard that no replica answers for is an error.
+ * Nothing is held open between two pages: the last key is enough to continue, on any gateway.
+ */
+import type pg from 'pg';
+import { onFirst, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { isMet } from '../../model/consistency.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { pause } from '../../platform/loops.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { requestError } from '../../postgres/request-error.ts';
+import { forUsers, remainingMs } from '../../postgres/session.pg.ts';
+import { checkStillHeld } from '../../shards/moves/held.pg.ts';
+import { checkConfirmed } from '../reads/level-reader.pg.ts';
+import { isReached } from '../reads/token-reached.pg.ts';
+import { expectHolders, readExpecting, replicaSets } from '../routing/expected-topology.pg.ts';
+import type { ReplicaRouter, Routed } from '../routing/replica-router.pg.ts';
+import { notYetVisible, type Token } from '../writes/token.ts';
+import { countRows, readPage, sortIds, type Page, type PageWanted, type Selection } from './page.pg.ts';
+
+const tokenPollMs = 20;
+
+export interface Scan extends Pick<Selection, 'filter'> {
+  readonly collection: CollectionRow;
+  readonly deadline: Deadline;
+  /** Default: all. */
+  readonly shards?: readonly ShardNumber[];
+  /** Only replicas that have the writes of this token are read. */
+  readonly token?: Token | null;
+  /**
+   * Beyond ONE, a page has each row that passes on any of as many replicas as the level needs. It may have the values
+   * of an outdated replica.
+   */
+  readonly level?: Consistency;
+}
+
+type Read<T> = (client: pg.PoolClient, collection: CollectionRow, shards: readonly ShardNumber[]) => Promise<T>;
+
+interface Answer<T> {
+  readonly node: Node;
+  readonly found: T;
+}
+
+export const shardsFrom = ({ table }: CollectionRow, first: number): ShardNumber[] =>
+  Array.from({ length: table.shards - first }, (_, at) => (first + at) as ShardNumber);
+
+export class RowScanner {
+  readonly #router: ReplicaRouter;
+
+  constructor(router: ReplicaRouter) {
+    this.#router = router;
+  }
+
+  async count(scan: Omit<Scan, 'level'>): Promise<number> {
+    const { filter } = scan;
+    const answers = await this.#ask(scan, (client, collection, shards) =>
+      countRows(client, collection, { filter, shards }),
+    );
+    return answers.reduce((sum, { found }) => sum + found, 0);
+  }
+
+  /** The page may have fewer rows than the limit, or none, although more follow. */
+  async page(scan: Scan & Omit<PageWanted, 'shards'>): Promise<Page> {
+    const { limit, collection, shards: all = shardsFrom(collection, 0) } = scan;
+    const answers = await this.#ask(scan, (client, current, shards) => {
+      // With some room, the shares of all nodes usually fill the page at once.
+      const share = Math.min(limit, Math.ceil((1.2 * limit * shards.length) / all.length) + 10);
+      return readPage(client, current, { ...scan, shards, limit: share });
+    });
+    return answers.length === 1 ? answers[0]!.found : this.#merge(scan, answers);
+  }
+
+  /** The merged page ends where the first page of a node ends: that node may have more rows right behind it. */
+  async #merge(scan: Scan & Pick<PageWanted, 'limit'>, answers: readonly Answer<Page>[]): Promise<Page> {
+    const { collection, deadline, limit } = scan;
+    const byId = new Map(answers.flatMap(({ found }) => found.rows.map((row) => [row.id, row] as const)));
+    const ends = answers.flatMap(({ found }) => found.next ?? []);
+    const ids = [...new Set([...byId.keys(), ...ends])];
+    const nodes = answers.map(({ node }) => node);
+    const sorted =
+      ids.length < 2 ? ids : await onFirst(nodes, deadline, (client) => sortIds(client, collection, ids));
+    checkOneOrder(collection, sorted, answers);
+    const end = sorted.findIndex((id) => ends.includes(id));
+    const rows = (end < 0 ? sorted : sorted.slice(0, end + 1)).flatMap((id) => byId.get(id) ?? []);
+    return rows.length > limit
+      ? { rows: rows.slice(0, limit), next: rows[limit - 1]!.id }
+      : { rows, next: sorted[end] ?? null };
+  }
+
+  /** At ONE, each shard is part of exactly one answer. Waits until a replica has the writes of the token. */
+  async #ask<T>(scan: Scan, read: Read<T>): Promise<Answer<T>[]> {
+    const { collection, deadline, level = 'one', shards = shardsFrom(collection, 0) } = scan;
+    const { nodes } = this.#router;
+    const answers: Answer<T>[] = [];
+    const answered = new Map(shards.map((shard) => [shard, new Set<string>()]));
+    for (let left: Routed[] = shards.map((shard) => ({ shard })); ; ) {
+      const behind = new Set<Routed>();
+      const again: Routed[] = [];
+      await this.#router.run(left, {
+        collection,
+        deadline,
+        order: ({ shard }, { collection: current }) => this.#order(current, shard, level),
+        work: async (node, items, { collection: current }) => {
+          const found = await this.#readOn(node, { ...scan, collection: current }, items, read);
+          if (found === null) {
+            for (const item of items) behind.add(item);
+            return items;
+          }
+          answers.push({ node, found });
+          // The nodes that a shard moves to do not have all of it yet. A majority of its present replicas is enough.
+          return items.filter(
+            ({ shard }) =>
+              !isMet(level, replicaSets(current, shard, nodes).slice(0, 1), answered.get(shard)!.add(node.name)),
+          );
+        },
+        failed: (items, cause, node) => {
+          if (node === null && items.every((item) => behind.has(item))) again.push(...items);
+          else if (node !== null && behind.size > 0 && remainingMs(deadline) === 0) throw notYetVisible();
+          else throw cause === null ? tooFew(level) : requestError(cause, collection.name);
+        },
+      });
+      if (again.length === 0) return answers;
+      if (remainingMs(deadline) <= 2 * tokenPollMs) throw notYetVisible();
+      await pause(tokenPollMs, deadline.signal);
+      left = again;
+    }
+  }
+
+  /**
+   * At ONE the primary comes first, because it has the latest writes first. Beyond ONE any replicas will do, so all
+   * shards prefer the same nodes, and fewer statements read the table.
+   */
+  #order(collection: CollectionRow, shard: ShardNumber, level: Consistency): Node[] {
+    const replicas = this.#router.replicasOf(collection, shard);
+    const { all } = this.#router.nodes;
+    const rank = (node: Node): number => all.indexOf(node) + (node.isUp ? 0 : all.length);
+    return level === 'one' ? replicas : replicas.toSorted((a, b) => rank(a) - rank(b));
+  }
+
+  /** Returns null if the node lacks writes of the token. */
+  async #readOn<T>(node: Node, scan: Scan, items: readonly Routed[], read: Read<T>): Promise<T | null> {
+    const { collection, deadline, token = null, level = 'one' } = scan;
+    const shards = items.map(({ shard }) => shard);
+    const named = token?.writes.filter(({ id }) => shards.includes(shardOf(id, collection.table))) ?? [];
+    const expected = level === 'one' ? null : expectHolders(collection, items, this.#router.nodes);
+    const [reached, found] = await node.read(
+      { collection: collection.name, access: 'read' },
+      deadline,
+      (client) =>
+        readExpecting(client, expected, () => [
+          token === null ? Promise.resolve(true) : isReached(client, collection, token, named),
+          read(client, collection, shards),
+          checkStillHeld(client, collection, shards),
+          level === 'one' ? Promise.resolve() : checkConfirmed(client, node),
+        ]),
+      forUsers,
+    );
+    return reached ? found : null;
+  }
+}
+
+const tooFew = (level: Consistency): PgquorumError =>
+  new PgquorumError(
+    'replicas_unavailable',
+    `a shard has fewer available replicas than consistency=${level} needs to find its rows`,
+  );
+
+/** The default collations of the databases may differ. Pages would then skip rows without notice. */
+function checkOneOrder(
+  { name }: CollectionRow,
+  sorted: readonly string[],
+  answers: readonly Answer<Page>[],
+): void {
+  const places = new Map(sorted.map((id, at) => [id, at]));
+  for (const { node, found } of answers) {
+    const ids = [...found.rows.map(({ id }) => id), ...(found.next === null ? [] : [found.next])];
+    if (ids.some((id, at) => at > 0 && places.get(id)! < places.get(ids[at - 1]!)!))
+      throw new PgquorumError(
+        'not_supported',
+        `node ${node.name} sorts the keys of ${name} differently than another node; give the key columns the same ` +
+          'collation on all nodes',
+      );
+  }
+}
