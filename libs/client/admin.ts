@@ -153,7 +153,10 @@ export class Cluster extends ClusterCalls {
 
   /** Takes the vote from a node. With a `url`, starts a job that adds a new node as a learner. */
   addLearner(learner: NewLearner & { readonly url: string }, options?: CallOptions): Promise<StartedJob>;
-  addLearner(learner: Pick<NewLearner, 'name'>, options?: CallOptions): Promise<NodeRole>;
+  addLearner(
+    learner: { readonly name: string; readonly url?: undefined },
+    options?: CallOptions,
+  ): Promise<NodeRole>;
   addLearner(body: NewLearner, options?: CallOptions): Promise<NodeRole | StartedJob> {
     const repeatable = body.url === undefined;
     return this.transport.json(requestTo(routes.addLearner, {}, { body, repeatable }), options);

@@ -135,7 +135,37 @@ const demote = command({
   },
 });
 
-export const nodes = group('nodes', 'List, add and remove nodes', [list, add, remove, promote, demote]);
+const stop = command({
+  use: 'stop <node>',
+  about: 'Stop an embedded node, to try an outage',
+  details: 'It is refused if the cluster would lose its majority. The next pgquorum up starts all nodes.',
+  examples: ['pgquorum nodes stop n3'],
+  run: async ({ node }, cli) =>
+    cli.print(
+      await cli.client.embedded.stop(node),
+      `${node} is stopped; pgquorum nodes start ${node} starts it`,
+    ),
+});
+
+const start = command({
+  use: 'start <node>',
+  about: 'Start an embedded node that was stopped',
+  examples: ['pgquorum nodes start n3'],
+  run: async ({ node }, cli) => {
+    const now = await cli.client.embedded.start(node);
+    cli.print(now, `${node} is ${now.state}`);
+  },
+});
+
+export const nodes = group('nodes', 'List, add and remove nodes', [
+  list,
+  add,
+  remove,
+  promote,
+  demote,
+  stop,
+  start,
+]);
 
 const leaderText = ({ leader, term, since }: Leader): string =>
   leader === null

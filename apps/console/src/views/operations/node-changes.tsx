@@ -1,0 +1,202 @@
+/** The dialogs that add a node, and that change or remove one. */
+import { useState } from 'preact/hooks';
+import { PgquorumError, type Node, type TopologyNode } from '#client/index.ts';
+import { Button, Checkbox, Field, Select } from '../../parts/controls.tsx';
+import { confirm, Dialog } from '../../parts/dialog.tsx';
+import { ErrorNotice, Loaded } from '../../parts/feedback.tsx';
+import { labelText } from '../../parts/format.ts';
+import { hasEnded, useJob } from '../../parts/job.tsx';
+import { toast } from '../../parts/toast.tsx';
+import { useAction } from '../../state/load.ts';
+import { client } from '../../state/session.ts';
+import { CancelButton, mayCancel, showJob } from './common.tsx';
+import { JobReport } from './reports.tsx';
+
+/** A witness has none of the measurements of a node. */
+export interface Member
+  extends TopologyNode, Pick<Node, 'status'>, Partial<Pick<Node, 'shards' | 'primaryOf'>> {
+  readonly leads: boolean;
+}
+
+const roles = {
+  voter: 'It holds rows, and votes on decisions.',
+  learner: 'It holds rows, and does not vote. For a node that is far away.',
+  witness: 'It votes, and holds no rows. For a third vote beside two nodes.',
+};
+
+/** The dialog stays open until the node has joined, so that the user can correct a finding and try again. */
+export function AddNode({ onClose }: { readonly onClose: () => void }) {
+  const [name, setName] = useState('');
+  const [zone, setZone] = useState('');
+  const [url, setUrl] = useState('');
+  const [role, setRole] = useState<Member['role']>('voter');
+  const [sequences, allowSequences] = useState(false);
+  const [jobId, setJobId] = useState<string>();
+  const joined = (): void => {
+    toast(`${name} has joined the cluster.`);
+    onClose();
+  };
+  const job = useJob(jobId, ({ state }) => state === 'done' && joined());
+  const run = async (): Promise<false> => {
+    const address = { name, url: url.trim(), zone: zone || undefined };
+    const node = { ...address, allow: { sequences } };
+    setJobId(undefined);
+    if (role === 'witness') await client.cluster.addWitness(address).then(joined);
+    else if (role === 'voter') setJobId((await client.replication.addReplica(node)).job.id);
+    else setJobId((await client.cluster.addLearner(node)).job.id);
+    return false;
+  };
+  const isRunning = jobId !== undefined && !(job.data && hasEnded(job.data));
+  return (
+    <Dialog
+      title="Add a node"
+      description="pgquorum checks the database first, and then copies the rows while everybody goes on writing."
+      onClose={onClose}
+      actions={job.data && mayCancel(job.data) && <CancelButton job={job.data} />}
+      submit={{ label: 'Check and add', run, disabled: isRunning }}
+    >
+      <div class="columns fields">
+        <Field label="Name" required value={name} onChange={setName} placeholder="n4" />
+        <Field label="Zone" value={zone} onChange={setZone} placeholder="default" />
+      </div>
+      <Field
+        label="Postgres URL"
+        type="password"
+        required
+        placeholder="postgres://pgquorum:password@host:5432/database"
+        hint="It contains a password, so it is hidden here and never shown again."
+        value={url}
+        onChange={setUrl}
+      />
+      <Select label="Role" hint={roles[role]} value={role} options={roleOptions} onChange={setRole} />
+      {job.data?.error?.detail.includes('sequence') && (
+        <Checkbox
+          label="Allow sequences whose numbers may collide"
+          checked={sequences}
+          onChange={allowSequences}
+        />
+      )}
+      {jobId !== undefined && <Loaded of={job}>{(shown) => <JobReport job={shown} />}</Loaded>}
+    </Dialog>
+  );
+}
+
+const roleOptions = (['voter', 'learner', 'witness'] as const).map((value) => ({
+  value,
+  label: labelText(value),
+}));
+
+export async function transferLeader(to?: string): Promise<void> {
+  toast(`${(await client.cluster.transferLeader({ to })).leader} leads now.`);
+}
+
+interface Change {
+  readonly label: string;
+  readonly text: string;
+  readonly run: () => unknown;
+  readonly danger?: boolean;
+}
+
+function changesOf({ name, role, leads, votes, reachable }: Member): (Change | false)[] {
+  const hasRows = role !== 'witness';
+  return [
+    hasRows && {
+      label: 'Sync',
+      text: 'Copies the state of every key from the other nodes. Nothing is lost.',
+      run: () => client.replication.syncReplica(name).then(showJob),
+    },
+    votes &&
+      !leads && {
+        label: 'Make leader',
+        text: 'It then leads the decisions.',
+        run: () => transferLeader(name),
+      },
+    role === 'voter' && {
+      label: 'Make learner',
+      text: 'It keeps its rows, and no longer votes.',
+      run: () => client.cluster.addLearner({ name }),
+    },
+    role === 'learner' && {
+      label: 'Make voter',
+      text: 'It votes again.',
+      run: () => client.cluster.removeLearner(name),
+    },
+    {
+      label: 'Remove',
+      text: hasRows ? 'It first hands all its changes to the other nodes.' : 'The cluster loses its vote.',
+      danger: true,
+      run: () => askToRemove(name, hasRows),
+    },
+    hasRows &&
+      !reachable && {
+        label: 'Remove as lost',
+        text: 'For a node that will never return.',
+        danger: true,
+        run: () => askToGiveUp(name),
+      },
+  ];
+}
+
+export function ManageNode({ member, onClose }: { readonly member: Member; readonly onClose: () => void }) {
+  const action = useAction();
+  const [chosen, choose] = useState<string>();
+  const perform = ({ label, run }: Change): void =>
+    void action.run(async () => {
+      choose(label);
+      await run();
+      onClose();
+    });
+  return (
+    <Dialog
+      title={`Node ${member.name}`}
+      description={`In zone ${member.zone}. ${roles[member.role]}`}
+      onClose={onClose}
+    >
+      <ul class="entries">
+        {changesOf(member)
+          .filter((change) => change !== false)
+          .map((change) => (
+            <li key={change.label}>
+              <span class="muted">{change.text}</span>
+              <Button small busy={action.isBusy && chosen === change.label} onClick={() => perform(change)}>
+                <span class={change.danger ? 'bad' : undefined}>{change.label}</span>
+              </Button>
+            </li>
+          ))}
+      </ul>
+      <ErrorNotice error={action.error} />
+    </Dialog>
+  );
+}
+
+const askToRemove = (name: string, hasRows: boolean): void =>
+  confirm({
+    title: `Remove ${name}?`,
+    text: hasRows
+      ? 'Its shards and changes go to the other nodes. Its tables stay in its database, and are no longer replicated.'
+      : 'The witness no longer votes. The cluster may then survive fewer failures.',
+    action: 'Remove the node',
+    typed: name,
+    run: () =>
+      hasRows ? client.replication.removeReplica(name).then(showJob) : client.cluster.removeWitness(name),
+  });
+
+/** If something answers at the address of the node, asks a second time, with that answer. */
+const askToGiveUp = (name: string, answered?: PgquorumError): void =>
+  confirm({
+    title: answered ? `Is the data of ${name} really gone?` : `Remove ${name} as lost?`,
+    text:
+      `${answered ? `Something answers at its address: ${answered.detail}. ` : ''}Writes that no other node has ` +
+      'received are lost with it. It can never return, and its name cannot be used again.',
+    action: 'Remove as lost',
+    typed: name,
+    run: async () => {
+      const despite = answered?.body['answer'] as string | undefined;
+      try {
+        showJob(await client.replication.removeReplica(name, { lost: true, despite }));
+      } catch (cause) {
+        if (!(cause instanceof PgquorumError) || cause.code !== 'node_answers') throw cause;
+        askToGiveUp(name, cause);
+      }
+    },
+  });

@@ -1,0 +1,298 @@
+/** Jobs in words: what each is about, how far it is, and what it has found. */
+import type { ComponentChildren } from 'preact';
+import type { Backup, Job } from '#client/index.ts';
+import type { RestoreResult } from '#core/backup/restore/restore-job.ts';
+import type { BackupVerified } from '#core/backup/verify/verify-job.ts';
+import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
+import type { Difference, Report, ReportedView } from '#core/replication/verify/report.ts';
+import { Command, Json } from '../../parts/code.tsx';
+import { Notice } from '../../parts/feedback.tsx';
+import { bytesText, countText, labelText, plural, timeText } from '../../parts/format.ts';
+import { hasEnded, JobBadge, JobProgress } from '../../parts/job.tsx';
+import { Ago, Badge, Facts, Scroll, Stat, Stats } from '../../parts/layout.tsx';
+import { Table } from '../../parts/table.tsx';
+
+const titles: Readonly<Record<string, string>> = {
+  'add-replica': 'Add a node',
+  'remove-replica': 'Remove a node',
+  sync: 'Sync a node',
+  preflight: 'Check the databases',
+  verify: 'Verification',
+  'move-shard': 'Move a shard',
+  'verify-backup': 'Verify a backup',
+  ddl: 'Alter a table',
+  index: 'Build indexes',
+  'import-index': 'Build an index after an import',
+};
+
+const argumentsOf = (job: Job) => (job.arguments ?? {}) as Readonly<Record<string, unknown>>;
+
+export const jobTitle = (job: Job): string =>
+  `${titles[job.kind] ?? labelText(job.kind)}${argumentsOf(job)['dryRun'] === true ? ' (dry run)' : ''}`;
+
+/** The names among the arguments. */
+export function jobSubject(job: Job): string {
+  const { node, name, collection, collections, backup, shard, from, to, as, deep, repair } = argumentsOf(job);
+  const parts = [
+    node ?? name ?? collection ?? (Array.isArray(collections) ? collections.join(', ') : backup),
+    job.kind === 'verify' && collection == null && 'all collections',
+    typeof shard === 'number' && `shard ${shard} from ${String(from)} to ${String(to)}`,
+    typeof as === 'string' && `as ${as}`,
+    deep === true && 'deep',
+    typeof repair === 'string' && repair !== 'none' && `repair: ${repair}`,
+  ];
+  return parts.filter((part) => typeof part === 'string').join(' · ');
+}
+
+export function JobReport({ job }: { readonly job: Job }) {
+  const { state, progress, error, result, cancelRequested } = job;
+  const Result = results[job.kind] ?? Plain;
+  return (
+    <div class="stack">
+      <div class="stack tight">
+        <div class="row spread">
+          <span role="status">
+            <JobBadge state={state} /> {cancelRequested && !hasEnded(job) && 'Cancelling'}
+          </span>
+          <span class="muted">
+            Began <Ago time={job.createdAt} />
+          </span>
+        </div>
+        {!hasEnded(job) && <JobProgress label={jobTitle(job)} state={state} progress={progress} />}
+      </div>
+      {error && <JobError error={error} hasFailed={state === 'failed'} />}
+      {result != null && <Result of={result as never} />}
+    </div>
+  );
+}
+
+function JobError({ error, hasFailed }: { error: NonNullable<Job['error']>; hasFailed: boolean }) {
+  if (error.code !== 'preflight_failed')
+    return (
+      <Notice tone={hasFailed ? 'bad' : 'warn'} title={hasFailed ? labelText(error.code) : 'The job waits'}>
+        {error.detail}
+      </Notice>
+    );
+  return (
+    <Notice tone="bad" role="alert" title="The database is not ready to join. Nothing was changed.">
+      <ul class="entries" aria-label="Findings">
+        {error.detail.split('; and ').map((finding) => (
+          <li key={finding}>{finding}</li>
+        ))}
+      </ul>
+    </Notice>
+  );
+}
+
+const Warnings = ({ of }: { readonly of: readonly string[] }) => (
+  <>
+    {of.map((text) => (
+      <Notice key={text} tone="warn">
+        {text}
+      </Notice>
+    ))}
+  </>
+);
+
+const severities = { error: 'bad', warning: 'warn', advice: 'neutral' } as const;
+const runners = {
+  superuser: 'a superuser',
+  owner: 'the owner of the database',
+  role: 'the role of pgquorum',
+};
+
+const Findings = ({ of: { ok, nodes, findings } }: { readonly of: PreflightReport }) => (
+  <>
+    <Notice
+      tone={ok ? 'good' : 'bad'}
+      title={
+        ok ? 'The databases have what replication needs.' : 'Some databases lack what replication needs.'
+      }
+    >
+      {plural(nodes.length, 'database')}, {plural(findings.length, 'finding')}.
+    </Notice>
+    <ul class="entries" aria-label="Findings">
+      {findings.map(({ node, severity, seen, why, fix }, at) => (
+        <li key={at}>
+          <div class="stack tight grow">
+            <p>
+              <Badge tone={severities[severity]}>{labelText(severity)}</Badge> <strong>{node}</strong>: {seen}
+            </p>
+            <p class="muted">
+              {why}.
+              {fix && ` Run this as ${runners[fix.as]}${fix.restart ? ', then restart the server' : ''}:`}
+            </p>
+            {fix && <Command plain text={fix.statements.map((statement) => `${statement};`).join('\n')} />}
+          </div>
+        </li>
+      ))}
+    </ul>
+  </>
+);
+
+const kinds: Readonly<Record<Difference['kind'], string>> = {
+  missing: 'Some nodes do not know the row',
+  version: 'The versions differ',
+  conflicts: 'The open conflicts differ',
+  'unversioned-row': 'Written with triggers disabled',
+  row: 'Same version, different values',
+  'missing-row': 'Removed with triggers disabled',
+  'unexpected-row': 'Added with triggers disabled',
+};
+const outcomes = {
+  found: ['warn', 'Not repaired'],
+  repaired: ['good', 'Repaired'],
+  refused: ['bad', 'Refused'],
+  left: ['warn', 'Needs a preferred node'],
+} as const;
+
+const viewText = ({ version, deleted, row, rowDigest }: ReportedView): string =>
+  [version ?? 'no version', deleted ? 'deleted' : !row && 'no row', rowDigest && `#${rowDigest.slice(0, 6)}`]
+    .filter(Boolean)
+    .join(', ');
+
+function verdictOf({ differences, byOutcome, inFlight, unreachable }: Report) {
+  const left = differences - byOutcome.repaired;
+  if (left > 0) return { tone: 'warn', title: `The nodes differ in ${plural(left, 'row')}.` } as const;
+  if (differences > 0) return { tone: 'good', title: 'All differences were repaired.' } as const;
+  return inFlight + unreachable.length > 0
+    ? ({ tone: 'neutral', title: 'No difference was found, but not everything could be compared.' } as const)
+    : ({ tone: 'good', title: 'The nodes agree.' } as const);
+}
+
+const Verified = ({ of }: { readonly of: Report }) => (
+  <>
+    <Notice {...verdictOf(of)} />
+    <Stats>
+      <Stat label="Keys compared" value={countText(of.keys)} hint={`in ${plural(of.shards, 'shard')}`} />
+      <Stat label="Differences" value={countText(of.differences)} />
+      <Stat label="Repaired" value={countText(of.byOutcome.repaired)} />
+      <Stat label="Undecided" value={countText(of.inFlight)} hint="written during the comparison" />
+    </Stats>
+    <Warnings
+      of={[
+        ...of.unreachable.map((node) => `Node ${node} could not be asked.`),
+        ...of.behind.map((edge) => `The changes of ${edge} did not arrive in time.`),
+        ...(of.truncated ? [`Only the first ${plural(of.listed.length, 'difference')} are listed.`] : []),
+      ]}
+    />
+    {of.listed.length > 0 && <Differences listed={of.listed} />}
+  </>
+);
+
+const Differences = ({ listed }: { readonly listed: readonly Difference[] }) => (
+  <Scroll label="Listed differences" class="card bounded">
+    <Table
+      label="Differences"
+      rows={listed}
+      keyOf={({ collection, key }) => `${collection} ${key}`}
+      columns={[
+        { title: 'Collection', cell: ({ collection }) => collection },
+        { title: 'Key', cell: ({ key }) => <code>{key}</code> },
+        { title: 'Difference', cell: ({ kind }) => kinds[kind] },
+        {
+          title: 'On each node',
+          wide: true,
+          cell: ({ nodes }) =>
+            Object.entries(nodes).map(([node, view]) => (
+              <div key={node} class="mono">{`${node}: ${viewText(view)}`}</div>
+            )),
+        },
+        {
+          title: 'Outcome',
+          cell: ({ outcome, reason }) => (
+            <>
+              <Badge tone={outcomes[outcome][0]}>{outcomes[outcome][1]}</Badge>
+              {reason && <p class="muted">{reason}</p>}
+            </>
+          ),
+        },
+      ]}
+    />
+  </Scroll>
+);
+
+const Restored = ({ of: { dryRun, reached, backup, collections, warnings } }: { of: RestoreResult }) => (
+  <>
+    <Notice
+      tone={dryRun ? 'accent' : 'good'}
+      title={`${dryRun ? 'Nothing was changed. A restore would reach' : 'Restored to'} ${timeText(reached)}.`}
+    >
+      From the backup <code>{backup}</code>
+    </Notice>
+    <div class="card">
+      <Table
+        label="Restored collections"
+        rows={collections}
+        keyOf={({ name }) => name}
+        columns={[
+          { title: 'Collection', cell: ({ name }) => <strong>{name}</strong> },
+          {
+            title: 'How',
+            cell: ({ how }) => <Badge tone={how === 'created' ? 'neutral' : 'warn'}>{how}</Badge>,
+          },
+          ...(['rows', 'inserted', 'updated', 'deleted'] as const).map((count) => ({
+            title: labelText(count),
+            kind: 'number' as const,
+            cell: (one: RestoreResult['collections'][number]) => countText(one[count]),
+          })),
+        ]}
+      />
+    </div>
+    <Warnings of={warnings} />
+  </>
+);
+
+const rowsText = (collections: Backup['collections']): string =>
+  collections.map(({ name, rows }) => `${name} (${plural(rows, 'row')})`).join(', ');
+
+const BackedUp = ({ of }: { readonly of: Backup }) => (
+  <>
+    <Facts
+      of={{
+        Backup: <code>{of.id}</code>,
+        Snapshot: timeText(of.at),
+        Size: bytesText(of.bytes),
+        Collections: rowsText(of.collections),
+      }}
+    />
+    <Warnings of={of.warnings} />
+  </>
+);
+
+const BackupChecked = ({
+  of: { files, bytes, archivedUntil, restored },
+}: {
+  readonly of: BackupVerified;
+}) => (
+  <>
+    <Notice tone="good" title="The backup is whole." />
+    <Facts
+      of={{
+        Checked: `${plural(files, 'file')}, ${bytesText(bytes)}`,
+        'Archive reaches': archivedUntil === null ? undefined : timeText(archivedUntil),
+        'Restored on trial': restored === null ? undefined : rowsText(restored),
+      }}
+    />
+  </>
+);
+
+const Rebalanced = ({ of }: { readonly of: Record<'moved' | 'bytes' | 'preferred' | 'skipped', number> }) => (
+  <Stats>
+    <Stat label="Shards moved" value={countText(of.moved)} hint={bytesText(of.bytes)} />
+    <Stat label="New primaries" value={countText(of.preferred)} />
+    <Stat label="Steps skipped" value={countText(of.skipped)} />
+  </Stats>
+);
+
+const Plain = ({ of }: { readonly of: unknown }) => <Json label="Result" value={of} />;
+
+/** By the kind of the job. The results of other kinds are shown as JSON. */
+const results: Readonly<Record<string, (props: { readonly of: never }) => ComponentChildren>> = {
+  preflight: Findings,
+  verify: Verified,
+  restore: Restored,
+  backup: BackedUp,
+  'verify-backup': BackupChecked,
+  rebalance: Rebalanced,
+};

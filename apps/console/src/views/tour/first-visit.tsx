@@ -1,0 +1,88 @@
+/** Greets the visitor of an empty cluster, with sample data and the tour. The Overview shows it at its top. */
+import './tour.css';
+import { Check, Compass, Database, Play, X } from 'lucide-preact';
+import { useState } from 'preact/hooks';
+import { Button } from '../../parts/controls.tsx';
+import { Card } from '../../parts/layout.tsx';
+import { useLoad } from '../../state/load.ts';
+import { href } from '../../state/route.ts';
+import { client } from '../../state/session.ts';
+import { useStore } from '../../state/store.ts';
+import { beginTour, loadSample, mayLoadSample, mayTour, tour, useEmbedded, writesName } from './progress.ts';
+import { sampleName } from './sample.ts';
+
+const dismissedItem = 'pgquorum.welcomed';
+
+export function FirstVisit() {
+  const [wasDismissed, setDismissed] = useState(localStorage.getItem(dismissedItem) !== null);
+  const isTouring = useStore(tour) !== null;
+  const names = useLoad((options) => client.collections.list(options), [], {
+    when: mayLoadSample(),
+  }).data?.map(({ name }) => name);
+  const embedded = useEmbedded().data;
+  if (names === undefined || isTouring || names.some((name) => name !== sampleName && name !== writesName))
+    return null;
+  const hasSample = names.includes(sampleName);
+  // Another cluster may come to have this address, so an empty one always makes the offer.
+  if (hasSample && wasDismissed) return null;
+  const dismiss = (): void => {
+    localStorage.setItem(dismissedItem, 'yes');
+    setDismissed(true);
+  };
+  return (
+    <Card
+      class="welcome"
+      title="Welcome to pgquorum"
+      description={hasSample ? 'The sample is ready to be searched.' : 'The cluster has no data yet.'}
+      actions={hasSample && <Button kind="ghost" small icon={X} label="Hide the welcome" onClick={dismiss} />}
+    >
+      <div class="columns">
+        <SampleOffer hasSample={hasSample} onLoaded={() => setDismissed(false)} />
+        {mayTour(embedded) && <TourOffer isNext={hasSample} />}
+      </div>
+    </Card>
+  );
+}
+
+const SampleOffer = ({ hasSample, onLoaded }: { hasSample: boolean; onLoaded: () => void }) => (
+  <div class="offer">
+    <span class="empty-icon">{hasSample ? <Check /> : <Database />}</span>
+    <h3>Sample data</h3>
+    <p class="muted">
+      320 short documents on eight topics, to browse, filter and search. No model made their embeddings: they
+      are computed from the words, so texts that share words are near each other.
+    </p>
+    <div class="row">
+      <Button
+        {...(hasSample
+          ? { href: href(['collections', sampleName]) }
+          : { kind: 'primary', onClick: () => loadSample().then(onLoaded) })}
+      >
+        {hasSample ? 'Open the sample' : 'Load sample data'}
+      </Button>
+      {!hasSample && (
+        <Button kind="ghost" href={href(['collections'])}>
+          Use my own data
+        </Button>
+      )}
+    </div>
+  </div>
+);
+
+const TourOffer = ({ isNext }: { readonly isNext: boolean }) => (
+  <div class="offer">
+    <span class="empty-icon">
+      <Compass />
+    </span>
+    <h3>A tour of two minutes</h3>
+    <p class="muted">
+      Stop a node and see writes go on. Start it and see it catch up. Make a conflict, and restore the write
+      that lost. It all really happens, on the embedded nodes.
+    </p>
+    <div class="row">
+      <Button kind={isNext ? 'primary' : 'default'} icon={Play} onClick={beginTour}>
+        Take the tour
+      </Button>
+    </div>
+  </div>
+);

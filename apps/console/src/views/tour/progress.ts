@@ -1,0 +1,138 @@
+/**
+ * How far the tour is, and what it does to the cluster. The progress is kept in the storage of the tab, so a reload
+ * continues at the same step. Which nodes are stopped is not part of it: only the server knows that.
+ */
+import { useEffect } from 'preact/hooks';
+import { PgquorumError, type EmbeddedNode, type WrittenItem } from '#client/index.ts';
+import { useLoad, type Load } from '../../state/load.ts';
+import { navigate } from '../../state/route.ts';
+import { client, may } from '../../state/session.ts';
+import { Store } from '../../state/store.ts';
+import { sampleDefinition, sampleName, sampleRows } from './sample.ts';
+
+export const steps = ['outage', 'return', 'conflict'] as const;
+
+export interface Tour {
+  readonly step: (typeof steps)[number];
+  /** The node that the tour has stopped. */
+  readonly node?: string;
+  readonly writes: {
+    readonly confirmed: number;
+    readonly failed: number;
+    /** Confirmed while the node was stopped. */
+    readonly missed: number;
+    /** The nodes that confirmed the last write. */
+    readonly acks: readonly string[];
+  };
+  /** Both conflicting writes contain this time, which tells their record from earlier ones. */
+  readonly editedAt?: string;
+}
+
+export const writesName = 'tour_writes';
+export const editedId = 'baking-01';
+export const editedTitles = { first: 'Which flour for sourdough?', second: 'Flour for a first sourdough' };
+
+const item = 'pgquorum.tour';
+/** Null while the tour is not open. */
+export const tour = new Store(JSON.parse(sessionStorage.getItem(item) ?? 'null') as Tour | null);
+tour.subscribe(() => sessionStorage.setItem(item, JSON.stringify(tour.value)));
+
+/** Does nothing if the user has left the tour meanwhile. */
+export function advance(change: Partial<Tour>): void {
+  if (tour.value !== null) tour.set({ ...tour.value, ...change });
+}
+
+const mayFill = (name: string): boolean => may('putCollection', name) && may('upsertVectors', name);
+export const mayLoadSample = (): boolean => mayFill(sampleName);
+
+/** Empty for a cluster on other databases. Without data for a caller who may not stop nodes. */
+export const useEmbedded = (everyMs?: number): Load<readonly EmbeddedNode[]> =>
+  useLoad((options) => client.embedded.nodes(options), [], { everyMs, when: may('listEmbeddedNodes') });
+
+export const mayTour = (embedded: readonly EmbeddedNode[] = []): boolean =>
+  embedded.length > 0 &&
+  mayLoadSample() &&
+  mayFill(writesName) &&
+  may('getLag') &&
+  may('listConflicts', sampleName);
+
+export async function loadSample(): Promise<void> {
+  await client.collections.put(sampleName, sampleDefinition);
+  const { results } = await client.vectors.upsert(sampleName, sampleRows(), { timeoutMs: 25_000 });
+  for (const result of results) if ('error' in result) throw new PgquorumError(result.error);
+}
+
+async function startStopped(): Promise<void> {
+  for (const { name, state } of await client.embedded.nodes())
+    if (state === 'stopped') await client.embedded.start(name);
+}
+
+export async function beginTour(): Promise<void> {
+  await startStopped();
+  if (!(await client.collections.list()).some(({ name }) => name === sampleName)) await loadSample();
+  await client.collections.put(writesName, { dimension: 2, shards: 8, index: { type: 'none' } });
+  tour.set({ step: 'outage', writes: { confirmed: 0, failed: 0, missed: 0, acks: [] } });
+  navigate(['overview']);
+}
+
+/** Closes the panel first, so that the user can leave also if the node does not start. */
+export function leaveTour(): Promise<void> {
+  tour.set(null);
+  return startStopped();
+}
+
+export async function makeConflict(): Promise<void> {
+  const editedAt = new Date().toISOString();
+  const make = () =>
+    client.embedded.makeConflict({
+      collection: sampleName,
+      id: editedId,
+      first: { title: editedTitles.first, editedBy: 'Amara', editedAt },
+      second: { title: editedTitles.second, editedBy: 'Bruno', editedAt },
+    });
+  await make().catch(async (cause: unknown) => {
+    // The user has deleted the row, or dropped the sample.
+    if (!(cause instanceof PgquorumError) || cause.status !== 404) throw cause;
+    await loadSample();
+    return make();
+  });
+  advance({ editedAt });
+}
+
+const writeEveryMs = 200;
+/** A tour that somebody leaves open does not fill the disk. */
+export const writesMax = 10_000;
+
+/** Writes new rows at QUORUM, one after the other, and counts them. A hidden tab does not write. */
+export function useWrites(isOn: boolean, isNodeStopped: boolean): void {
+  useEffect(() => {
+    if (!isOn) return undefined;
+    let isOver = false;
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const next = async (): Promise<void> => {
+      const { confirmed = 0, failed = 0 } = tour.value?.writes ?? {};
+      if (!document.hidden && confirmed + failed < writesMax) await writeOne(isNodeStopped);
+      if (!isOver) timer = setTimeout(() => void next(), writeEveryMs);
+    };
+    void next();
+    return () => {
+      isOver = true;
+      clearTimeout(timer);
+    };
+  }, [isOn, isNodeStopped]);
+}
+
+async function writeOne(isNodeStopped: boolean): Promise<void> {
+  const row = {
+    id: `${Date.now()}-${Math.random().toString(36).slice(2, 8)}`,
+    embedding: [1, Math.random()],
+  };
+  // The panel shows how many writes have failed, and the frame or the Overview says why.
+  const answer = await client.vectors.upsert(writesName, [row], { consistency: 'quorum' }).catch(() => null);
+  if (tour.value === null) return;
+  const { writes, node } = tour.value;
+  if (answer === null) return advance({ writes: { ...writes, failed: writes.failed + 1 } });
+  const { acks = [] } = answer.results[0] as WrittenItem;
+  const missed = writes.missed + Number(isNodeStopped && !acks.includes(node!));
+  advance({ writes: { ...writes, confirmed: writes.confirmed + 1, missed, acks } });
+}
