@@ -44,6 +44,7 @@ export class StartedCluster implements AsyncDisposable {
       env: {
         ...env,
         PGQUORUM_DATA_DIR: join(folder, 'data'),
+        PGQUORUM_PG_SOURCE: 'wheel',
         PGQUORUM_HTTP_PORT: '0',
         PGQUORUM_GRPC_PORT: '0',
         ...(profile === undefined ? {} : { NODE_OPTIONS: `--cpu-prof --cpu-prof-dir=${profile}` }),

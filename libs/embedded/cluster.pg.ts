@@ -2,26 +2,18 @@
 import { join } from 'node:path';
 import { backoffMs } from '#core/platform/backoff.ts';
 import type { NodeAddress } from '#core/platform/config/settings.ts';
-import { PgquorumError } from '#core/platform/errors/error.ts';
 import { serverAccount } from './account.ts';
 import type { EmbeddedNodeView, NodeRequest } from './channel.ts';
-import type { DataFolder } from './data-folder.ts';
-import { findPostgres, machineCacheDir } from './find-postgres.ts';
-import type { Installation } from './installation.ts';
+import { choosePostgres, type ChoiceOptions } from './choice.pg.ts';
+import { writeDumpProgram } from './docker.ts';
+import type { Installation, Origin } from './installation.ts';
 import { EmbeddedNode, majorOfData } from './node.pg.ts';
 import { pause } from '#core/platform/loops.ts';
 
 const places = [1, 2, 3].map((number) => ({ name: `n${number}`, zone: `z${number}` }));
 const restartBackoff = { firstMs: 200, maxMs: 10_000 };
 
-export interface ClusterOptions {
-  readonly folder: DataFolder;
-  readonly pgBin: string | undefined;
-  readonly pgMajor: number;
-  readonly pgImage: string;
-  readonly print: (line: string) => void;
-  /** Cancels the start. */
-  readonly signal: AbortSignal;
+export interface ClusterOptions extends ChoiceOptions {
   /** Called when a node starts or ends, with the pids of all running nodes. */
   readonly onChange: (pids: readonly number[]) => void;
 }
@@ -35,8 +27,8 @@ export class EmbeddedCluster {
   /** Requests to stop and start nodes take turns. */
   #lastRequest: Promise<unknown> = Promise.resolve();
   #nodes: EmbeddedNode[] = [];
-  /** The folder of the programs, once the nodes are started. Undefined if they run in Docker. */
-  pgBin: string | undefined;
+  /** The settings with which backups and trial restores use the Postgres of the nodes, once these are started. */
+  programs: Origin | undefined;
 
   constructor(options: ClusterOptions) {
     this.#options = options;
@@ -53,10 +45,10 @@ export class EmbeddedCluster {
   async start(): Promise<void> {
     const { folder, print, signal } = this.#options;
     const nodesFolder = join(folder.serverFolder, 'nodes');
-    const installation = await this.#installation(nodesFolder);
+    const majors = places.map(({ name }) => majorOfData(nodesFolder, name));
+    const installation = await choosePostgres(this.#options, majors.find((major) => major !== undefined));
     signal.throwIfAborted();
-    this.pgBin = installation.folder;
-    print(`Postgres ${installation.version} from ${installation.source}`);
+    this.programs = this.#programsOf(installation);
     this.#nodes = places.map(({ name, zone }) => {
       const account = serverAccount(join(nodesFolder, name, 'data'));
       return new EmbeddedNode({
@@ -133,33 +125,11 @@ export class EmbeddedCluster {
     this.#options.print(`node ${node.name} is up again`);
   }
 
-  /** Existing data decides the major version, because a server of another major cannot read it. */
-  async #installation(nodesFolder: string): Promise<Installation> {
-    const { folder, pgBin, pgMajor, pgImage, print, signal } = this.#options;
-    const majorOfNodes = places
-      .map(({ name }) => majorOfData(nodesFolder, name))
-      .find((major) => major !== undefined);
-    if (majorOfNodes !== undefined && majorOfNodes !== pgMajor)
-      print(`the nodes in ${folder.root} were created with Postgres ${majorOfNodes}`);
-    const major = majorOfNodes ?? pgMajor;
-    const cacheDirs = [join(folder.serverFolder, 'cache'), machineCacheDir()];
-    const installation = await findPostgres({
-      pgBin,
-      major,
-      image: pgImage,
-      cacheDirs,
-      account: serverAccount(),
-      print,
-      signal,
-    });
-    if (majorOfNodes !== undefined && installation.major !== majorOfNodes) {
-      throw new PgquorumError(
-        'embedded_failed',
-        `the nodes in ${folder.root} were created with Postgres ${majorOfNodes}, but ${installation.source} is ` +
-          `${installation.major}`,
-      );
-    }
-    return installation;
+  #programsOf({ folder, origin }: Installation): Origin {
+    if (folder !== undefined) return { pgSource: 'machine', pgBin: folder };
+    const pgBin = join(this.#options.folder.root, 'bin');
+    writeDumpProgram(pgBin, origin.pgImage!);
+    return { ...origin, pgBin };
   }
 
   async #startOne(node: EmbeddedNode): Promise<void> {

@@ -2,39 +2,35 @@
  * Postgres from a Docker image. The programs of the image use folders of this machine. So such a node is stored,
  * stopped and repaired like any other.
  */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import type { Installation } from './installation.ts';
+import { usablePgvector, type Installation } from './installation.ts';
 import { run } from './process.ts';
 
 /** Returns the image as an installation, or the reason why it cannot be used. */
 export async function dockerInstallation(
   image: string,
-  print: (line: string) => void,
+  { print, signal }: { readonly print: (line: string) => void; readonly signal?: AbortSignal | undefined },
 ): Promise<Installation | string> {
-  const daemon = await run('docker', ['version', '--format', '{{.Server.Version}}'], { timeoutMs: 10_000 });
+  const daemon = await run('docker', ['version', '--format', '{{.Server.Version}}'], { timeoutMs: 10_000, signal });
   if (daemon.code === 127) return 'docker is not installed';
   if (daemon.code !== 0) return 'the Docker daemon does not answer';
-  if ((await run('docker', ['image', 'inspect', image])).code !== 0) {
-    print(`pulling the image ${image}`);
-    const pull = await run('docker', ['pull', image], { showOutput: true });
-    if (pull.code !== 0) return `the image ${image} cannot be pulled`;
+  if ((await run('docker', ['image', 'inspect', image], { signal })).code !== 0) {
+    print(`pulling the image ${image}, once`);
+    const pull = await run('docker', ['pull', '--quiet', image], { signal });
+    if (pull.code !== 0) return `the image ${image} cannot be pulled: ${pull.stderr.trim().split('\n')[0]}`;
   }
-  const probe = await run('docker', [
-    'run',
-    '--rm',
-    '--entrypoint',
-    'sh',
-    image,
-    '-c',
-    programFolder + versionAndVector,
-  ]);
+  const script = programFolder + versionAndVector;
+  const probe = await run('docker', ['run', '--rm', '--entrypoint', 'sh', image, '-c', script], { signal });
   const version = /\(PostgreSQL\) (\d+)(\S*)/.exec(probe.stdout);
   if (version === null) return `the image ${image} has no Postgres: ${probe.stderr.trim().split('\n')[0]}`;
-  if (!probe.stdout.includes('has vector')) return `the image ${image} has no pgvector`;
+  const pgvector = usablePgvector(probe.stdout);
+  if (pgvector === undefined) return `the image ${image} has no pgvector 0.8 or newer`;
   return {
     source: `the Docker image ${image}`,
+    origin: { pgSource: 'docker', pgImage: image },
+    pgvector,
     major: Number(version[1]),
     version: `${version[1]}${version[2]}`,
     listenAddress: '*',
@@ -87,8 +83,25 @@ export async function dockerInstallation(
 const programFolder =
   'd=$(dirname "$(command -v postgres || ls /usr/lib/postgresql/*/bin/postgres | tail -n 1)"); ';
 const versionAndVector =
-  '"$d/postgres" --version; for s in "$("$d/pg_config" --sharedir 2>/dev/null)" /usr/share/postgresql/*; do [ -e ' +
-  '"$s/extension/vector.control" ] && echo has vector && break; done; true';
+  '"$d/postgres" --version; for s in "$("$d/pg_config" --sharedir 2>/dev/null)" /usr/share/postgresql/*; do ' +
+  'cat "$s/extension/vector.control" 2>/dev/null && break; done; true';
+
+/**
+ * Backups need a folder with pg_dump. This writes one that runs the program of the image, with the connection that its
+ * environment names. For an embedded node it joins the network of the node's container, where the server has the same
+ * address as on this machine. That also works where Docker runs in a virtual machine.
+ */
+export function writeDumpProgram(folder: string, image: string): void {
+  const script = `#!/bin/sh
+node=$(docker ps --quiet --filter name=pgquorum- --filter "publish=\${PGPORT:-1}")
+set -- --entrypoint sh '${image}' -c '${programFolder}exec "$d/$0" "$@"' pg_dump "$@"
+for name in $(env | sed -n 's/^\\(PG[A-Z]*\\)=.*/\\1/p'); do set -- --env "$name" "$@"; done
+for file in "$PGSSLROOTCERT" "$PGSSLCERT" "$PGSSLKEY"; do [ -f "$file" ] && set -- -v "$file:$file:ro" "$@"; done
+exec docker run --rm --init --env LC_ALL=C --network "\${node:+container:}\${node:-host}" "$@"
+`;
+  mkdirSync(folder, { recursive: true, mode: 0o700 });
+  writeFileSync(join(folder, 'pg_dump'), script, { mode: 0o700 });
+}
 
 const passwdFiles = new Map<number, string>();
 

@@ -30,7 +30,7 @@ export interface RunOptions {
    */
   readonly showOutput?: boolean;
   readonly timeoutMs?: number;
-  /** Ends the program when it aborts. */
+  /** Kills the program when it aborts. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -49,7 +49,7 @@ export function run(file: string, args: readonly string[], options: RunOptions =
       env: options.env ?? process.env,
       ...(options.cwd === undefined ? {} : { cwd: options.cwd }),
       ...(options.timeoutMs === undefined ? {} : { timeout: options.timeoutMs }),
-      ...(options.signal === undefined ? {} : { signal: options.signal }),
+      ...(options.signal === undefined ? {} : { signal: options.signal, killSignal: 'SIGKILL' }),
       ...(options.account === undefined ? {} : { uid: options.account.uid, gid: options.account.gid }),
     });
     const stdout: Buffer[] = [];
@@ -57,7 +57,11 @@ export function run(file: string, args: readonly string[], options: RunOptions =
     child.stdout?.on('data', (chunk: Buffer) => stdout.push(chunk));
     child.stderr?.on('data', (chunk: Buffer) => stderr.push(chunk));
     const text = (chunks: Buffer[]) => Buffer.concat(chunks).toString('utf8');
-    child.once('error', (cause) => resolve({ code: 127, stdout: text(stdout), stderr: cause.message }));
+    child.once('error', (cause) => {
+      // Children of a killed program may keep its pipes open.
+      for (const pipe of [child.stdout, child.stderr]) pipe?.destroy();
+      resolve({ code: 127, stdout: text(stdout), stderr: cause.message });
+    });
     child.once('close', (code, signal) => {
       resolve({
         code: code ?? 128,

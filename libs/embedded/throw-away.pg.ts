@@ -7,21 +7,22 @@ import { rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { StartThrowAwayNode } from '#core/backup/verify/trial.pg.ts';
-import type { Settings } from '#core/platform/config/settings.ts';
 import { serverAccount } from './account.ts';
-import { findPostgres, machineCacheDir } from './find-postgres.ts';
+import { findPostgres, machineCacheDir, usualMajor, type PostgresSettings } from './find-postgres.ts';
 import { Guard } from './guard.ts';
 import { EmbeddedNode } from './node.pg.ts';
 import { testServerSettings } from './server-settings.ts';
 
 export const throwAwayNodes =
-  ({ pgBin, pgMajor, pgImage }: Pick<Settings, 'pgBin' | 'pgMajor' | 'pgImage'>): StartThrowAwayNode =>
+  ({ pgSource, pgBin, pgMajor, pgImage }: PostgresSettings): StartThrowAwayNode =>
   async (signal) => {
     const account = serverAccount();
     const installation = await findPostgres({
+      pgSource,
       pgBin,
-      major: pgMajor,
-      image: pgImage,
+      // An older Postgres that happens to be on this machine may not understand the dump.
+      pgMajor: pgMajor ?? (pgSource === undefined ? usualMajor : undefined),
+      pgImage,
       cacheDirs: [machineCacheDir()],
       account,
       print: () => undefined,

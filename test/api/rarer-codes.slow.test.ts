@@ -6,7 +6,6 @@ import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { Paces } from '#core/platform/bandwidth/pace.ts';
 import { openDataFolder } from '#embedded/data-folder.ts';
 import { findPostgres } from '#embedded/find-postgres.ts';
-import type { Installation } from '#embedded/installation.ts';
 import { isHeld, tryLock } from '#embedded/lock.ts';
 import { runJob } from '#core/jobs/run-job.pg.ts';
 import { readJob, startJob } from '#core/jobs/job-store.pg.ts';
@@ -14,7 +13,6 @@ import { removeReplicaWork } from '#core/membership/leaving/remove-work.pg.ts';
 import { removeReplicaJob } from '#core/cluster/topology/replica-request.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
-import { testInstallation } from '#testing/template.pg.ts';
 import { up } from '../../apps/cli/src/supervisor/up.ts';
 import { attach, runAttachJob, startAttachJob } from '../attach/attaching.ts';
 import { freshGateway, settingsFor, type TestGateway } from '../support/gateway-fixture.ts';
@@ -71,48 +69,8 @@ test('an answer that would take the memory of everybody', async () => {
 });
 
 test('a folder that is said to have Postgres and has none', async () => {
-  const options = { pgBin: folder, major: 18, cacheDirs: [], image: 'none', account: undefined, print };
+  const options = { pgBin: folder, cacheDirs: [], pgImage: 'none', account: undefined, print };
   await expect(findPostgres(options)).rejects.toMatchObject({ code: 'postgres_missing' });
-});
-
-/** Searches without the Python wheel, and with only the programs in `folders`. */
-async function findIn(folders: string): Promise<Installation> {
-  const path = process.env['PATH'];
-  process.env['PATH'] = folders;
-  try {
-    return await findPostgres({
-      pgBin: undefined,
-      major: 18,
-      cacheDirs: [],
-      image: 'none',
-      account: undefined,
-      print,
-    });
-  } finally {
-    process.env['PATH'] = path;
-  }
-}
-
-test('without the wheel the Postgres of the machine is taken, and without that it is said what was tried', async () => {
-  const wheel = (await testInstallation(18)).folder!;
-  expect(await findIn(wheel)).toMatchObject({
-    source: `the Postgres of this machine (${wheel})`,
-    major: 18,
-  });
-  const found = await findIn(folder).catch((cause: unknown) => cause);
-  if (!(found instanceof Error)) {
-    // A packaged Postgres is found independently of PATH.
-    const { source } = found as Installation;
-    expect(source).toMatch(/^the Postgres of this machine \(\/(usr|opt|Applications)\//);
-    process.stderr.write(`skipped: a machine without Postgres (this has ${source})\n`);
-    return;
-  }
-  expect(found).toMatchObject({
-    code: 'postgres_missing',
-    detail: expect.stringMatching(
-      /^Postgres with pgvector was not found on .+\n {2}- the wheel .+\n {2}- a Postgres of this machine: .+\n {2}- Docker: docker is not installed\nInstall pip .+apt-get install python3-pip/,
-    ),
-  });
 });
 
 test('a data folder that can not be one', () => {

@@ -21,7 +21,7 @@ export function cleanEnvironment(own: Readonly<Record<string, string>>): NodeJS.
   const kept = Object.entries(process.env).filter(
     ([name]) => !/^PGQUORUM_(?!TEST_)/.test(name) && name !== 'NODE_OPTIONS',
   );
-  return { ...Object.fromEntries(kept), ...own };
+  return { ...Object.fromEntries(kept), PGQUORUM_PG_SOURCE: 'wheel', ...own };
 }
 
 export class AppProcess {

@@ -20,9 +20,11 @@ export async function dumpMigratedSchema(): Promise<string> {
   const account = serverAccount();
   const print = (line: string) => process.stderr.write(`${line}\n`);
   const installation = await findPostgres({
+    // The text of a dump depends on the build, so all developers use the same one.
+    pgSource: pgBin === undefined ? 'wheel' : 'machine',
     pgBin,
-    major,
-    image: pgImage,
+    pgMajor: major,
+    pgImage,
     cacheDirs: [machineCacheDir()],
     account,
     print,

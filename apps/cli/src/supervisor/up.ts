@@ -66,7 +66,7 @@ const withBackups = (
 ): Settings => ({
   ...settings,
   backupTarget: settings.backupTarget ?? folder.backups,
-  pgBin: settings.pgBin ?? servers?.pgBin,
+  ...servers?.programs,
 });
 
 async function openRegions(

@@ -335,7 +335,9 @@ export function compareVersions(a: string, b: string): number {
  */
 const extensionMin = '0.7.0';
 const pgvectorMin = '0.8.0';
-const pgvectorSafe = '0.8.4';
+export const pgvectorSafe = '0.8.4';
+
+export const hasPgvectorFaults = (library: string): boolean => compareVersions(library, pgvectorSafe) < 0;
 
 /**
  * `installed` is the version of the extension in the database. `available` is the version that the server would
@@ -349,7 +351,7 @@ function vectorFaults(inspection: Reached): Finding[] {
   const { installed, available } = inspection.facts.vector;
   const library = available ?? installed;
   if (library === null || compareVersions(library, pgvectorMin) < 0) return [];
-  if (compareVersions(library, pgvectorSafe) >= 0) return [];
+  if (!hasPgvectorFaults(library)) return [];
   return [
     finding(inspection, 'pgvector_faults', 'warning', {
       seen: `the server has pgvector ${library}`,

@@ -553,6 +553,10 @@ const nodeList = z
 const isDiscoveryUrl = (url: string): boolean =>
   /^postgres\+(srv|dns):\/\//.test(url) && URL.canParse(url) && new URL(url).hostname !== '';
 
+/** The sources of Postgres for embedded nodes, in the order in which they are tried. */
+export const pgSources = ['machine', 'conda', 'docker', 'wheel'] as const;
+export type PgSource = (typeof pgSources)[number];
+
 /** The keys are the names in the code, `env` has the public names. */
 export const settingsTable = {
   nodes: setting(
@@ -635,23 +639,31 @@ export const settingsTable = {
   apiKey: setting('PGQUORUM_API_KEY', text(), undefined, 'The key that these commands send to the gateway.', {
     secret: true,
   }),
+  pgSource: setting(
+    'PGQUORUM_PG_SOURCE',
+    z.enum(pgSources),
+    undefined,
+    'Where Postgres comes from for embedded and throw-away nodes. If unset, a new data folder takes the first of ' +
+      'these that works, and keeps it.',
+  ),
   pgBin: setting(
     'PGQUORUM_PG_BIN',
     text(),
     undefined,
-    'Folder with the Postgres programs: initdb and postgres for embedded and throw-away nodes, pg_dump for backups.',
+    'Folder with the Postgres programs: pg_dump for backups, and initdb and postgres for embedded and throw-away ' +
+      'nodes, unless PGQUORUM_PG_SOURCE names another source than `machine`.',
   ),
   pgMajor: setting(
     'PGQUORUM_PG_MAJOR',
     integer(16, 18).pipe(z.union([z.literal(16), z.literal(18)])),
-    18,
-    'Major version of Postgres for the embedded nodes.',
+    undefined,
+    'Major version of Postgres for new embedded nodes. If unset, the newest one on this machine, or else 18.',
   ),
   pgImage: setting(
     'PGQUORUM_PG_IMAGE',
     text(),
     'pgvector/pgvector:pg18',
-    'Docker image for the embedded nodes, used when no local Postgres is found.',
+    'Docker image for embedded and throw-away nodes, if their source is `docker`.',
   ),
   roundTripMs: setting(
     'PGQUORUM_ROUND_TRIP_MS',
@@ -812,7 +824,9 @@ type UnsetKey =
   | 'metricsPort'
   | 'url'
   | 'apiKey'
+  | 'pgSource'
   | 'pgBin'
+  | 'pgMajor'
   | 'roundTripMs'
   | 'kafkaBrokers'
   | 'kafkaReplication'

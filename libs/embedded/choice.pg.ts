@@ -1,0 +1,112 @@
+/**
+ * Chooses the Postgres of a data folder. A new folder takes the first source whose server really starts, and remembers
+ * it in `nodes/postgres.json`. Later starts take the same one, unless the settings name another: builds differ in their
+ * versions of pgvector, and a server of another major version cannot read the data at all.
+ */
+import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { hasPgvectorFaults, pgvectorSafe } from '#core/membership/preflight/preflight.ts';
+import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
+import { makeTraversableFolder, serverAccount } from './account.ts';
+import type { DataFolder } from './data-folder.ts';
+import { findPostgres, machineCacheDir, type PostgresSettings } from './find-postgres.ts';
+import type { Installation, Origin } from './installation.ts';
+import { EmbeddedNode } from './node.pg.ts';
+import { testServerSettings } from './server-settings.ts';
+
+export interface ChoiceOptions extends PostgresSettings {
+  readonly folder: DataFolder;
+  readonly print: (line: string) => void;
+  readonly signal: AbortSignal;
+}
+
+const nodesFolderOf = (folder: DataFolder): string => join(folder.serverFolder, 'nodes');
+const memoryOf = (folder: DataFolder): string => join(nodesFolderOf(folder), 'postgres.json');
+
+/** `majorOfNodes` is undefined if the folder has no nodes yet. Prints the choice. */
+export async function choosePostgres(
+  options: ChoiceOptions,
+  majorOfNodes: number | undefined,
+): Promise<Installation> {
+  const { folder, print } = options;
+  const installation = await (majorOfNodes === undefined ? forNewNodes(options) : forNodes(options, majorOfNodes));
+  const { version, source, pgvector, origin } = installation;
+  makeTraversableFolder(nodesFolderOf(folder), serverAccount());
+  writeFileSync(`${memoryOf(folder)}.new`, `${JSON.stringify(origin)}\n`, { flush: true });
+  renameSync(`${memoryOf(folder)}.new`, memoryOf(folder));
+  print(`Postgres ${version} from ${source}, with pgvector ${pgvector}`);
+  if (hasPgvectorFaults(pgvector))
+    print(
+      `before ${pgvectorSafe}, pgvector has faults that can corrupt HNSW indexes: for more than a trial, start ` +
+        'with PGQUORUM_PG_SOURCE=docker or wheel, which have a newer one',
+    );
+  return installation;
+}
+
+const searchOf = (options: ChoiceOptions) => ({
+  ...options,
+  account: serverAccount(),
+  cacheDirs: [machineCacheDir(), join(options.folder.serverFolder, 'cache')],
+});
+
+const forNewNodes = (options: ChoiceOptions): Promise<Installation> =>
+  findPostgres({ ...searchOf(options), tryOut: (installation) => tryOut(installation, options.folder) });
+
+async function forNodes(options: ChoiceOptions, major: number): Promise<Installation> {
+  const { folder, pgSource, pgBin, pgMajor, print } = options;
+  if (pgMajor !== undefined && pgMajor !== major)
+    print(`the nodes in ${folder.root} were created with Postgres ${major}`);
+  // Folders that remember nothing are from the time when the wheel was the first choice.
+  const made: Origin = existsSync(memoryOf(folder))
+    ? (JSON.parse(readFileSync(memoryOf(folder), 'utf8')) as Origin)
+    : { pgSource: 'wheel' };
+  const isNamed = pgSource !== undefined || pgBin !== undefined;
+  try {
+    const found = await findPostgres({ ...searchOf(options), ...(isNamed ? {} : made), pgMajor: major });
+    if (found.major !== major)
+      throw new PgquorumError('postgres_missing', `${found.source} is Postgres ${found.major}.`);
+    if (found.origin.pgSource !== made.pgSource)
+      print(`the nodes change from the source ${made.pgSource} to ${found.origin.pgSource}, and keep that one`);
+    return found;
+  } catch (cause) {
+    if (!isPgquorumError(cause) || cause.code !== 'postgres_missing') throw cause;
+    const where = made.pgBin ?? made.pgImage;
+    throw new PgquorumError(
+      'postgres_missing',
+      `the nodes in ${folder.root} need Postgres ${major}, and last ran with the source ${made.pgSource}` +
+        `${where === undefined ? '' : ` (${where})`}. ${cause.detail}\nThe data is untouched. To run it with ` +
+        `another Postgres ${major}, start once with PGQUORUM_PG_SOURCE set to machine, conda, docker or wheel, or ` +
+        'with PGQUORUM_PG_BIN set to its folder.',
+      { cause },
+    );
+  }
+}
+
+/**
+ * Starts a server and loads pgvector into it. Programs may print their version and still fail here, for example with a
+ * Docker daemon that cannot mount the folder. Returns the reason of a failure.
+ */
+async function tryOut(installation: Installation, folder: DataFolder): Promise<string | undefined> {
+  const nodesFolder = join(folder.serverFolder, 'probe');
+  const node = new EmbeddedNode({
+    name: 'probe',
+    zone: 'probe',
+    nodesFolder,
+    logFile: join(folder.logs, 'postgres-probe.log'),
+    installation,
+    account: serverAccount(),
+    settings: testServerSettings,
+  });
+  // A start that was killed may have left its probe.
+  if (existsSync(node.server.dataDir)) await node.server.endLeftover();
+  rmSync(nodesFolder, { recursive: true, force: true });
+  try {
+    await node.start();
+    return undefined;
+  } catch (cause) {
+    return (cause as Error).message;
+  } finally {
+    await node.stop('immediate');
+    rmSync(nodesFolder, { recursive: true, force: true });
+  }
+}
