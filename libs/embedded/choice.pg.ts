@@ -3,16 +3,18 @@
  * it in `nodes/postgres.json`. Later starts take the same one, unless the settings name another: builds differ in their
  * versions of pgvector, and a server of another major version cannot read the data at all.
  */
-import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { hasPgvectorFaults, pgvectorSafe } from '#core/membership/preflight/preflight.ts';
 import { isPgquorumError, PgquorumError } from '#core/platform/errors/error.ts';
 import { makeTraversableFolder, serverAccount } from './account.ts';
 import type { DataFolder } from './data-folder.ts';
+import { removeContainer } from './docker.ts';
 import { findPostgres, machineCacheDir, type PostgresSettings } from './find-postgres.ts';
 import type { Installation, Origin } from './installation.ts';
 import { EmbeddedNode } from './node.pg.ts';
 import { testServerSettings } from './server-settings.ts';
+import { containerName, endServerIn } from './server.ts';
 
 export interface ChoiceOptions extends PostgresSettings {
   readonly folder: DataFolder;
@@ -23,13 +25,34 @@ export interface ChoiceOptions extends PostgresSettings {
 const nodesFolderOf = (folder: DataFolder): string => join(folder.serverFolder, 'nodes');
 const memoryOf = (folder: DataFolder): string => join(nodesFolderOf(folder), 'postgres.json');
 
+/** Folders that remember nothing are from the time when the wheel was the first choice. */
+const originOf = (folder: DataFolder): Origin =>
+  existsSync(memoryOf(folder))
+    ? (JSON.parse(readFileSync(memoryOf(folder), 'utf8')) as Origin)
+    : { pgSource: 'wheel' };
+
+/** Ends the servers that a killed run has left, without looking for a Postgres. Returns how many there were. */
+export async function endLeftoverNodes(folder: DataFolder): Promise<number> {
+  const nodesFolder = nodesFolderOf(folder);
+  const locked = (existsSync(nodesFolder) ? readdirSync(nodesFolder) : [])
+    .map((name) => join(nodesFolder, name, 'data'))
+    .filter((dataDir) => existsSync(join(dataDir, 'postmaster.pid')));
+  const isInDocker = originOf(folder).pgSource === 'docker';
+  const ended = await Promise.all(
+    locked.map((dataDir) => (isInDocker ? removeContainer(containerName(dataDir)) : endServerIn(dataDir))),
+  );
+  return ended.filter(Boolean).length;
+}
+
 /** `majorOfNodes` is undefined if the folder has no nodes yet. Prints the choice. */
 export async function choosePostgres(
   options: ChoiceOptions,
   majorOfNodes: number | undefined,
 ): Promise<Installation> {
   const { folder, print } = options;
-  const installation = await (majorOfNodes === undefined ? forNewNodes(options) : forNodes(options, majorOfNodes));
+  const installation = await (majorOfNodes === undefined
+    ? forNewNodes(options)
+    : forNodes(options, majorOfNodes));
   const { version, source, pgvector, origin } = installation;
   makeTraversableFolder(nodesFolderOf(folder), serverAccount());
   writeFileSync(`${memoryOf(folder)}.new`, `${JSON.stringify(origin)}\n`, { flush: true });
@@ -56,17 +79,18 @@ async function forNodes(options: ChoiceOptions, major: number): Promise<Installa
   const { folder, pgSource, pgBin, pgMajor, print } = options;
   if (pgMajor !== undefined && pgMajor !== major)
     print(`the nodes in ${folder.root} were created with Postgres ${major}`);
-  // Folders that remember nothing are from the time when the wheel was the first choice.
-  const made: Origin = existsSync(memoryOf(folder))
-    ? (JSON.parse(readFileSync(memoryOf(folder), 'utf8')) as Origin)
-    : { pgSource: 'wheel' };
+  const made = originOf(folder);
   const isNamed = pgSource !== undefined || pgBin !== undefined;
   try {
     const found = await findPostgres({ ...searchOf(options), ...(isNamed ? {} : made), pgMajor: major });
     if (found.major !== major)
       throw new PgquorumError('postgres_missing', `${found.source} is Postgres ${found.major}.`);
-    if (found.origin.pgSource !== made.pgSource)
-      print(`the nodes change from the source ${made.pgSource} to ${found.origin.pgSource}, and keep that one`);
+    if (found.origin.pgSource !== made.pgSource) {
+      await endLeftoverNodes(folder);
+      print(
+        `the nodes change from the source ${made.pgSource} to ${found.origin.pgSource}, and keep that one`,
+      );
+    }
     return found;
   } catch (cause) {
     if (!isPgquorumError(cause) || cause.code !== 'postgres_missing') throw cause;
@@ -104,7 +128,7 @@ async function tryOut(installation: Installation, folder: DataFolder): Promise<s
     await node.start();
     return undefined;
   } catch (cause) {
-    return (cause as Error).message;
+    return isPgquorumError(cause) ? cause.detail : (cause as Error).message;
   } finally {
     await node.stop('immediate');
     rmSync(nodesFolder, { recursive: true, force: true });

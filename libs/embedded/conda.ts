@@ -25,14 +25,17 @@ interface Installer {
   readonly calls: (folder: string, packages: readonly string[]) => string[][];
 }
 
+const create = ['create', '--yes', '--quiet', '--prefix'];
+const fromChannel = ['--override-channels', '--channel', channel];
+
+const likeConda = (name: string): Installer => ({
+  name,
+  prefix: 'env',
+  calls: (folder, packages) => [[...create, join(folder, 'env'), ...fromChannel, ...packages]],
+});
+
 const installers: readonly Installer[] = [
-  ...['micromamba', 'mamba', 'conda'].map((name): Installer => ({
-    name,
-    prefix: 'env',
-    calls: (folder, packages) => [
-      ['create', '--yes', '--quiet', '--prefix', join(folder, 'env'), '--override-channels', '--channel', channel, ...packages],
-    ],
-  })),
+  ...['micromamba', 'mamba', 'conda'].map(likeConda),
   {
     name: 'pixi',
     prefix: '.pixi/envs/default',

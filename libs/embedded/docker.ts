@@ -5,7 +5,7 @@
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { usablePgvector, type Installation } from './installation.ts';
+import { usablePgvector, type Installation, type Needs } from './installation.ts';
 import { run } from './process.ts';
 
 /** Returns the image as an installation, or the reason why it cannot be used. */
@@ -13,7 +13,10 @@ export async function dockerInstallation(
   image: string,
   { print, signal }: { readonly print: (line: string) => void; readonly signal?: AbortSignal | undefined },
 ): Promise<Installation | string> {
-  const daemon = await run('docker', ['version', '--format', '{{.Server.Version}}'], { timeoutMs: 10_000, signal });
+  const daemon = await run('docker', ['version', '--format', '{{.Server.Version}}'], {
+    timeoutMs: 10_000,
+    signal,
+  });
   if (daemon.code === 127) return 'docker is not installed';
   if (daemon.code !== 0) return 'the Docker daemon does not answer';
   if ((await run('docker', ['image', 'inspect', image], { signal })).code !== 0) {
@@ -35,53 +38,41 @@ export async function dockerInstallation(
     version: `${version[1]}${version[2]}`,
     listenAddress: '*',
     folder: undefined,
-    removeLeftover: async (name) => {
-      await run('docker', ['stop', '--time', '30', name]);
-      await run('docker', ['rm', '--force', name]);
-    },
-    command: (program, args, needs = {}) => {
-      const user = needs.account ?? { uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0 };
-      const mounts = [
-        ...(needs.paths ?? []).flatMap((path) => ['-v', `${path}:${path}`]),
-        '-v',
-        `${passwdFile(user)}:/etc/passwd:ro`,
-      ];
-      const port = needs.port === undefined ? [] : ['-p', `127.0.0.1:${needs.port}:${needs.port}`];
-      const name = needs.name === undefined ? [] : ['--name', needs.name];
-      const limits = [
-        '--rm',
-        '--init',
-        ...name,
-        '--shm-size',
-        '1g',
-        '--user',
-        `${user.uid}:${user.gid}`,
-        '-e',
-        'LC_ALL=C',
-      ];
-      return {
-        file: 'docker',
-        args: [
-          'run',
-          ...limits,
-          ...mounts,
-          ...port,
-          '--entrypoint',
-          'sh',
-          image,
-          '-c',
-          `${programFolder}exec "$d/$0" "$@"`,
-          program,
-          ...args,
-        ],
-      };
-    },
+    removeLeftover: async (name) => void (await removeContainer(name)),
+    command: (program, args, needs = {}) => ({
+      file: 'docker',
+      args: ['run', ...containerOptions(needs), '--entrypoint=sh', image, '-c', runProgram, program, ...args],
+    }),
   };
+}
+
+/** Stops the server in a container and removes that. Returns whether there was one. */
+export async function removeContainer(name: string): Promise<boolean> {
+  const { code } = await run('docker', ['stop', '--time', '30', name]);
+  await run('docker', ['rm', '--force', name]);
+  return code === 0;
+}
+
+function containerOptions({ account, paths = [], port, name }: Needs): string[] {
+  const user = account ?? { uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0 };
+  return [
+    '--rm',
+    '--init',
+    '--shm-size=1g',
+    '--stop-signal=SIGINT',
+    '--env=LC_ALL=C',
+    `--user=${user.uid}:${user.gid}`,
+    `--volume=${passwdFile(user)}:/etc/passwd:ro`,
+    ...paths.map((path) => `--volume=${path}:${path}`),
+    ...(port === undefined ? [] : [`--publish=127.0.0.1:${port}:${port}`]),
+    ...(name === undefined ? [] : [`--name=${name}`]),
+  ];
 }
 
 /** In Debian's images, the PATH of a plain `sh` does not contain the Postgres programs. */
 const programFolder =
   'd=$(dirname "$(command -v postgres || ls /usr/lib/postgresql/*/bin/postgres | tail -n 1)"); ';
+const runProgram = `${programFolder}exec "$d/$0" "$@"`;
 const versionAndVector =
   '"$d/postgres" --version; for s in "$("$d/pg_config" --sharedir 2>/dev/null)" /usr/share/postgresql/*; do ' +
   'cat "$s/extension/vector.control" 2>/dev/null && break; done; true';
@@ -94,7 +85,7 @@ const versionAndVector =
 export function writeDumpProgram(folder: string, image: string): void {
   const script = `#!/bin/sh
 node=$(docker ps --quiet --filter name=pgquorum- --filter "publish=\${PGPORT:-1}")
-set -- --entrypoint sh '${image}' -c '${programFolder}exec "$d/$0" "$@"' pg_dump "$@"
+set -- --entrypoint sh '${image}' -c '${runProgram}' pg_dump "$@"
 for name in $(env | sed -n 's/^\\(PG[A-Z]*\\)=.*/\\1/p'); do set -- --env "$name" "$@"; done
 for file in "$PGSSLROOTCERT" "$PGSSLCERT" "$PGSSLKEY"; do [ -f "$file" ] && set -- -v "$file:$file:ro" "$@"; done
 exec docker run --rm --init --env LC_ALL=C --network "\${node:+container:}\${node:-host}" "$@"

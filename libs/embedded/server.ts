@@ -204,30 +204,12 @@ export class PostgresServer {
     await this.#options.installation.removeLeftover?.(containerName(this.dataDir));
   }
 
-  /**
-   * Ends a server that still runs in this data folder. No other process is ever touched: a process only counts if its
-   * working folder is the data folder, as for a postmaster and its backends.
-   */
+  /** Ends a server that an earlier run has left in this data folder. */
   async endLeftover(): Promise<void> {
     if (this.#child !== undefined)
       throw new PgquorumError('embedded_failed', `the server of ${this.dataDir} is already running`);
     await this.#options.installation.removeLeftover?.(containerName(this.dataDir));
-    const lock = join(this.dataDir, 'postmaster.pid');
-    const locked = existsSync(lock) ? Number(readFileSync(lock, 'utf8').split('\n')[0]) : 0;
-    const ours = processesIn(realpathSync(this.dataDir));
-    const postmaster = ours.find((one) => one.pid === locked);
-    if (postmaster !== undefined) {
-      signal(postmaster.pid, 'SIGINT');
-      if (!(await waitForExit(postmaster, 30_000))) signal(postmaster.pid, 'SIGQUIT');
-    }
-    // Backends notice soon that their postmaster was killed, and end. The data folder is not free before that.
-    for (const one of ours) {
-      if (!(await waitForExit(one, 10_000))) signal(one.pid, 'SIGKILL');
-    }
-    // The pid in a stale lock file may belong to another process by now. It may also belong to a zombie that nobody
-    // collects, which is common in containers. Postgres would take both for a running server. Nobody uses the data
-    // folder any more, so the lock is stale.
-    if (locked > 1 && numberIsTaken(locked)) rmSync(lock, { force: true });
+    await endServerIn(this.dataDir);
   }
 
   get #spawnAccount(): { uid: number; gid: number } | undefined {
@@ -303,6 +285,30 @@ export class PostgresServer {
   }
 }
 
+/**
+ * Ends a server that still runs in a data folder, and returns whether there was one. No other process is ever touched:
+ * a process only counts if its working folder is the data folder, as for a postmaster and its backends.
+ */
+export async function endServerIn(dataDir: string): Promise<boolean> {
+  const lock = join(dataDir, 'postmaster.pid');
+  const locked = existsSync(lock) ? Number(readFileSync(lock, 'utf8').split('\n')[0]) : 0;
+  const ours = processesIn(realpathSync(dataDir));
+  const postmaster = ours.find((one) => one.pid === locked);
+  if (postmaster !== undefined) {
+    signal(postmaster.pid, 'SIGINT');
+    if (!(await waitForExit(postmaster, 30_000))) signal(postmaster.pid, 'SIGQUIT');
+  }
+  // Backends notice soon that their postmaster was killed, and end. The data folder is not free before that.
+  for (const one of ours) {
+    if (!(await waitForExit(one, 10_000))) signal(one.pid, 'SIGKILL');
+  }
+  // The pid in a stale lock file may belong to another process by now. It may also belong to a zombie that nobody
+  // collects, which is common in containers. Postgres would take both for a running server. Nobody uses the data
+  // folder any more, so the lock is stale.
+  if (locked > 1 && numberIsTaken(locked)) rmSync(lock, { force: true });
+  return ours.length > 0;
+}
+
 function readText(path: string): string {
   try {
     return readFileSync(path, 'utf8');
@@ -324,5 +330,5 @@ function rotate(logFile: string): void {
   if (existsSync(logFile) && statSync(logFile).size > logBytesMax) renameSync(logFile, `${logFile}.1`);
 }
 
-const containerName = (dataDir: string) =>
+export const containerName = (dataDir: string) =>
   `pgquorum-${createHash('sha256').update(dataDir).digest('hex').slice(0, 16)}`;

@@ -18,9 +18,7 @@ const textOf = (path: string): string => files.find((file) => file.path === path
  * Maps a file and a function to the number of lines that the function may have. Remove entries that are within the
  * general limit again. No number may grow.
  */
-const longerFunctions: Readonly<Record<string, number>> = {
-  'libs/embedded/docker.ts dockerInstallation': 73,
-};
+const longerFunctions: Readonly<Record<string, number>> = {};
 const functionLinesMax = 60;
 
 describe('a rule sees what breaks it:', () => {

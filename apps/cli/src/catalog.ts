@@ -9,15 +9,16 @@ import { lease, leases } from './commands/leases.ts';
 import { leader, nodes, resume } from './commands/nodes.ts';
 import { replicas, sync, throttle, verify } from './commands/replication.ts';
 import { restore } from './commands/restore.ts';
+import { init, keys } from './commands/setup.ts';
 import { move, rebalance, shards, writers } from './commands/shards.ts';
 import { completion, settings } from './commands/shell.ts';
 import { status } from './commands/status.ts';
-import { up } from './commands/up.ts';
+import { down, gateway, replicator, up } from './commands/up.ts';
 import { deleteRows, get, patch, put, search, tail } from './commands/vectors.ts';
 import type { Catalog } from './help.ts';
 
 export const catalog: Catalog = {
-  Start: [up, doctor, status, settings, completion],
+  Start: [up, down, init, doctor, status, settings, completion],
 
   Data: [collections, attach, detach, put, patch, get, deleteRows, search, tail],
 
@@ -41,5 +42,5 @@ export const catalog: Catalog = {
 
   Backups: [backup, restore],
 
-  Other: [bench, migrate, uninstall, dumpSchema],
+  Other: [keys, bench, migrate, uninstall, gateway, replicator, dumpSchema],
 };

@@ -23,6 +23,16 @@ function endWithParent(serves: boolean): void {
   process.channel?.unref();
 }
 
+/** The first process of a container ignores signals for which it has no listener. */
+function endOnSignalsAsFirstProcess(): void {
+  if (process.pid !== 1) return;
+  for (const [name, number] of [
+    ['SIGINT', 2],
+    ['SIGTERM', 15],
+  ] as const)
+    process.on(name, () => process.listenerCount(name) === 1 && process.exit(128 + number));
+}
+
 /** A reader such as `head` may stop early, which is no failure. A full disk is one. */
 function endWithReader(isJson: boolean): void {
   process.stdout.on('error', (cause: NodeJS.ErrnoException) => {
@@ -38,6 +48,7 @@ function endWithReader(isJson: boolean): void {
 
 async function run({ command, path, given }: Call): Promise<number> {
   endWithParent(command.serves === true);
+  endOnSignalsAsFirstProcess();
   const { Cli, foreverMs } = await import('./cli.ts');
   const over = new AbortController();
   const cli = new Cli(given, over.signal);

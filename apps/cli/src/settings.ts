@@ -1,9 +1,19 @@
 /** The settings of this process, also as environment variables for child processes. */
-import { existsSync, readFileSync } from 'node:fs';
+import {
+  chmodSync,
+  chownSync,
+  existsSync,
+  readFileSync,
+  realpathSync,
+  renameSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
+import { parseDocument } from 'yaml';
 import { loadSettings, settingsTable, type Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 
-const settingsFile = 'pgquorum.yaml';
+export const settingsFile = 'pgquorum.yaml';
 
 export function readSettings(): Settings {
   return loadSettings(process.env, existsSync(settingsFile) ? readFileSync(settingsFile, 'utf8') : undefined);
@@ -24,6 +34,32 @@ export function describeSettings() {
     return { name: env, value: shown, default: asText(fallback) ?? null, unit, about };
   });
   return { all, mistakes };
+}
+
+export const isInEnvironment = (name: string): boolean => (process.env[name] ?? '') !== '';
+
+/**
+ * Sets settings in the file, or removes those that are undefined. Other settings and comments stay. The file has
+ * secrets, so others may not read it. If only its owner and its group could read it before, they still can.
+ */
+export function changeSettingsFile(changes: Readonly<Record<string, unknown>>): void {
+  const before = statSync(settingsFile, { throwIfNoEntry: false });
+  const path = before === undefined ? settingsFile : realpathSync(settingsFile);
+  const document = parseDocument(before === undefined ? '' : readFileSync(path, 'utf8'));
+  for (const [name, value] of Object.entries(changes))
+    if (value !== undefined) document.set(name, value);
+    else if (document.has(name)) document.delete(name);
+  const next = `${path}.${process.pid}.new`;
+  writeFileSync(next, document.toString({ lineWidth: 0 }).replace(/^\{\}\n/m, ''), {
+    mode: 0o600,
+    flag: 'wx',
+    flush: true,
+  });
+  if (before !== undefined && [0, before.uid].includes(process.getuid?.() ?? -1)) {
+    chownSync(next, before.uid, before.gid);
+    if ((before.mode & 0o007) === 0) chmodSync(next, before.mode);
+  }
+  renameSync(next, path);
 }
 
 /** The environment of this process with further variables, for a command of the user. */

@@ -1,3 +1,7 @@
+/** The commands that start and stop processes. */
+import { join } from 'node:path';
+import { pathToFileURL } from 'node:url';
+import { projectRoot } from '#core/platform/config/project-root.ts';
 import { command } from '../command.ts';
 
 export const up = command({
@@ -9,4 +13,37 @@ export const up = command({
   serves: true,
   examples: ['pgquorum up', 'PGQUORUM_HTTP_PORT=9000 pgquorum up'],
   run: async () => (await import('../supervisor/up.ts')).up(),
+});
+
+export const down = command({
+  use: 'down',
+  about: 'Stop the `up` of this data folder, and wait for its end',
+  details: 'After a crash it stops the processes that are left. The data stays.',
+  examples: ['pgquorum down'],
+  run: async (_, cli) => (await import('../supervisor/down.ts')).down(cli),
+});
+
+/** The application takes over this process, with its signals and its exit code. */
+const become = async (app: 'gateway' | 'replicator'): Promise<void> =>
+  void (await import(pathToFileURL(join(projectRoot, 'dist/apps', app, 'src/main.js')).href));
+
+export const gateway = command({
+  use: 'gateway',
+  about: 'Run one gateway in the foreground',
+  details:
+    'It serves HTTP, gRPC and the console, and logs lines of JSON. SIGTERM and SIGINT stop it in good order.',
+  serves: true,
+  examples: ['pgquorum gateway'],
+  run: () => become('gateway'),
+});
+
+export const replicator = command({
+  use: 'replicator',
+  about: 'Run one replicator in the foreground',
+  details:
+    'It serves all nodes, or those in PGQUORUM_REPLICATOR_NODES, and logs lines of JSON. SIGTERM and SIGINT stop ' +
+    'it in good order.',
+  serves: true,
+  examples: ['pgquorum replicator', 'PGQUORUM_REPLICATOR_NODES=berlin pgquorum replicator'],
+  run: () => become('replicator'),
 });

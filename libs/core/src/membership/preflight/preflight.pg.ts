@@ -33,16 +33,18 @@ export interface PreflightOptions extends PreflightNeeds {
   readonly onLooked?: (looked: number) => void;
 }
 
-export async function preflight(options: PreflightOptions): Promise<PreflightReport> {
+export const preflight = async (options: PreflightOptions): Promise<PreflightReport> =>
+  preflightReport(await inspectNodes(options), options);
+
+export function inspectNodes(options: PreflightOptions): Promise<Inspection[]> {
   let looked = 0;
-  const inspections = await Promise.all(
+  return Promise.all(
     options.nodes.map(async (node) => {
       const inspection = await inspect(node, options);
       options.onLooked?.(++looked);
       return inspection;
     }),
   );
-  return preflightReport(inspections, options);
 }
 
 /** The job `preflight` checks the nodes of the cluster. */

@@ -66,10 +66,10 @@ function unreached(inspection: Extract<Inspection, { reached: false }>): Finding
       fix: byOwner(`grant connect on database ${quoteName(database)} to ${quoteName(role)}`),
     });
   const why = {
-    invalid_password: 'the password in the address is wrong',
+    invalid_password: 'the password in the address is wrong, or there is no such role',
     invalid_authorization_specification:
       'pg_hba.conf does not allow the role to connect from here, or there is no such role',
-    invalid_catalog_name: 'there is no such database: create it as docker/bootstrap.sql does',
+    invalid_catalog_name: 'there is no such database: pgquorum init shows how to create it',
     too_many_connections: 'the server has no free connection',
   };
   return finding(inspection, 'connection', 'error', {

@@ -1,0 +1,62 @@
+/** The commands that write pgquorum.yaml. */
+import { command, group } from '../command.ts';
+import { option, readIndirect, repeated, text } from '../options.ts';
+
+function readPair(given: string): readonly [name: string, value: string] {
+  const [, name, value] = /^([^=:/]+)=(.+)$/s.exec(given) ?? [];
+  if (name === undefined || value === undefined)
+    throw new Error("write the node's name, then =, then the value");
+  return [name, readIndirect(value)];
+}
+
+export const init = command({
+  use: 'init',
+  about: 'Set up a cluster on your own databases',
+  details:
+    'It asks for the databases, checks them, prints the SQL that an administrator must run, and writes ' +
+    'pgquorum.yaml. It changes no database. The role and the database of an address need not exist yet. The exit ' +
+    'code is 1 while a database is not ready.',
+  options: {
+    node: repeated(
+      option('name=url', 'A database, instead of the questions; the URL may be @file', readPair),
+    ),
+    zone: repeated(option('name=zone', 'The zone of a node', readPair)),
+  },
+  destroys: true,
+  examples: [
+    'pgquorum init',
+    'pgquorum init --node berlin=postgres://pgquorum:secret@db1/shop --node tokyo=@tokyo.url --zone tokyo=asia',
+  ],
+  run: async ({ node, zone }, cli) => (await import('../setup/init.ts')).init({ node, zone }, cli),
+});
+
+const load = () => import('../setup/keys.ts');
+
+export const keys = group('keys', 'List, create and revoke the API keys in pgquorum.yaml', [
+  command({
+    use: 'list',
+    about: 'List the keys in the settings, with their rights',
+    examples: ['pgquorum keys'],
+    run: async (_, cli) => (await load()).listKeys(cli),
+  }),
+  command({
+    use: 'create <name>',
+    about: 'Create a key, and show it once',
+    details: 'The settings store only its digest. Gateways read the keys when they start.',
+    options: {
+      grant: repeated(
+        text('grant', 'What it may do, as in vectors:read+vectors:write@docs; default: everything'),
+      ),
+    },
+    examples: ['pgquorum keys create admin', 'pgquorum keys create search --grant vectors:read@docs'],
+    run: async ({ name, grant }, cli) => (await load()).createKey(name, grant, cli),
+  }),
+  command({
+    use: 'revoke <name>',
+    about: 'Remove a key from the settings',
+    details: 'A gateway accepts the key until it is restarted.',
+    destroys: true,
+    examples: ['pgquorum keys revoke search'],
+    run: async ({ name }, cli) => (await load()).revokeKey(name, cli),
+  }),
+]);

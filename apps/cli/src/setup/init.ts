@@ -1,0 +1,105 @@
+/** `pgquorum init`: from a list of databases to the settings of a cluster. It changes no database. */
+import { existsSync } from 'node:fs';
+import { isDeepStrictEqual } from 'node:util';
+import { inspectNodes } from '#core/membership/preflight/preflight.pg.ts';
+import { preflightReport, type PreflightNode } from '#core/membership/preflight/preflight.ts';
+import { setupOf, type Setup } from '#core/membership/preflight/setup-script.ts';
+import { settingsTable, type NodeAddress } from '#core/platform/config/settings.ts';
+import type { Cli } from '../cli.ts';
+import { exitCodes, usageError } from '../exit.ts';
+import { needsOf, serverText } from '../direct/doctor.ts';
+import { changeSettingsFile, isInEnvironment, settingsFile } from '../settings.ts';
+import { bold, green, red, yellow } from '../text.ts';
+import { askForNodes, askHowToGoOn } from './questions.ts';
+
+type Pairs = readonly (readonly [name: string, value: string])[];
+type Checked = PreflightNode & Setup & { readonly isReady: boolean };
+
+export async function init(
+  given: { readonly node?: Pairs; readonly zone?: Pairs },
+  cli: Cli,
+): Promise<number> {
+  const mayAsk = cli.canAsk;
+  let nodes = fromFlags(given) ?? cli.settings.nodes ?? (mayAsk ? await askForNodes() : undefined);
+  if (nodes === undefined)
+    throw usageError('there is no terminal to ask for the databases: give each one as --node name=url');
+  for (;;) {
+    const checked = await check(nodes, cli);
+    const isReady = checked.every((one) => one.isReady);
+    if (!cli.options.json) cli.print(null, checked.map(nodeText).join('\n\n'));
+    const wish = isReady ? 'save' : mayAsk ? await askHowToGoOn() : 'end';
+    if (wish === 'change') nodes = await askForNodes();
+    if (wish === 'change' || wish === 'check') continue;
+    if (wish === 'save') await save(nodes, cli);
+    const file = wish === 'save' ? settingsFile : null;
+    cli.print({ ok: isReady, nodes: checked, file }, `\n${lastWords(isReady, file, nodes.length)}`);
+    return isReady ? exitCodes.done : exitCodes.failed;
+  }
+}
+
+function fromFlags({ node = [], zone = [] }: { readonly node?: Pairs; readonly zone?: Pairs }) {
+  const [stray] = zone.find(([name]) => !node.some(([known]) => known === name)) ?? [];
+  if (stray !== undefined) throw usageError(`--zone names ${stray}, but no --node does`);
+  if (node.length === 0) return undefined;
+  const zones = new Map(zone);
+  const nodes = settingsTable.nodes.schema.safeParse(
+    node.map(([name, url]) => ({ name, url, zone: zones.get(name) })),
+  );
+  if (!nodes.success) throw usageError(`--node: ${nodes.error.issues[0]!.message}`);
+  return nodes.data;
+}
+
+async function check(nodes: readonly NodeAddress[], cli: Cli): Promise<Checked[]> {
+  const needs = needsOf(cli.settings);
+  const inspections = await inspectNodes({ nodes, ...needs });
+  const report = preflightReport(inspections, needs);
+  return nodes.map((node, at) => {
+    const findings = report.findings.filter((one) => one.node === node.name);
+    const isReady = findings.every(({ severity }) => severity !== 'error');
+    return { ...report.nodes[at]!, isReady, ...setupOf(node, inspections[at]!, findings) };
+  });
+}
+
+const afterwards: Readonly<Record<Setup['restart'], readonly string[]>> = {
+  yes: ['Then restart the server.'],
+  'unless-logical': ['Then restart the server, unless its wal_level was logical before.'],
+  no: [],
+};
+
+function nodeText(node: Checked): string {
+  const { name, isReady, others, script, restart } = node;
+  const lead = isReady ? 'It is not needed for a start, but a superuser should run' : 'A superuser must run';
+  return [
+    `${bold(name)} ${isReady ? green('is ready') : red('is not ready')}: ${serverText(node)}`,
+    ...others.map(({ severity, check, seen, why }) => {
+      const advice =
+        check === 'superuser' ? '. Name a new role in the address, and init shows how to create it' : '';
+      return `  ${(severity === 'error' ? red : yellow)(severity)}: ${seen}: ${why}${advice}`;
+    }),
+    ...(script === null ? [] : [`${lead} this with psql on the server of ${name}:`, '', script, '']),
+    ...afterwards[restart],
+  ]
+    .join('\n')
+    .trimEnd();
+}
+
+async function save(nodes: readonly NodeAddress[], cli: Cli): Promise<void> {
+  const isOverridden = isInEnvironment('PGQUORUM_NODES') || isInEnvironment('PGQUORUM_DISCOVERY');
+  if (existsSync(settingsFile)) {
+    if (!isOverridden && isDeepStrictEqual(cli.settings.nodes, nodes)) return;
+    await cli.confirm(
+      `${settingsFile} exists. These databases will replace its nodes; its other settings stay.`,
+    );
+  }
+  changeSettingsFile({ PGQUORUM_NODES: nodes, PGQUORUM_DISCOVERY: undefined });
+  if (isOverridden)
+    cli.warn(`unset PGQUORUM_NODES and PGQUORUM_DISCOVERY: the environment wins over ${settingsFile}`);
+}
+
+function lastWords(isReady: boolean, file: string | null, count: number): string {
+  if (file === null) return 'Nothing was written. When the databases are prepared, run this command again.';
+  const written = `The databases are in ${file}, with their passwords: keep it out of version control.`;
+  if (!isReady) return `${written}\nWhen they are prepared, check them again: ${bold('pgquorum init')}`;
+  const ofTwo = 'With two nodes, a write needs both, unless it asks for the consistency `one`.\n';
+  return `${written}\n${count === 2 ? ofTwo : ''}Next: ${bold('pgquorum up')}`;
+}

@@ -1,0 +1,77 @@
+/** `pgquorum keys` edits PGQUORUM_API_KEYS in the settings file. It needs no gateway. */
+import { randomBytes } from 'node:crypto';
+import { digestOf, keysMistake, parseApiKey } from '#core/platform/access/api-key.ts';
+import type { Cli } from '../cli.ts';
+import { CommandError, usageError } from '../exit.ts';
+import { changeSettingsFile, isInEnvironment, settingsFile } from '../settings.ts';
+
+const variable = 'PGQUORUM_API_KEYS';
+const restart = 'restart every gateway, or pgquorum up';
+
+/** A key in plain text has no name, so it goes by the beginning of its digest. */
+function described(entry: string): { readonly name: string; readonly grants: string } {
+  return {
+    name: parseApiKey(entry).principal.replace(/^key:/, ''),
+    grants: /^[^=]*=sha256:\w+:(.*)$/.exec(entry)?.[1] ?? '*',
+  };
+}
+
+export function listKeys(cli: Cli): void {
+  const items = (cli.settings.apiKeys ?? []).map(described);
+  const columns = {
+    NAME: ({ name }: (typeof items)[number]) => name,
+    MAY: ({ grants }: (typeof items)[number]) => (grants === '*' ? 'everything' : grants),
+  };
+  cli.print(
+    { items },
+    cli.table(items, columns, 'There are no keys. To make one: pgquorum keys create <name>'),
+  );
+}
+
+export function createKey(name: string, grants: readonly string[] | undefined, cli: Cli): void {
+  if (!/^[a-z][a-z0-9_-]{0,31}$/.test(name))
+    throw usageError('the name of a key begins with a letter, and has at most 32 of a-z, 0-9, _ and -');
+  const entries = cli.settings.apiKeys ?? [];
+  if (entries.some((one) => described(one).name === name))
+    throw new CommandError('key_exists', `there is a key ${name} already`, {
+      hint: 'Create the new key under another name, and revoke the old one when nobody uses it any more.',
+    });
+  const key = randomBytes(24).toString('hex');
+  const entry = `${name}=sha256:${digestOf(key).toString('hex')}${grants === undefined ? '' : `:${grants.join(';')}`}`;
+  const mistake = keysMistake([entry]);
+  if (mistake !== null) throw usageError(mistake.replace(/^entry 1/, '--grant'));
+  const isStored = !isInEnvironment(variable);
+  if (isStored) changeSettingsFile({ [variable]: [...entries, entry] });
+  cli.print({ ...described(entry), key, entry, isStored }, key);
+  cli.note(
+    isStored
+      ? `This is the only time that the key is shown: ${settingsFile} has its digest. To make it valid, ${restart}.`
+      : `This is the only time that the key is shown. It was not stored, because ${variable} is set in the ` +
+          `environment, which wins over ${settingsFile}. Add this to that list, and ${restart}:\n${entry}`,
+  );
+  if (entries.length === 0)
+    cli.note('From then on every call needs a key. Commands take theirs from PGQUORUM_API_KEY.');
+}
+
+export async function revokeKey(name: string, cli: Cli): Promise<void> {
+  const entries = cli.settings.apiKeys ?? [];
+  const kept = entries.filter((entry) => described(entry).name !== name);
+  if (kept.length === entries.length)
+    throw new CommandError('key_not_found', `there is no key ${name}`, { hint: 'pgquorum keys lists all.' });
+  if (isInEnvironment(variable))
+    throw new CommandError(
+      'key_in_environment',
+      `the key ${name} is in the environment, not in ${settingsFile}`,
+      {
+        hint: `Remove it from ${variable}, and ${restart}.`,
+      },
+    );
+  await cli.confirm(
+    kept.length > 0
+      ? `Callers with the key ${name} will be refused.`
+      : `${name} is the last key. Without keys and tokens, a gateway on a loopback address lets everybody on its ` +
+          'machine do everything, and any other gateway refuses to start.',
+  );
+  changeSettingsFile({ [variable]: kept.length === 0 ? undefined : kept });
+  cli.print({ name }, `The key ${name} is removed from ${settingsFile}. It works until you ${restart}.`);
+}

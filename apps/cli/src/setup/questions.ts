@@ -1,0 +1,93 @@
+/** The questions of `pgquorum init`. They go to standard error, like everything that is not a result. */
+import { randomBytes } from 'node:crypto';
+import { isCancel, log, password, select, text } from '@clack/prompts';
+import { nodeAddress, type NodeAddress } from '#core/platform/config/settings.ts';
+import { CommandError, exitCodes } from '../exit.ts';
+
+const output = process.stderr;
+
+async function answerTo<Value>(question: Promise<Value>): Promise<Exclude<Value, symbol>> {
+  const answer = await question;
+  if (isCancel(answer))
+    throw new CommandError('declined', 'nothing was written', { exitCode: exitCodes.usage });
+  return answer as Exclude<Value, symbol>;
+}
+
+export async function askForNodes(): Promise<NodeAddress[]> {
+  log.info('Each node is one database. Its role, pgquorum unless you name another, need not exist yet.', {
+    output,
+  });
+  const nodes: NodeAddress[] = [];
+  // Nodes on one server share their role, so there is only one new password.
+  const newPassword = randomBytes(18).toString('hex');
+  for (;;) {
+    const url = await askForAddress(nodes.length + 1, newPassword);
+    if (url === undefined) return nodes;
+    const usualName = `n${nodes.length + 1}`;
+    const name = await answerTo(
+      text({
+        output,
+        message: 'Name of the node (permanent)',
+        placeholder: usualName,
+        defaultValue: usualName,
+        validate: (given) =>
+          nodes.some((one) => one.name === (given || usualName))
+            ? 'another node has this name'
+            : nodeAddress.shape.name.safeParse(given || usualName).error?.issues[0]?.message,
+      }),
+    );
+    const zone = await answerTo(
+      text({
+        output,
+        message: 'Its zone (nodes that can fail together share one)',
+        placeholder: 'default',
+        defaultValue: 'default',
+      }),
+    );
+    nodes.push({ name, url, zone, weight: 1 });
+  }
+}
+
+function urlOf(address: string): URL | undefined {
+  const url = URL.parse(address.includes('://') ? address.trim() : `postgres://${address.trim()}`);
+  const isWhole =
+    url !== null && /^postgres(ql)?:$/.test(url.protocol) && url.host !== '' && url.pathname.length > 1;
+  return isWhole ? url : undefined;
+}
+
+/** Undefined if the user has no further database. */
+async function askForAddress(number: number, newPassword: string): Promise<string | undefined> {
+  const url = urlOf(
+    await answerTo(
+      text({
+        output,
+        message: `Address of database ${number}${number === 1 ? '' : ' (empty if that was all)'}`,
+        placeholder: 'host:5432/database',
+        defaultValue: '',
+        validate: (given = '') =>
+          urlOf(given) !== undefined || (given === '' && number > 1)
+            ? undefined
+            : 'write host:port/database, or a URL that begins with postgres://',
+      }),
+    ),
+  );
+  if (url === undefined) return undefined;
+  url.username ||= 'pgquorum';
+  if (url.password !== '') return url.href;
+  const message = `Password of the role ${url.username} (empty for a new role: one is made up)`;
+  url.password = encodeURIComponent((await answerTo(password({ output, message }))) || newPassword);
+  return url.href;
+}
+
+export const askHowToGoOn = (): Promise<'check' | 'save' | 'change'> =>
+  answerTo(
+    select<'check' | 'save' | 'change'>({
+      output,
+      message: 'Not all databases are ready',
+      options: [
+        { value: 'check', label: 'Check again' },
+        { value: 'save', label: 'Save them, and finish later' },
+        { value: 'change', label: 'Enter the databases again' },
+      ],
+    }),
+  );

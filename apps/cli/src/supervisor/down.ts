@@ -1,0 +1,51 @@
+/**
+ * `pgquorum down` stops the `up` of the data folder, and whatever a killed one has left. A process gets a signal only
+ * if it has the recorded start time as well as the recorded pid, or if it works in the data of a node.
+ */
+import { existsSync } from 'node:fs';
+import { serverAccount } from '#embedded/account.ts';
+import { endLeftoverNodes } from '#embedded/choice.pg.ts';
+import { dataFolderPaths, openDataFolder, type DataFolder } from '#embedded/data-folder.ts';
+import { isHeld, tryLock } from '#embedded/lock.ts';
+import { signal, waitForExit } from '#embedded/process.ts';
+import type { Cli } from '../cli.ts';
+import { removeClusterFile } from './cluster-file.ts';
+import { ProcessRecord } from './leftovers.ts';
+
+export async function down(cli: Cli): Promise<void> {
+  const { root, logs } = dataFolderPaths(cli.settings.dataDir);
+  const wasRunning =
+    existsSync(logs) &&
+    (await stop(
+      openDataFolder(root, serverAccount(), (line) => cli.note(line)),
+      cli,
+    ));
+  cli.print(
+    { folder: root, wasRunning },
+    wasRunning ? 'pgquorum stopped' : `pgquorum is not running in ${root}`,
+  );
+}
+
+/** Returns whether anything was running. */
+async function stop(folder: DataFolder, cli: Cli): Promise<boolean> {
+  let lock = tryLock(folder.lockFile);
+  const wasRunning = !isHeld(lock);
+  if (!isHeld(lock)) {
+    cli.note(`stopping process ${lock.pid}`);
+    // A process that was suspended with Ctrl-Z must continue in order to stop.
+    for (const name of ['SIGTERM', 'SIGCONT'] as const) signal(lock.pid, name);
+    // `up` has a time limit for each of its processes.
+    await waitForExit(lock, Infinity);
+    lock = tryLock(folder.lockFile);
+  }
+  // If another `up` has begun meanwhile, the processes are its own.
+  if (!isHeld(lock)) return true;
+  try {
+    const children = await new ProcessRecord(folder.childrenFile).endLeftovers();
+    const nodes = await endLeftoverNodes(folder);
+    removeClusterFile(folder.clusterFile);
+    return wasRunning || children.length + nodes > 0;
+  } finally {
+    lock.release();
+  }
+}

@@ -1,0 +1,113 @@
+/**
+ * The script for psql with which an administrator prepares a database for pgquorum. If the role can log in, the script
+ * has the fixes of preflight. If it cannot, nothing is known about the server, and the script has everything that a
+ * plain server needs. So the administrator is asked once, and restarts the server once.
+ */
+import { createHash, createHmac, pbkdf2Sync, randomBytes } from 'node:crypto';
+import type { NodeAddress } from '../../platform/config/settings.ts';
+import { libpqVariables } from '../../postgres/connect.pg.ts';
+import { quoteName, quoteText } from '../../postgres/identifier.ts';
+import { originTrials } from '../../postgres/rights.pg.ts';
+import { isCondition } from '../../postgres/sqlstate.ts';
+import type { Finding, Inspection } from './facts.ts';
+
+export interface Setup {
+  /** Null if SQL cannot help, or if there is nothing to do. */
+  readonly script: string | null;
+  /** Whether the server must be restarted after the script. */
+  readonly restart: 'yes' | 'no' | 'unless-logical';
+  /** Errors and warnings that the script does not explain. */
+  readonly others: readonly Finding[];
+}
+
+/**
+ * The script corrects all errors, and these checks. The fixes of other warnings take something away from other users
+ * of the server, such as a timeout or a privilege. Nobody should run those as a part of a longer script.
+ */
+const alsoFixed = new Set([
+  'max_slot_wal_keep_size',
+  'max_replication_slots',
+  'max_wal_senders',
+  'max_connections',
+  'connection_limit',
+  'create_temporary',
+  'session_replication_role',
+  'replication_origins',
+  'table_owner',
+]);
+
+const refusedLogins = [
+  'invalid_password',
+  'invalid_authorization_specification',
+  'invalid_catalog_name',
+  'insufficient_privilege',
+] as const;
+
+const stopOnError = '\\set ON_ERROR_STOP on';
+
+/** `findings` are those of this node. */
+export function setupOf(node: NodeAddress, inspection: Inspection, findings: readonly Finding[]): Setup {
+  if (!inspection.reached)
+    return refusedLogins.some((name) => isCondition(inspection.sqlstate, name))
+      ? { script: forPlainServer(node), restart: 'unless-logical', others: findings }
+      : { script: null, restart: 'no', others: findings };
+  const fixed = findings.filter(
+    ({ fix, severity, check }) => fix !== null && (severity === 'error' || alsoFixed.has(check)),
+  );
+  const lines = fixed.flatMap(({ severity, seen, why, fix }) => [
+    // Names in the database may have line breaks, which would end the comment.
+    `-- ${severity === 'error' ? 'Needed' : 'Recommended'}, because ${seen}: ${why}.`.replaceAll(
+      /[\r\n]/g,
+      ' ',
+    ),
+    ...fix!.statements.map((statement) => `${statement};`),
+  ]);
+  const connect = `\\connect ${quoteName(inspection.facts.database)}`;
+  return {
+    script: fixed.length === 0 ? null : [stopOnError, connect, ...lines].join('\n'),
+    restart: fixed.some(({ fix }) => fix!.restart) ? 'yes' : 'no',
+    others: findings.filter((one) => !fixed.includes(one) && one.severity !== 'advice'),
+  };
+}
+
+/** It can be run repeatedly, and never changes the password of a role that exists. */
+function forPlainServer(node: NodeAddress): string {
+  const { PGUSER = '', PGDATABASE = '', PGPASSWORD = '' } = libpqVariables(node);
+  const [role, database] = [quoteName(PGUSER), quoteName(PGDATABASE)];
+  const password = PGPASSWORD === '' ? '' : ` password ${quoteText(scramSecret(PGPASSWORD))}`;
+  return `${stopOnError}
+select not exists (select from pg_roles where rolname = ${quoteText(PGUSER)}) as new_role,
+  not exists (select from pg_database where datname = ${quoteText(PGDATABASE)}) as new_database,
+  current_setting('max_slot_wal_keep_size') = '-1' as unlimited_wal \\gset
+\\if :new_role
+  create role ${role} login${password};
+  alter role ${role} set search_path = public;
+\\endif
+\\if :new_database
+  create database ${database} owner ${role} encoding 'UTF8' template template0;
+\\endif
+\\connect ${database}
+create extension if not exists vector schema public;
+grant connect, create, temporary on database ${database} to ${role};
+grant usage, create on schema public to ${role};
+-- To attach tables that exist, the role also needs the rights of their owner: grant <owner> to ${role};
+-- A managed service has its own ways for the rest, such as grant rds_replication and a parameter group.
+alter role ${role} replication;
+grant set on parameter session_replication_role to ${role};
+grant execute on function ${Object.keys(originTrials).join(',\n  ')} to ${role};
+grant select on pg_catalog.pg_replication_origin_status to ${role};
+alter system set wal_level = 'logical';
+\\if :unlimited_wal
+  alter system set max_slot_wal_keep_size = '16GB';
+\\endif
+select pg_reload_conf();`;
+}
+
+/** The form in which Postgres stores a password (RFC 5802). So the script, and the server's log, do not contain it. */
+function scramSecret(password: string): string {
+  const [salt, rounds] = [randomBytes(16), 4096];
+  const salted = pbkdf2Sync(password.normalize('NFKC'), salt, rounds, 32, 'sha256');
+  const key = (name: string): Buffer => createHmac('sha256', salted).update(name).digest();
+  const stored = createHash('sha256').update(key('Client Key')).digest('base64');
+  return `SCRAM-SHA-256$${rounds}:${salt.toString('base64')}$${stored}:${key('Server Key').toString('base64')}`;
+}
