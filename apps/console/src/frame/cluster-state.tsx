@@ -8,14 +8,13 @@ import { Ago, type Tone } from '../parts/layout.tsx';
 import { reloadAll, useLoad, type Load } from '../state/load.ts';
 import { href } from '../state/route.ts';
 import { client, may } from '../state/session.ts';
+import { healthTones } from '../views/overview/figures.ts';
 
 interface State {
   readonly tone: Tone;
   readonly word: string;
   readonly detail: string;
 }
-
-const tones = { healthy: 'good', degraded: 'warn', unavailable: 'bad' } as const;
 
 async function loadState(given: CallOptions): Promise<State> {
   const options = { ...given, deadlineMs: 15_000 };
@@ -26,7 +25,7 @@ async function loadState(given: CallOptions): Promise<State> {
   const { status, healthyNodes, totalNodes, problems } = await client.cluster.health(options);
   const nodes = `${healthyNodes} of ${plural(totalNodes, 'node')}`;
   const detail = problems.length === 0 ? nodes : `${nodes} · ${plural(problems.length, 'problem')}`;
-  return { tone: tones[status], word: labelText(status), detail };
+  return { tone: healthTones[status], word: labelText(status), detail };
 }
 
 /** A proxy answers in its own words for a gateway that is gone. */

@@ -1,3 +1,134 @@
-import { Page } from '../../parts/layout.tsx';
+/** The cluster at a glance. It polls one operation for the present, and one for the charts. */
+import './overview.css';
+import type { Health, Overview } from '#client/index.ts';
+import { Loaded, toneIcons } from '../../parts/feedback.tsx';
+import { compactText, countText, durationText, plural } from '../../parts/format.ts';
+import { Page, Stat, Stats } from '../../parts/layout.tsx';
+import { useLoad } from '../../state/load.ts';
+import { client, may } from '../../state/session.ts';
+import { FirstVisit } from '../tour/first-visit.tsx';
+import { TrafficCard } from './charts.tsx';
+import { ClusterCard } from './drawing.tsx';
+import { greatest, sum, healthTones } from './figures.ts';
+import { Problems } from './problems.tsx';
 
-export const OverviewView = () => <Page title="Overview" />;
+/** A caller who may not know the nodes gets only the health. */
+type Seen = Overview | Pick<Overview, 'health'>;
+
+export function OverviewView() {
+  const seen = useLoad<Seen>(
+    async (options) =>
+      may('getOverview')
+        ? client.cluster.overview(options)
+        : { health: await client.cluster.health(options) },
+    [],
+    { everyMs: 2000 },
+  );
+  return (
+    <Page title="Overview">
+      <FirstVisit />
+      <Loaded of={seen} lines={8}>
+        {(now) => (
+          <>
+            <Sentence health={now.health} nodes={'nodes' in now ? now.nodes : []} />
+            {'nodes' in now && <KeyFigures of={now} />}
+            <Problems problems={now.health.problems} />
+            {'nodes' in now && (
+              <div class="glance">
+                <ClusterCard of={now} isLive={seen.error === undefined} />
+                <TrafficCard nodes={now.nodes.map(({ name }) => name)} />
+              </div>
+            )}
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}
+
+const names = new Intl.ListFormat('en-US');
+
+function sentence({ status, healthyNodes, totalNodes, problems }: Health, nodes: Overview['nodes']): string {
+  if (status === 'unavailable') return 'No node accepts writes.';
+  if (status === 'healthy') {
+    if (totalNodes === 1) return 'The only node is up and takes writes.';
+    if (healthyNodes < totalNodes)
+      return `${healthyNodes} of ${totalNodes} nodes serve, while the nodes change.`;
+    return `${totalNodes === 2 ? 'Both' : `All ${totalNodes}`} nodes take writes, and changes reach every node.`;
+  }
+  const down = nodes.filter((node) => node.status === 'down').map(({ name }) => name);
+  const attention = `${plural(problems.length, 'problem needs', 'problems need')} attention`;
+  if (down.length === 0) return `${healthyNodes} of ${plural(totalNodes, 'node')} work, but ${attention}.`;
+  const others =
+    healthyNodes === 1 ? 'one node still takes writes' : `${healthyNodes} nodes still take writes`;
+  return `${names.format(down)} ${down.length === 1 ? 'is' : 'are'} down, and ${healthyNodes > 0 ? others : attention}.`;
+}
+
+function Sentence({ health, nodes }: { readonly health: Health; readonly nodes: Overview['nodes'] }) {
+  const tone = healthTones[health.status];
+  const Icon = toneIcons[tone];
+  return (
+    <p class="sentence">
+      <Icon class={tone} />
+      {sentence(health, nodes)}
+    </p>
+  );
+}
+
+function KeyFigures({ of: { health, leader, nodes, edges, collections } }: { readonly of: Overview }) {
+  const zones = new Set(nodes.map(({ zone }) => zone)).size;
+  const running = edges.filter(({ state }) => state !== 'down');
+  const lagMs = greatest(running.map(({ ms }) => ms));
+  const slowest = running.find(({ ms }) => ms === lagMs);
+  const stopped = edges.length - running.length;
+  const idle = stopped > 0 ? 'on the edges that run' : 'nothing waits';
+  const replicas = sum(nodes.map((node) => node.shards));
+  const deadLetters = sum(nodes.map((node) => node.deadLetters));
+  return (
+    <Stats>
+      <Stat
+        label="Nodes up"
+        value={`${health.healthyNodes} of ${health.totalNodes}`}
+        tone={health.healthyNodes < health.totalNodes ? healthTones[health.status] : undefined}
+        hint={`${plural(zones, 'zone')} · ${leader === null ? 'no leader' : `${leader} leads`}`}
+      />
+      <Stat
+        label="Writes"
+        value={<Rate of={sum(nodes.map((node) => node.writesPerSecond))} />}
+        hint="rows, on all nodes"
+      />
+      <Stat
+        label="Replicated"
+        value={<Rate of={sum(edges.map((edge) => edge.changesPerSecond))} />}
+        hint={
+          stopped > 0
+            ? `${stopped} of ${edges.length} edges are down`
+            : `over ${plural(edges.length, 'edge')}`
+        }
+      />
+      <Stat
+        label="Lag"
+        value={durationText(lagMs)}
+        tone={slowest?.state === 'lagging' ? 'warn' : undefined}
+        hint={lagMs ? `${slowest!.from} to ${slowest!.to}` : lagMs === null ? 'no edge runs' : idle}
+      />
+      <Stat
+        label="Collections"
+        value={countText(collections)}
+        hint={replicas === null ? undefined : plural(replicas, 'shard replica')}
+      />
+      <Stat
+        label="Open conflicts"
+        value={countText(greatest(nodes.map((node) => node.openConflicts)))}
+        hint={deadLetters === null ? undefined : plural(deadLetters, 'dead letter')}
+      />
+    </Stats>
+  );
+}
+
+const Rate = ({ of }: { readonly of: number | null }) => (
+  <>
+    {compactText(of)}
+    {of !== null && <small class="unit">/s</small>}
+  </>
+);

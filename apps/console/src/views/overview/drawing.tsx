@@ -1,0 +1,232 @@
+/** The nodes in their zones, and what flows between them: as a drawing, or as tables. */
+import { Crown, Database, DatabaseZap, Vote } from 'lucide-preact';
+import { useState } from 'preact/hooks';
+import type { Overview, OverviewEdge, OverviewNode } from '#client/index.ts';
+import { Segments } from '../../parts/controls.tsx';
+import { compactText, durationText, labelText } from '../../parts/format.ts';
+import { Badge, Card, classes, type Tone } from '../../parts/layout.tsx';
+import { Table, type Column } from '../../parts/table.tsx';
+import { setQuery, useRoute } from '../../state/route.ts';
+import { greatest, seriesToken, sum } from './figures.ts';
+import { laneOf, ringOf, zonePad, type Point, type Ring, type Size } from './ring.ts';
+import { useSize } from './size.ts';
+
+const forms = [
+  { value: 'drawing', label: 'Drawing' },
+  { value: 'table', label: 'Table' },
+] as const;
+
+/** Without `isLive` nothing moves, because nobody knows whether it still does. */
+export function ClusterCard({ of, isLive }: { readonly of: Overview; readonly isLive: boolean }) {
+  const form = useRoute().query['form'] === 'table' ? 'table' : 'drawing';
+  const choice = (
+    <Segments label="Form" options={forms} value={form} onChange={(to) => setQuery({ form: to })} />
+  );
+  return (
+    <Card title="Cluster" actions={choice} flush={form === 'table'} class={classes(!isLive && 'frozen')}>
+      {form === 'table' ? <Tables of={of} /> : <Drawing of={of} />}
+    </Card>
+  );
+}
+
+const nodeTone = ({ status }: OverviewNode): Tone =>
+  (({ alive: 'good', down: 'bad', joining: 'accent', leaving: 'accent' }) as Record<string, Tone>)[status] ??
+  'warn';
+const edgeTone = ({ state }: OverviewEdge): Tone =>
+  state === 'active' ? 'good' : state === 'down' ? 'bad' : 'warn';
+const roleOf = ({ name, role }: OverviewNode, leader: string | null): string =>
+  name === leader ? 'leader' : role;
+const rateText = (rate: number | null): string => (rate === null ? '' : `${compactText(rate)}/s`);
+
+function description({ nodes, edges, leader }: Overview): string {
+  const ofNodes = nodes.map(
+    (node) => `${node.name} in ${node.zone}, ${roleOf(node, leader)}, is ${node.status}.`,
+  );
+  const troubled = edges.filter(({ state }) => state !== 'active');
+  const ofEdges = troubled.map(({ from, to, state }) => `${from} to ${to}: ${state}.`);
+  return [
+    ...ofNodes,
+    ...ofEdges,
+    `${edges.length - troubled.length} of ${edges.length} edges are active.`,
+  ].join(' ');
+}
+
+function Drawing({ of }: { readonly of: Overview }) {
+  const [box, { width }] = useSize();
+  const [pointed, setPointed] = useState<string>();
+  const ring = ringOf(of.nodes, width);
+  const links = [...Map.groupBy(of.edges, ({ from, to }) => [from, to].toSorted().join(' '))];
+  const isFew = of.nodes.length <= 4;
+  const isPointed = ([edge]: readonly OverviewEdge[]): boolean => [edge!.from, edge!.to].includes(pointed!);
+  const isNamed = (link: readonly OverviewEdge[]): boolean =>
+    pointed === undefined ? isFew || link.some(({ state }) => state !== 'active') : isPointed(link);
+  return (
+    <div ref={box} class="drawing">
+      {width > 0 && (
+        <svg width={width} height={ring.height} role="img" aria-label={description(of)}>
+          {ring.zones.map(({ name, outline, label }) => (
+            <g key={name} class="zone">
+              {[2 * zonePad + 10, 2 * zonePad + 8].map((stroke) => (
+                <polygon points={outline.map(({ x, y }) => `${x},${y}`).join(' ')} stroke-width={stroke} />
+              ))}
+              <text {...label}>{fitted(`zone ${name}`, ring.card.width + 10, 6.2)}</text>
+            </g>
+          ))}
+          {links.map(([key, link]) => (
+            <g key={key} class={classes('link', pointed !== undefined && !isPointed(link) && 'faint')}>
+              {link.map((edge) => (
+                <Lane key={edge.from} edge={edge} ring={ring} aside={isFew ? 6 : 2.5} />
+              ))}
+            </g>
+          ))}
+          {links.map(([key, link]) => isNamed(link) && <LinkLabel key={key} link={link} ring={ring} />)}
+          {of.nodes.map((node, place) => (
+            <g
+              key={node.name}
+              onPointerEnter={() => setPointed(node.name)}
+              onPointerLeave={() => setPointed(undefined)}
+            >
+              <NodeCard
+                {...{ node, place }}
+                role={roleOf(node, of.leader)}
+                at={ring.places.get(node.name)!}
+                size={ring.card}
+              />
+            </g>
+          ))}
+        </svg>
+      )}
+    </div>
+  );
+}
+
+/** SVG has no ellipsis. */
+function fitted(text: string, width: number, letterWidth: number): string {
+  const letters = Math.floor(width / letterWidth);
+  return text.length <= letters ? text : `${text.slice(0, letters - 1)}…`;
+}
+
+/** The dots always move at one speed, so that a new rate does not make them jump. More changes are more dots. */
+const dotGap = (rate: number): number => (rate >= 1000 ? 12 : rate >= 100 ? 18 : rate >= 10 ? 36 : 72);
+
+function Lane({ edge, ring, aside }: { edge: OverviewEdge; ring: Ring; aside: number }) {
+  const [from, to] = laneOf(ring.places.get(edge.from)!, ring.places.get(edge.to)!, ring.card, aside);
+  const length = Math.hypot(to.x - from.x, to.y - from.y);
+  const degrees = (Math.atan2(to.y - from.y, to.x - from.x) * 180) / Math.PI;
+  const rate = edge.state === 'down' ? 0 : (edge.changesPerSecond ?? 0);
+  return (
+    <g
+      class={classes('lane', edgeTone(edge), rate > 0 && 'busy', aside < 4 && 'thin')}
+      transform={`translate(${from.x} ${from.y}) rotate(${degrees})`}
+    >
+      <title>{`${edge.from} to ${edge.to}: ${edge.problem ?? edge.state}, lag ${durationText(edge.ms)}`}</title>
+      <line class="track" x2={length} />
+      {rate > 0 && <line class="dots" x2={length - 8} stroke-dasharray={`0 ${dotGap(rate)}`} />}
+      <path d={`M${length - 5} -3.5 L${length} 0 L${length - 5} 3.5`} />
+    </g>
+  );
+}
+
+/** One label for both directions. It shows the worse one. */
+function LinkLabel({ link, ring }: { link: readonly OverviewEdge[]; ring: Ring }) {
+  const edge =
+    link.find(({ state }) => state === 'down') ?? link.find(({ state }) => state !== 'active') ?? link[0]!;
+  const [from, to] = laneOf(ring.places.get(edge.from)!, ring.places.get(edge.to)!, ring.card, 0);
+  const isLarge = ring.card.height > 50;
+  const lag = durationText(greatest(link.map(({ ms }) => ms)));
+  const rate = isLarge ? rateText(sum(link.map((one) => one.changesPerSecond))) : '';
+  const texts: Record<string, string> = {
+    active: rate === '' ? lag : `${rate} · ${lag}`,
+    lagging: isLarge ? `lags ${lag}` : `! ${lag}`,
+    down: isLarge ? '× down' : '×',
+  };
+  const text = texts[edge.state] ?? edge.state;
+  const width = 6.3 * text.length + 14;
+  // The diagonals of four nodes cross in the middle.
+  const share = ring.places.size === 4 && from.x !== to.x && from.y !== to.y ? 0.25 : 0.5;
+  const at = { x: from.x + (to.x - from.x) * share, y: from.y + (to.y - from.y) * share };
+  return (
+    <g class={`link-label ${edgeTone(edge)}`} transform={`translate(${at.x} ${at.y})`}>
+      <rect x={-width / 2} y={-10.5} width={width} height={21} rx={10.5} />
+      <text>{text}</text>
+    </g>
+  );
+}
+
+function NodeCard(props: { node: OverviewNode; role: string; place: number; at: Point; size: Size }) {
+  const { node, role, place, at, size } = props;
+  const isLarge = size.height > 50;
+  const isAlive = node.status === 'alive';
+  const Icon = node.status === 'down' ? DatabaseZap : node.role === 'witness' ? Vote : Database;
+  const writes = isLarge ? `${compactText(node.writesPerSecond)} writes/s` : rateText(node.writesPerSecond);
+  const detail = !isAlive ? labelText(node.status) : node.role === 'witness' ? 'Votes' : writes;
+  const left = isLarge ? 54 : 9;
+  const tagWidth = isLarge ? 6 * role.length + (role === 'leader' ? 29 : 14) : role === 'leader' ? 20 : 50;
+  return (
+    <g
+      class={classes('node', nodeTone(node), role)}
+      transform={`translate(${at.x - size.width / 2} ${at.y - size.height / 2})`}
+    >
+      <title>{`${node.name} in ${node.zone}: ${role}, ${node.status}`}</title>
+      <rect class="body" {...size} rx={9} />
+      {isLarge && (
+        <g class="emblem" style={{ color: `var(${isAlive ? seriesToken(place) : '--tone'})` }}>
+          <rect x={12} y={16} width={32} height={32} rx={8} />
+          <Icon x={20} y={24} size={16} />
+        </g>
+      )}
+      <text class="name" x={left} y={size.height / 2 - 4}>
+        {fitted(node.name, size.width - left - 10, 7.6)}
+      </text>
+      <text class="detail" x={left} y={size.height / 2 + 13}>
+        {detail}
+      </text>
+      {role !== 'voter' && (
+        <g class="tag" transform={`translate(${size.width - tagWidth - 7} -9)`}>
+          <rect width={tagWidth} height={18} rx={9} />
+          {role === 'leader' && <Crown x={isLarge ? 8 : 4.5} y={3.5} size={11} />}
+          {(isLarge || role !== 'leader') && (
+            <text x={tagWidth / 2 + (role === 'leader' ? 7 : 0)} y={9}>
+              {labelText(role)}
+            </text>
+          )}
+        </g>
+      )}
+    </g>
+  );
+}
+
+const stateBadge = (tone: Tone, state: string) => (
+  <Badge dot tone={tone}>
+    {labelText(state)}
+  </Badge>
+);
+
+const edgeColumns: readonly Column<OverviewEdge>[] = [
+  { title: 'Edge', cell: ({ from, to }) => `${from} to ${to}` },
+  { title: 'State', cell: (edge) => stateBadge(edgeTone(edge), edge.state), sortBy: ({ state }) => state },
+  { title: 'Lag', kind: 'number', cell: ({ ms }) => durationText(ms), sortBy: ({ ms }) => ms ?? -1 },
+  { title: 'Changes/s', kind: 'number', cell: (edge) => compactText(edge.changesPerSecond) },
+];
+
+function Tables({ of: { nodes, edges, leader } }: { readonly of: Overview }) {
+  const nodeColumns: readonly Column<OverviewNode>[] = [
+    { title: 'Node', cell: ({ name }) => name },
+    { title: 'Zone', wide: true, cell: ({ zone }) => zone },
+    { title: 'Role', cell: (node) => labelText(roleOf(node, leader)) },
+    { title: 'Status', cell: (node) => stateBadge(nodeTone(node), node.status) },
+    { title: 'Writes/s', kind: 'number', cell: (node) => compactText(node.writesPerSecond) },
+  ];
+  return (
+    <>
+      <Table label="Nodes" rows={nodes} columns={nodeColumns} keyOf={({ name }) => name} />
+      <Table
+        label="Edges"
+        rows={edges}
+        columns={edgeColumns}
+        keyOf={({ from, to }) => `${from} ${to}`}
+        empty={null}
+      />
+    </>
+  );
+}

@@ -1,0 +1,17 @@
+/** Figures and colours that the parts of the overview share. A figure that is null is not known. */
+type Figures = readonly (number | null | undefined)[];
+
+const known = (figures: Figures): number[] => figures.filter((one) => one != null);
+
+export const sum = (figures: Figures): number | null =>
+  known(figures).reduce<number | null>((total, one) => (total ?? 0) + one, null);
+
+export const greatest = (figures: Figures): number | null =>
+  known(figures).reduce<number | null>((most, one) => Math.max(most ?? 0, one), null);
+
+export const healthTones = { healthy: 'good', degraded: 'warn', unavailable: 'bad' } as const;
+
+export const seriesColours = 6;
+
+/** A node has the same colour in the drawing and in the charts. */
+export const seriesToken = (place: number) => `--series-${(place % seriesColours) + 1}` as const;

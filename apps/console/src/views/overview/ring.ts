@@ -1,0 +1,110 @@
+/**
+ * Places the nodes of the drawing. They stand on a ring, those of one zone side by side, so that no line between two
+ * nodes passes through a third one. All lengths are in pixels of the page: text keeps its size on a phone. Pure.
+ */
+export interface Point {
+  readonly x: number;
+  readonly y: number;
+}
+
+export interface Size {
+  readonly width: number;
+  readonly height: number;
+}
+
+export interface Zone {
+  readonly name: string;
+  /** The corners of the area around its nodes, before they are rounded. */
+  readonly outline: readonly Point[];
+  readonly label: Point;
+}
+
+export interface Ring {
+  readonly height: number;
+  readonly card: Size;
+  /** The centres of the cards. */
+  readonly places: ReadonlyMap<string, Point>;
+  readonly zones: readonly Zone[];
+}
+
+/** The room around a card that belongs to its zone, and the room for the name of the zone. */
+export const zonePad = 9;
+const labelHeight = 22;
+
+function cardSize(count: number, width: number): Size {
+  if (width >= 500 && count <= 4) return { width: 158, height: 64 };
+  return { width: width >= 500 && count <= 8 ? 96 : count <= 4 ? 90 : 66, height: 44 };
+}
+
+export function ringOf(nodes: readonly { name: string; zone: string }[], width: number): Ring {
+  const count = nodes.length;
+  const card = cardSize(count, width);
+  const height = width >= 500 || count > 4 ? Math.max(440, 55 * count) : count > 2 ? 300 : 150;
+  const byZone = Map.groupBy(nodes, ({ zone }) => zone);
+  const ordered = [...byZone.values()].flat();
+  // An odd number has one node at the top, and an even number two, unless there are only two.
+  const first = -Math.PI / 2 - (count % 2 === 0 ? Math.PI / count : 0);
+  const angles = ordered.map((_, at) => first + (2 * Math.PI * at) / count);
+  const spare = Math.max(0, width - 1.5 * Math.max(440, height)) / 2;
+  const margin = { x: spare + card.width / 2 + zonePad + 2, y: card.height / 2 + zonePad + labelHeight + 2 };
+  const xs = spread(angles.map(Math.cos), margin.x, width - margin.x);
+  const ys = spread(angles.map(Math.sin), margin.y, height - margin.y);
+  const places = new Map(ordered.map(({ name }, at) => [name, { x: xs[at]!, y: ys[at]! }]));
+  const zones = [...byZone].map(([name, members]) => {
+    const centres = members.map((node) => places.get(node.name)!);
+    return { name, ...areaOf(centres, card, height) };
+  });
+  return { height, card, places, zones };
+}
+
+/** Stretches the values to fill the range. */
+function spread(values: readonly number[], from: number, to: number): number[] {
+  const [least, most] = [Math.min(...values), Math.max(...values)];
+  const share = (value: number): number => (most - least < 0.01 ? 0.5 : (value - least) / (most - least));
+  return values.map((value) => Math.round(from + (to - from) * share(value)));
+}
+
+/** The name stands on the outer side of the outermost node, where no line passes. */
+function areaOf(centres: readonly Point[], card: Size, height: number): Omit<Zone, 'name'> {
+  const outer = centres.reduce((a, b) =>
+    Math.abs(b.y - height / 2) > Math.abs(a.y - height / 2) + 1 ? b : a,
+  );
+  const side = outer.y > height / 2 + 1 ? 1 : -1;
+  const corners = centres.flatMap((centre) =>
+    [-1, 1].flatMap((dy) => {
+      const y = centre.y + dy * (card.height / 2 - 4 + (centre === outer && dy === side ? labelHeight : 0));
+      return [-1, 1].map((dx) => ({ x: centre.x + dx * (card.width / 2 - 4), y }));
+    }),
+  );
+  return { outline: hullOf(corners), label: { x: outer.x, y: outer.y + side * (card.height / 2 + 18) } };
+}
+
+/** The convex hull, by Andrew's monotone chain. */
+function hullOf(points: readonly Point[]): Point[] {
+  const turnsLeft = (a: Point, b: Point, c: Point): boolean =>
+    (b.x - a.x) * (c.y - a.y) > (b.y - a.y) * (c.x - a.x);
+  const half = (sorted: readonly Point[]): Point[] => {
+    const chain: Point[] = [];
+    for (const point of sorted) {
+      while (chain.length > 1 && !turnsLeft(chain.at(-2)!, chain.at(-1)!, point)) chain.pop();
+      chain.push(point);
+    }
+    return chain.slice(1);
+  };
+  const sorted = points.toSorted((a, b) => a.x - b.x || a.y - b.y);
+  return [...half(sorted), ...half(sorted.toReversed())];
+}
+
+/** The line from one card to another. It keeps to the right, so that the line back runs beside it. */
+export function laneOf(from: Point, to: Point, card: Size, aside: number): readonly [Point, Point] {
+  const length = Math.hypot(to.x - from.x, to.y - from.y);
+  const along = { x: (to.x - from.x) / length, y: (to.y - from.y) / length };
+  const shift = { x: -along.y * aside, y: along.x * aside };
+  const leave = (centre: Point, sign: number): Point => {
+    const until = (axis: 'x' | 'y', size: number): number =>
+      (size / 2 + 3 - shift[axis] * Math.sign(sign * along[axis])) / Math.abs(along[axis]);
+    const way = sign * Math.min(until('x', card.width), until('y', card.height));
+    return { x: centre.x + shift.x + along.x * way, y: centre.y + shift.y + along.y * way };
+  };
+  return [leave(from, 1), leave(to, -1)];
+}

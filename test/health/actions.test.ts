@@ -1,0 +1,51 @@
+/** Advice must not name a command or a call that does not exist. */
+import { execFileSync } from 'node:child_process';
+import { expect, test } from '@jest/globals';
+import { allOperations } from '#api/catalog.ts';
+import { parseInput } from '#api/input.ts';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { actions } from '#core/platform/errors/actions.ts';
+import { catalog } from '../../apps/cli/src/catalog.ts';
+import { parse } from '../../apps/cli/src/program.ts';
+import { projectFiles } from '../tidy/tree.ts';
+
+const names: Partial<Record<string, string[]>> = {
+  attach: ['docs', `"my schema"."it's"`],
+  job: ['0b0e4c6e-8d0a-4a53-9a0c-5f0d2f6f6a11'],
+  replay: ['n2.17'],
+};
+const all = Object.entries(actions).map(
+  ([name, make]: [string, (...given: string[]) => ReturnType<typeof actions.lag>]) => ({
+    name,
+    ...make(...(names[name] ?? ['docs', 'n2'])),
+  }),
+);
+
+function parsed(line: string) {
+  const words = execFileSync('sh', ['-c', `pgquorum() { printf '%s\\n' "$@"; }; ${line}`], {
+    encoding: 'utf8',
+  });
+  const wish = parse(catalog, words.trimEnd().split('\n'));
+  if (wish.kind !== 'call') throw new Error(`${line} only prints its help`);
+  return wish;
+}
+
+test.each(all)('the command line accepts $command', ({ command, input = {} }) => {
+  const { given } = parsed(command);
+  expect(Object.values(given).flat()).toEqual(expect.arrayContaining(Object.values(input)));
+});
+
+test.each(all.filter(({ operation }) => operation))('$operation accepts the input of $name', (action) => {
+  const operation = allOperations.find(({ id }) => id === action.operation)!;
+  expect(parseInput(operation, action.input!)).toMatchObject(action.input!);
+  expect(operation.params?.safeParse(action.input).error).toBeUndefined();
+});
+
+test('the command line accepts the commands in the hints of errors', () => {
+  const { text } = projectFiles(projectRoot).find(({ path }) => path.endsWith('errors/codes.ts'))!;
+  const lines = [...text.matchAll(/`(pgquorum [^`]+)`/g)].map(([, line]) =>
+    line!.replaceAll(/<\w+>/g, 'docs'),
+  );
+  expect(lines.length).toBeGreaterThan(10);
+  for (const line of lines) parsed(line);
+});
