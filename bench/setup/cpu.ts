@@ -67,3 +67,11 @@ export function partsBetween(before: ServerTimes, after: ServerTimes): Record<Se
   for (const [pid, { ms }] of before) if (!after.has(pid)) parts.rest -= ms;
   return parts;
 }
+
+/** The current and the highest resident memory of a process in MiB, from /proc. */
+export function memoryOf(pid: number): { readonly now: number; readonly highest: number } {
+  const status = readFileSync(`/proc/${pid}/status`, 'utf8');
+  const field = (name: string) =>
+    Number(new RegExp(`^${name}:\\s+(\\d+) kB`, 'm').exec(status)?.[1] ?? NaN) / 1024;
+  return { now: field('VmRSS'), highest: field('VmHWM') };
+}

@@ -1,8 +1,9 @@
 /** A replicator in its own process, as users run it. It is configured only through its environment. */
-import { mkdtempSync, readFileSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { startGuarded, type GuardedServer } from '#testing/guarded-server.ts';
+import { memoryOf } from './cpu.ts';
 import { addresses, clusterName, type Pair } from './servers.ts';
 
 export interface ReplicatorOptions {
@@ -54,12 +55,8 @@ export class ReplicatorProcess implements AsyncDisposable {
     return new ReplicatorProcess(server);
   }
 
-  /** The current and the highest resident memory in MiB, from /proc. */
   memory(): { readonly now: number; readonly highest: number } {
-    const status = readFileSync(`/proc/${this.pid}/status`, 'utf8');
-    const field = (name: string) =>
-      Number(new RegExp(`^${name}:\\s+(\\d+) kB`, 'm').exec(status)?.[1] ?? NaN) / 1024;
-    return { now: field('VmRSS'), highest: field('VmHWM') };
+    return memoryOf(this.pid);
   }
 
   get pid(): number {

@@ -157,11 +157,12 @@ export interface ExportRequest {
 type ExportLine =
   ExportEnd | (Omit<ExportedVector, 'embedding'> & { readonly embedding: unknown; readonly export?: never });
 
-/** Ends after the last row. Throws errors that would occur again after a retry. */
-export async function* exportRows(
+/** Ends after the last row. Throws errors that would occur again after a retry. `show` also gets the row's text. */
+export async function* exportRows<Shown>(
   transport: Transport,
   { path, include, filter, token, float32, signal, ...request }: ExportRequest,
-): AsyncGenerator<ExportedVector, void> {
+  show: (row: ExportedVector, line: string) => Shown,
+): AsyncGenerator<Shown, void> {
   let { after } = request;
   for (let failures = 0; ; failures += 1) {
     const end = new AbortController();
@@ -174,7 +175,7 @@ export async function* exportRows(
         if (row.export?.complete === true) return;
         if (row.export !== undefined)
           throw answeredError(row.export.error?.status ?? 0, JSON.stringify(row.export.error), null);
-        yield { ...row, embedding: givenFloats(row.embedding) as Embedding | null };
+        yield show({ ...row, embedding: givenFloats(row.embedding) as Embedding | null }, line);
         after = row.id;
         failures = 0;
       }

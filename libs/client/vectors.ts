@@ -1,7 +1,7 @@
 /** Methods for collections, vectors and search. */
 import { CollectionsCalls, routes } from './calls.ts';
 import { givenEmbedding, sentEmbedding, type EmbeddingInput } from './embedding.ts';
-import { exportRows, importItems } from './lines.ts';
+import { exportRows, importItems, type ExportRequest } from './lines.ts';
 import { Calls, requestTo, type CallOptions, type Request, type Transport } from './transport.ts';
 import type {
   AttachedTable,
@@ -156,12 +156,20 @@ export class Vectors extends Calls {
   }
 
   /** Deletes the rows that pass a filter. If they are many, the answer is a job: see `jobs.wait`. */
-  deleteWhere(collection: string, { filter, all }: ChosenRows, options?: WriteOptions): Promise<ChangedRows | StartedJob> {
+  deleteWhere(
+    collection: string,
+    { filter, all }: ChosenRows,
+    options?: WriteOptions,
+  ): Promise<ChangedRows | StartedJob> {
     return this.#write(requestTo(routes.deleteVectors, { collection }, { body: { filter, all } }), options);
   }
 
   /** Merges `metadata` into the rows that pass a filter. If they are many, the answer is a job: see `jobs.wait`. */
-  patchWhere(collection: string, body: PatchWhereRequest, options?: WriteOptions): Promise<ChangedRows | StartedJob> {
+  patchWhere(
+    collection: string,
+    body: PatchWhereRequest,
+    options?: WriteOptions,
+  ): Promise<ChangedRows | StartedJob> {
     return this.#write(requestTo(routes.patchVectors, { collection }, { body }), options);
   }
 
@@ -175,7 +183,11 @@ export class Vectors extends Calls {
   }
 
   /** The rows of all pages of `list`. `limit` is the size of a page, and the options apply to each page. */
-  async *all(collection: string, request: ListRequest = {}, options?: SearchOptions): AsyncGenerator<ListedVector, void> {
+  async *all(
+    collection: string,
+    request: ListRequest = {},
+    options?: SearchOptions,
+  ): AsyncGenerator<ListedVector, void> {
     let { cursor } = request;
     do {
       const page = await this.list(collection, { ...request, cursor }, options);
@@ -271,20 +283,28 @@ export class Vectors extends Calls {
   }
 
   /** All vectors that pass the filter, each once. If the connection breaks, the export continues automatically. */
-  export(
+  export(collection: string, options: ExportOptions = {}): AsyncGenerator<ExportedVector, void> {
+    return exportRows(this.transport, this.#exportRequest(collection, options), (row) => row);
+  }
+
+  /** As `export`, but each row is its JSON text. So numbers keep all their digits. */
+  exportLines(collection: string, options: ExportOptions = {}): AsyncGenerator<string, void> {
+    return exportRows(this.transport, this.#exportRequest(collection, options), (_, line) => line);
+  }
+
+  #exportRequest(
     collection: string,
-    { after, include, filter, token, signal }: ExportOptions = {},
-  ): AsyncGenerator<ExportedVector, void> {
-    const { path } = requestTo(routes.exportVectors, { collection });
-    return exportRows(this.transport, {
-      path,
+    { after, include, filter, token, signal }: ExportOptions,
+  ): ExportRequest {
+    return {
+      path: requestTo(routes.exportVectors, { collection }).path,
       after,
       include: include?.join(','),
       filter: filter == null ? undefined : JSON.stringify(filter),
       token,
       signal,
       float32: this.#float32,
-    });
+    };
   }
 
   #write<T>(request: Request, options: WriteOptions = {}): Promise<T> {

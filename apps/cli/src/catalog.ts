@@ -10,6 +10,7 @@ import { leader, nodes, resume } from './commands/nodes.ts';
 import { replicas, sync, throttle, verify } from './commands/replication.ts';
 import { restore } from './commands/restore.ts';
 import { init, keys } from './commands/setup.ts';
+import { exportRows, rows } from './commands/rows.ts';
 import { move, rebalance, shards, writers } from './commands/shards.ts';
 import { completion, settings } from './commands/shell.ts';
 import { status } from './commands/status.ts';
@@ -20,7 +21,7 @@ import type { Catalog } from './help.ts';
 export const catalog: Catalog = {
   Start: [up, down, init, doctor, status, settings, completion],
 
-  Data: [collections, attach, detach, put, patch, get, deleteRows, search, tail],
+  Data: [collections, attach, detach, put, patch, get, deleteRows, search, rows, exportRows, tail],
 
   Repair: [conflicts, deadLetters, verify, sync],
 

@@ -13,7 +13,7 @@ import { eraseBar, Progress } from './progress.ts';
 import { readSettings } from './settings.ts';
 import { readClusterFile } from './supervisor/cluster-file.ts';
 import { colored, widthOfStream } from './terminal.ts';
-import { forTerminal, jsonLine, tableText, withoutPasswords, yellow, type Columns } from './text.ts';
+import { forTerminal, jsonLine, oneLine, tableText, withoutPasswords, yellow, type Columns } from './text.ts';
 
 export type FrameOptions = Given<typeof globalOptions> & {
   readonly yes?: boolean;
@@ -92,6 +92,12 @@ export class Cli {
     if (!this.#write(value, text)) await once(process.stdout, 'drain', { signal: this.signal });
   }
 
+  /** As `stream`, for a value that is JSON text already. */
+  async streamJson(json: string): Promise<void> {
+    if (!process.stdout.write(`${oneLine(json)}\n`))
+      await once(process.stdout, 'drain', { signal: this.signal });
+  }
+
   #write(value: unknown, text: (() => string) | undefined): boolean {
     const { stdout } = process;
     if (stdout.isTTY) eraseBar();
@@ -153,23 +159,27 @@ export class Cli {
   }
 
   /** Waits for the job that the command has started, and returns its result. With `--no-wait` the command ends here. */
-  async follow<Result>(started: StartedJob): Promise<Result> {
-    if (this.options.noWait !== true) return this.resultOf(started);
+  async follow<Result>(started: StartedJob, ofJob?: (job: Job) => Result): Promise<Result> {
+    if (this.options.noWait !== true) return this.resultOf(started, ofJob);
     this.print(started, started.job.id);
     if (!this.options.json)
       this.note(`The job has started. To follow it: pgquorum jobs wait ${started.job.id}`);
     throw new Finished();
   }
 
-  /** Like `follow`, but it always waits. Ctrl-C cancels the job, and a second one ends the command at once. */
-  async resultOf<Result>({ job: { id } }: StartedJob): Promise<Result> {
+  /**
+   * Like `follow`, but it always waits. Ctrl-C cancels the job, and a second one ends the command at once. `ofJob` makes
+   * the result for a key that may not see it.
+   */
+  async resultOf<Result>({ job: { id } }: StartedJob, ofJob?: (job: Job) => Result): Promise<Result> {
     const cancel = (): void =>
       void this.client.jobs.cancel(id).then(
         () => this.note(`cancelling job ${id}`),
         (cause: Error) => this.note(`job ${id} goes on: ${cause.message}`),
       );
     using _ = this.onInterrupt(cancel);
-    const { result } = await this.watch(id);
+    const job = await this.watch(id);
+    const result = job.result ?? ofJob?.(job);
     if (result !== undefined) return result as Result;
     throw new CommandError(
       'permission_denied',

@@ -43,14 +43,19 @@ export function jobWorks(r: Replication): JobWorks {
   const { cluster, clockDriftMaxMs, connectionsPerNode } = settings;
   const needs = { cluster, log, clockDriftMaxMs, connectionsPerNode };
   const shards = shardSettings(r);
+  const rows = changeRowsWork({
+    settings,
+    logger,
+    onChanged: (job, count) => r.metrics.rowsChanged.inc(job, count),
+  });
   return {
     ...addReplicaJob.runBy(addReplicaWork(needs)),
     ...attachJob.runBy(attachWork({ cluster, logger, paces })),
     ...backupJob.runBy(backupWork({ settings, logger })),
     ...verifyBackupJob.runBy(verifyBackupWork({ settings, logger, startNode: throwAwayNodes(settings) })),
     ...ddlJob.runBy(ddlWork),
-    ...deleteRowsJob.runBy(changeRowsWork({ settings, logger })),
-    ...patchRowsJob.runBy(changeRowsWork({ settings, logger })),
+    ...deleteRowsJob.runBy(rows),
+    ...patchRowsJob.runBy(rows),
     ...importIndexJob.runBy(importIndexWork),
     ...indexJob.runBy(indexWork),
     ...moveJob.runBy(moveWork(shards)),

@@ -12,6 +12,7 @@ export class ReplicationMetrics {
   readonly resolved: Counter<'node' | 'collection'>;
   readonly resolverFailures: Counter<'node' | 'collection'>;
   readonly indexRebuilds: Counter<'node' | 'collection'>;
+  readonly rowsChanged: Counter<'collection' | 'action'>;
   readonly resyncing: Gauge<'origin' | 'target'>;
   readonly edge: ReturnType<typeof edgeMetrics>;
   readonly verify: ReturnType<typeof verifyMetrics>;
@@ -63,6 +64,7 @@ export class ReplicationMetrics {
       registers,
     });
     this.indexRebuilds = indexRebuildsCounter(registry);
+    this.rowsChanged = rowsChangedCounter(registry);
     this.resyncing = resyncingGauge(registry);
     this.edge = edgeMetrics(registry);
     this.verify = verifyMetrics(registry);
@@ -225,3 +227,11 @@ function verifyMetrics(registry: Registry) {
     }),
   };
 }
+
+const rowsChangedCounter = (registry: Registry): Counter<'collection' | 'action'> =>
+  new Counter({
+    name: 'pgquorum_job_rows_changed_total',
+    help: 'Rows that jobs have deleted or patched by a filter.',
+    labelNames: ['collection', 'action'],
+    registers: [registry],
+  });

@@ -59,6 +59,8 @@ const countTimeoutMs = 3_600_000;
 interface WorkOptions {
   readonly settings: PlacementSettings & { readonly cluster: string };
   readonly logger: Logger;
+  /** Called for each batch that is written. */
+  readonly onChanged: (job: { collection: string; action: 'delete' | 'patch' }, count: number) => void;
 }
 
 export const changeRowsWork =
@@ -66,12 +68,13 @@ export const changeRowsWork =
   async (job, { nodes }) => {
     await using parts = openParts(nodes, options);
     await parts.router.nodes.probeBriefly();
-    return await changeRows(job, parts);
+    return await changeRows(job, parts, options);
   };
 
 async function changeRows(
   job: JobHandle<RowsJob>,
   { router, scanner, changer }: ReturnType<typeof openParts>,
+  { onChanged }: WorkOptions,
 ): Promise<RowsJob['result']> {
   const { collection: name, epoch, consistency: level, onTimeout } = job.arguments;
   const change = parseLossless(job.secret.change) as RowChange;
@@ -93,9 +96,13 @@ async function changeRows(
     await job.report({ done: at.count, total: Math.max(at.count, at.total), unit: 'rows' }, at);
     const written = at.ids.length === 0 ? 0 : (await changer.write(await context(), change, at.ids)).count;
     failpoint('rows-changed');
+    onChanged({ collection: name, action: change.metadata === null ? 'delete' : 'patch' }, written);
     const count: number = at.count + written;
     if (at.next === null) {
-      await job.report({ done: count, total: count, unit: 'rows' }, { count, total: count, ids: [], next: null });
+      await job.report(
+        { done: count, total: count, unit: 'rows' },
+        { count, total: count, ids: [], next: null },
+      );
       return { count };
     }
     at = { count, total: at.total, ...(await changer.find(await context(), change, at.next)) };
@@ -111,7 +118,12 @@ function openParts(members: readonly JobNode[], { settings, logger }: WorkOption
   const leases = new RenewedLeases(
     new PostgresLeaseNetwork(settings.cluster, () => nodes.all.map(({ address }) => address)),
   );
-  const replicator = new QuorumReplicator({ router, states, logger, fencing: new Fencing(leases.reader, performance) });
+  const replicator = new QuorumReplicator({
+    router,
+    states,
+    logger,
+    fencing: new Fencing(leases.reader, performance),
+  });
   const scanner = new RowScanner(router);
   const changer = new RowChanger({
     scanner,

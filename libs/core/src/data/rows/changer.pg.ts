@@ -90,17 +90,21 @@ export class RowChanger {
     // A row that does not pass on its coordinator may still pass on the others, for example if an earlier try has
     // deleted it there and then failed. A read at the level brings them the state of the coordinator.
     const left = items.filter((_, at) => 'error' in results[at]!);
-    if (level !== 'one' && left.length > 0) {
-      const read = await this.#parts.levels.read(collection, left, { level, deadline, siblings: false, token: null });
-      if (context.onTimeout === 'fail') throwFirstError([...read.values()]);
-    }
+    const read =
+      level === 'one' || left.length === 0
+        ? []
+        : (
+            await this.#parts.levels.read(collection, left, { level, deadline, siblings: false, token: null })
+          ).values();
+    throwFirstError([...read]);
     const reached = results.flatMap((result) => ('error' in result ? [] : [result.reached ?? level]));
     return { count: reached.length, consistency: weakest(reached) ?? level, token: tokenText(token) };
   }
 }
 
 function throwFirstError(results: readonly (object | { readonly error: PgquorumError })[]): void {
-  for (const result of results) if ('error' in result && result.error.code !== 'vector_not_found') throw result.error;
+  for (const result of results)
+    if ('error' in result && result.error.code !== 'vector_not_found') throw result.error;
 }
 
 /** Keys whose row does not pass the filter count as not found. */
@@ -135,17 +139,14 @@ const changing = (change: RowChange): WriteKind<KeyItem> => ({
 });
 
 /** $1: the ids. `is true` keeps the server from finding the rows by an index on the metadata instead of by their keys. */
-function changeSql(
-  collection: CollectionRow,
-  { filter, metadata }: RowChange,
-  bind: Bind,
-): string {
+function changeSql(collection: CollectionRow, { filter, metadata }: RowChange, bind: Bind): string {
   const { table } = collection;
   const rows = quoteTable(tableNameOf(table));
-  const passes = filter === null ? 'true' : rowFilterSql(collection, filter, { bind, isIndexed: false });
+  const passes = rowFilterSql(collection, filter, { bind, isIndexed: false });
   const chosen = `${hasAnyIdSql(table, 't')} and (${passes}) is true`;
   const id = `${idSql(table, 't')} as id`;
-  if (metadata === null) return `delete from ${rows} t where ${chosen} returning ${id}, false as "isTooLarge"`;
+  if (metadata === null)
+    return `delete from ${rows} t where ${chosen} returning ${id}, false as "isTooLarge"`;
   const column = quoteName(metadataColumn(table)!);
   // As for a single patch, metadata that is too large already may stay so. The subquery sees the row as it was.
   return `update ${rows} t set ${column} = pgquorum.merge_patch(t.${column}, ${bind(metadata)}::jsonb) where ${chosen}

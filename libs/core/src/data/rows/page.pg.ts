@@ -13,7 +13,7 @@ import type { Querying } from '../../postgres/driver/statements.pg.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
 import { isServedByIndex, type Bind, type Filter } from '../search/filter.ts';
-import { rowFilterSql } from '../search/statement.ts';
+import { rowFilterSql, tableStatement } from '../search/statement.ts';
 
 const pageBytes = 2 * 1024 * 1024;
 /** The number of keys that one page passes over at most. */
@@ -23,6 +23,8 @@ export interface Selection {
   /** Null: all rows. */
   readonly filter: Filter | null;
   readonly shards: readonly ShardNumber[];
+  /** The result of `canUseIndex`. */
+  readonly isIndexed: boolean;
 }
 
 export interface Columns {
@@ -67,20 +69,28 @@ interface FoundRow extends PageRow {
 
 const rowsOf = ({ table }: CollectionRow): string => quoteTable(tableNameOf(table));
 
-const usesIndex = ({ definition }: CollectionRow, filter: Filter | null): boolean =>
-  definition.metadataIndex === true && isServedByIndex(filter);
+/** Asks the catalog: the index may be the user's own, or it may still be built. */
+export async function canUseIndex(
+  client: Querying,
+  collection: CollectionRow,
+  filter: Filter | null,
+): Promise<boolean> {
+  if (!isServedByIndex(filter)) return false;
+  const { rows } = await client.query<{ isMetadataIndexed: boolean }>(tableStatement(collection));
+  return rows[0]!.isMetadataIndexed;
+}
 
 /** The condition for the row `t`. A node may still have rows of shards that it gave up, so the shard is checked too. */
 function selectedSql(
   collection: CollectionRow,
-  { filter, shards }: Selection,
-  how: { readonly bind: Bind; readonly isIndexed: boolean },
+  { filter, shards, isIndexed }: Selection,
+  bind: Bind,
 ): string {
   const { table } = collection;
-  const passes = filter === null ? 'true' : rowFilterSql(collection, filter, how);
+  const passes = rowFilterSql(collection, filter, { bind, isIndexed });
   return shards.length === table.shards
     ? passes
-    : `${passes} and ${shardSql(table, 't.')} = any(${how.bind(shards)}::int[])`;
+    : `${passes} and ${shardSql(table, 't.')} = any(${bind(shards)}::int[])`;
 }
 
 /** The keys of a page, as `key0` and so on. The last key of a full window is among them even if it does not pass. */
@@ -89,16 +99,18 @@ function keysSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
   const { filter, shards, after, limit, byVersions } = wanted;
   const alias = byVersions ? 'v' : 't';
   const keys = keyColumnsSql(table, `${alias}.`);
-  const conditions = [after === null ? 'true' : `(${keys}) > (${keyPartsSql(table, `${bind(after)}::text`)})`];
+  const conditions = [
+    after === null ? 'true' : `(${keys}) > (${keyPartsSql(table, `${bind(after)}::text`)})`,
+  ];
   let [passes, window] = ['true', windowKeys];
   if (byVersions) {
-    const test = filter === null ? 'true' : rowFilterSql(collection, filter, { bind, isIndexed: false });
+    const test = rowFilterSql(collection, filter, { bind, isIndexed: false });
     conditions.push(`v.shard = ${bind(shards[0])}`);
     passes = `select ${test} from ${rowsOf(collection)} t where ${sameKey(table, 'v.', 't.')}`;
-  } else if (usesIndex(collection, filter)) {
-    conditions.push(selectedSql(collection, wanted, { bind, isIndexed: true }));
+  } else if (wanted.isIndexed) {
+    conditions.push(selectedSql(collection, wanted, bind));
     window = limit;
-  } else passes = selectedSql(collection, wanted, { bind, isIndexed: false });
+  } else passes = selectedSql(collection, wanted, bind);
   return `select w.* from (
       select ${table.key.map(({ name }, at) => `${alias}.${quoteName(name)} as key${at}`).join(', ')},
         (${passes}) is true as passes, row_number() over (order by ${keys}) = ${window} as ends_window
@@ -131,7 +143,9 @@ function pageSql(collection: CollectionRow, wanted: PageWanted, bind: Bind): str
       : 'r.embedding::text';
   const fields = columns.crdt ? definition.conflicts.crdt : undefined;
   const crdt =
-    fields === undefined ? '' : `, pgquorum.crdt_values(r.crdt, ${quoteText(JSON.stringify(fields))}) as crdt`;
+    fields === undefined
+      ? ''
+      : `, pgquorum.crdt_values(r.crdt, ${quoteText(JSON.stringify(fields))}) as crdt`;
   return `select ${idSql({ ...table, key }, 'r')} as id, r.passes, ${shown} as embedding, r.metadata::text as metadata,
       r.rank, r.hlc::text as hlc, r.origin, r.counter::text as counter, r.clock${crdt},
       r.place = r.found and r.found < ${limit} and not r.ends_window as "isEnd"
@@ -163,21 +177,31 @@ async function queryWith<R extends object>(
   return rows;
 }
 
-export async function readPage(client: Querying, collection: CollectionRow, wanted: PageWanted): Promise<Page> {
+export async function readPage(
+  client: Querying,
+  collection: CollectionRow,
+  wanted: PageWanted,
+): Promise<Page> {
   // With a bitmap scan of the primary key, each page would read and sort the whole rest of the table.
-  const bitmaps = ['enable_bitmapscan', !wanted.byVersions && usesIndex(collection, wanted.filter)] as const;
+  const bitmaps = ['enable_bitmapscan', wanted.isIndexed] as const;
   const rows = await queryWith<FoundRow>(client, bitmaps, (bind) => pageSql(collection, wanted, bind));
   const last = rows.at(-1);
-  return { rows: rows.filter(({ passes }) => passes), next: last === undefined || last.isEnd ? null : last.id };
+  return {
+    rows: rows.filter(({ passes }) => passes),
+    next: last === undefined || last.isEnd ? null : last.id,
+  };
 }
 
-export async function countRows(client: Querying, collection: CollectionRow, selection: Selection): Promise<number> {
-  const isIndexed = usesIndex(collection, selection.filter);
+export async function countRows(
+  client: Querying,
+  collection: CollectionRow,
+  selection: Selection,
+): Promise<number> {
   const [row] = await queryWith<{ count: number }>(
     client,
     ['enable_seqscan', true],
     (bind) => `select count(*)::float8 as count from ${rowsOf(collection)} t
-      where ${selectedSql(collection, selection, { bind, isIndexed })}`,
+      where ${selectedSql(collection, selection, bind)}`,
   );
   return row!.count;
 }

@@ -24,7 +24,15 @@ import { isReached } from '../reads/token-reached.pg.ts';
 import { expectHolders, readExpecting, replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter, Routed } from '../routing/replica-router.pg.ts';
 import { notYetVisible, type Token } from '../writes/token.ts';
-import { countRows, readPage, sortIds, type Page, type PageWanted, type Selection } from './page.pg.ts';
+import {
+  canUseIndex,
+  countRows,
+  readPage,
+  sortIds,
+  type Page,
+  type PageWanted,
+  type Selection,
+} from './page.pg.ts';
 
 const tokenPollMs = 20;
 
@@ -42,7 +50,7 @@ export interface Scan extends Pick<Selection, 'filter'> {
   readonly level?: Consistency;
 }
 
-type Read<T> = (client: pg.PoolClient, collection: CollectionRow, shards: readonly ShardNumber[]) => Promise<T>;
+type Read<T> = (client: pg.PoolClient, collection: CollectionRow, selection: Selection) => Promise<T>;
 
 interface Answer<T> {
   readonly node: Node;
@@ -60,20 +68,17 @@ export class RowScanner {
   }
 
   async count(scan: Omit<Scan, 'level'>): Promise<number> {
-    const { filter } = scan;
-    const answers = await this.#ask(scan, (client, collection, shards) =>
-      countRows(client, collection, { filter, shards }),
-    );
+    const answers = await this.#ask(scan, countRows);
     return answers.reduce((sum, { found }) => sum + found, 0);
   }
 
   /** The page may have fewer rows than the limit, or none, although more follow. */
-  async page(scan: Scan & Omit<PageWanted, 'shards'>): Promise<Page> {
+  async page(scan: Scan & Omit<PageWanted, keyof Selection>): Promise<Page> {
     const { limit, collection, shards: all = shardsFrom(collection, 0) } = scan;
-    const answers = await this.#ask(scan, (client, current, shards) => {
+    const answers = await this.#ask(scan, (client, current, selection) => {
       // With some room, the shares of all nodes usually fill the page at once.
-      const share = Math.min(limit, Math.ceil((1.2 * limit * shards.length) / all.length) + 10);
-      return readPage(client, current, { ...scan, shards, limit: share });
+      const share = Math.min(limit, Math.ceil((1.2 * limit * selection.shards.length) / all.length) + 10);
+      return readPage(client, current, { ...scan, ...selection, limit: share });
     });
     return answers.length === 1 ? answers[0]!.found : this.#merge(scan, answers);
   }
@@ -101,7 +106,7 @@ export class RowScanner {
     const { nodes } = this.#router;
     const answers: Answer<T>[] = [];
     const answered = new Map(shards.map((shard) => [shard, new Set<string>()]));
-    for (let left: Routed[] = shards.map((shard) => ({ shard })); ; ) {
+    for (let left: Routed[] = shards.map((shard) => ({ shard })); ;) {
       const behind = new Set<Routed>();
       const again: Routed[] = [];
       await this.#router.run(left, {
@@ -118,7 +123,11 @@ export class RowScanner {
           // The nodes that a shard moves to do not have all of it yet. A majority of its present replicas is enough.
           return items.filter(
             ({ shard }) =>
-              !isMet(level, replicaSets(current, shard, nodes).slice(0, 1), answered.get(shard)!.add(node.name)),
+              !isMet(
+                level,
+                replicaSets(current, shard, nodes).slice(0, 1),
+                answered.get(shard)!.add(node.name),
+              ),
           );
         },
         failed: (items, cause, node) => {
@@ -146,21 +155,28 @@ export class RowScanner {
   }
 
   /** Returns null if the node lacks writes of the token. */
-  async #readOn<T>(node: Node, scan: Scan, items: readonly Routed[], read: Read<T>): Promise<T | null> {
-    const { collection, deadline, token = null, level = 'one' } = scan;
+  async #readOn<T>(
+    node: Node,
+    scan: Scan & Pick<PageWanted, 'byVersions'>,
+    items: readonly Routed[],
+    read: Read<T>,
+  ): Promise<T | null> {
+    const { collection, deadline, filter, token = null, level = 'one' } = scan;
     const shards = items.map(({ shard }) => shard);
     const named = token?.writes.filter(({ id }) => shards.includes(shardOf(id, collection.table))) ?? [];
     const expected = level === 'one' ? null : expectHolders(collection, items, this.#router.nodes);
     const [reached, found] = await node.read(
       { collection: collection.name, access: 'read' },
       deadline,
-      (client) =>
-        readExpecting(client, expected, () => [
+      async (client) => {
+        const isIndexed = !scan.byVersions && (await canUseIndex(client, collection, filter));
+        return readExpecting(client, expected, () => [
           token === null ? Promise.resolve(true) : isReached(client, collection, token, named),
-          read(client, collection, shards),
+          read(client, collection, { filter, shards, isIndexed }),
           checkStillHeld(client, collection, shards),
           level === 'one' ? Promise.resolve() : checkConfirmed(client, node),
-        ]),
+        ]);
+      },
       forUsers,
     );
     return reached ? found : null;

@@ -134,6 +134,7 @@ export function rowFilterSql(
   filter: unknown,
   { bind, isIndexed }: { readonly bind: Bind; readonly isIndexed: boolean },
 ): string {
+  if (filter === null) return 'true';
   const metadata = metadataColumn(table);
   if (metadata === null) throw notSupported('filter', 'the table has no metadata column');
   const fields = definition.conflicts.crdt;
