@@ -543,7 +543,15 @@ export interface Conflict {
     readonly hlc: string;
     readonly clock: Readonly<Record<string, string>> | null;
   };
-  readonly current: { readonly version: Version; readonly deleted: boolean } | null;
+  readonly current: {
+    readonly version: Version;
+    readonly deleted: boolean;
+    /**
+     * The current row, in the form of the losing one. Only a single record has it, for callers who may read
+     * rows.
+     */
+    readonly row?: unknown;
+  } | null;
   /** True if the losing row equals the current row, or is within the cosine tolerance. Null if there is no row. */
   readonly noise: boolean | null;
   readonly decidedBy: string;

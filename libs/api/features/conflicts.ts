@@ -44,7 +44,18 @@ export const conflict = shows<ConflictView>()(
         hlc: z.string(),
         clock: z.record(z.string(), z.string()).nullable(),
       }),
-      current: z.object({ version, deleted: z.boolean() }).nullable(),
+      current: z
+        .object({
+          version,
+          deleted: z.boolean(),
+          row: z
+            .unknown()
+            .optional()
+            .describe(
+              'The current row, in the form of the losing one. Only a single record has it, for callers who may read rows.',
+            ),
+        })
+        .nullable(),
       noise: z
         .boolean()
         .nullable()

@@ -43,7 +43,7 @@ export const jobOperations = operations('jobs', {
     rpc: 'Cluster/GetJob',
     client: 'jobs.get',
     // A caller who may start jobs may also read their progress.
-    needs: [...seesCluster, 'collections:admin', 'backups:admin', 'vectors:write'],
+    needs: [...seesCluster, 'collections:admin', 'backups:admin', 'vectors:write', 'conflicts:write'],
     anywhere: true,
     params: byId,
     answers: answer('The job.', job),

@@ -45,8 +45,11 @@ export class ConflictsController {
   }
 
   @Serves(api.getConflict)
-  get({ id }: Input<'getConflict'>): Promise<Result<'getConflict'>> {
-    return this.store.get(id, deadlineIn(defaultTimeoutMs));
+  async get({ id }: Input<'getConflict'>, { rights }: Call): Promise<Result<'getConflict'>> {
+    const found = await this.store.get(id, deadlineIn(defaultTimeoutMs));
+    if (found.current === null || rights.has('vectors:read', found.collection)) return found;
+    const { version, deleted } = found.current;
+    return { ...found, current: { version, deleted } };
   }
 
   @Serves(api.restoreConflict)

@@ -148,6 +148,8 @@ function installHooks(instance: FastifyInstance, { access, rights, metrics }: Ht
   instance.addHook('onRequest', (request, reply, done) => {
     reply.header('x-request-id', request.id);
     reply.header('x-content-type-options', 'nosniff');
+    // Pages of other origins cannot load an answer as a script or an image, and so cannot probe for it.
+    reply.header('cross-origin-resource-policy', 'same-origin');
     reply.header('cache-control', 'no-store');
     done();
   });

@@ -1,3 +1,232 @@
-import { Page } from '../../parts/layout.tsx';
+/** The list of conflicts. Its filters are in the route. */
+import './conflicts.css';
+import { CheckCheck, ChevronLeft, ChevronRight, GitCompareArrows, Undo2 } from 'lucide-preact';
+import { useState } from 'preact/hooks';
+import type { Collection, Conflict, ConflictQuery } from '#client/index.ts';
+import { Button, Field, Segments, Select } from '../../parts/controls.tsx';
+import { Empty, Loaded } from '../../parts/feedback.tsx';
+import { countText, labelText, plural } from '../../parts/format.ts';
+import { Ago, Badge, Card, Page } from '../../parts/layout.tsx';
+import { Table, type Column } from '../../parts/table.tsx';
+import { useLoad } from '../../state/load.ts';
+import { href, navigate, setQuery, useRoute, type Route } from '../../state/route.ts';
+import { client, may, maySomewhere } from '../../state/session.ts';
+import { ConflictPage, kindTexts, StateBadge } from './conflict.tsx';
+import { DecideMany, DecisionJob, type Decision } from './many.tsx';
 
-export const ConflictsView = () => <Page title="Conflicts" />;
+const title = 'Conflicts';
+const description = 'Two nodes changed a row at the same time. One write won, and the other is kept here.';
+const pageSize = 25;
+const states = ['open', 'superseded', 'resolved', 'restored', 'all'];
+const hoursOf: Readonly<Record<string, number>> = { hour: 1, day: 24, week: 7 * 24 };
+
+export function ConflictsView() {
+  const [, id] = useRoute().path;
+  const all = useLoad((options) => client.collections.list(options), [], { everyMs: 15_000 });
+  if (all.data === undefined)
+    return (
+      <Page title={title} description={description}>
+        <Loaded of={all}>{() => null}</Loaded>
+      </Page>
+    );
+  const collections = all.data.filter(({ name }) => may('listConflicts', name));
+  return id === undefined ? (
+    <ListPage collections={collections} />
+  ) : (
+    <ConflictPage id={id} collections={collections} />
+  );
+}
+
+/** The time of the filter `within` moves, so call this for each request. */
+function filterOf({
+  collection,
+  state = 'open',
+  kind,
+  origin,
+  key,
+  within = '',
+}: Route['query']): ConflictQuery {
+  const hours = hoursOf[within];
+  const since = hours && new Date(Date.now() - hours * 3_600_000).toISOString();
+  return {
+    collection,
+    state: state === 'all' ? undefined : state,
+    kind,
+    origin,
+    key,
+    since,
+  } as ConflictQuery;
+}
+
+function ListPage({ collections }: { readonly collections: readonly Collection[] }) {
+  const { job, ...given } = useRoute().query;
+  // A key for some collections must name one of them.
+  const isLimited = !may('listConflicts');
+  const named = collections.find(({ name }) => name === given['collection']) ?? collections[0];
+  const query = isLimited ? { ...given, collection: named?.name } : given;
+  const { collection, state = 'open' } = query;
+  const [decision, setDecision] = useState<Decision>();
+  const mayDecide =
+    collection === undefined ? maySomewhere('restoreConflicts') : may('restoreConflicts', collection);
+  const actions = mayDecide && named !== undefined && (
+    <>
+      {(state === 'open' || state === 'all') && (
+        <Button icon={CheckCheck} onClick={() => setDecision('Resolve')}>
+          Resolve all
+        </Button>
+      )}
+      <Button icon={Undo2} onClick={() => setDecision('Restore')}>
+        Restore all
+      </Button>
+    </>
+  );
+  return (
+    <Page title={title} description={description} actions={actions}>
+      {job !== undefined && may('getJob') && <DecisionJob key={job} id={job} />}
+      <Segments
+        label="State"
+        value={state}
+        options={states.map((value) => ({ value, label: labelText(value) }))}
+        onChange={(value) => setQuery({ state: value })}
+      />
+      <Card flush>
+        <Filters query={query} collections={collections} />
+        {named === undefined ? <None query={{}} /> : <List key={JSON.stringify(query)} query={query} />}
+      </Card>
+      {decision && (
+        <DecideMany decision={decision} filter={filterOf(query)} onClose={() => setDecision(undefined)} />
+      )}
+    </Page>
+  );
+}
+
+function Filters({ query, collections }: { query: Route['query']; collections: readonly Collection[] }) {
+  const nodes = useLoad((options) => client.cluster.nodes(options), [], { when: may('listNodes') });
+  const filter = (name: string, label: string) => ({
+    label,
+    hideLabel: true,
+    value: query[name] ?? '',
+    onChange: (value: string) => setQuery({ [name]: value }),
+  });
+  const any = (label: string) => ({ value: '', label });
+  const names = collections.map(({ name }) => name);
+  const kinds = Object.entries(kindTexts).map(([value, label]) => ({ value, label }));
+  const origins = (nodes.data ?? []).map(({ id }) => ({ value: id, label: `Lost on ${id}` }));
+  const times = Object.keys(hoursOf).map((value) => ({ value, label: `Last ${value}` }));
+  return (
+    <div class="bar conflict-filters" role="search">
+      <Field {...filter('key', 'Key')} type="search" placeholder="Exact key" />
+      <Select
+        {...filter('collection', 'Collection')}
+        options={may('listConflicts') ? [any('All collections'), ...names] : names}
+      />
+      <Select {...filter('kind', 'Kind')} options={[any('All kinds'), ...kinds]} />
+      {may('listNodes') && (
+        <Select {...filter('origin', 'Node of the loser')} options={[any('All nodes'), ...origins]} />
+      )}
+      <Select {...filter('within', 'Time')} options={[any('Any time'), ...times]} />
+    </div>
+  );
+}
+
+const columnsOf = (query: Route['query']): (Column<Conflict> | false)[] => [
+  {
+    title: 'Key',
+    cell: ({ id, key }) => (
+      <a class="mono truncate conflict-key" href={href(['conflicts', id], query)}>
+        {key}
+      </a>
+    ),
+  },
+  { title: 'Collection', cell: ({ collection }) => collection },
+  {
+    title: 'Kind',
+    wide: true,
+    cell: ({ kind, noise, state }) => (
+      <span class="row">
+        {kindTexts[kind] ?? kind}
+        {noise && state === 'open' && <Badge>No real difference</Badge>}
+      </span>
+    ),
+  },
+  may('getTopology') && { title: 'Lost on', wide: true, cell: ({ loser }) => loser.version.origin },
+  may('getTopology') && { title: 'Won on', wide: true, cell: ({ winner }) => winner.origin },
+  { title: 'State', wide: query['state'] !== 'all', cell: ({ state }) => <StateBadge state={state} /> },
+  { title: 'Found', kind: 'number', cell: ({ foundAt }) => <Ago time={foundAt} /> },
+];
+
+function List({ query }: { readonly query: Route['query'] }) {
+  const [cursors, setCursors] = useState<readonly string[]>([]);
+  const polling = { everyMs: 5000 };
+  const counts = useLoad((options) => client.conflicts.count(filterOf(query), options), [], polling);
+  const page = useLoad(
+    (options) =>
+      client.conflicts.list({ ...filterOf(query), limit: pageSize, cursor: cursors.at(-1) }, options),
+    [cursors],
+    polling,
+  );
+  const next = page.data?.nextCursor;
+  const total = counts.data?.total ?? 0;
+  const isPaged = cursors.length > 0 || next !== undefined;
+  return (
+    <>
+      <Loaded of={page} lines={6}>
+        {({ items }) => (
+          <Table
+            label={title}
+            rows={items}
+            columns={columnsOf(query)}
+            keyOf={({ id }) => id}
+            onOpen={({ id }) => navigate(['conflicts', id], query)}
+            empty={<None query={query} />}
+          />
+        )}
+      </Loaded>
+      {(total > 0 || isPaged) && (
+        <div class="bar">
+          <span class="muted grow" role="status">
+            {plural(total, 'conflict')}
+            {isPaged && ` · page ${countText(cursors.length + 1)}`}
+          </span>
+          {isPaged && (
+            <>
+              <Button
+                small
+                icon={ChevronLeft}
+                disabled={cursors.length === 0}
+                onClick={() => setCursors(cursors.slice(0, -1))}
+              >
+                Newer
+              </Button>
+              <Button
+                small
+                icon={ChevronRight}
+                disabled={next === undefined}
+                onClick={() => setCursors([...cursors, next!])}
+              >
+                Older
+              </Button>
+            </>
+          )}
+        </div>
+      )}
+    </>
+  );
+}
+
+function None({ query: { state = 'open', collection: _, ...filters } }: { readonly query: Route['query'] }) {
+  if (Object.keys(filters).length > 0)
+    return (
+      <Empty
+        icon={GitCompareArrows}
+        title="No conflict matches the filters"
+        actions={<Button href={href(['conflicts'], { state })}>Clear the filters</Button>}
+      />
+    );
+  return (
+    <Empty icon={GitCompareArrows} title={state === 'all' ? 'No conflicts' : `No ${state} conflicts`}>
+      When two nodes change the same row before they hear of each other, the losing write is kept. You can
+      compare it with the winner, and restore it.
+    </Empty>
+  );
+}

@@ -63,13 +63,18 @@ export class ConflictStore {
     };
   }
 
+  /** The record has the current row too, from the same snapshot as its version. */
   async get(id: string, deadline: Deadline): Promise<ConflictView> {
     const values = [checkConflictId(id)];
     let failed: unknown = null;
     for (const node of this.#stableOrder()) {
       try {
         const [found] = await node.run(deadline, async (client) =>
-          compared(client, (await client.query<StoredConflict>(`${selectSql} where c.id = $1`, values)).rows),
+          compared(
+            client,
+            (await client.query<StoredConflict>(`${selectSql} where c.id = $1`, values)).rows,
+            { withRow: true },
+          ),
         );
         if (found !== undefined) return (await this.#views([found], deadline))[0]!;
       } catch (cause) {
@@ -179,12 +184,19 @@ async function readRows(
 }
 
 /** Adds the current version of each key, and whether the conflict is noise. */
-async function compared(client: pg.ClientBase, rows: readonly StoredConflict[]): Promise<ComparedConflict[]> {
+async function compared(
+  client: pg.ClientBase,
+  rows: readonly StoredConflict[],
+  { withRow = false } = {},
+): Promise<ComparedConflict[]> {
   const found = new Map<string, { noise: boolean; current: CurrentVersion | null }>();
   for (const [name, records] of Map.groupBy(rows, (row) => row.record.collection)) {
     const collection = await readCollection(client, name);
     if (collection === null) continue;
     const options = await noiseOptions(client, collection);
+    const row = withRow
+      ? `, 'row', case when not v.deleted then ${rowTextsSql(options.columns, 't')} end`
+      : '';
     const { rows: facts } = await client.query<{
       id: string;
       noise: boolean;
@@ -193,7 +205,7 @@ async function compared(client: pg.ClientBase, rows: readonly StoredConflict[]):
       `select c.id, ${noiseSql(options)} as noise,
          case when v.hlc is not null then
          jsonb_build_object('hlc', v.hlc::text, 'origin', v.origin, 'counter', v.counter::text, 'clock', v.clock,
-         'deleted', v.deleted) end as current
+         'deleted', v.deleted${row}) end as current
        from ${currentJoinSql(options)} where c.id = any($1::uuid[])`,
       [records.map((row) => row.record.id)],
     );

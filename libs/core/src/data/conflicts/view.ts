@@ -27,7 +27,11 @@ export interface ConflictView {
     readonly clock: VersionView['clock'];
   };
   /** The current version of the key. Null if the node that was asked has never seen the key. */
-  readonly current: { readonly version: VersionView; readonly deleted: boolean } | null;
+  readonly current: {
+    readonly version: VersionView;
+    readonly deleted: boolean;
+    readonly row?: unknown;
+  } | null;
   /**
    * True if the losing row equals the current one, or is within the collection's `cosineTolerance` of it. Null if there
    * is nothing to compare.
@@ -52,6 +56,7 @@ export interface StoredConflict {
 
 export interface CurrentVersion extends VersionColumns {
   readonly deleted: boolean;
+  readonly row?: unknown;
 }
 
 export interface Comparison {
@@ -105,7 +110,14 @@ export function conflictView(
       hlc: record.winner_hlc,
       clock: stands ? clockView(current.clock) : null,
     },
-    current: current === null ? null : { version: versionView(current, nameOf), deleted: current.deleted },
+    current:
+      current === null
+        ? null
+        : {
+            version: versionView(current, nameOf),
+            deleted: current.deleted,
+            ...(current.row !== undefined && { row: current.row }),
+          },
     noise,
     decidedBy: record.decided_by,
     reason: record.reason,
