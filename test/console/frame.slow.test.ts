@@ -9,6 +9,7 @@ import type { Locator, Page } from 'playwright-core';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
+import { testRunFolder } from '#testing/test-run.ts';
 import { eventually } from '#testing/wait.ts';
 import { startReplicator, type Loops } from '../../apps/replicator/src/embedded.ts';
 import { addRecord } from '../conflicts/conflict-records.ts';
@@ -72,7 +73,7 @@ describeInBrowser('the console', (open) => {
         settingsFor(cluster.servers, cluster.cluster),
         createLogger({ app: 'test', level: 'silent' }),
       ),
-      start(),
+      start({ PGQUORUM_BACKUP_TARGET: testRunFolder('no-backups') }),
       start({ PGQUORUM_API_KEYS: keysOf(['admin', 'reader', 'decider', 'watcher']) }),
     ]);
     await everywhere(`select count(*)::int from pgquorum.conflict where state = 'open'`, [{ count: 33 }]);
@@ -268,9 +269,10 @@ describeInBrowser('the console', (open) => {
 
     test('the list has pages and filters', async () => {
       const { page, checkLook } = await open(`${urlOf(gateway)}/#/conflicts`);
-      await page.getByText('33 conflicts · page 1').waitFor();
+      await page.getByText('33 conflicts').waitFor();
+      await page.getByRole('table').waitFor();
       await checkLook('conflicts');
-      await button(page, 'Older').click();
+      await button(page, 'Next').click();
       await eventually('the second page is shown', async () => (await page.getByRole('row').count()) === 9);
       await page.getByLabel('Collection').selectOption('docs');
       await page.getByLabel('Time').selectOption('hour');

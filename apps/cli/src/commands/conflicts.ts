@@ -1,5 +1,6 @@
 /** The commands for writes that have lost a conflict, and for changes that a node could not apply. */
 import type { BulkDecisionJob } from '#core/data/conflicts/bulk-decision.pg.ts';
+import { pairsOf, type Row } from '#core/data/conflicts/differences.ts';
 import type { Conflict, ConflictSelection } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
 import { command, group } from '../command.ts';
@@ -51,35 +52,14 @@ const list = command({
     ),
 });
 
-const isObject = (value: unknown): value is Record<string, unknown> =>
-  typeof value === 'object' && value !== null && !Array.isArray(value);
-
-/** The fields of the metadata stand beside the columns, so that a difference in one of them can be seen. */
-function fieldsOf(row: unknown): Record<string, string> {
-  const entries = Object.entries(isObject(row) ? row : {}).flatMap(([name, value]): [string, unknown][] =>
-    isObject(value)
-      ? Object.entries(value).map(([field, inner]) => [`${name}.${field}`, inner])
-      : [[name, value]],
-  );
-  return Object.fromEntries(entries.map(([name, value]) => [name, JSON.stringify(value)]));
-}
-
-async function comparedText({ collection, key, loser, current }: Conflict, cli: Cli): Promise<string> {
-  const [row] = current === null || current.deleted ? [] : await cli.client.vectors.getAll(collection, [key]);
-  const lost = fieldsOf(loser.deleted ? null : loser.row);
-  const now = fieldsOf(
-    row === undefined || 'error' in row ? null : { embedding: row.embedding, metadata: row.metadata },
-  );
-  // The gateway shows only these two columns of a current row.
-  const isKnown = (name: string): boolean => /^(embedding$|metadata\b)/.test(name);
-  const names = [...new Set([...Object.keys(lost), ...Object.keys(now)])].filter((name) => name !== 'id');
-  const differs = (name: string): boolean => isKnown(name) && lost[name] !== now[name];
+function comparedText({ loser, current }: Conflict, cli: Cli): string {
+  const isHidden = current?.deleted === false && current.row === undefined;
   return cli.table(
-    names,
+    pairsOf(loser.row as Row | null, (current?.row ?? null) as Row | null),
     {
-      FIELD: (name) => (differs(name) ? yellow(`* ${name}`) : `  ${name}`),
-      LOSER: (name) => lost[name],
-      'CURRENT ROW': (name) => (isKnown(name) ? now[name] : '(see SQL)'),
+      FIELD: (pair) => (isHidden || pair.loser === pair.winner ? `  ${pair.name}` : yellow(`* ${pair.name}`)),
+      LOSER: (pair) => pair.loser,
+      'CURRENT ROW': (pair) => (isHidden ? '(needs vectors:read)' : pair.winner),
     },
     'Both writes were deletes.',
   );
@@ -100,7 +80,7 @@ const show = command({
       why: `${found.decidedBy}: ${found.reason}`,
       resolver: found.attempt?.error,
     });
-    cli.print(found, cli.options.json ? '' : `${fields}\n\n${await comparedText(found, cli)}`);
+    cli.print(found, cli.options.json ? '' : `${fields}\n\n${comparedText(found, cli)}`);
   },
 });
 

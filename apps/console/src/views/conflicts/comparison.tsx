@@ -2,7 +2,13 @@
 import type { Collection, Conflict, Version } from '#client/index.ts';
 import { countText, plural, timeText } from '../../parts/format.ts';
 import { Badge, Card, classes } from '../../parts/layout.tsx';
-import { changedPart, distanceOf, pairsOf, type FieldPair, type Row } from './differences.ts';
+import {
+  changedPart,
+  distanceOf,
+  pairsOf,
+  type FieldPair,
+  type Row,
+} from '#core/data/conflicts/differences.ts';
 
 type Side = 'loser' | 'winner';
 
@@ -87,7 +93,7 @@ const Writer = ({ title, version, deleted }: { title: string; version?: Version;
             on <strong>{version.origin}</strong>{' '}
           </>
         )}
-        {writtenText(version.hlc)}
+        <span class="nowrap">{writtenText(version.hlc)}</span>
       </p>
     )}
   </th>

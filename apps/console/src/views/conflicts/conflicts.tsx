@@ -1,12 +1,13 @@
 /** The list of conflicts. Its filters are in the route. */
 import './conflicts.css';
-import { CheckCheck, ChevronLeft, ChevronRight, GitCompareArrows, Undo2 } from 'lucide-preact';
+import { CheckCheck, GitCompareArrows, Undo2 } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { Collection, Conflict, ConflictQuery } from '#client/index.ts';
 import { Button, Field, Segments, Select } from '../../parts/controls.tsx';
 import { Empty, Loaded } from '../../parts/feedback.tsx';
-import { countText, labelText, plural } from '../../parts/format.ts';
+import { labelText, plural } from '../../parts/format.ts';
 import { Ago, Badge, Card, Page } from '../../parts/layout.tsx';
+import { usePages } from '../../parts/pages.tsx';
 import { Table, type Column } from '../../parts/table.tsx';
 import { useLoad } from '../../state/load.ts';
 import { href, navigate, setQuery, useRoute, type Route } from '../../state/route.ts';
@@ -16,7 +17,7 @@ import { DecideMany, DecisionJob, type Decision } from './many.tsx';
 
 const title = 'Conflicts';
 const description = 'Two nodes changed a row at the same time. One write won, and the other is kept here.';
-const pageSize = 25;
+const pollMs = 5000;
 const states = ['open', 'superseded', 'resolved', 'restored', 'all'];
 const hoursOf: Readonly<Record<string, number>> = { hour: 1, day: 24, week: 7 * 24 };
 
@@ -83,15 +84,18 @@ function ListPage({ collections }: { readonly collections: readonly Collection[]
   return (
     <Page title={title} description={description} actions={actions}>
       {job !== undefined && may('getJob') && <DecisionJob key={job} id={job} />}
-      <Segments
-        label="State"
-        value={state}
-        options={states.map((value) => ({ value, label: labelText(value) }))}
-        onChange={(value) => setQuery({ state: value })}
-      />
+      <div class="row spread">
+        <Segments
+          label="State"
+          value={state}
+          options={states.map((value) => ({ value, label: labelText(value) }))}
+          onChange={(value) => setQuery({ state: value })}
+        />
+        {named && <Count query={query} />}
+      </div>
       <Card flush>
         <Filters query={query} collections={collections} />
-        {named === undefined ? <None query={{}} /> : <List key={JSON.stringify(query)} query={query} />}
+        {named === undefined ? <None query={{}} /> : <List query={query} />}
       </Card>
       {decision && (
         <DecideMany decision={decision} filter={filterOf(query)} onClose={() => setDecision(undefined)} />
@@ -151,26 +155,19 @@ const columnsOf = (query: Route['query']): (Column<Conflict> | false)[] => [
   },
   may('getTopology') && { title: 'Lost on', wide: true, cell: ({ loser }) => loser.version.origin },
   may('getTopology') && { title: 'Won on', wide: true, cell: ({ winner }) => winner.origin },
-  { title: 'State', wide: query['state'] !== 'all', cell: ({ state }) => <StateBadge state={state} /> },
+  query['state'] === 'all' && { title: 'State', cell: ({ state }) => <StateBadge state={state} /> },
   { title: 'Found', kind: 'number', cell: ({ foundAt }) => <Ago time={foundAt} /> },
 ];
 
 function List({ query }: { readonly query: Route['query'] }) {
-  const [cursors, setCursors] = useState<readonly string[]>([]);
-  const polling = { everyMs: 5000 };
-  const counts = useLoad((options) => client.conflicts.count(filterOf(query), options), [], polling);
-  const page = useLoad(
-    (options) =>
-      client.conflicts.list({ ...filterOf(query), limit: pageSize, cursor: cursors.at(-1) }, options),
-    [cursors],
-    polling,
+  const { load, footer } = usePages(
+    (page, options) => client.conflicts.list({ ...filterOf(query), ...page }, options),
+    [JSON.stringify(query)],
+    pollMs,
   );
-  const next = page.data?.nextCursor;
-  const total = counts.data?.total ?? 0;
-  const isPaged = cursors.length > 0 || next !== undefined;
   return (
     <>
-      <Loaded of={page} lines={6}>
+      <Loaded of={load} lines={6}>
         {({ items }) => (
           <Table
             label={title}
@@ -182,35 +179,21 @@ function List({ query }: { readonly query: Route['query'] }) {
           />
         )}
       </Loaded>
-      {(total > 0 || isPaged) && (
-        <div class="bar">
-          <span class="muted grow" role="status">
-            {plural(total, 'conflict')}
-            {isPaged && ` · page ${countText(cursors.length + 1)}`}
-          </span>
-          {isPaged && (
-            <>
-              <Button
-                small
-                icon={ChevronLeft}
-                disabled={cursors.length === 0}
-                onClick={() => setCursors(cursors.slice(0, -1))}
-              >
-                Newer
-              </Button>
-              <Button
-                small
-                icon={ChevronRight}
-                disabled={next === undefined}
-                onClick={() => setCursors([...cursors, next!])}
-              >
-                Older
-              </Button>
-            </>
-          )}
-        </div>
-      )}
+      {footer}
     </>
+  );
+}
+
+function Count({ query }: { readonly query: Route['query'] }) {
+  const { data } = useLoad(
+    (options) => client.conflicts.count(filterOf(query), options),
+    [JSON.stringify(query)],
+    { everyMs: pollMs },
+  );
+  return (
+    <span class="muted" role="status">
+      {data && plural(data.total, 'conflict')}
+    </span>
   );
 }
 

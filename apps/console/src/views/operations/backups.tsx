@@ -7,11 +7,12 @@ import { confirm, Dialog } from '../../parts/dialog.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
 import { bytesText, countText, dash, durationText, plural, timeText } from '../../parts/format.ts';
 import { Ago, Badge, Card, Facts } from '../../parts/layout.tsx';
+import { usePages } from '../../parts/pages.tsx';
 import { Table } from '../../parts/table.tsx';
 import { useLoad } from '../../state/load.ts';
 import { href } from '../../state/route.ts';
 import { client, may } from '../../state/session.ts';
-import { oneOrAll, OperationsPage, showJob, useCollections, usePages } from './common.tsx';
+import { oneOrAll, OperationsPage, showJob, useCollections } from './common.tsx';
 import { Restore } from './restore.tsx';
 
 type Asked = { readonly kind: 'make' } | { readonly kind: 'verify' | 'restore'; readonly backup?: Backup };

@@ -1,11 +1,10 @@
-/** What the pages of Operations share: their frame, which can show a job, and lists that come in pages. */
+/** What the pages of Operations share: their frame, which can show a job. */
 import './operations.css';
 import type { ComponentProps } from 'preact';
-import { useMemo, useState } from 'preact/hooks';
-import type { CallOptions, Collection, Job, StartedJob } from '#client/index.ts';
+import type { Collection, Job, StartedJob } from '#client/index.ts';
 import { Button } from '../../parts/controls.tsx';
 import { confirm, Dialog } from '../../parts/dialog.tsx';
-import { Loaded, Notice } from '../../parts/feedback.tsx';
+import { Loaded } from '../../parts/feedback.tsx';
 import { hasEnded, useJob } from '../../parts/job.tsx';
 import { Page } from '../../parts/layout.tsx';
 import { useLoad } from '../../state/load.ts';
@@ -65,42 +64,3 @@ export const useCollections = (): readonly Collection[] =>
 
 /** The choices of a field that names one collection or all. */
 export const oneOrAll = (names: readonly string[]) => [{ value: '', label: 'All collections' }, ...names];
-
-interface ListPage {
-  readonly nextCursor?: string;
-  readonly unreachable?: readonly string[];
-}
-
-/** Polls one page of a list. `footer` has the buttons that turn pages. Other inputs lead to the first page. */
-export function usePages<T extends ListPage>(
-  list: (page: { limit: number; cursor: string | undefined }, options: CallOptions) => Promise<T>,
-  inputs: readonly unknown[],
-  everyMs: number,
-) {
-  const subject = useMemo(() => ({}), [...inputs]);
-  const [turned, setTurned] = useState({ subject, cursors: [] as readonly string[] });
-  const cursors = turned.subject === subject ? turned.cursors : [];
-  const cursor = cursors.at(-1);
-  const load = useLoad((options) => list({ limit: 25, cursor }, options), [subject, cursor], { everyMs });
-  const { nextCursor, unreachable = [] } = load.data ?? {};
-  const turnTo = (others: readonly string[]) => () => setTurned({ subject, cursors: others });
-  const footer = (
-    <>
-      {unreachable.length > 0 && (
-        <Notice tone="warn">This list lacks the entries of {unreachable.join(', ')}: no answer.</Notice>
-      )}
-      {(cursor ?? nextCursor) !== undefined && (
-        <div class="bar">
-          <span class="grow muted">Page {cursors.length + 1}</span>
-          <Button small disabled={cursor === undefined} onClick={turnTo(cursors.slice(0, -1))}>
-            Previous
-          </Button>
-          <Button small disabled={nextCursor === undefined} onClick={turnTo([...cursors, nextCursor!])}>
-            Next
-          </Button>
-        </div>
-      )}
-    </>
-  );
-  return { load, footer };
-}

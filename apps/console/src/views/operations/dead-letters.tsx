@@ -8,12 +8,13 @@ import { confirm, Dialog } from '../../parts/dialog.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
 import { countText, timeText } from '../../parts/format.ts';
 import { Ago, Card, Facts } from '../../parts/layout.tsx';
+import { usePages } from '../../parts/pages.tsx';
 import { Table } from '../../parts/table.tsx';
 import { toast } from '../../parts/toast.tsx';
 import { useLoad } from '../../state/load.ts';
 import { setQuery, useRoute } from '../../state/route.ts';
 import { client } from '../../state/session.ts';
-import { oneOrAll, OperationsPage, useCollections, usePages } from './common.tsx';
+import { oneOrAll, OperationsPage, useCollections } from './common.tsx';
 
 export function DeadLettersView() {
   const collection = useRoute().query['collection'] || undefined;

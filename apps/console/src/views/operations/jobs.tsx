@@ -7,10 +7,11 @@ import { Empty, Loaded } from '../../parts/feedback.tsx';
 import { durationText, labelText } from '../../parts/format.ts';
 import { hasEnded, JobBadge, JobProgress } from '../../parts/job.tsx';
 import { Ago, Card } from '../../parts/layout.tsx';
+import { usePages } from '../../parts/pages.tsx';
 import { Table } from '../../parts/table.tsx';
 import { href, setQuery, useRoute } from '../../state/route.ts';
 import { client } from '../../state/session.ts';
-import { CancelButton, mayCancel, OperationsPage, showJob, usePages } from './common.tsx';
+import { CancelButton, mayCancel, OperationsPage, showJob } from './common.tsx';
 import { jobSubject, jobTitle } from './reports.tsx';
 
 const states: readonly JobState[] = ['running', 'waiting', 'done', 'failed', 'cancelled'];

@@ -7,10 +7,11 @@ import { confirm } from '../../parts/dialog.tsx';
 import { Empty, Loaded } from '../../parts/feedback.tsx';
 import { dash, durationText } from '../../parts/format.ts';
 import { Ago, Card } from '../../parts/layout.tsx';
+import { usePages } from '../../parts/pages.tsx';
 import { Table } from '../../parts/table.tsx';
 import { toast } from '../../parts/toast.tsx';
 import { client, may } from '../../state/session.ts';
-import { OperationsPage, usePages } from './common.tsx';
+import { OperationsPage } from './common.tsx';
 
 const ownPrefix = 'pgquorum:';
 const owners = [

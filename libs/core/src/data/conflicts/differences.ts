@@ -1,5 +1,5 @@
 /** Compares two rows of a conflict. Each row has Postgres's text for its columns. Pure. */
-import { parseLossless } from '#core/platform/requests/lossless-json.ts';
+import { parseLossless } from '../../platform/requests/lossless-json.ts';
 
 export type Row = Readonly<Record<string, string | null>>;
 
