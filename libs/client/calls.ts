@@ -4,6 +4,7 @@ import type * as Api from './types.ts';
 
 export const routes = {
   listCollections: { method: 'GET', path: '/v1/collections', repeatable: true },
+  listCollectionSizes: { method: 'GET', path: '/v1/collection-sizes', repeatable: true },
   getCollection: { method: 'GET', path: '/v1/collections/{name}', repeatable: true },
   putCollection: { method: 'PUT', path: '/v1/collections/{name}', repeatable: true },
   changeCollection: { method: 'PATCH', path: '/v1/collections/{name}', repeatable: false },
@@ -102,6 +103,13 @@ export class CollectionsCalls extends Calls {
   /** All collections. */
   async list(options?: CallOptions): Promise<Api.CollectionPage['items']> {
     return (await this.transport.json<Api.CollectionPage>(requestTo(routes.listCollections), options)).items;
+  }
+
+  /** All collections with their sizes. The rows of large ones are estimated, so this is fast. */
+  async sizes(options?: CallOptions): Promise<Api.SizedCollectionPage['items']> {
+    return (
+      await this.transport.json<Api.SizedCollectionPage>(requestTo(routes.listCollectionSizes), options)
+    ).items;
   }
 
   /** A collection, with its number of rows and bytes. */

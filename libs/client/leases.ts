@@ -2,7 +2,7 @@
 import { LeasesCalls, routes } from './calls.ts';
 import { localError, PgquorumError } from './error.ts';
 import { pages, waiting } from './admin.ts';
-import { pause, requestTo, type CallOptions, type Request } from './transport.ts';
+import { pause, randomKey, requestTo, type CallOptions, type Request } from './transport.ts';
 import type { LeaseInfo, LeaseQuery, LeaseState } from './types.ts';
 
 export interface AcquireOptions extends Omit<CallOptions, 'deadlineMs'> {
@@ -52,10 +52,10 @@ export class Leases extends LeasesCalls {
     resource: string,
     given: AcquireOptions & { readonly waitMs?: number } = {},
   ): Promise<Lease | NotGranted> {
-    this.#holder ??= `client-${crypto.randomUUID().slice(0, 8)}`;
+    this.#holder ??= `client-${randomKey().slice(0, 8)}`;
     const { holder = this.#holder, ttlMs, waitMs: allMs = Infinity, ...options } = given;
     const untilMs = performance.now() + allMs;
-    const headers = { 'idempotency-key': crypto.randomUUID() };
+    const headers = { 'idempotency-key': randomKey() };
     for (;;) {
       const waitMs = waitsUntil(untilMs);
       const body = { holder, ttlMs, waitMs };

@@ -171,7 +171,7 @@ export async function* exportRows<Shown>(
       const query = { after, include, filter, token, embedding: float32 ? 'base64' : undefined };
       const response = await transport.open({ method: 'GET', path, query, repeatable: true }, either);
       for await (const line of linesOf(response.body!)) {
-        const row = JSON.parse(line) as ExportLine;
+        const row = transport.parse(line) as ExportLine;
         if (row.export?.complete === true) return;
         if (row.export !== undefined)
           throw answeredError(row.export.error?.status ?? 0, JSON.stringify(row.export.error), null);

@@ -24,6 +24,8 @@ export interface TransportOptions extends CallOptions {
   readonly headers?: Readonly<Record<string, string>>;
   /** Replaces the global `fetch`. */
   readonly fetch?: typeof fetch;
+  /** Replaces `JSON.parse` for answers and exported rows, for example to keep all digits of integers in metadata. */
+  readonly parseJson?: (text: string) => unknown;
 }
 
 export interface Request {
@@ -65,6 +67,12 @@ function segment(text: string): string {
   return encodeURIComponent(text);
 }
 
+/** 128 random bits. A page that is served without TLS has no `crypto.randomUUID`. */
+export const randomKey = (): string =>
+  Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join(
+    '',
+  );
+
 /** A group of methods of the client. */
 export class Calls {
   protected readonly transport: Transport;
@@ -93,7 +101,16 @@ export class Transport {
   }
 
   async json<T>(request: Request, options: CallOptions = {}): Promise<T> {
-    return parse(await this.#send(request, options)) as T;
+    return this.parse(await this.#send(request, options)) as T;
+  }
+
+  parse(text: string): unknown {
+    if (text === '') return undefined;
+    try {
+      return (this.#options.parseJson ?? JSON.parse)(text);
+    } catch (cause) {
+      throw localError('unexpected_answer', 'the answer is not valid JSON', cause);
+    }
   }
 
   text(request: Request, options: CallOptions = {}): Promise<string> {
@@ -214,13 +231,4 @@ export function pause(ms: number, signal: AbortSignal): Promise<void> {
     signal.addEventListener('abort', done);
     if (signal.aborted) done();
   });
-}
-
-function parse(text: string): unknown {
-  if (text === '') return undefined;
-  try {
-    return JSON.parse(text);
-  } catch (cause) {
-    throw localError('unexpected_answer', 'the answer is not valid JSON', cause);
-  }
 }

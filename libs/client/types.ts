@@ -58,6 +58,27 @@ export type Consistency = 'one' | 'quorum' | 'all';
 
 export type CrdtType = 'g-counter' | 'pn-counter' | 'lww-register' | 'or-set';
 
+export interface SizedCollectionPage {
+  readonly items: readonly SizedCollection[];
+  readonly nextCursor?: string;
+}
+
+export interface SizedCollection {
+  readonly name: string;
+  readonly definition: CollectionDefinition;
+  readonly shards: number;
+  readonly createdAt: string;
+  /** Of one copy. Missing while the table is locked. */
+  readonly size?: CollectionSize;
+}
+
+export interface CollectionSize {
+  readonly rows: number;
+  readonly bytes: number;
+  /** Whether `rows` is an estimate. */
+  readonly estimated: boolean;
+}
+
 export interface MeasuredCollection {
   readonly name: string;
   readonly definition: CollectionDefinition;
@@ -378,8 +399,10 @@ export interface PatchWhereRequest {
   readonly metadata: Metadata;
 }
 
-/** Searches near an embedding, or near the vector with this id. Send exactly one of them. */
-export type SearchRequest = {
+/** Searches near an embedding, or near the vector with this id. Send one of them, or only a text. */
+export interface SearchRequest {
+  readonly embedding?: EmbeddingInput;
+  readonly id?: string;
   readonly k?: number;
   readonly filter?: Readonly<Record<string, unknown>> | null;
   readonly exact?: boolean;
@@ -387,7 +410,7 @@ export type SearchRequest = {
   readonly probes?: number;
   readonly include?: readonly ('embedding' | 'metadata' | 'version' | 'crdt')[];
   readonly maxDistance?: number;
-  /** Also searches the text of `textSearch` for these words. The ranks of both searches are combined. */
+  /** Searches the text of `textSearch` for these words. With a vector, the ranks of both searches are combined. */
   readonly text?: string;
   /** The answer then says how each node found its matches. */
   readonly explain?: boolean;
@@ -397,10 +420,7 @@ export type SearchRequest = {
   readonly allowPartial?: boolean;
   /** The token from the answer to a write. The answer then includes that write. */
   readonly token?: string;
-} & (
-  | { readonly embedding: EmbeddingInput; readonly id?: never }
-  | { readonly embedding?: never; readonly id: string }
-);
+}
 
 export interface SearchAnswer {
   readonly matches: readonly Match[];

@@ -2,7 +2,7 @@
 import { CollectionsCalls, routes } from './calls.ts';
 import { givenEmbedding, sentEmbedding, type EmbeddingInput } from './embedding.ts';
 import { exportRows, importItems, type ExportRequest } from './lines.ts';
-import { Calls, requestTo, type CallOptions, type Request, type Transport } from './transport.ts';
+import { Calls, randomKey, requestTo, type CallOptions, type Request, type Transport } from './transport.ts';
 import type {
   AttachedTable,
   AttachPreview,
@@ -266,7 +266,7 @@ export class Vectors extends Calls {
     options: ImportOptions = {},
   ): AsyncGenerator<ImportReport, void> {
     const { consistency, timeoutMs, coordinator, onTimeout, from = 0, idempotencyKey } = options;
-    const key = idempotencyKey ?? crypto.randomUUID();
+    const key = idempotencyKey ?? randomKey();
     const query = { consistency, timeoutMs, coordinator, onTimeout };
     return importItems(
       this.transport,
@@ -309,7 +309,7 @@ export class Vectors extends Calls {
 
   #write<T>(request: Request, options: WriteOptions = {}): Promise<T> {
     const { consistency, timeoutMs, coordinator, onTimeout } = options;
-    const key = options.idempotencyKey ?? crypto.randomUUID();
+    const key = options.idempotencyKey ?? randomKey();
     return this.transport.json(
       {
         ...request,

@@ -229,6 +229,7 @@ test('there is a method for every route', async () => {
   const id = '00000000-0000-4000-8000-000000000000';
   const calls: (() => Promise<unknown>)[] = [
     () => client.collections.list(),
+    () => client.collections.sizes(),
     () => client.collections.get('docs'),
     () => client.collections.put('docs', { dimension: 2 }),
     () => client.collections.change('docs', { conflicts: {} }),

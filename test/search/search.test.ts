@@ -259,6 +259,12 @@ test('a search with a text finds what is near, what has the words, and first wha
   expect(found.matches[0]).toMatchObject({ distance: 1, score: 1 / 61 + 1 / 62 });
   // With so few rows, all are compared.
   expect(found['explain']).toMatchObject([{ way: 'all' }, { way: 'text' }]);
+  const { matches: byText } = (await search('shoes', { text: 'run shoe' })).body;
+  expect(byText).toMatchObject([
+    { id: 'both', distance: 0 },
+    { id: 'words', distance: 0 },
+  ]);
+  expect(byText[0]!.score).toBeGreaterThan(byText[1]!.score);
   const filtered = await search('shoes', { ...body, k: 2, filter: { new: true } });
   expect(filtered.body.matches.map(({ id }) => id)).toEqual(['both', 'near']);
   using client = new GrpcClient(gateway.gateway.grpcPort);

@@ -165,11 +165,12 @@ test.each(cases)(
 
 describe('a caller', () => {
   test('sees the collections that it has something to do with', async () => {
-    const names = async (who: string) =>
-      ((await http(who, 'GET', '/v1/collections')).body as { items: { name: string }[] }).items
+    const names = async (who: string, path = '/v1/collections') =>
+      ((await http(who, 'GET', path)).body as { items: { name: string }[] }).items
         .map(({ name }) => name)
         .toSorted();
     expect(await names('reader')).toEqual(['docs']);
+    expect(await names('reader', '/v1/collection-sizes')).toEqual(['docs']);
     expect(await names('watcher')).toEqual([]);
     expect(await names('root')).toEqual(expect.arrayContaining(['docs', 'notes']));
   });

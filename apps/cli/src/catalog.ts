@@ -5,6 +5,7 @@ import { attach, collections, detach } from './commands/collections.ts';
 import { conflicts, deadLetters } from './commands/conflicts.ts';
 import { doctor, dumpSchema, migrate, uninstall } from './commands/databases.ts';
 import { events, jobs } from './commands/jobs.ts';
+import { importFiles } from './commands/import.ts';
 import { lease, leases } from './commands/leases.ts';
 import { leader, nodes, resume } from './commands/nodes.ts';
 import { replicas, sync, throttle, verify } from './commands/replication.ts';
@@ -21,7 +22,7 @@ import type { Catalog } from './help.ts';
 export const catalog: Catalog = {
   Start: [up, down, init, doctor, status, settings, completion],
 
-  Data: [collections, attach, detach, put, patch, get, deleteRows, search, rows, exportRows, tail],
+  Data: [collections, attach, detach, put, patch, get, deleteRows, search, rows, importFiles, exportRows, tail],
 
   Repair: [conflicts, deadLetters, verify, sync],
 

@@ -5,6 +5,7 @@
  */
 import { once } from 'node:events';
 import type { Settings } from '#core/platform/config/settings.ts';
+import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { dataFolderPaths } from '#embedded/data-folder.ts';
 import { PgquorumClient, type Job, type StartedJob } from '../../../libs/client/index.ts';
 import { CommandError, exitCodes, Finished, usageError } from './exit.ts';
@@ -79,7 +80,7 @@ export class Cli {
       );
     const apiKey = this.options.apiKey ?? this.settings.apiKey;
     const deadline = this.options.timeout === undefined ? {} : { deadlineMs: foreverMs };
-    return new PgquorumClient({ url, apiKey, ...deadline, ...more });
+    return new PgquorumClient({ url, apiKey, parseJson: parseLossless, ...deadline, ...more });
   }
 
   /** Prints a result: `value` as one line of JSON with `--json`, otherwise `text`. */

@@ -74,6 +74,17 @@ export const measuredCollection = z
   .object({ ...fields, rows: z.int().describe('Counted on one node.'), bytes: z.int() })
   .meta({ id: 'MeasuredCollection' });
 
+const size = z
+  .object({
+    rows: z.int(),
+    bytes: z.int(),
+    estimated: z.boolean().describe('Whether `rows` is an estimate.'),
+  })
+  .meta({ id: 'CollectionSize' });
+const sizedCollection = z
+  .object({ ...fields, size: size.optional().describe('Of one copy. Missing while the table is locked.') })
+  .meta({ id: 'SizedCollection' });
+
 export const attachedTable = z
   .object({
     job: briefJob,
@@ -128,6 +139,15 @@ export const collectionOperations = operations('collections', {
     needs: 'any key',
     query: shortPageQuery,
     answers: answer('By name.', shortPage(collection).meta({ id: 'CollectionPage' })),
+  },
+  listCollectionSizes: {
+    summary: 'All collections with their sizes. The rows of large ones are estimated, so this is fast.',
+    http: 'GET /v1/collection-sizes',
+    rpc: 'Collections/ListSizes',
+    client: { itemsOf: 'collections.sizes' },
+    needs: 'any key',
+    query: shortPageQuery,
+    answers: answer('By name.', shortPage(sizedCollection).meta({ id: 'SizedCollectionPage' })),
   },
   getCollection: {
     summary: 'A collection, with its number of rows and bytes.',

@@ -218,7 +218,7 @@ export const searchRequest = z
       .min(1)
       .optional()
       .describe(
-        'Also searches the text of `textSearch` for these words. The ranks of both searches are combined.',
+        'Searches the text of `textSearch` for these words. With a vector, the ranks of both searches are combined.',
       ),
     explain: z.boolean().optional().describe('The answer then says how each node found its matches.'),
     consistency: z
@@ -233,7 +233,8 @@ export const searchRequest = z
   })
   .meta({
     id: 'SearchRequest',
-    description: 'Searches near an embedding, or near the vector with this id. Send exactly one of them.',
+    description:
+      'Searches near an embedding, or near the vector with this id. Send one of them, or only a text.',
   });
 
 const one = inCollection.extend({ id: key });

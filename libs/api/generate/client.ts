@@ -32,7 +32,6 @@ const ownTypes: Readonly<Record<string, string>> = {
 
 /** Requests need exactly one of these fields. OpenAPI says so only in prose, because not all generators accept more. */
 const alternatives: Readonly<Record<string, readonly string[]>> = {
-  SearchRequest: ['embedding', 'id'],
   TextSearchRequest: ['field', 'column'],
 };
 

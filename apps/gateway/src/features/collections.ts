@@ -18,6 +18,7 @@ import {
   type DefinitionDefaults,
 } from '#core/data/collections/definition-request.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
+import { sizesOf } from '#core/data/collections/sizes.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import type { JobView } from '#core/jobs/job.ts';
@@ -147,6 +148,15 @@ export class CollectionsController {
       rights.knows(name),
     );
     return pageOf(known.map(view), query, ({ name }) => name);
+  }
+
+  @Serves(api.listCollectionSizes)
+  async sizes(query: Input<'listCollectionSizes'>, { rights }: Call): Promise<Result<'listCollectionSizes'>> {
+    const deadline = deadlineIn(defaultTimeoutMs);
+    const known = (await this.directory.list(deadline)).filter(({ name }) => rights.knows(name));
+    const sizes = await sizesOf(this.nodes, known, deadline);
+    const items = known.map((row) => ({ ...view(row), size: sizes.get(row.name) }));
+    return pageOf(items, query, ({ name }) => name);
   }
 
   @Serves(api.attachTable)

@@ -29,9 +29,11 @@ export const efSearchMax = 1000;
 export type Include = 'embedding' | 'metadata' | 'version' | 'crdt';
 
 export interface SearchRequest {
-  /** The vector to search near, in pgvector's binary format, or the id of a stored one. */
+  /** The vector to search near, in pgvector's binary format, or the id of a stored one. None: only text. */
   readonly near:
-    { readonly kind: 'embedding'; readonly embedding: Buffer } | { readonly kind: 'id'; readonly id: string };
+    | { readonly kind: 'embedding'; readonly embedding: Buffer }
+    | { readonly kind: 'id'; readonly id: string }
+    | { readonly kind: 'none' };
   readonly k: number;
   readonly filter: unknown;
   /** Search all rows, even if there is an index. Rows with the same distance are then ordered by id. */
@@ -82,8 +84,9 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
   if (explain !== undefined && typeof explain !== 'boolean') throw invalid('explain: must be true or false');
   if (maxDistance !== undefined && (typeof maxDistance !== 'number' || !Number.isFinite(maxDistance)))
     throw invalid('maxDistance: must be a finite number');
+  const near = parseNear(body, definition);
   return {
-    near: parseNear(body, definition),
+    near,
     k: body['k'] === undefined ? 10 : integerIn('k', body['k'], { min: 1, max: kMax }),
     filter: body['filter'] ?? null,
     exact: exact ?? false,
@@ -96,7 +99,7 @@ export function parseSearch(body: unknown, definition: CollectionDefinition): Se
     include: parseInclude(body['include'], definition),
     maxDistance: maxDistance ?? null,
     text,
-    by: text === null ? 'distance' : 'both',
+    by: text === null ? 'distance' : near.kind === 'none' ? 'text' : 'both',
     explain: explain ?? false,
     allowPartial: allowPartial === true && consistency !== 'all-shards',
     token: parseToken(body['token']),
@@ -119,8 +122,12 @@ function parseNear(
   body: Readonly<Record<string, unknown>>,
   definition: CollectionDefinition,
 ): SearchRequest['near'] {
+  if (body['embedding'] === undefined && body['id'] === undefined && body['text'] !== undefined) {
+    if (body['maxDistance'] !== undefined) throw invalid('maxDistance: needs embedding or id');
+    return { kind: 'none' };
+  }
   if ((body['embedding'] === undefined) === (body['id'] === undefined))
-    throw invalid('the body must have either embedding or id');
+    throw invalid('the body must have either embedding or id, or only text');
   if (body['id'] !== undefined) return { kind: 'id', id: checkKey(body['id']) };
   const { dimension, vectorType } = definition;
   const embedding = parseEmbedding(body['embedding'], { dimension, vectorType });

@@ -207,7 +207,7 @@ export class Searcher {
         const found = await this.#nodeSearcher.ask(node, collection, part, { shards: null, deadline });
         const shards = collection.table.shards;
         return found.rows.map((rows, at) => ({
-          matches: rows.filter(isMatch(part[at]!)).map((row) => this.#match(collection, row)),
+          matches: rows.filter(isMatch(part[at]!)).map((row) => this.#match(collection, part[at]!, row)),
           shardsSearched: shards,
           shardsTotal: shards,
           partial: false,
@@ -291,7 +291,7 @@ export class Searcher {
     return part.map((search, at) => {
       const rows = found.flatMap((one) => one.rows[at]!).filter(isMatch(search));
       return {
-        matches: nearest(rows, search.request.k).map((row) => this.#match(collection, row)),
+        matches: nearest(rows, search.request.k).map((row) => this.#match(collection, search, row)),
         shardsSearched,
         shardsTotal,
         partial: shardsSearched < shardsTotal,
@@ -306,12 +306,12 @@ export class Searcher {
     return requestError(cause, collection.name);
   }
 
-  #match(collection: CollectionRow, row: Row): Match {
+  #match(collection: CollectionRow, { near }: Search, row: Row): Match {
     const { hlc, origin, counter, clock } = row;
     return {
       id: row.id,
       distance: row.distance,
-      score: scoreOf(collection.definition.metric, row.distance),
+      score: near === null ? row.relevance! : scoreOf(collection.definition.metric, row.distance),
       ...(row.embedding === undefined ? {} : { embedding: jsonOfEmbedding(row.embedding) }),
       ...(row.metadata === undefined
         ? {}
@@ -333,7 +333,8 @@ function nearOf(
   { definition }: CollectionRow,
   { near }: SearchRequest,
   stored: ReadonlyMap<string | null, ReadResult>,
-): Buffer | string {
+): Buffer | string | null {
+  if (near.kind === 'none') return null;
   if (near.kind === 'embedding') return near.embedding;
   const found = stored.get(near.id)!;
   if ('error' in found) throw found.error;

@@ -47,8 +47,8 @@ interface Collection {
 
 export interface Search {
   readonly request: SearchRequest;
-  /** The vector to search near, in pgvector's binary or text format. */
-  readonly near: Buffer | string;
+  /** The vector to search near, in pgvector's binary or text format. Null in a search by text alone. */
+  readonly near: Buffer | string | null;
 }
 
 export type SearchSetting = { readonly name: string } & (
@@ -199,9 +199,11 @@ function searchSql(
   const { table, definition } = collection;
   const values: unknown[] = [];
   const bind = (value: unknown): string => `$${values.push(value)}`;
-  const target = castSql(`${bind(near)}::${typeSql[sentAs[definition.vectorType]]}`, definition.vectorType);
+  const target = () =>
+    castSql(`${bind(near)}::${typeSql[sentAs[definition.vectorType]]}`, definition.vectorType);
   const column = `t.${quoteName(embeddingColumn(table)!)}`;
-  const distance = `${column} operator(public.${metricOperators[definition.metric].operator}) ${target}`;
+  const { operator } = metricOperators[definition.metric];
+  const distance = near === null ? '0::float8' : `${column} operator(public.${operator}) ${target()}`;
   const hasEmbedding = `${column} is not null`;
   const conditions = conditionsOf(collection, request, { shards, way, bind });
   const metadata = metadataColumn(table);

@@ -1,0 +1,195 @@
+import { command } from '../command.ts';
+import { CommandError, exitCodes, usageError } from '../exit.ts';
+import type { Cli } from '../cli.ts';
+import { choice, consistency, flag, option, text, type Given } from '../options.ts';
+import { counted, countText, oneLine } from '../text.ts';
+import type { Collection } from '../../../../libs/client/index.ts';
+import type { FileProgress } from '../../../../libs/files/import.ts';
+import type { Source } from '../../../../libs/files/source.ts';
+import type { DataFile } from '../../../../libs/files/table.ts';
+
+const options = {
+  create: flag('Create the collection if it does not exist, with the dimension of the file'),
+  metric: choice('With --create: the distance', [
+    'cosine',
+    'l2',
+    'inner-product',
+    'l1',
+    'hamming',
+    'jaccard',
+  ]),
+  id: text('column', 'The column of the ids (default: id, _id or uuid, else row numbers)'),
+  rowNumbers: flag('Use row numbers as ids, from 0 and through all files'),
+  idPrefix: text('text', 'Put this before each id'),
+  embedding: text(
+    'column',
+    `The column of the embeddings, or 'dim_*' for a column per dimension (default: guessed)`,
+  ),
+  metadata: option(
+    'columns',
+    'Only these columns become metadata, with commas (default: all others)',
+    (given) => given.split(',').filter((name) => name !== ''),
+  ),
+  with: text('file', 'A file with the ids and further columns of the same rows, for a .npy file'),
+  dryRun: flag('Show the columns and the first rows, and write nothing'),
+  consistency,
+};
+
+type Wish = Given<typeof options> & { readonly collection: string; readonly file: readonly string[] };
+
+export const importFiles = command({
+  use: 'import <collection> <file...>',
+  about: 'Import NDJSON, CSV, Parquet or .npy files',
+  details:
+    'The content of a file tells its format. It may be compressed with gzip, and - is standard input. Rows replace ' +
+    'those with the same id, so an import can be repeated. Rows that fail are listed, the others are written, and ' +
+    'the exit code is 1.',
+  options,
+  destroys: true,
+  examples: [
+    'pgquorum import docs train-*.parquet --create',
+    'pgquorum import docs embeddings.npy --with titles.csv --create',
+    'pgquorum import docs docs.csv --id sku --embedding title_vector --dry-run',
+    'pgquorum import docs - < docs.ndjson',
+  ],
+  run: async (wish, cli) => {
+    if (wish.rowNumbers && wish.id !== undefined)
+      throw usageError('--id and --row-numbers exclude each other');
+    if (wish.with !== undefined && wish.file.length > 1) throw usageError('--with belongs to a single file');
+    if (wish.metric !== undefined && !wish.create) throw usageError('--metric needs --create');
+    const { ColumnError, FileError } = await import('../../../../libs/files/table.ts');
+    try {
+      // A misspelled name is found before anything is written.
+      const files = await Promise.all(wish.file.map(fileAt));
+      return await (wish.dryRun ? preview(wish, files, cli) : write(wish, files, cli));
+    } catch (cause) {
+      if (!(cause instanceof FileError)) throw cause;
+      const more = cause instanceof ColumnError ? ' The options are --embedding, --id and --metadata.' : '';
+      throw new CommandError('invalid_file', cause.message, { hint: cause.hint + more });
+    }
+  },
+});
+
+async function fileAt(path: string): Promise<DataFile> {
+  const { createReadStream, promises: fs } = await import('node:fs');
+  const { buffer } = await import('node:stream/consumers');
+  if (path === '-') return { name: 'standard input', size: null, stream: () => webStream(process.stdin) };
+  const found = await fs.stat(path).catch((cause: NodeJS.ErrnoException) => {
+    throw usageError(`${path} cannot be read (${cause.code})`, 'Check the name of the file.');
+  });
+  if (found.isDirectory())
+    throw usageError(`${path} is a folder`, `Name its files, such as ${path}/*.parquet.`);
+  const stream = () => webStream(createReadStream(path));
+  if (!found.isFile()) return { name: path, size: null, stream };
+  const slice = async (start: number, end: number): Promise<ArrayBuffer> =>
+    new Uint8Array(
+      end > start
+        ? await buffer(createReadStream(path, { start, end: end - 1, highWaterMark: end - start }))
+        : [],
+    ).buffer;
+  return { name: path, size: found.size, stream, slice };
+}
+
+const webStream = (chunks: AsyncIterable<Uint8Array>): ReadableStream<Uint8Array> =>
+  ReadableStream.from(chunks);
+
+async function open(wish: Wish, file: DataFile): Promise<Source> {
+  const { openSource } = await import('../../../../libs/files/source.ts');
+  const { embedding, metadata, idPrefix } = wish;
+  const side = wish.with === undefined ? undefined : await fileAt(wish.with);
+  return openSource(file, { id: wish.rowNumbers ? null : wish.id, embedding, metadata, idPrefix, side });
+}
+
+const described = ({ name, format, id, embedding, shape }: Source): string =>
+  oneLine(
+    `${name}: ${format}, ids from ${id ?? 'row numbers'}, embeddings from ${embedding}` +
+      (shape?.dimension === undefined ? '' : ` (${counted(shape.dimension, 'dimension')})`),
+  );
+
+async function preview(wish: Wish, files: readonly DataFile[], cli: Cli): Promise<void> {
+  for (const file of files) {
+    const source = await open(wish, file);
+    await source.close();
+    const { name, format, total, columns, id, embedding, shape } = source;
+    const rows = source.sample.slice(0, 5).map((one) => {
+      const { place, problem } = one;
+      return problem === undefined ? { id: one.item.id, metadata: one.item.metadata } : { place, problem };
+    });
+    const table = cli.table(rows, { ID: (row) => row.id, METADATA: (row) => row.metadata ?? row.problem });
+    cli.print(
+      { name, format, total, columns, id, embedding, ...shape, rows },
+      `${described(source)}\n${table}`,
+    );
+  }
+}
+
+async function target(
+  { collection: name, create, metric }: Wish,
+  source: Source,
+  cli: Cli,
+): Promise<Collection> {
+  const { checkFits, definitionFor } = await import('../../../../libs/files/import.ts');
+  const found = (await cli.client.collections.list()).find((one) => one.name === name);
+  if (found !== undefined) return found;
+  if (!create)
+    throw new CommandError('collection_not_found', `collection ${name} does not exist`, {
+      hint: 'Add --create to create it with the dimension of the file. pgquorum collections lists all.',
+    });
+  const definition = { ...definitionFor(source), metric };
+  checkFits(source, definition);
+  const created = await cli.client.collections.put(name, definition);
+  const { vectorType, dimension, metric: used } = created.definition;
+  cli.note(`created the collection ${name}: ${vectorType}(${dimension}), ${used}`);
+  return created;
+}
+
+/** The rows of an earlier file without ids have the same numbers. */
+async function confirmNumbers({ collection, idPrefix = '' }: Wish, cli: Cli): Promise<void> {
+  if (cli.options.yes === true) return;
+  const { isTaken } = await import('../../../../libs/files/import.ts');
+  if (await isTaken(cli.client, collection, `${idPrefix}0`))
+    await cli.confirm(
+      `The ids are row numbers, and ${collection} already has a row ${idPrefix}0. Rows with the same ids will be ` +
+        'replaced. --id-prefix keeps them apart.',
+    );
+}
+
+async function write(wish: Wish, files: readonly DataFile[], cli: Cli): Promise<number> {
+  const { importSource } = await import('../../../../libs/files/import.ts');
+  let collection: Collection | undefined;
+  let last: FileProgress | undefined;
+  for (const [at, file] of files.entries()) {
+    const source = await open(wish, file);
+    try {
+      cli.note(described(source));
+      collection ??= await target(wish, source, cli);
+      if (source.id === null && at === 0) await confirmNumbers(wish, cli);
+      using bar = cli.progress(files.length === 1 ? 'import' : `file ${at + 1} of ${files.length}`);
+      bar.update({ done: 0, total: source.total, unit: 'rows' });
+      const sent = { before: last, consistency: wish.consistency };
+      for await (const progress of importSource(cli.client, collection, source, sent)) {
+        const { done, total, failures, hint } = progress;
+        for (const one of cli.options.json ? [] : failures.slice(last?.failures.length))
+          cli.warn(oneLine(`${one.place}: ${one.problem}`));
+        if (hint !== undefined && hint !== last?.hint) cli.note(hint);
+        bar.update({ done, total, unit: 'rows' });
+        last = progress;
+      }
+    } catch (cause) {
+      if (last !== undefined)
+        cli.note(`The rows that were written stay: at least ${countText(last.written)}.`);
+      throw cause;
+    } finally {
+      await source.close();
+    }
+  }
+  const { written, failed, failures, indexJob } = last!;
+  const summary = `imported ${counted(written, 'row')} into ${wish.collection}`;
+  cli.print(
+    { written, failed, failures, indexJob },
+    failed === 0 ? summary : `${summary}; ${countText(failed)} failed`,
+  );
+  if (indexJob !== undefined && !cli.options.json)
+    cli.note(`Searches work now, and get faster when the index is built: pgquorum jobs wait ${indexJob}`);
+  return failed === 0 ? exitCodes.done : exitCodes.failed;
+}

@@ -1,0 +1,110 @@
+/** Sends the rows of files to a collection, for the command line and the console. */
+import type { PgquorumClient } from '../client/client.ts';
+import { PgquorumError } from '../client/error.ts';
+import type { Collection, CollectionRequest, ImportItem } from '../client/types.ts';
+import type { ImportOptions } from '../client/vectors.ts';
+import type { Shape } from './embedding.ts';
+import type { Source } from './source.ts';
+import { FileError } from './table.ts';
+
+export interface FailedRow {
+  /** The file and the row. */
+  readonly place: string;
+  readonly problem: string;
+}
+
+export interface FileProgress {
+  readonly written: number;
+  readonly failed: number;
+  /** The first rows that failed. */
+  readonly failures: readonly FailedRow[];
+  /** The rows of the current file that are written or have failed. */
+  readonly done: number;
+  /** The rows of the file. Estimated from the bytes that were read, if the file does not say it. Null for a pipe. */
+  readonly total: number | null;
+  /** The job that builds the index after a large import. */
+  readonly indexJob?: string;
+  readonly hint?: string;
+}
+
+const failuresMax = 100;
+
+/** A collection for a file's embeddings. pgvector indexes 2,000 dimensions, or 4,000 of `halfvec`. */
+export function definitionFor({ name, shape }: Source): CollectionRequest & Shape {
+  const dimension = shape?.dimension;
+  if (dimension === undefined)
+    throw new FileError(`${name}: its first rows do not show the dimension`, 'Create the collection first.');
+  const found = shape?.vectorType ?? 'vector';
+  if (found !== 'vector' || dimension <= 2000) return { dimension, vectorType: found };
+  return dimension <= 4000
+    ? { dimension, vectorType: 'halfvec' }
+    : { dimension, vectorType: found, index: { type: 'none' } };
+}
+
+/** Refuses a file before all its rows fail for the same reason. */
+export function checkFits({ name, shape, sample }: Source, { vectorType, dimension }: Shape): void {
+  const [first] = sample;
+  if (first?.problem !== undefined && sample.every(({ problem }) => problem !== undefined))
+    throw new FileError(`${first.place}: ${first.problem}`, 'None of the first rows can be imported.');
+  const found = shape?.dimension ?? dimension;
+  if (found !== dimension && !(vectorType === 'bit' && found * 8 === dimension))
+    throw new FileError(
+      `${name}: its embeddings have ${found} dimensions, but the collection has ${dimension}`,
+      'Import it into a new collection, or use another column.',
+    );
+}
+
+/** Whether a row exists. A caller who may only write gets false. */
+export async function isTaken(client: PgquorumClient, collection: string, id: string): Promise<boolean> {
+  try {
+    const [found] = await client.vectors.getAll(collection, [id], { consistency: 'one' });
+    return !('error' in found!);
+  } catch (cause) {
+    if (cause instanceof PgquorumError && cause.status === 403) return false;
+    throw cause;
+  }
+}
+
+const none: FileProgress = { written: 0, failed: 0, failures: [], done: 0, total: 0 };
+
+/**
+ * Reports after every few thousand rows, and at the end. Rows that were written stay, also if this throws. `before` is
+ * the last report of the previous file: its counts and its row numbers go on.
+ */
+export async function* importSource(
+  client: PgquorumClient,
+  { name, definition }: Pick<Collection, 'name' | 'definition'>,
+  source: Source,
+  { before = none, ...options }: Omit<ImportOptions, 'from'> & { readonly before?: FileProgress } = {},
+): AsyncGenerator<FileProgress, void> {
+  checkFits(source, definition);
+  const failures = [...before.failures];
+  const fail = (place: string, problem: string): void => {
+    if (failures.length < failuresMax) failures.push({ place, problem });
+  };
+  /** The places of the items that were sent since the last report, which counted `reported` items. */
+  const places: string[] = [];
+  let [reported, unreadable] = [0, 0];
+  async function* items(): AsyncGenerator<ImportItem, void> {
+    for await (const entry of source.entries(definition, before.written + before.failed)) {
+      options.signal?.throwIfAborted();
+      if (entry.problem === undefined) {
+        places.push(entry.place);
+        yield entry.item;
+      } else {
+        unreadable += 1;
+        fail(entry.place, entry.problem);
+      }
+    }
+  }
+  for await (const report of client.vectors.import(name, items(), options)) {
+    const { indexJob = before.indexJob, hint } = report;
+    const sent = places.splice(0, report.line - reported);
+    for (const { line, error } of report.errors ?? []) fail(sent[line - reported - 1]!, error.detail);
+    reported = report.line;
+    const [written, failed] = [before.written + report.written, before.failed + report.failed + unreadable];
+    const done = report.line + unreadable;
+    const total = report.done ? done : source.estimate();
+    yield { written, failed, failures: [...failures], done, total, indexJob, hint };
+  }
+}

@@ -1,0 +1,259 @@
+/** Decides which columns of a file are the id, the embedding and the metadata, and makes the items of an import. */
+import { isRawNumber } from '#core/platform/requests/lossless-json.ts';
+import type { ImportItem } from '../client/types.ts';
+import { embeddingOf, fitted, shapeOf, ValueError, type ReadEmbedding, type Shape } from './embedding.ts';
+import { openTable, type OpenTable } from './open.ts';
+import {
+  ColumnError,
+  FileError,
+  isObject,
+  numberOf,
+  peek,
+  sampleRows,
+  type DataFile,
+  type ReadRow,
+  type Row,
+} from './table.ts';
+import { jsonOf } from './text.ts';
+
+/** Columns that are left out here are guessed. */
+export interface Choice {
+  /** Null: the ids are row numbers. */
+  readonly id?: string | null;
+  /** With `*` at its end, the numbered columns that begin like this: one column for each dimension. */
+  readonly embedding?: string;
+  /** Only these columns become metadata. */
+  readonly metadata?: readonly string[];
+  /** Is put before each id. */
+  readonly idPrefix?: string;
+  /** A file with further columns for the same rows, such as the ids of a matrix. */
+  readonly side?: DataFile;
+}
+
+export interface Source extends Pick<OpenTable, 'name' | 'format' | 'total' | 'estimate'> {
+  readonly columns: readonly string[];
+  readonly id: string | null;
+  readonly embedding: string;
+  /** Of the first embedding. Null if the first rows have none. */
+  readonly shape: ReturnType<typeof shapeOf> | null;
+  /** The first rows, as they would be imported. */
+  readonly sample: readonly Entry[];
+  /** Can be called once. Row numbers begin with `firstNumber`. */
+  entries(shape: Shape, firstNumber: number): AsyncGenerator<Entry, void>;
+  /** Closes the files, if `entries` is not called. */
+  close(): Promise<void>;
+}
+
+/** `place` names the file and the row. */
+export type Entry = { readonly place: string } & (
+  { readonly item: ImportItem; readonly problem?: undefined } | { readonly problem: string }
+);
+
+const pandasIndex = '__index_level_0__';
+
+export async function openSource(file: DataFile, choice: Choice = {}): Promise<Source> {
+  const main = await openTable(file);
+  const table = choice.side === undefined ? main : joined(main, await openTable(choice.side));
+  const { first, all } = await peek(table.rows, (read) => read.length >= sampleRows);
+  const placeOf = (row: Row): string =>
+    `${file.name}, ${table.format === 'NDJSON' ? 'line' : 'row'} ${row.at}`;
+  const close = async (): Promise<void> => void (await table.rows.return());
+  try {
+    const sample = first.filter((row) => row.problem === undefined);
+    if (sample.length === 0)
+      throw first[0] === undefined
+        ? new FileError(`${file.name}: has no rows`, 'Check the program that wrote it.')
+        : new FileError(`${placeOf(first[0])}: ${first[0].problem}`, 'None of the first rows can be read.');
+    const roles = rolesOf(file.name, sample, choice);
+    const entryOf = (row: Row, number: number, shape?: Shape): Entry => {
+      const place = placeOf(row);
+      try {
+        if (row.problem !== undefined) return { place, problem: row.problem };
+        return { place, item: itemOf(row, { ...roles, number, shape }) };
+      } catch (cause) {
+        if (!(cause instanceof ValueError)) throw cause;
+        return { place, problem: cause.message };
+      }
+    };
+    const entries = first.map((row, number) => entryOf(row, number));
+    const example = entries.map((one) => one.problem === undefined && one.item.embedding).find(Boolean);
+    return {
+      ...table,
+      ...roles,
+      shape: example === undefined ? null : shapeOf(example as ReadEmbedding),
+      sample: entries,
+      close,
+      async *entries(shape, number) {
+        for await (const row of all) yield entryOf(row, number++, shape);
+      },
+    };
+  } catch (cause) {
+    await close();
+    throw cause;
+  }
+}
+
+/** Puts the columns of two files side by side. Those of the first file win. */
+function joined(main: OpenTable, side: OpenTable): OpenTable {
+  const uneven = (counts: string): FileError =>
+    new FileError(
+      `${main.name} and ${side.name}: ${counts}`,
+      'Both files must have the same rows, in the same order.',
+    );
+  async function* rows(): AsyncGenerator<Row, void> {
+    let count = 0;
+    try {
+      if (main.total !== null && side.total !== null && main.total !== side.total)
+        throw uneven(`they have ${main.total} and ${side.total} rows`);
+      for await (const row of main.rows) {
+        const { value: other } = await side.rows.next();
+        if (other === undefined) throw uneven(`the second ends after ${count} rows, before the first`);
+        count += 1;
+        if (row.problem !== undefined) yield row;
+        else if (other.problem !== undefined)
+          yield { at: row.at, problem: `in ${side.name}: ${other.problem}` };
+        else {
+          const written = (name: string) => (name in row.values ? row : other).written?.(name);
+          yield { at: row.at, values: { ...other.values, ...row.values }, written };
+        }
+      }
+      if ((await side.rows.next()).done !== true)
+        throw uneven(`the first ends after ${count} rows, before the second`);
+    } finally {
+      await side.rows.return();
+    }
+  }
+  return { ...main, rows: rows() };
+}
+
+interface Roles extends Pick<Source, 'columns' | 'id' | 'embedding'> {
+  /** The columns of an embedding that has one for each dimension. Else empty. */
+  readonly spread: readonly string[];
+  readonly isMetadata: (column: string) => boolean;
+  readonly idPrefix: string;
+}
+
+function rolesOf(name: string, sample: readonly ReadRow[], choice: Choice): Roles {
+  const columns = [...new Set(sample.flatMap(({ values }) => Object.keys(values)))];
+  const refuse = (what: string, hint: string) => new ColumnError(`${name}: ${what}`, hint, columns);
+  const candidates = choice.embedding === undefined ? embeddingsIn(columns, sample) : [choice.embedding];
+  const [embedding] = candidates;
+  if (embedding === undefined)
+    throw refuse('no column looks like an embedding', 'Name the column of the embeddings.');
+  if (candidates.length > 1)
+    throw refuse(`${candidates.join(' and ')} look like embeddings`, 'Name the column of the embeddings.');
+  const spread = embedding.endsWith('*') ? numbered(columns, embedding.slice(0, -1)) : [];
+  const id = choice.id === undefined ? idIn(columns, sample) : choice.id;
+  const missing = [id, spread.length > 0 ? null : embedding, ...(choice.metadata ?? [])].find(
+    (column) => column !== null && !columns.includes(column),
+  );
+  if (missing !== undefined) throw refuse(`has no column ${missing}`, 'Name one that it has.');
+  const taken = new Set([id, embedding, ...spread, pandasIndex]);
+  const isMetadata = (column: string): boolean => choice.metadata?.includes(column) ?? !taken.has(column);
+  return { columns, id, embedding, spread, isMetadata, idPrefix: choice.idPrefix ?? '' };
+}
+
+/** Names such as `doc_id` are not guessed. They often repeat, and their rows would replace each other. */
+function idIn(columns: readonly string[], sample: readonly ReadRow[]): string | null {
+  for (const name of ['id', '_id', 'uuid']) {
+    const found = columns.find((column) => column.toLowerCase() === name);
+    if (found !== undefined) return found;
+  }
+  return typeof sample[0]!.values[pandasIndex] === 'string' ? pandasIndex : null;
+}
+
+/** Returns the columns that look most like embeddings. */
+function embeddingsIn(columns: readonly string[], sample: readonly ReadRow[]): string[] {
+  if (columns.includes('embedding')) return ['embedding'];
+  const hasLists = (column: string): boolean => {
+    const filled = sample.map(({ values }) => values[column]).filter((value) => value != null);
+    const lengths = filled.map((value) => (Array.isArray(value) && isNumber(value[0]) ? value.length : 0));
+    const isPrinted = (value: unknown) => typeof value === 'string' && /^\w*\(?\[+\s*(np\.|-?\d)/.test(value);
+    return (
+      filled.length > 0 &&
+      (lengths.every((length) => length > 1 && length === lengths[0]) || filled.every(isPrinted))
+    );
+  };
+  const lists = columns.filter(hasLists);
+  const prefixes = new Set(columns.flatMap((column) => /^(\D*)\d+$/.exec(column)?.[1] ?? []));
+  const isSpread = (prefix: string): boolean =>
+    numbered(columns, prefix).filter((column) => isNumber(sample[0]!.values[column])).length > 2;
+  const guesses = [
+    columns.filter((column) => /^(embeddings?|vectors?|emb|vec)$/i.test(column)),
+    lists.filter((column) => /emb|vec/i.test(column)),
+    lists,
+    [...prefixes].filter(isSpread).map((prefix) => `${prefix}*`),
+  ];
+  return guesses.find((found) => found.length > 0) ?? [];
+}
+
+const isNumber = (value: unknown): boolean =>
+  typeof value === 'number' || typeof value === 'bigint' || isRawNumber(value);
+
+const numbered = (columns: readonly string[], prefix: string): string[] =>
+  columns
+    .filter((column) => column.startsWith(prefix) && /^\d+$/.test(column.slice(prefix.length)))
+    .toSorted((a, b) => Number(a.slice(prefix.length)) - Number(b.slice(prefix.length)));
+
+function itemOf(row: ReadRow, roles: Roles & { number: number; shape: Shape | undefined }): ImportItem {
+  const id = roles.idPrefix + (roles.id === null ? String(roles.number) : idOf(row, roles.id));
+  const { own, columns } = ownFields(row.values);
+  const kept = Object.entries(columns).filter(
+    ([column, value]) => value !== undefined && roles.isMetadata(column),
+  );
+  // An export, and a copy of a collection's table, have their metadata in one column.
+  const fields = kept.flatMap(([column, value]) => {
+    if (column !== 'metadata') return [[column, value] as const];
+    const inner = typeof value === 'string' ? jsonOf(value) : (value ?? {});
+    return isObject(inner) ? Object.entries(inner) : [[column, value] as const];
+  });
+  const metadata = Object.fromEntries(fields.map(([name, value]) => [name, jsonValue(value)]));
+  return { id, embedding: embeddingIn(row, roles), ...(kept.length === 0 ? {} : { metadata }), ...own };
+}
+
+/** In the import's own format, `model`, `crdt` and `version` are not metadata. */
+function ownFields(values: ReadRow['values']): { own: object; columns: ReadRow['values'] } {
+  const { model, crdt, version, ...columns } = values;
+  const isOwn =
+    [columns['metadata'], crdt, version].some(isObject) &&
+    (version === undefined || isObject(version)) &&
+    Object.keys(columns).every((name) => name === 'id' || name === 'embedding' || name === 'metadata');
+  return isOwn ? { own: { model, crdt }, columns } : { own: {}, columns: values };
+}
+
+function idOf({ values, written }: ReadRow, column: string): string {
+  const value = written?.(column) ?? values[column];
+  if (value == null || value === '' || Number.isNaN(value))
+    throw new ValueError(`${column}: is empty; give the row an id, or use another column`);
+  if (typeof value === 'string' || typeof value === 'bigint') return String(value);
+  // A composite key is the JSON array of its texts.
+  if (Array.isArray(value)) return JSON.stringify(value.map(String));
+  if (isNumber(value)) return JSON.stringify(value);
+  throw new ValueError(`${column}: is neither a text nor a number; use another column for the ids`);
+}
+
+function embeddingIn(
+  { values, written }: ReadRow,
+  { embedding: column, spread, shape }: Roles & { shape: Shape | undefined },
+): ReadEmbedding | null {
+  // A row of NDJSON that lacks the field is more likely a mistake than a row without an embedding.
+  if (spread.length === 0 && !(column in values))
+    throw new ValueError(`${column}: is missing; for a row without an embedding, write null`);
+  try {
+    const cell = isNumber(values[column]) ? (written?.(column) ?? values[column]) : values[column];
+    const embedding = embeddingOf(spread.length > 0 ? spread.map((one) => values[one]) : cell);
+    return embedding === null || shape === undefined ? embedding : fitted(embedding, shape);
+  } catch (cause) {
+    throw cause instanceof ValueError ? new ValueError(`${column}: ${cause.message}`) : cause;
+  }
+}
+
+/** Integers keep all their digits. Bytes become base64. `JSON.stringify` writes NaN as null. */
+function jsonValue(value: unknown): unknown {
+  if (typeof value === 'bigint') return numberOf(String(value));
+  if (typeof value !== 'object' || value === null || isRawNumber(value)) return value;
+  if (value instanceof Uint8Array)
+    return btoa(Array.from(value, (byte) => String.fromCharCode(byte)).join(''));
+  if (Symbol.iterator in value) return Array.from(value as Iterable<unknown>, jsonValue);
+  return Object.fromEntries(Object.entries(value).map(([name, inner]) => [name, jsonValue(inner)]));
+}

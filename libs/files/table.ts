@@ -1,0 +1,106 @@
+/**
+ * The files of an import, and the tables that are read from them. This folder runs in Node.js and in browsers, so it
+ * uses only web streams. No reader holds more than a small part of a file.
+ */
+import { isRawNumber, parseLossless } from '#core/platform/requests/lossless-json.ts';
+
+export interface DataFile {
+  readonly name: string;
+  /** Null for a pipe. */
+  readonly size: number | null;
+  /** A pipe can be read only once. */
+  stream(): ReadableStream<Uint8Array>;
+  /** A pipe does not have this. */
+  readonly slice?: (start: number, end: number) => Promise<ArrayBuffer>;
+}
+
+export const fileOfBlob = (name: string, blob: Blob): DataFile => ({
+  name,
+  size: blob.size,
+  stream: () => blob.stream() as ReadableStream<Uint8Array>,
+  slice: (start, end) => blob.slice(start, end).arrayBuffer(),
+});
+
+export type Values = Readonly<Record<string, unknown>>;
+
+/** The check of the core would bring zod into the browser. */
+export const isObject = (value: unknown): value is Values =>
+  typeof value === 'object' && value !== null && !(Symbol.iterator in value) && !isRawNumber(value);
+
+/** `at` counts from 1. A row with a problem does not keep the other rows from being read. */
+export type Row = ReadRow | { readonly at: number; readonly problem: string };
+
+export interface ReadRow {
+  readonly at: number;
+  readonly values: Values;
+  /** The text of a cell, if its type was guessed. The id 1.10 is not the id 1.1, and the bits 1010 are no number. */
+  readonly written?: (column: string) => string | undefined;
+  readonly problem?: undefined;
+}
+
+export interface Table {
+  readonly format: 'NDJSON' | 'CSV' | 'Parquet' | 'NumPy' | 'text';
+  /** The number of rows, if the file states it. */
+  readonly total: number | null;
+  readonly rows: AsyncGenerator<Row, void>;
+}
+
+/** A file cannot be read any further. The readers leave its name out: `openTable` adds it. */
+export class FileError extends Error {
+  override readonly name = 'FileError';
+  readonly hint: string;
+
+  constructor(message: string, hint: string, cause?: unknown) {
+    super(message, { cause });
+    this.hint = hint;
+  }
+}
+
+/** The columns are known, but not which of them to use. The console then offers them. */
+export class ColumnError extends FileError {
+  readonly columns: readonly string[];
+
+  constructor(message: string, hint: string, columns: readonly string[]) {
+    const shown = columns.length > 20 ? [...columns.slice(0, 20), '…'] : columns;
+    super(message, `${hint} The columns are: ${shown.join(', ')}.`);
+    this.columns = columns;
+  }
+}
+
+/** Reads items ahead until there are `enough`. `all` returns these items again, and then the others. */
+export async function peek<T>(
+  items: AsyncGenerator<T, void>,
+  enough: (first: readonly T[]) => boolean,
+): Promise<{ first: T[]; all: AsyncGenerator<T, void> }> {
+  const first: T[] = [];
+  while (!enough(first)) {
+    const next = await items.next();
+    if (next.done === true) break;
+    first.push(next.value);
+  }
+  async function* all(): AsyncGenerator<T, void> {
+    try {
+      yield* first;
+      yield* items;
+    } finally {
+      await items.return();
+    }
+  }
+  return { first, all: all() };
+}
+
+export function joinBytes(parts: readonly Uint8Array[]): Uint8Array<ArrayBuffer> {
+  const joined = new Uint8Array(parts.reduce((sum, part) => sum + part.length, 0));
+  let at = 0;
+  for (const part of parts) {
+    joined.set(part, at);
+    at += part.length;
+  }
+  return joined;
+}
+
+/** The types of columns and the roles of columns are guessed from this many rows. */
+export const sampleRows = 200;
+
+/** A number of JSON that keeps all digits of the text. */
+export const numberOf = (text: string): unknown => (parseLossless(`[${text}]`) as unknown[])[0];
