@@ -12,15 +12,30 @@ import { build } from 'esbuild';
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const folder = join(root, 'dist/console');
 
+/** This file of hyparquet-compressors is not used, but it would compile WebAssembly, which the page's policy forbids. */
+const withoutWasm = {
+  name: 'without-wasm',
+  setup: ({ onResolve }) =>
+    onResolve({ filter: /^\.\/compressors\.js$/ }, ({ path, resolveDir }) => ({
+      path: join(resolveDir, path),
+      sideEffects: false,
+    })),
+};
+
 const { outputFiles } = await build({
   absWorkingDir: root,
   entryPoints: { console: 'apps/console/src/main.tsx', favicon: 'apps/console/favicon.svg' },
   tsconfig: 'apps/console/tsconfig.json',
   outdir: join(folder, 'assets'),
   entryNames: '[name]-[hash]',
+  chunkNames: 'part-[hash]',
   assetNames: '[name]-[hash]',
   loader: { '.woff2': 'file', '.svg': 'copy' },
+  alias: { 'csv-parse': 'csv-parse/browser/esm' },
+  plugins: [withoutWasm],
   bundle: true,
+  // The readers of files are loaded when somebody drops a file.
+  splitting: true,
   minify: true,
   format: 'esm',
   target: 'es2023',
@@ -29,7 +44,8 @@ const { outputFiles } = await build({
 });
 
 /** The addresses are relative, so that a proxy can serve the gateway below a path. */
-const asset = (ending) => `assets/${basename(outputFiles.find(({ path }) => path.endsWith(ending)).path)}`;
+const names = outputFiles.map(({ path }) => basename(path)).filter((name) => !name.startsWith('part-'));
+const asset = (ending) => `assets/${names.find((name) => name.endsWith(ending))}`;
 
 const page = `<!doctype html>
 <html lang="en">

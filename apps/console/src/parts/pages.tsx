@@ -13,7 +13,7 @@ interface ListPage {
 export function usePages<T extends ListPage>(
   list: (page: { limit: number; cursor: string | undefined }, options: CallOptions) => Promise<T>,
   inputs: readonly unknown[],
-  everyMs: number,
+  everyMs?: number,
 ) {
   const subject = useMemo(() => ({}), [...inputs]);
   const [turned, setTurned] = useState({ subject, cursors: [] as readonly string[] });

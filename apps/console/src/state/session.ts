@@ -4,6 +4,7 @@
  */
 import type { routes } from '#client/calls.ts';
 import { PgquorumClient, type Access, type CallOptions } from '#client/index.ts';
+import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { Store } from './store.ts';
 
 export type OperationId = keyof typeof routes;
@@ -30,7 +31,7 @@ export async function fetchWithKey(input: RequestInfo | URL, init: RequestInit =
   return response;
 }
 
-export const client = new PgquorumClient({ url: gatewayUrl, fetch: fetchWithKey });
+export const client = new PgquorumClient({ url: gatewayUrl, fetch: fetchWithKey, parseJson: parseLossless });
 
 /** Asks the gateway who the caller is. */
 export async function resumeSession(options: CallOptions): Promise<void> {

@@ -1,0 +1,144 @@
+/** The imports and jobs that this tab has started. They go on while the person looks at other pages. */
+import { X } from 'lucide-preact';
+import type { JobProgress as Progress, JobState } from '#client/index.ts';
+import { TimeLeft } from '#core/platform/time-left.ts';
+import type { FailedRow, FileProgress } from '../../../../../libs/files/import.ts';
+import { Button } from '../../parts/controls.tsx';
+import { ErrorNotice, Notice } from '../../parts/feedback.tsx';
+import { countText, plural } from '../../parts/format.ts';
+import { FollowJob, JobBadge, JobProgress } from '../../parts/job.tsx';
+import { Card, Scroll } from '../../parts/layout.tsx';
+import { toast } from '../../parts/toast.tsx';
+import { reloadAll, toError } from '../../state/load.ts';
+import { may, session } from '../../state/session.ts';
+import { Store, useStore } from '../../state/store.ts';
+
+interface Import {
+  readonly state: JobState;
+  readonly progress: Progress;
+  readonly last?: FileProgress;
+  readonly error?: Error;
+  readonly stop: () => void;
+}
+
+interface Work {
+  readonly id: string;
+  readonly collection: string;
+  readonly label: string;
+  /** Without this, `id` is that of a job. */
+  readonly import?: Import;
+}
+
+const works = new Store<readonly Work[]>([]);
+let imports = 0;
+
+const dismiss = (id: string): void => works.set(works.value.filter((one) => one.id !== id));
+
+session.subscribe(() => {
+  if (session.value.kind === 'signed-in') return;
+  for (const one of works.value) one.import?.stop();
+  works.set([]);
+});
+
+export function follow(collection: string, id: string, label: string): void {
+  if (!may('getJob') && !may('getJob', collection)) toast(`${label}: the job ${id} has started.`);
+  else works.set([...works.value.filter((one) => one.id !== id), { id, collection, label }]);
+}
+
+export async function runImport(
+  collection: string,
+  label: string,
+  start: (signal: AbortSignal) => AsyncIterable<FileProgress>,
+): Promise<void> {
+  const [id, stopped, timeLeft] = [`import ${++imports}`, new AbortController(), new TimeLeft()];
+  let now: Import = {
+    state: 'running',
+    progress: { done: 0, total: null, unit: 'rows' },
+    stop: () => stopped.abort(),
+  };
+  const update = (change: Partial<Import>): void => {
+    now = { ...now, ...change };
+    works.set(works.value.map((one) => (one.id === id ? { ...one, import: now } : one)));
+  };
+  const warn = (event: Event): void => event.preventDefault();
+  addEventListener('beforeunload', warn);
+  works.set([...works.value, { id, collection, label, import: now }]);
+  timeLeft.seconds(0, 1, performance.now());
+  try {
+    for await (const last of start(stopped.signal)) {
+      const { done, total } = last;
+      const secondsLeft = timeLeft.seconds(done, total ?? done, performance.now()) ?? undefined;
+      update({
+        last,
+        progress: { done, total, unit: 'rows', secondsLeft, perSecond: timeLeft.perSecond ?? undefined },
+      });
+    }
+    update({ state: 'done' });
+  } catch (cause) {
+    update(stopped.signal.aborted ? { state: 'cancelled' } : { state: 'failed', error: toError(cause) });
+  }
+  removeEventListener('beforeunload', warn);
+  if (now.last?.indexJob !== undefined) follow(collection, now.last.indexJob, 'Building the index');
+  reloadAll();
+}
+
+export const Activity = ({ collection }: { readonly collection: string }) => (
+  <>
+    {useStore(works)
+      .filter((one) => one.collection === collection)
+      .map(({ id, label, import: running }) => (
+        <Card key={id} class="activity">
+          {running ? <ImportState label={label} of={running} /> : <FollowJob id={id} label={label} />}
+          {running?.state === 'running' ? (
+            <Button small onClick={running.stop}>
+              Stop
+            </Button>
+          ) : (
+            <Button kind="ghost" small icon={X} label={`Hide: ${label}`} onClick={() => dismiss(id)} />
+          )}
+        </Card>
+      ))}
+  </>
+);
+
+const ImportState = ({ label, of: { state, progress, last, error } }: { label: string; of: Import }) => (
+  <div class="stack tight">
+    <div class="row spread" role="status">
+      <strong>
+        {state === 'done' ? `Imported ${plural(last!.written, 'row')} from ${label}` : `Importing ${label}`}
+      </strong>
+      <JobBadge state={state} />
+    </div>
+    <JobProgress label="Import" state={state} progress={progress} />
+    {(state === 'cancelled' || state === 'failed') && <p class="muted">The rows that were written stay.</p>}
+    {state === 'running' && last?.hint && <p class="muted">{last.hint}</p>}
+    <ErrorNotice error={error} />
+    {last && (
+      <Failures count={last.failed} first={last.failures} title={`${plural(last.failed, 'row')} failed`} />
+    )}
+  </div>
+);
+
+export const Failures = ({
+  title,
+  count,
+  first,
+}: {
+  title: string;
+  count: number;
+  first: readonly FailedRow[];
+}) =>
+  count === 0 ? null : (
+    <Notice tone="warn" title={title}>
+      <Scroll label="Rows that fail" class="failures">
+        <ul>
+          {first.map(({ place, problem }) => (
+            <li key={place}>
+              {place}: {problem}
+            </li>
+          ))}
+          {count > first.length && <li>and {countText(count - first.length)} more</li>}
+        </ul>
+      </Scroll>
+    </Notice>
+  );

@@ -1,0 +1,251 @@
+/** The forms that create a collection and change its definition. */
+import { useState } from 'preact/hooks';
+import type {
+  Collection,
+  CollectionChange,
+  CollectionDefinition,
+  Consistency,
+  ConflictRules,
+  Metric,
+  VectorType,
+} from '#client/index.ts';
+import { Checkbox, Field, Select } from '../../parts/controls.tsx';
+import { Dialog } from '../../parts/dialog.tsx';
+import { Notice } from '../../parts/feedback.tsx';
+import { toast } from '../../parts/toast.tsx';
+import { navigate } from '../../state/route.ts';
+import { client } from '../../state/session.ts';
+import { follow } from './activity.tsx';
+import { useForm, type Form } from './form.ts';
+import { readObject } from './values.ts';
+
+/** The fields for what can be changed later. An empty text leaves the choice to the gateway. */
+function settingsOf(definition?: CollectionDefinition) {
+  const { index = { type: 'hnsw' }, textSearch: text, conflicts } = definition ?? {};
+  return {
+    index: index.type,
+    m: 'm' in index ? String(index.m) : '',
+    efConstruction: 'm' in index ? String(index.efConstruction) : '',
+    lists: 'lists' in index ? String(index.lists) : '',
+    metadataIndex: definition?.metadataIndex === true,
+    textIn: text === undefined ? '' : 'field' in text ? 'field' : 'column',
+    text: text === undefined ? '' : 'field' in text ? text.field : text.column,
+    language: text?.language ?? 'english',
+    consistency: (definition?.consistency ?? '') as Consistency | '',
+    writes: definition?.writes ?? 'any',
+    strategy: (conflicts?.strategy ?? '') as NonNullable<ConflictRules['strategy']> | '',
+    crdt: JSON.stringify(conflicts?.crdt) ?? '',
+    resolver: conflicts?.resolver ?? '',
+  };
+}
+
+type Settings = ReturnType<typeof settingsOf>;
+
+const numberIn = (text: string): number | undefined => (text === '' ? undefined : Number(text));
+
+function requestOf(given: Settings): CollectionChange {
+  const { index: type, textIn, text, language, strategy } = given;
+  const hnsw = { m: numberIn(given.m), efConstruction: numberIn(given.efConstruction) };
+  const crdt =
+    strategy === 'crdt' ? (readObject('CRDT fields', given.crdt) as ConflictRules['crdt']) : undefined;
+  return {
+    index: { type, ...{ hnsw, ivfflat: { lists: numberIn(given.lists) }, none: {} }[type] },
+    metadataIndex: given.metadataIndex,
+    textSearch:
+      textIn === '' ? null : textIn === 'field' ? { field: text, language } : { column: text, language },
+    consistency: given.consistency || undefined,
+    writes: given.writes,
+    conflicts:
+      strategy === ''
+        ? undefined
+        : { strategy, crdt, resolver: strategy === 'custom' ? given.resolver : undefined },
+  };
+}
+
+const indexTypes = [
+  { value: 'hnsw', label: 'HNSW' },
+  { value: 'ivfflat', label: 'IVFFlat' },
+  { value: 'none', label: 'None' },
+] as const;
+
+export const strategyLabels = {
+  lww: 'Last write wins',
+  'vector-clock': 'Vector clocks',
+  crdt: 'CRDT fields',
+  custom: 'Own resolver',
+} as const;
+export const writesLabels = { any: 'On every node', leased: 'One writer per shard' } as const;
+
+const optionsOf = <Value extends string>(labels: Readonly<Record<Value, string>>) =>
+  (Object.keys(labels) as Value[]).map((value) => ({ value, label: labels[value] }));
+
+function SettingsFields({
+  form: { values, field },
+  before,
+}: {
+  form: Form<Settings>;
+  before?: CollectionDefinition;
+}) {
+  const byDefault = [{ value: '', label: 'Default' }] as const;
+  const texts = optionsOf({ '': 'None', field: 'In a field', column: 'In a column' }).slice(
+    0,
+    before ? 3 : 2,
+  );
+  const strategies = optionsOf(strategyLabels).slice(0, before?.attached ? 2 : 4);
+  const indexed = field('metadataIndex');
+  return (
+    <>
+      {!before?.attached && (
+        <div class="columns thirds">
+          <Select label="Vector index" options={indexTypes} {...field('index')} />
+          {values.index === 'hnsw' && <Field label="m" type="number" placeholder="16" {...field('m')} />}
+          {values.index === 'hnsw' && (
+            <Field label="ef_construction" type="number" placeholder="64" {...field('efConstruction')} />
+          )}
+          {values.index === 'ivfflat' && (
+            <Field label="Lists" type="number" placeholder="by the rows" {...field('lists')} />
+          )}
+        </div>
+      )}
+      <div class="columns thirds">
+        <Select<string> label="Text search" options={texts} {...field('textIn')} />
+        {values.textIn !== '' && (
+          <Field label={`Name of the ${values.textIn}`} mono required {...field('text')} />
+        )}
+        {values.textIn !== '' && <Field label="Language" required {...field('language')} />}
+      </div>
+      <div class="columns thirds">
+        <Select
+          label="Consistency"
+          options={[...(before?.consistency ? [] : byDefault), 'one', 'quorum', 'all']}
+          {...field('consistency')}
+        />
+        <Select label="Writes" options={optionsOf(writesLabels)} {...field('writes')} />
+        <Select
+          label="Conflicts"
+          options={[...(before ? [] : byDefault), ...strategies]}
+          {...field('strategy')}
+        />
+      </div>
+      {values.strategy === 'crdt' && (
+        <Field
+          label="CRDT fields"
+          mono
+          required
+          placeholder={'{"views": "g-counter", "tags": "or-set"}'}
+          {...field('crdt')}
+        />
+      )}
+      {values.strategy === 'custom' && (
+        <Field label="Resolver" mono required placeholder="sql:schema.function" {...field('resolver')} />
+      )}
+      {!before?.attached && (
+        <Checkbox
+          label="Index the metadata"
+          hint="Filters get faster, and writes a little slower."
+          checked={indexed.value}
+          onChange={indexed.onChange}
+        />
+      )}
+    </>
+  );
+}
+
+const metricsOf = (type: VectorType): readonly Metric[] =>
+  type === 'bit' ? ['hamming', 'jaccard'] : ['cosine', 'l2', 'inner-product', 'l1'];
+
+export function CreateDialog({ onClose }: { readonly onClose: () => void }) {
+  const settings = useForm(settingsOf());
+  const { values, field } = useForm({
+    name: '',
+    dimension: '',
+    vectorType: 'vector' as VectorType,
+    metric: 'cosine' as Metric,
+    shards: '',
+    replicas: '',
+  });
+  const { name, vectorType } = values;
+  const metrics = metricsOf(vectorType);
+  const metric = metrics.includes(values.metric) ? values.metric : metrics[0]!;
+  const run = async (): Promise<void> => {
+    const { textSearch, ...request } = requestOf(settings.values);
+    await client.collections.put(name, {
+      ...request,
+      textSearch: textSearch ?? undefined,
+      dimension: Number(values.dimension),
+      vectorType,
+      metric,
+      shards: numberIn(values.shards),
+      replicationFactor: numberIn(values.replicas),
+    });
+    navigate(['collections', name]);
+  };
+  return (
+    <Dialog
+      wide
+      title="New collection"
+      description="It is created on every node, as a table that SQL can use too."
+      submit={{ label: 'Create', run }}
+      onClose={onClose}
+    >
+      <Field
+        label="Name"
+        mono
+        required
+        hint="Lower-case letters, digits and underscores."
+        {...field('name')}
+      />
+      <div class="columns thirds">
+        <Field label="Dimensions" type="number" required placeholder="such as 768" {...field('dimension')} />
+        <Select label="Type" options={['vector', 'halfvec', 'sparsevec', 'bit']} {...field('vectorType')} />
+        <Select label="Distance" options={metrics} {...field('metric')} value={metric} />
+      </div>
+      <details>
+        <summary>Indexes, shards and conflicts</summary>
+        <div class="stack">
+          <div class="columns thirds">
+            <Field label="Shards" type="number" placeholder="Default" {...field('shards')} />
+            <Field
+              label="Replicas of each shard"
+              type="number"
+              placeholder="Default"
+              {...field('replicas')}
+            />
+          </div>
+          <SettingsFields form={settings} />
+        </div>
+      </details>
+    </Dialog>
+  );
+}
+
+export function ChangeDialog({ collection, onClose }: { collection: Collection; onClose: () => void }) {
+  const [{ name, definition }] = useState(collection);
+  const first = settingsOf(definition);
+  const form = useForm(first);
+  // Each index that a request names is built again, so it names only what differs.
+  const run = async (): Promise<void> => {
+    const before = new Map(Object.entries(requestOf(first)));
+    const changed = Object.entries(requestOf(form.values)).filter(
+      ([key, value]) => JSON.stringify(value) !== JSON.stringify(before.get(key)),
+    );
+    if (changed.length === 0) return;
+    const { job } = await client.collections.change(name, Object.fromEntries(changed));
+    if (job) follow(name, job.id, 'Building the indexes');
+    else toast(`Changed ${name}.`);
+  };
+  return (
+    <Dialog
+      wide
+      title={`Change ${name}`}
+      description="Dimensions, type, distance and shards cannot be changed."
+      submit={{ label: 'Save', run }}
+      onClose={onClose}
+    >
+      <SettingsFields form={form} before={definition} />
+      {!definition.attached && (
+        <Notice>A job builds the indexes that you change, on one node after the other.</Notice>
+      )}
+    </Dialog>
+  );
+}

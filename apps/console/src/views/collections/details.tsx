@@ -1,0 +1,195 @@
+/** The definition of a collection, its indexes, and its shards by node. */
+import { Settings2, Trash2, Unlink } from 'lucide-preact';
+import { useState } from 'preact/hooks';
+import type { Collection, Shard } from '#client/index.ts';
+import { Button } from '../../parts/controls.tsx';
+import { confirm } from '../../parts/dialog.tsx';
+import { Loaded, Notice } from '../../parts/feedback.tsx';
+import { bytesText, countText, plural } from '../../parts/format.ts';
+import { Ago, Card, Facts } from '../../parts/layout.tsx';
+import { Table, type Column } from '../../parts/table.tsx';
+import { toast } from '../../parts/toast.tsx';
+import { useLoad } from '../../state/load.ts';
+import { navigate } from '../../state/route.ts';
+import { client, may } from '../../state/session.ts';
+import { DetachDialog } from './attach.tsx';
+import { ChangeDialog, strategyLabels, writesLabels } from './definition.tsx';
+import { indexesOf, typeText } from './values.ts';
+
+export function Details({ collection }: { readonly collection: Collection }) {
+  const { name, definition } = collection;
+  const [dialog, setDialog] = useState<'change' | 'detach'>();
+  const close = () => setDialog(undefined);
+  const indexes = indexesOf(definition);
+  const drop = (): void =>
+    confirm({
+      title: `Drop ${name}?`,
+      text: 'This removes the table with all its rows and conflicts from every node. Only a backup can bring it back.',
+      action: 'Drop collection',
+      typed: name,
+      run: async () => {
+        await client.collections.drop(name);
+        toast(`Dropped ${name}.`);
+        navigate(['collections']);
+      },
+    });
+  return (
+    <>
+      <div class="columns">
+        <Card
+          title="Definition"
+          actions={
+            may('changeCollection', name) && (
+              <Button small icon={Settings2} onClick={() => setDialog('change')}>
+                Change
+              </Button>
+            )
+          }
+        >
+          <Definition collection={collection} />
+        </Card>
+        <Card title="Indexes">
+          {indexes.length > 0 && (
+            <Facts of={Object.fromEntries(indexes.map((one) => [one.name, one.about]))} />
+          )}
+          {definition.attached ? (
+            <p class="muted">The indexes of an attached table are yours. Manage them with SQL.</p>
+          ) : (
+            definition.index.type === 'none' && (
+              <p class="muted">There is no vector index, so searches compare all rows.</p>
+            )
+          )}
+        </Card>
+      </div>
+      {may('listShards', name) && <Shards name={name} />}
+      {definition.attached && may('detachTable', name) && (
+        <Card
+          class="removal"
+          title="Detach the table"
+          description="Each node keeps its table, and replication ends."
+          actions={
+            <Button icon={Unlink} onClick={() => setDialog('detach')}>
+              Detach
+            </Button>
+          }
+        />
+      )}
+      {!definition.attached && may('dropCollection', name) && (
+        <Card
+          class="removal"
+          title="Drop the collection"
+          description="Its rows are deleted on every node."
+          actions={
+            <Button kind="danger" icon={Trash2} onClick={drop}>
+              Drop
+            </Button>
+          }
+        />
+      )}
+      {dialog === 'change' && <ChangeDialog collection={collection} onClose={close} />}
+      {dialog === 'detach' && <DetachDialog name={name} onClose={close} />}
+    </>
+  );
+}
+
+function Definition({ collection: { definition, createdAt } }: { readonly collection: Collection }) {
+  const { conflicts, attached, partitioning } = definition;
+  return (
+    <Facts
+      of={{
+        Vectors: <code>{typeText(definition)}</code>,
+        Distance: definition.dimension > 0 ? definition.metric : undefined,
+        Columns:
+          attached && [attached.embedding, attached.metadata, attached.updatedAt].filter(Boolean).join(', '),
+        Partitioning: partitioning
+          ? `By range, split at ${partitioning.splitPoints.slice(0, 20).join(', ')}`
+          : 'By hash',
+        Writes: writesLabels[definition.writes],
+        Consistency: definition.consistency ?? 'The default of the gateway',
+        Conflicts: strategyLabels[conflicts.strategy],
+        'CRDT fields':
+          conflicts.crdt &&
+          Object.entries(conflicts.crdt)
+            .map(([field, type]) => `${field} (${type})`)
+            .join(', '),
+        Resolver: conflicts.resolver,
+        Models: conflicts.models?.join(', '),
+        Created: <Ago time={createdAt} />,
+      }}
+    />
+  );
+}
+
+/** More cells than this would be too narrow to see. */
+const cellsMax = 128;
+
+function Shards({ name }: { readonly name: string }) {
+  const loaded = useLoad((options) => client.cluster.shards(name, options), [], { everyMs: 15_000 });
+  const shards = loaded.data ?? [];
+  const nodes = [...new Set(shards.flatMap(({ replicas, next = [] }) => [...replicas, ...next]))].toSorted();
+  const held = (node: string): Shard[] => shards.filter(({ replicas }) => replicas.includes(node));
+  const sum = (node: string, field: 'rows' | 'bytes'): number | null =>
+    held(node).some((one) => one[field] === null)
+      ? null
+      : held(node).reduce((all, one) => all + one[field]!, 0);
+  const roleOf = ({ primary, replicas, next }: Shard, node: string): string =>
+    primary === node
+      ? 'primary'
+      : replicas.includes(node)
+        ? 'replica'
+        : next?.includes(node)
+          ? 'arriving'
+          : 'absent';
+  const columns: (Column<string> | false)[] = [
+    { title: 'Node', cell: (node) => <strong>{node}</strong> },
+    shards.length <= cellsMax && {
+      title: 'Placement',
+      wide: true,
+      cell: (node) => (
+        <div
+          class="shard-cells"
+          role="img"
+          aria-label={`Shards ${held(node)
+            .map(({ id }) => id)
+            .join(', ')}`}
+        >
+          {shards.map((one) => (
+            <span
+              key={one.id}
+              class={roleOf(one, node)}
+              title={`Shard ${one.id}: ${roleOf(one, node)}, ${countText(one.rows)} rows`}
+            />
+          ))}
+        </div>
+      ),
+    },
+    { title: 'Shards', kind: 'number', cell: (node) => countText(held(node).length) },
+    {
+      title: 'Primary of',
+      kind: 'number',
+      cell: (node) => countText(shards.filter(({ primary }) => primary === node).length),
+    },
+    { title: 'Rows', kind: 'number', cell: (node) => countText(sum(node, 'rows')) },
+    { title: 'Size', kind: 'number', wide: true, cell: (node) => bytesText(sum(node, 'bytes')) },
+  ];
+  const troubled = Map.groupBy(
+    shards.filter(({ status }) => status !== 'active'),
+    ({ status }) => status,
+  );
+  return (
+    <Card
+      flush
+      title="Shards by node"
+      description="A full cell is a primary, and a hollow one another replica."
+    >
+      {[...troubled].map(([status, some]) => (
+        <Notice key={status} tone={status === 'moving' ? 'accent' : status === 'degraded' ? 'warn' : 'bad'}>
+          {plural(some.length, 'shard is', 'shards are')} {status}.
+        </Notice>
+      ))}
+      <Loaded of={loaded}>
+        {() => <Table label="Shards by node" columns={columns} rows={nodes} keyOf={(node) => node} />}
+      </Loaded>
+    </Card>
+  );
+}

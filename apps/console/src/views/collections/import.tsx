@@ -1,0 +1,253 @@
+/** Imports files that are dropped or chosen. The readers are loaded only then. */
+import { Upload } from 'lucide-preact';
+import { useEffect, useMemo, useState } from 'preact/hooks';
+import type { Collection } from '#client/index.ts';
+import {
+  checkFits,
+  definitionFor,
+  importSource,
+  isTaken,
+  type FileProgress,
+} from '../../../../../libs/files/import.ts';
+import type { Choice, Source } from '../../../../../libs/files/source.ts';
+import { ColumnError, fileOfBlob } from '../../../../../libs/files/table.ts';
+import { JsonText } from '../../parts/code.tsx';
+import { Checkbox, Field, Select } from '../../parts/controls.tsx';
+import { Dialog } from '../../parts/dialog.tsx';
+import { ErrorNotice, Notice, Skeleton } from '../../parts/feedback.tsx';
+import { bytesText, plural } from '../../parts/format.ts';
+import { Card } from '../../parts/layout.tsx';
+import { Table } from '../../parts/table.tsx';
+import { useLoad } from '../../state/load.ts';
+import { navigate } from '../../state/route.ts';
+import { client } from '../../state/session.ts';
+import { Failures, runImport } from './activity.tsx';
+import { Bars } from './rows.tsx';
+import { nameFor } from './values.ts';
+
+/** Takes files that are dropped anywhere on the page. */
+export function DropArea({ onFiles }: { readonly onFiles: (files: readonly File[]) => void }) {
+  const [isOver, setOver] = useState(false);
+  useEffect(() => {
+    const listening = new AbortController();
+    const listen = (type: 'dragover' | 'dragleave' | 'drop', handle: (event: DragEvent) => void): void =>
+      addEventListener(
+        type,
+        (event) => event.dataTransfer?.types.includes('Files') && (event.preventDefault(), handle(event)),
+        { signal: listening.signal },
+      );
+    listen('dragover', () => setOver(true));
+    listen('dragleave', ({ relatedTarget }) => setOver(relatedTarget !== null));
+    listen('drop', ({ dataTransfer }) => (setOver(false), onFiles([...dataTransfer!.files])));
+    return () => listening.abort();
+  }, []);
+  return isOver ? (
+    <div class="drop-area">
+      <Upload /> Drop to import
+    </div>
+  ) : null;
+}
+
+interface ImportProps {
+  readonly files: readonly File[];
+  /** Without this, the dialog asks for a name. */
+  readonly into?: string;
+  readonly known: readonly Collection[];
+  readonly onFiles: (files: readonly File[]) => void;
+  readonly onClose: () => void;
+}
+
+export function ImportDialog(props: ImportProps) {
+  const { files, into, onFiles, onClose } = props;
+  if (files.length > 0) return <Preview key={files} {...props} />;
+  return (
+    <Dialog title={into === undefined ? 'Import files' : `Import into ${into}`} onClose={onClose}>
+      <label class="file-choice">
+        <Upload />
+        <strong>Choose files, or drop them here</strong>
+        <span class="muted">
+          Parquet, CSV, NDJSON or .npy. A .npy file may come with a second file that has its ids and metadata.
+        </span>
+        <input type="file" multiple onChange={({ currentTarget }) => onFiles([...currentTarget.files!])} />
+      </label>
+    </Dialog>
+  );
+}
+
+/** A matrix and one other file belong side by side. Otherwise the files are imported one after the other. */
+function arranged(files: readonly File[]): { main: readonly File[]; side?: File } {
+  const matrices = files.filter(
+    ({ name }) => /\.npy(\.gz)?$/.test(name) && !/(^|[^a-z])ids?\.npy/i.test(name),
+  );
+  if (files.length !== 2 || matrices.length !== 1)
+    return { main: files.toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true })) };
+  return { main: matrices, side: files.find((file) => file !== matrices[0]) };
+}
+
+async function open(file: File, side: File | undefined, choice: Choice): Promise<Source> {
+  const { openSource } = await import('../../../../../libs/files/source.ts');
+  return openSource(fileOfBlob(file.name, file), { ...choice, side: side && fileOfBlob(side.name, side) });
+}
+
+function Preview({ files, into, known, onClose }: ImportProps) {
+  const { main, side } = useMemo(() => arranged(files), []);
+  const [name, setName] = useState(into ?? nameFor(main[0]!.name.split('.')[0]!));
+  const [choice, setChoice] = useState<Choice>({});
+  const [mayReplace, setMayReplace] = useState<boolean>();
+  const existing = known.find((one) => one.name === name);
+  const look = useLoad(async () => {
+    const opened = await open(main[0]!, side, choice);
+    await opened.close();
+    return opened;
+  }, [choice.id, choice.embedding]);
+  const source = look.data;
+  const run = async (): Promise<boolean> => {
+    const definition = existing?.definition ?? definitionFor(source!);
+    checkFits(source!, definition);
+    const collection = existing ?? (await client.collections.put(name, definitionFor(source!)));
+    if (source!.id === null && !mayReplace && (await isTaken(client, name, `${choice.idPrefix ?? ''}0`))) {
+      setMayReplace(false);
+      return false;
+    }
+    void runImport(
+      name,
+      main.length === 1 ? main[0]!.name : plural(main.length, 'file'),
+      async function* (signal) {
+        let before: FileProgress | undefined;
+        for (const file of main)
+          for await (before of importSource(client, collection, await open(file, side, choice), {
+            before,
+            signal,
+          }))
+            yield before;
+      },
+    );
+    if (into === undefined) navigate(['collections', name]);
+    return true;
+  };
+  const about = `${files
+    .map((file) => file.name)
+    .join(', ')
+    .slice(0, 200)} · ${bytesText(files.reduce((sum, { size }) => sum + size, 0))}`;
+  return (
+    <Dialog
+      wide
+      title={into === undefined ? 'Import' : `Import into ${into}`}
+      description={about}
+      submit={{ label: existing ? 'Import' : 'Create and import', run, disabled: source === undefined }}
+      onClose={onClose}
+    >
+      <div class="columns fields">
+        {into === undefined && <Field label="Collection" mono required value={name} onChange={setName} />}
+        <Columns source={source} error={look.error} choice={choice} onChange={setChoice} />
+      </div>
+      {source ? (
+        <Sample source={source} prefix={choice.idPrefix ?? ''} />
+      ) : look.error ? (
+        <ErrorNotice error={look.error} />
+      ) : (
+        <Skeleton lines={6} />
+      )}
+      {existing && <p class="muted">Rows of {name} that have the same id are replaced.</p>}
+      {mayReplace !== undefined && (
+        <Notice
+          tone="warn"
+          role="alert"
+          title="The ids are row numbers, and the collection has rows with these ids"
+        >
+          <Checkbox
+            label="Replace them"
+            hint="Or give the ids a prefix."
+            checked={mayReplace}
+            onChange={setMayReplace}
+          />
+        </Notice>
+      )}
+    </Dialog>
+  );
+}
+
+function Columns({
+  source,
+  error,
+  choice,
+  onChange,
+}: {
+  source: Source | undefined;
+  error: Error | undefined;
+  choice: Choice;
+  onChange: (choice: Choice) => void;
+}) {
+  // The columns stay while the file is read again, so that the chosen field keeps the focus.
+  const seen = useMemo(() => ({ columns: [] as readonly string[] }), []);
+  const columns = (seen.columns =
+    source?.columns ?? (error instanceof ColumnError ? error.columns : seen.columns));
+  if (columns.length === 0) return null;
+  const embedding = choice.embedding ?? source?.embedding ?? '';
+  const id = (choice.id === undefined ? source?.id : choice.id) ?? '';
+  return (
+    <>
+      <Select
+        label="Vectors from"
+        value={embedding}
+        options={
+          columns.includes(embedding)
+            ? columns
+            : [{ value: embedding, label: embedding || 'Choose a column' }, ...columns]
+        }
+        onChange={(column) => onChange({ ...choice, embedding: column })}
+      />
+      <Select
+        label="Ids from"
+        value={id}
+        options={[{ value: '', label: 'Row numbers' }, ...columns]}
+        onChange={(column) => onChange({ ...choice, id: column || null })}
+      />
+      <Field
+        label="Prefix of ids"
+        mono
+        placeholder="none"
+        value={choice.idPrefix ?? ''}
+        onChange={(idPrefix) => onChange({ ...choice, idPrefix })}
+      />
+    </>
+  );
+}
+
+function Sample({ source: { format, total, shape, sample }, prefix }: { source: Source; prefix: string }) {
+  const items = sample.flatMap((one) => (one.problem === undefined ? [one.item] : [])).slice(0, 5);
+  const failing = sample.filter((one) => one.problem !== undefined);
+  const facts = [
+    format,
+    total !== null && plural(total, 'row'),
+    shape?.dimension && plural(shape.dimension, 'dimension'),
+  ];
+  return (
+    <>
+      <Card flush title="The first rows" description={facts.filter(Boolean).join(' · ')}>
+        <Table
+          label="The first rows"
+          rows={items}
+          keyOf={(item) => items.indexOf(item)}
+          columns={[
+            { title: 'Id', cell: ({ id }) => <code class="truncate field-value">{prefix + id}</code> },
+            { title: 'Vector', wide: true, cell: ({ embedding }) => <Bars embedding={embedding} /> },
+            {
+              title: 'Metadata',
+              cell: ({ metadata }) => (
+                <span class="truncate sample-json">
+                  <JsonText value={metadata ?? {}} />
+                </span>
+              ),
+            },
+          ]}
+        />
+      </Card>
+      <Failures
+        title={`${failing.length} of the first ${sample.length} rows cannot be imported`}
+        count={failing.length}
+        first={failing}
+      />
+    </>
+  );
+}

@@ -1,0 +1,217 @@
+/** The rows of a collection, page by page, with a filter. */
+import { Download, ListFilter, PencilLine, Plus, ScanSearch, Trash2 } from 'lucide-preact';
+import { useState } from 'preact/hooks';
+import type { CallOptions, Collection, EmbeddingInput, ListedVector, VectorPage } from '#client/index.ts';
+import { Button, Field } from '../../parts/controls.tsx';
+import { Empty, Loaded } from '../../parts/feedback.tsx';
+import { plural } from '../../parts/format.ts';
+import { Card } from '../../parts/layout.tsx';
+import { usePages } from '../../parts/pages.tsx';
+import { Table, type Column } from '../../parts/table.tsx';
+import { reloadAll, useLoad } from '../../state/load.ts';
+import { setQuery, useRoute } from '../../state/route.ts';
+import { client, may } from '../../state/session.ts';
+import { ExportDialog, PatchDialog, confirmDelete } from './bulk.tsx';
+import { useDraft } from './form.ts';
+import { AddDialog } from './row.tsx';
+import { likeHref } from './search.tsx';
+import { fieldNames, fieldOf, hasMetadata, readObject, valueText } from './values.ts';
+
+const fieldsMax = 5;
+
+export function Rows({ collection }: { readonly collection: Collection }) {
+  const { name, definition } = collection;
+  const { filter: text = '' } = useRoute().query;
+  const [draft, setDraft] = useDraft(text);
+  const [dialog, setDialog] = useState<'add' | 'patch' | 'export'>();
+  const close = () => setDialog(undefined);
+  const counted = useLoad(
+    async (options) => {
+      const filter = readObject('The filter', text);
+      return { collection: name, filter, ...(await client.vectors.count(name, { filter }, options)) };
+    },
+    [text],
+  );
+  // Deleting and patching say how many rows they change, so they need the current count.
+  const chosen = counted.error === undefined ? counted.data : undefined;
+  const isNone = !chosen?.count;
+  const apply = (event: Event): void => {
+    event.preventDefault();
+    if (draft === text) reloadAll();
+    else setQuery({ filter: draft });
+  };
+  return (
+    <Card flush>
+      <div class="bar">
+        {hasMetadata(definition) && (
+          <form class="row filter-bar" onSubmit={apply}>
+            <Field
+              label="Filter"
+              hideLabel
+              mono
+              placeholder={'{"year": {"$gte": 2020}}'}
+              value={draft}
+              onChange={setDraft}
+            />
+            <Button type="submit" icon={ListFilter}>
+              Apply
+            </Button>
+          </form>
+        )}
+        <span class="muted grow nowrap row-count" role="status">
+          {chosen && plural(chosen.count, 'row')}
+        </span>
+        <div class="row">
+          <Button kind="ghost" icon={Download} disabled={isNone} onClick={() => setDialog('export')}>
+            Export
+          </Button>
+          {may('patchVectors', name) && hasMetadata(definition) && (
+            <Button kind="ghost" icon={PencilLine} disabled={isNone} onClick={() => setDialog('patch')}>
+              Patch
+            </Button>
+          )}
+          {may('deleteVectors', name) && (
+            <Button kind="ghost" icon={Trash2} disabled={isNone} onClick={() => confirmDelete(chosen!)}>
+              Delete
+            </Button>
+          )}
+          {may('upsertVectors', name) && definition.dimension > 0 && (
+            <Button icon={Plus} onClick={() => setDialog('add')}>
+              Add row
+            </Button>
+          )}
+        </div>
+      </div>
+      <Pages collection={collection} filter={text} />
+      {dialog === 'add' && <AddDialog collection={collection} onClose={close} />}
+      {dialog === 'patch' && counted.data && <PatchDialog chosen={counted.data} onClose={close} />}
+      {dialog === 'export' && counted.data && <ExportDialog chosen={counted.data} onClose={close} />}
+    </Card>
+  );
+}
+
+/** The gateway may end a page early, if few rows pass the filter. */
+async function fullPage(
+  name: string,
+  text: string,
+  wanted: { limit: number; cursor?: string },
+  options: CallOptions,
+) {
+  const request = { filter: readObject('The filter', text), include: ['metadata', 'embedding'] as const };
+  let page: VectorPage = { items: [], nextCursor: wanted.cursor };
+  do {
+    const limit = wanted.limit - page.items.length;
+    const next = await client.vectors.list(name, { ...request, limit, cursor: page.nextCursor }, options);
+    page = { ...next, items: [...page.items, ...next.items] };
+  } while (page.items.length < wanted.limit && page.nextCursor !== undefined);
+  return { ...page, isFirst: wanted.cursor === undefined };
+}
+
+/** It does not poll, because a filter may have to read the whole table. */
+function Pages({ collection, filter }: { readonly collection: Collection; readonly filter: string }) {
+  const { load, footer } = usePages(
+    (page, options) => fullPage(collection.name, filter, page, options),
+    [filter],
+  );
+  const empty = (isFirst: boolean) =>
+    filter !== '' || !isFirst ? (
+      <Empty icon={ListFilter} title={isFirst ? 'No row passes this filter' : 'No more rows'} />
+    ) : (
+      <Empty title="No rows yet">
+        {may('importVectors', collection.name) &&
+          'Drop a Parquet, CSV, NDJSON or .npy file here, or add a row.'}
+      </Empty>
+    );
+  return (
+    <>
+      <Loaded of={load} lines={8}>
+        {({ items, isFirst }) => (
+          <Table
+            label="Rows"
+            columns={columnsOf(collection, items)}
+            rows={items}
+            keyOf={({ id }) => id}
+            onOpen={({ id }) => setQuery({ row: id })}
+            empty={empty(isFirst)}
+          />
+        )}
+      </Loaded>
+      {footer}
+    </>
+  );
+}
+
+function columnsOf(
+  { name, definition }: Collection,
+  rows: readonly ListedVector[],
+): (Column<ListedVector> | false)[] {
+  // Long texts come first, because they say best what a row is.
+  const lengthOf = (field: string): number => {
+    const value = fieldOf(rows.find(({ metadata }) => fieldOf(metadata, field) != null)?.metadata, field);
+    return typeof value === 'string' ? Math.min(2, Math.ceil(value.length / 16)) : 0;
+  };
+  const fields = fieldNames(rows)
+    .slice(0, 4 * fieldsMax)
+    .toSorted((a, b) => lengthOf(b) - lengthOf(a))
+    .slice(0, fieldsMax);
+  return [
+    {
+      title: 'Id',
+      cell: ({ id }) => (
+        <button type="button" class="row-id truncate" onClick={() => setQuery({ row: id })}>
+          {id}
+        </button>
+      ),
+    },
+    ...fields.map((field, at): Column<ListedVector> => ({
+      // The space keeps a field named Id apart from the column of that name.
+      title: `${field} `,
+      wide: at > 0,
+      kind: rows.every(({ metadata }) => typeof (fieldOf(metadata, field) ?? 0) === 'number')
+        ? 'number'
+        : undefined,
+      cell: ({ metadata }) => (
+        <span class="truncate field-value">{valueText(fieldOf(metadata, field)).slice(0, 200)}</span>
+      ),
+    })),
+    definition.attached?.embedding !== null && {
+      title: 'Vector',
+      wide: true,
+      cell: ({ embedding }) => <Bars embedding={embedding ?? null} />,
+    },
+    definition.dimension > 0 && {
+      title: 'Actions',
+      kind: 'actions',
+      cell: ({ id, embedding }) =>
+        embedding != null && (
+          <Button
+            kind="ghost"
+            small
+            icon={ScanSearch}
+            label={`Find rows like ${id}`}
+            href={likeHref(name, id)}
+          />
+        ),
+    },
+  ];
+}
+
+/** The first values of a vector. */
+export function Bars({ embedding }: { readonly embedding: EmbeddingInput | null }) {
+  if (embedding === null) return <span class="muted">none</span>;
+  const all = typeof embedding === 'object' && 'indices' in embedding ? embedding.values : embedding;
+  const values = Array.from<string | number, number>(all.slice(0, 32), Number);
+  const most = Math.max(...values.map(Math.abs)) || 1;
+  const path = values.map((value, at) => `M${at * 3 + 1} 10v${(-9 * value) / most || -0.5}`).join('');
+  return (
+    <svg
+      class="vector-bars"
+      width="96"
+      height="20"
+      role="img"
+      aria-label={`begins with ${values.slice(0, 3).join(', ')}`}
+    >
+      <path d={path} />
+    </svg>
+  );
+}

@@ -1,0 +1,234 @@
+/** Searches like a row, by a vector or by text. The search is in the route, so a link repeats it. */
+import { ScanSearch, Search as SearchIcon } from 'lucide-preact';
+import { useState } from 'preact/hooks';
+import type { CallOptions, Collection, Embedding, Match } from '#client/index.ts';
+import { Button, Field, Segments, Select } from '../../parts/controls.tsx';
+import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
+import { durationText, plural } from '../../parts/format.ts';
+import { Card } from '../../parts/layout.tsx';
+import { Table, type Column } from '../../parts/table.tsx';
+import { useLoad } from '../../state/load.ts';
+import { href, setQuery, useRoute } from '../../state/route.ts';
+import { client } from '../../state/session.ts';
+import { Picture } from './picture.tsx';
+import { useDraft } from './form.ts';
+import { captionOf, exampleVector, readEmbedding, readObject } from './values.ts';
+
+interface Query {
+  readonly by: string;
+  readonly q: string;
+  readonly k: string;
+  readonly filter: string;
+}
+
+export const likeHref = (collection: string, id: string): string =>
+  href(['collections', collection], { tab: 'search', by: 'row', q: id });
+
+async function run({ name, definition }: Collection, { by, q, k, filter }: Query, options: CallOptions) {
+  const embedding = by === 'vector' ? (readEmbedding(q, definition) ?? undefined) : undefined;
+  const origin = { embedding: embedding as Embedding | undefined, id: by === 'row' ? q : undefined };
+  const startedAt = performance.now();
+  const answer = await client.vectors.search(
+    name,
+    {
+      ...origin,
+      text: by === 'text' ? q : undefined,
+      k: Number(k),
+      filter: readObject('The filter', filter),
+      include: ['metadata', 'embedding'],
+      allowPartial: true,
+    },
+    options,
+  );
+  return { ...answer, origin, ms: performance.now() - startedAt };
+}
+
+export function Search({ collection }: { readonly collection: Collection }) {
+  const { by = 'row', q = '', k = '50', filter = '' } = useRoute().query;
+  const query = { by, q, k, filter };
+  const found = useLoad((options) => run(collection, query, options), [by, q, k, filter], { when: q !== '' });
+  const start = async (): Promise<void> => {
+    const { items } = await client.vectors.list(collection.name, { limit: 50, include: ['embedding'] });
+    const usable = items.filter(({ embedding }) => embedding != null);
+    if (usable.length === 0) throw new Error('The first rows have no vectors. Add or import some.');
+    setQuery({ by: 'row', q: usable[Math.floor(Math.random() * usable.length)]!.id });
+  };
+  const submit = (next: Query): void =>
+    JSON.stringify(next) === JSON.stringify(query) ? found.reload() : setQuery({ ...next });
+  return (
+    <>
+      <SearchForm collection={collection} query={query} onSubmit={submit} />
+      {q === '' ? (
+        <Card>
+          <Empty
+            icon={ScanSearch}
+            title="Find the nearest rows"
+            actions={<Button onClick={start}>Start from any row</Button>}
+          >
+            The matches come with a picture of how they lie to each other.
+          </Empty>
+        </Card>
+      ) : (
+        <Loaded of={found} lines={8}>
+          {(answer) => <Found collection={collection} answer={answer} isText={by === 'text'} />}
+        </Loaded>
+      )}
+    </>
+  );
+}
+
+const ways = [
+  { value: 'row', label: 'Like a row' },
+  { value: 'vector', label: 'Vector' },
+  { value: 'text', label: 'Text' },
+];
+const counts = ['10', '50', '100', '200'].map((value) => ({ value, label: `${value} matches` }));
+
+function SearchForm({
+  collection: { definition },
+  query,
+  onSubmit,
+}: {
+  collection: Collection;
+  query: Query;
+  onSubmit: (query: Query) => void;
+}) {
+  const [draft, setDraft] = useDraft(query);
+  const change = (part: Partial<Query>): void => setDraft({ ...draft, ...part });
+  const asked = {
+    vector: { label: 'Vector to search near', placeholder: exampleVector(definition), mono: true },
+    text: { label: 'Words', placeholder: 'words, "a phrase", -without' },
+  }[draft.by] ?? { label: 'Id of a row', placeholder: 'Id of a row', mono: true };
+  const lacksText = draft.by === 'text' && definition.textSearch === undefined;
+  return (
+    <form class="stack tight" role="search" onSubmit={(event) => (event.preventDefault(), onSubmit(draft))}>
+      <div class="row search-bar">
+        <Segments
+          label="Search by"
+          options={ways}
+          value={draft.by}
+          onChange={(by) => change({ by, q: '' })}
+        />
+        <Field
+          {...asked}
+          hideLabel
+          required
+          disabled={lacksText}
+          value={draft.q}
+          onChange={(q) => change({ q })}
+        />
+        <Field
+          label="Filter"
+          hideLabel
+          mono
+          placeholder={'Filter: {"year": 2024}'}
+          value={draft.filter}
+          onChange={(filter) => change({ filter })}
+        />
+        <Select
+          label="Number of matches"
+          hideLabel
+          options={counts}
+          value={draft.k}
+          onChange={(k) => change({ k })}
+        />
+        <Button type="submit" kind="primary" icon={SearchIcon} disabled={lacksText}>
+          Search
+        </Button>
+      </div>
+      {lacksText && (
+        <Notice title="This collection has no text search">
+          Under Details, change it and name the field that has the text.
+        </Notice>
+      )}
+    </form>
+  );
+}
+
+function Found({
+  collection,
+  answer,
+  isText,
+}: {
+  collection: Collection;
+  answer: Awaited<ReturnType<typeof run>>;
+  isText: boolean;
+}) {
+  // A key without topology:read gets no names of nodes.
+  const { matches, origin, partial, shardsSearched, shardsTotal, nodes = [], ms } = answer;
+  const [active, setActive] = useState<string>();
+  const open = (row: string): void => setQuery({ row });
+  const columns: Column<Match>[] = [
+    { title: '#', kind: 'number', cell: (match) => <span class="muted">{matches.indexOf(match) + 1}</span> },
+    {
+      title: 'Row',
+      cell: ({ id, metadata }) => (
+        <div class="match" onPointerEnter={() => setActive(id)} onPointerLeave={() => setActive(undefined)}>
+          <button type="button" class="row-id truncate" onClick={() => open(id)}>
+            {id}
+          </button>
+          <span class="truncate muted">{captionOf(metadata)}</span>
+        </div>
+      ),
+    },
+    {
+      title: isText ? 'Relevance' : 'Distance',
+      kind: 'number',
+      cell: ({ score, distance }) => (isText ? score : distance).toFixed(4),
+    },
+    {
+      title: 'Actions',
+      kind: 'actions',
+      cell: ({ id }) => (
+        <Button
+          kind="ghost"
+          small
+          icon={ScanSearch}
+          label={`Find rows like ${id}`}
+          href={likeHref(collection.name, id)}
+        />
+      ),
+    },
+  ];
+  return (
+    <>
+      {partial && (
+        <Notice tone="warn" title={`Only ${shardsSearched} of ${shardsTotal} shards were searched`}>
+          The others have no replica that answers, so matches may be missing.
+        </Notice>
+      )}
+      {matches.length === 0 ? (
+        <Card>
+          <Empty icon={SearchIcon} title="No row matches">
+            Rows without a vector are never found.
+          </Empty>
+        </Card>
+      ) : (
+        <div class="found">
+          <Picture
+            matches={matches}
+            origin={origin}
+            byAngle={collection.definition.metric === 'cosine'}
+            active={active}
+            onActive={setActive}
+            onOpen={open}
+          />
+          <Card
+            flush
+            title={plural(matches.length, 'match', 'matches')}
+            description={`In ${durationText(ms)}${nodes.length === 0 ? '' : `, from ${nodes.join(', ')}`}`}
+          >
+            <Table
+              label="Matches"
+              columns={columns}
+              rows={matches}
+              keyOf={({ id }) => id}
+              isSelected={({ id }) => id === active}
+              onOpen={({ id }) => open(id)}
+            />
+          </Card>
+        </div>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,108 @@
+/** Turns definitions and rows into text, and the text of fields back into values. Pure. */
+import { parseLossless } from '#core/platform/requests/lossless-json.ts';
+import { embeddingOf, fitted } from '../../../../../libs/files/embedding.ts';
+import { isObject, type Values } from '../../../../../libs/files/table.ts';
+import type { CollectionDefinition, CollectionSize, Embedding } from '../../../../../libs/client/index.ts';
+import { countText } from '../../parts/format.ts';
+
+export const rowsText = (size: CollectionSize | undefined): string =>
+  `${size?.estimated ? '≈ ' : ''}${countText(size?.rows)}`;
+
+export const typeText = ({ vectorType, dimension, attached }: CollectionDefinition): string =>
+  attached?.embedding === null ? 'no vectors' : dimension === 0 ? vectorType : `${vectorType}(${dimension})`;
+
+export const hasMetadata = ({ attached }: CollectionDefinition): boolean => attached?.metadata !== null;
+
+export function indexesOf({ index, metadataIndex, textSearch: text }: CollectionDefinition) {
+  const indexes: { name: string; about: string }[] = [];
+  if (index.type === 'hnsw')
+    indexes.push({ name: 'HNSW', about: `m ${index.m}, ef_construction ${index.efConstruction}` });
+  if (index.type === 'ivfflat')
+    indexes.push({
+      name: 'IVFFlat',
+      about: index.lists ? `${index.lists} lists` : 'lists by the number of rows',
+    });
+  if (metadataIndex) indexes.push({ name: 'Metadata', about: 'GIN, for filters' });
+  if (text) {
+    const place = 'field' in text ? `the field ${text.field}` : `the column ${text.column}`;
+    indexes.push({ name: 'Text', about: `${place}, ${text.language}` });
+  }
+  return indexes;
+}
+
+export const fieldsOf = (metadata: unknown): Values => (isObject(metadata) ? metadata : {});
+
+/** The fields of these rows, the most frequent first. */
+export function fieldNames(rows: readonly { readonly metadata?: unknown }[]): string[] {
+  const uses = Map.groupBy(
+    rows.flatMap(({ metadata }) => Object.keys(fieldsOf(metadata))),
+    (name) => name,
+  );
+  return [...uses].toSorted(([, a], [, b]) => b.length - a.length).map(([name]) => name);
+}
+
+/** A field named `constructor` is missing in most rows, too. */
+export const fieldOf = (metadata: unknown, name: string): unknown =>
+  isObject(metadata) && Object.hasOwn(metadata, name) ? metadata[name] : undefined;
+
+export const valueText = (value: unknown): string =>
+  typeof value === 'string' ? value : (JSON.stringify(value) ?? '');
+
+/** The longest text in the metadata. It is most likely the one that tells people what the row is. */
+export const captionOf = (metadata: unknown): string => {
+  const { title, name, ...others } = fieldsOf(metadata);
+  const texts = Object.values(others).filter((value) => typeof value === 'string');
+  return valueText(title ?? name ?? texts.toSorted((a, b) => b.length - a.length)[0]).slice(0, 300);
+};
+
+export const embeddingText = (embedding: Embedding | null): string =>
+  embedding === null ? '' : valueText(embedding).replaceAll(',', ', ');
+
+/** Reads a field with a JSON object. Numbers keep all their digits. An empty field is an empty object. */
+export function readObject(label: string, text: string): Values {
+  let value: unknown;
+  try {
+    value = parseLossless(text.trim() || '{}');
+  } catch (cause) {
+    throw new Error(`${label} is not valid JSON: ${(cause as Error).message}`, { cause });
+  }
+  if (!isObject(value)) throw new Error(`${label} must be a JSON object, such as {"year": 2024}.`);
+  return value;
+}
+
+export function readEmbedding(text: string, definition: CollectionDefinition) {
+  try {
+    const embedding = embeddingOf(text);
+    return embedding === null ? null : fitted(embedding, definition);
+  } catch (cause) {
+    throw new Error(`The vector ${(cause as Error).message}.`, { cause });
+  }
+}
+
+export const exampleVector = ({ vectorType, dimension }: CollectionDefinition): string =>
+  vectorType === 'bit'
+    ? `0110… with ${dimension} bits`
+    : vectorType === 'sparsevec'
+      ? '{"indices": [0, 2], "values": [0.5, 1]}'
+      : `[0.1, 0.2, …] with ${dimension} numbers`;
+
+/** The JSON merge patch that makes `after` of `before`. It has only the fields that differ. */
+export function mergePatch(before: Values, after: Values): Values {
+  const removed = Object.keys(before).filter((name) => !Object.hasOwn(after, name));
+  const changed = Object.entries(after).flatMap(([name, value]): [string, unknown][] => {
+    const old = fieldOf(before, name);
+    if (!isObject(old) || !isObject(value))
+      return JSON.stringify(old) === JSON.stringify(value) ? [] : [[name, value]];
+    const inner = mergePatch(old, value);
+    return Object.keys(inner).length === 0 ? [] : [[name, inner]];
+  });
+  return Object.fromEntries([...removed.map((name): [string, unknown] => [name, null]), ...changed]);
+}
+
+/** A valid name of a collection, from the name of a file or a table. */
+export const nameFor = (text: string): string =>
+  text
+    .toLowerCase()
+    .replaceAll(/[^a-z0-9]+/g, '_')
+    .replaceAll(/^[^a-z]+|_$/g, '')
+    .slice(0, 48);

@@ -1,0 +1,347 @@
+/** The console's Collections. Each test has collections of its own, except for `papers`, which none of them changes. */
+import { createHash } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import type { INestApplicationContext } from '@nestjs/common';
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import type { Locator, Page } from 'playwright-core';
+import { projectRoot } from '#core/platform/config/project-root.ts';
+import { listeningLogger } from '#testing/cluster.pg.ts';
+import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { PgquorumClient } from '../../libs/client/index.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { describeInBrowser } from './browser.ts';
+
+const keys = {
+  admin: 'an-administrator-of-this-test-0123456789',
+  reader: 'a-reader-of-this-test-0123456789-abcdefg',
+};
+const digest = (key: string): string => `sha256:${createHash('sha256').update(key).digest('hex')}`;
+const env = {
+  PGQUORUM_API_KEYS: `admin=${digest(keys.admin)},reader=${digest(keys.reader)}:vectors:read@papers`,
+  PGQUORUM_CONSISTENCY_LEVEL: 'quorum',
+};
+
+const html = '<img src=x onerror=alert(1)>';
+const topics = ['Replication', 'Indexes', 'Consensus', 'Storage'];
+const papers = Array.from({ length: 60 }, (_, n) => ({
+  id: `p${String(n).padStart(2, '0')}`,
+  embedding: Array.from(
+    { length: 32 },
+    (_, at) => Math.cos(at * (1 + (n % 4))) + Math.sin((n + 1) ** 2 * (at + 1) ** 2),
+  ),
+  metadata: {
+    title: n === 1 ? html : `${topics[n % 4]} in practice, part ${n}`,
+    topic: topics[n % 4],
+    year: 1965 + n,
+  },
+}));
+
+/** The page may ask for the shards once more while their collection is removed. */
+const goneShards = /status of \d+.*\/shards\//;
+
+const press = (within: Page | Locator, name: string) =>
+  within.getByRole('button', { name, exact: true }).click();
+const labelled = (within: Page | Locator, label: string): Locator =>
+  within.getByLabel(label, { exact: true });
+const rowsOf = (page: Page, name: string): Locator =>
+  page.getByRole('table', { name, exact: true }).locator('tbody tr');
+const sample = (name: string): string => join(projectRoot, 'test/imports/samples', name);
+
+/** Drops a file on the page, as a person does. */
+const drop = (page: Page, name: string, bytes: Buffer) =>
+  page.evaluate(`{
+    const dataTransfer = new DataTransfer();
+    dataTransfer.items.add(new File([new Uint8Array([${bytes.join()}])], ${JSON.stringify(name)}));
+    document.body.dispatchEvent(new DragEvent('drop', { dataTransfer, bubbles: true, cancelable: true }));
+  }`);
+
+describeInBrowser('the collections', (open) => {
+  let gateway: TestGateway;
+  let replicator: INestApplicationContext;
+  let client: PgquorumClient;
+  const url = (): string => `http://127.0.0.1:${gateway.gateway.httpPort}`;
+  const visit = (path: string, apiKey = keys.admin) => open(`${url()}/#/collections${path}`, { apiKey });
+  const textsOf = async (select: string, node = 0): Promise<unknown[]> =>
+    (await gateway.sql(node, select)).map((row) => Object.values(row).join(' '));
+
+  beforeAll(async () => {
+    const fresh = await freshNodes({ count: 2 });
+    gateway = await startGateway({ ...fresh, below: fresh, env });
+    replicator = await startReplicator(
+      settingsFor(fresh.nodes, fresh.cluster, env),
+      listeningLogger().logger,
+    );
+    client = new PgquorumClient({ url: url(), apiKey: keys.admin, deadlineMs: 120_000 });
+    await client.collections.put('papers', { dimension: 32, textSearch: { field: 'title' } });
+    await client.vectors.upsert('papers', [...papers, { id: 'p60', embedding: null }]);
+  });
+  afterAll(async () => {
+    await replicator?.close();
+    await gateway?.[Symbol.asyncDispose]();
+  });
+
+  test('a collection is created, changed and dropped, and the list needs one request', async () => {
+    const { page, requests, allowErrors, checkLook } = await visit('');
+    await rowsOf(page, 'Collections')
+      .filter({ hasText: /papers\s*61.*kB.*vector\(32\).*HNSW.*Text/ })
+      .waitFor();
+    expect(new Set(requests.filter((one) => one.includes('collection')))).toEqual(
+      new Set(['GET /v1/collection-sizes']),
+    );
+    await checkLook('collections');
+    await press(page, 'New collection');
+    await labelled(page, 'Name').fill('hashes');
+    await labelled(page, 'Dimensions').fill('4');
+    await labelled(page, 'Type').selectOption('bit');
+    await page.getByText('Indexes, shards and conflicts').click();
+    await labelled(page, 'Shards').fill('4');
+    await labelled(page, 'Replicas of each shard').fill('1');
+    await press(page, 'Create');
+    await page.getByText('No rows yet').waitFor();
+    await page.getByRole('tab', { name: 'Details' }).click();
+    await rowsOf(page, 'Shards by node').first().waitFor();
+    await press(page, 'Change');
+    await labelled(page, 'Index the metadata').check();
+    await press(page, 'Save');
+    await page
+      .getByRole('status')
+      .filter({ hasText: /Building the indexes\s*Done/ })
+      .waitFor();
+    await page.getByRole('region', { name: 'Indexes' }).getByText('for filters').waitFor();
+    expect((await client.collections.get('hashes')).definition).toMatchObject({
+      vectorType: 'bit',
+      metric: 'hamming',
+      shards: 4,
+      replicationFactor: 1,
+      metadataIndex: true,
+    });
+    await checkLook('collection-details');
+    allowErrors(goneShards);
+    await press(page, 'Drop');
+    await page.getByLabel('Type hashes to confirm').fill('hashes');
+    await press(page, 'Drop collection');
+    await rowsOf(page, 'Collections').first().waitFor();
+    expect((await client.collections.list()).map(({ name }) => name)).not.toContain('hashes');
+  });
+
+  test('a reader pages, filters and exports, sees HTML as text, and is offered no change', async () => {
+    const { page } = await visit('/papers', keys.reader);
+    await rowsOf(page, 'Rows').getByText(html).waitFor();
+    expect(await page.locator('main img').count()).toBe(0);
+    await page.getByText('61 rows').waitFor();
+    expect(await page.getByRole('button', { name: /^(Import|Add row|Patch|Delete)$/ }).count()).toBe(0);
+    await press(page, 'Next');
+    await rowsOf(page, 'Rows').getByText('p25').waitFor();
+    await press(page, 'Next');
+    await rowsOf(page, 'Rows')
+      .filter({ hasText: /p60.*none/ })
+      .waitFor();
+    await press(page, 'Previous');
+    await rowsOf(page, 'Rows').getByText('p49').waitFor();
+    await labelled(page, 'Filter').fill('{year');
+    await press(page, 'Apply');
+    await page.getByText('The filter is not valid JSON').waitFor();
+    await labelled(page, 'Filter').fill('{"year": {"$lt": 1967}}');
+    await press(page, 'Apply');
+    await page.getByText('2 rows', { exact: true }).waitFor();
+    await press(page, 'Export');
+    const [download] = await Promise.all([page.waitForEvent('download'), press(page, 'Download')]);
+    const lines = readFileSync(await download.path(), 'utf8')
+      .trim()
+      .split('\n');
+    expect(lines.map((line) => (JSON.parse(line) as { id: string }).id).toSorted()).toEqual(['p00', 'p01']);
+    await press(page, 'p01');
+    await page.getByRole('dialog', { name: 'p01' }).getByText(html).waitFor();
+    expect(await page.getByRole('button', { name: /^(Edit|Delete)$/ }).count()).toBe(0);
+  });
+
+  test('an edit keeps long integers, and does not overwrite a concurrent change', async () => {
+    await client.collections.put('notes', { dimension: 3, vectorType: 'sparsevec', shards: 2 });
+    const { page, allowErrors, checkLook } = await visit('/notes');
+    // A page that is served without TLS lacks it.
+    await page.evaluate('delete Crypto.prototype.randomUUID');
+    await press(page, 'Add row');
+    await labelled(page, 'Id').fill('a/b');
+    await labelled(page, 'Metadata').fill('{"ids": [9007199254740993], "old": 1, "kept": null}');
+    await labelled(page, 'Vector').fill('[0 2. 0]');
+    await press(page, 'Add');
+    await press(page, 'a/b');
+    await press(page, 'Edit');
+    const before = await labelled(page, 'Metadata').inputValue();
+    await labelled(page, 'Metadata').fill(before.replace('"ids": [', '"ids": [7,').replace('"old": 1,', ''));
+    await client.vectors.patch('notes', 'a/b', { metadata: { theirs: true } });
+    allowErrors(/status of 412/);
+    await press(page, 'Save');
+    await page.getByText('Somebody has changed this row').waitFor();
+    const stored = 'select embedding::text, metadata::text from notes';
+    expect(await textsOf(stored)).toEqual([
+      '{2:2}/3 {"ids": [9007199254740993], "old": 1, "kept": null, "theirs": true}',
+    ]);
+    await checkLook('collection-edit');
+    await press(page, 'Apply my changes');
+    await page.getByText('Saved the row.').waitFor();
+    expect(await textsOf(stored)).toEqual([
+      '{2:2}/3 {"ids": [7, 9007199254740993], "kept": null, "theirs": true}',
+    ]);
+    await press(page.getByRole('dialog', { name: 'a/b', exact: true }), 'Delete');
+    await press(page, 'Delete row');
+    await page.getByText('No rows yet').waitFor();
+  });
+
+  test('rows are patched and deleted by filter, and all of them only after typing the name', async () => {
+    await client.collections.put('drafts', { dimension: 32, vectorType: 'halfvec', shards: 2 });
+    await client.vectors.upsert('drafts', papers);
+    const { page, checkLook } = await visit(`/drafts?filter=${encodeURIComponent('{"topic":"Storage"}')}`);
+    await page.getByText('15 rows', { exact: true }).waitFor();
+    await checkLook('collection-rows');
+    await press(page, 'Patch');
+    await page.getByRole('textbox', { name: 'Patch' }).fill('{"old": true}');
+    await press(page, 'Patch rows');
+    await rowsOf(page, 'Rows').filter({ hasText: 'true' }).nth(14).waitFor();
+    expect(await textsOf(`select count(*) from drafts where metadata ? 'old'`)).toEqual(['15']);
+    await press(page, 'Delete');
+    await press(page.getByRole('dialog', { name: 'Delete 15 rows?' }), 'Delete rows');
+    await page.getByText('No row passes this filter').waitFor();
+    await labelled(page, 'Filter').fill('');
+    await press(page, 'Apply');
+    await page.getByText('45 rows', { exact: true }).waitFor();
+    await press(page, 'Add row');
+    await labelled(page, 'Id').fill('p00');
+    await press(page, 'Add');
+    await page.getByText('The row p00 exists').waitFor();
+    await press(page, 'Cancel');
+    await press(page, 'Delete');
+    await page.getByLabel('Type drafts to confirm').fill('drafts');
+    await press(page, 'Delete rows');
+    await page.getByText('No rows yet').waitFor();
+  });
+
+  test('a search like a row, by vector or by text has a picture for the mouse and the keyboard', async () => {
+    const { page, checkLook } = await visit('/papers', keys.reader);
+    await page.getByRole('link', { name: 'Find rows like p02' }).click();
+    const picture = page.getByRole('listbox', { name: 'Neighbours' });
+    await picture.getByRole('option').nth(49).waitFor();
+    expect(await page.getByRole('list', { name: 'Legend' }).textContent()).toContain('Consensus');
+    await picture.press('ArrowRight');
+    await page.getByRole('tooltip').getByText('1. p02').waitFor();
+    await checkLook('collection-search');
+    await picture.press('Home');
+    await picture.press('Enter');
+    await press(page.getByRole('dialog', { name: 'p02' }), 'Close');
+    await labelled(page, 'Colour by').selectOption('year');
+    await page.getByRole('list', { name: 'Legend' }).getByText('from 19').first().waitFor();
+    await page.getByRole('radio', { name: 'Vector' }).check();
+    await page.getByLabel('Vector to search near').fill(JSON.stringify(papers[7]!.embedding));
+    await press(page, 'Search');
+    await rowsOf(page, 'Matches')
+      .first()
+      .filter({ hasText: /p07.*0\.0000/ })
+      .waitFor();
+    await page.getByRole('radio', { name: 'Text' }).check();
+    await page.getByLabel('Words').fill('storage 11');
+    await press(page, 'Search');
+    await page.getByRole('region', { name: '1 match' }).waitFor();
+    await picture.getByRole('option').hover();
+    await page.getByRole('tooltip').getByText('Storage in practice, part 11').waitFor();
+    await picture.getByRole('option').click();
+    await page.getByRole('dialog', { name: 'p11' }).waitFor();
+  });
+
+  test('files are previewed and imported, and the readers are loaded only then', async () => {
+    const { page, requests, checkLook } = await visit('');
+    await rowsOf(page, 'Collections').first().waitFor();
+    const scripts = (): number => new Set(requests.filter((one) => one.endsWith('.js'))).size;
+    const atFirst = scripts();
+    await drop(page, 'My Types.parquet', readFileSync(sample('types.parquet')));
+    await rowsOf(page, 'The first rows')
+      .filter({ hasText: /9223372036854775807.*18446744073709551615/ })
+      .waitFor();
+    expect(scripts()).toBeGreaterThan(atFirst);
+    await checkLook('collection-import');
+    await press(page, 'Create and import');
+    await page.getByText('Imported 2 rows from My Types.parquet').waitFor();
+    expect(await textsOf(`select metadata ->> 'large' from my_types where embedding is not null`)).toEqual([
+      '18446744073709551615',
+    ]);
+
+    await drop(page, 'more.csv', Buffer.from('sku,a,b\nü,"[1,2,3]",[4. 5. 6.]\ny,"[1,2,3]",[4 5]\n'));
+    await page.getByText('a and b look like embeddings').waitFor();
+    await labelled(page, 'Vectors from').selectOption('b');
+    await labelled(page, 'Ids from').selectOption('sku');
+    await rowsOf(page, 'The first rows').getByText('ü').waitFor();
+    await press(page.getByRole('dialog'), 'Import');
+    await page.getByText('Imported 1 row from more.csv').waitFor();
+    await page.getByText('more.csv, row 2: embedding: has 2 dimensions').waitFor();
+    await checkLook('collection-imported');
+
+    await press(page, 'Import');
+    await page.getByLabel('Choose files').setInputFiles([sample('ids.npy'), sample('big-f2.npy')]);
+    await press(page.getByRole('dialog'), 'Import');
+    await page.getByText('Imported 2 rows from big-f2.npy').waitFor();
+    expect(await textsOf(`select id, embedding::text from my_types where id > 'a' order by id`)).toEqual([
+      'bé😀 [1.5,0,0.25]',
+      'ü [4,5,6]',
+    ]);
+
+    await client.vectors.upsert('my_types', [{ id: '0', embedding: null }]);
+    await drop(page, 'f4.npy', readFileSync(sample('f4.npy')));
+    await press(page.getByRole('dialog'), 'Import');
+    await labelled(page, 'Replace them').check();
+    await press(page.getByRole('dialog'), 'Import');
+    await page.getByText('Imported 2 rows from f4.npy').waitFor();
+  });
+
+  test('a table with a composite key and different rows is attached after a preview, and detached', async () => {
+    for (const node of [0, 1])
+      await gateway.sql(
+        node,
+        `create table parts (shop text, n int, sku text unique, v vector(2), doc jsonb, primary key (shop, n));
+         insert into parts values ('acme', 1, 'a', '[1,1]', '{"from": ${node}}'), ('acme', ${node + 2}, 'b${node}', null, '{}')`,
+      );
+    const { page, allowErrors, checkLook } = await visit('');
+    await press(page, 'Attach a table');
+    await labelled(page, 'Table').fill('parts');
+    allowErrors(/status of 4\d\d.*attach$/);
+    await press(page, 'Preview');
+    await page
+      .getByRole('status')
+      .getByText(/unique/)
+      .first()
+      .waitFor();
+    await page.getByText('Columns and exceptions').click();
+    await labelled(page, 'Allow unique constraints').check();
+    await press(page, 'Preview');
+    await page.getByText('1 key is on several nodes, 1 of them with different rows').waitFor();
+    expect(await page.getByRole('button', { name: 'Attach', exact: true }).isDisabled()).toBe(true);
+    await page.getByText('Columns and exceptions').click();
+    await labelled(page, 'Which rows stay').selectOption('all');
+    await checkLook('collection-attach');
+    await press(page, 'Attach');
+    await page
+      .getByRole('status')
+      .filter({ hasText: /Copying the rows to all nodes\s*Done/ })
+      .waitFor();
+    await press(page, '["acme","3"]');
+    await press(page, 'Edit');
+    await labelled(page, 'Metadata').fill('{"seen": true}');
+    await press(page, 'Save');
+    await press(page.getByRole('dialog', { name: '["acme","3"]', exact: true }), 'Close');
+    await eventually('both nodes have a record of the conflict', async () => {
+      const counts = await Promise.all(
+        [0, 1].map((node) => textsOf('select count(*) from pgquorum.conflict', node)),
+      );
+      return counts.flat().every((count) => count !== '0');
+    });
+    await page.getByRole('tab', { name: 'Details' }).click();
+    allowErrors(goneShards);
+    await press(page, 'Detach');
+    await labelled(page, 'Table for losers').fill('public.parts_losers');
+    await press(page, 'Detach table');
+    await page.getByText('Detached parts.').waitFor();
+    expect(await textsOf(`select count(*), count(doc -> 'seen') as seen from parts`)).toEqual(['3 1']);
+    expect(await textsOf('select count(*) from parts_losers')).toEqual(['1']);
+  });
+});
