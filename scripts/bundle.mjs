@@ -6,6 +6,7 @@
  * This runs after the compiler, which writes a new entry file that is not bundled. So the applications also work if
  * they were only compiled, and a bundle is never older than its sources.
  */
+import { readdirSync, rmSync } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { build } from 'esbuild';
@@ -77,15 +78,16 @@ await Promise.all(
   ),
 );
 
+const aliasesFrom = (folder) =>
+  Object.fromEntries(loadedLater.map(({ name, file }) => [name, relative(folder, join(root, 'dist', file))]));
+
 for (const app of ['gateway', 'replicator']) {
   const entry = join(root, 'dist/apps', app, 'src/process.js');
   await build({
     ...common,
     entryPoints: [entry],
     outfile: entry,
-    alias: Object.fromEntries(
-      loadedLater.map(({ name, file }) => [name, relative(dirname(entry), join(root, 'dist', file))]),
-    ),
+    alias: aliasesFrom(dirname(entry)),
     // Function names are not kept, because esbuild would set the name of each closure whenever it is created. That
     // takes 5 % of the processor time of a replicator. Class names in logs and in Nest stay the same, or get a number
     // appended.
@@ -94,3 +96,18 @@ for (const app of ['gateway', 'replicator']) {
     legalComments: 'eof',
   });
 }
+
+// The command line is split, so that a command loads only its own code. Its modules import each other without circles
+// and do not depend on the order in which they run. The parts stay in its folder, where they find watchdog.js.
+const cli = join(root, 'dist/apps/cli/src');
+for (const file of readdirSync(cli).filter((name) => name.startsWith('part-'))) rmSync(join(cli, file));
+await build({
+  ...common,
+  entryPoints: [join(root, 'apps/cli/src/main.ts')],
+  outdir: cli,
+  splitting: true,
+  chunkNames: 'part-[name]-[hash]',
+  alias: aliasesFrom(cli),
+  // The comments with the names of the files stay. A test reads from them what a command has loaded.
+  legalComments: 'eof',
+});

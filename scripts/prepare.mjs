@@ -6,7 +6,7 @@
 import { spawn } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
-import { dirname, join, relative } from 'node:path';
+import { basename, dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
 export const projectRoot = dirname(dirname(fileURLToPath(import.meta.url)));
@@ -141,7 +141,7 @@ function removeOrphans(kept) {
   const dist = join(projectRoot, 'dist');
   for (const file of filesBelow(dist)) {
     const source = relative(dist, file).replace(/\.(js|js\.map|d\.ts)$/, '');
-    if (/\.(js|map|d\.ts)$/.test(file) && !kept.has(source)) rmSync(file);
+    if (/\.(js|map|d\.ts)$/.test(file) && !kept.has(source) && !basename(file).startsWith('part-')) rmSync(file);
   }
 }
 

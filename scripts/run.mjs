@@ -3,12 +3,13 @@
  * The `pgquorum` command: `npx pgquorum <command>`. In a new checkout it builds first. After that it does not look
  * whether the build is older than the sources; `npm start` and the other npm scripts do.
  */
-import { spawn } from 'node:child_process';
 import { existsSync, readFileSync, realpathSync } from 'node:fs';
-import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
-import { buildIfStale, projectNode, projectRoot, requireInstalled } from './prepare.mjs';
+import { dirname, join } from 'node:path';
+import { fileURLToPath, pathToFileURL } from 'node:url';
 
+// prepare.mjs has these paths too, but it takes time to load, and every command waits for that.
+const projectRoot = dirname(dirname(fileURLToPath(import.meta.url)));
+const projectNode = join(projectRoot, 'node_modules/.bin/node');
 const program = join(projectRoot, 'dist/apps/cli/src/main.js');
 const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'];
 
@@ -17,11 +18,12 @@ const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'];
  * Ctrl-C twice and treats both as one. If this process is killed, the command sees its channel close, and ends too.
  * Resolves with the exit code.
  */
-export function runPgquorum(args, options = {}) {
+export async function runPgquorum(args, options = {}) {
+  const { spawn } = await import('node:child_process');
   return new Promise((resolve) => {
     // If the package was installed without dev dependencies, it does not have its own Node.
     const node = existsSync(projectNode) ? projectNode : process.execPath;
-    const child = spawn(node, ['--enable-source-maps', program, ...args], {
+    const child = spawn(node, [program, ...args], {
       stdio: ['inherit', 'inherit', 'inherit', 'ipc'],
       ...options,
     });
@@ -60,17 +62,27 @@ function endWithNpx() {
     if (process.ppid === parent && parentOfShell() === npx) return;
     clearInterval(timer);
     // npx passes SIGTERM on to the shell, which ends without passing it on.
-    process.kill(process.pid, npx !== undefined && process.ppid !== parent ? 'SIGTERM' : 'SIGKILL');
+    if (npx !== undefined && process.ppid !== parent) process.kill(process.pid, 'SIGTERM');
+    // A command that runs in this process learns it as if it were a child whose channel has closed.
+    else if (!process.emit('disconnect')) process.kill(process.pid, 'SIGKILL');
   }, 100).unref();
   // A signal to the whole group ends npx too. The command may take its time then.
-  for (const signal of signals) process.once(signal, () => clearInterval(timer));
+  for (const signal of signals)
+    process.prependOnceListener(signal, () => {
+      clearInterval(timer);
+      // This listener must not keep a signal from ending a command that runs in this process.
+      if (process.listenerCount(signal) === 0) process.kill(process.pid, signal);
+    });
 }
 
 if (process.argv[1] !== undefined && realpathSync(process.argv[1]) === fileURLToPath(import.meta.url)) {
   if (!existsSync(program)) {
+    const { buildIfStale, requireInstalled } = await import('./prepare.mjs');
     await requireInstalled();
     await buildIfStale();
   }
   endWithNpx();
-  process.exitCode = await runPgquorum(process.argv.slice(2));
+  // A second process takes as long to start as the command does. It is needed only to get a newer Node.
+  if (Number.parseInt(process.versions.node) >= 24 || !existsSync(projectNode)) await import(pathToFileURL(program).href);
+  else process.exitCode = await runPgquorum(process.argv.slice(2));
 }

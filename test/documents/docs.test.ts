@@ -10,6 +10,8 @@ import { settingsDocument } from '#core/platform/config/document.ts';
 import { causes, problemCodes } from '#core/health/problems/problem.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { errorsDocument } from '#core/platform/errors/document.ts';
+import { catalog } from '../../apps/cli/src/catalog.ts';
+import { commandsDocument } from '../../apps/cli/src/reference.ts';
 import { projectFiles } from '../tidy/tree.ts';
 import { allOperations } from '#api/catalog.ts';
 import { clientCalls, clientTypes } from '#api/generate/client.ts';
@@ -28,6 +30,7 @@ const protos = protoFiles(
 test.each<[string, () => string]>([
   ['docs/reference/errors.md', errorsDocument],
   ['docs/reference/settings.md', settingsDocument],
+  ['docs/reference/commands.md', () => commandsDocument(catalog)],
   ['docs/reference/operations.md', operationsDocument],
   ['libs/client/types.ts', clientTypes],
   ['libs/client/calls.ts', clientCalls],

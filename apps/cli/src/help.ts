@@ -21,6 +21,11 @@ export const aboutOption = ({ about, isRequired }: Option<unknown>): string =>
 export const shown = (commands: readonly Command[] = []): Command[] =>
   commands.filter(({ hidden }) => hidden !== true);
 
+export const helpHint = (path: readonly string[]): string =>
+  path.length === 0
+    ? 'pgquorum help lists all commands.'
+    : `pgquorum help ${path.join(' ')} shows the arguments.`;
+
 const width = 100;
 
 function terms(entries: readonly (readonly [term: string, about: string])[], termMax = 30): string[] {

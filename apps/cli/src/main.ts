@@ -1,13 +1,15 @@
 /** The `pgquorum` command. It parses the arguments, runs the command, reports a failure, and sets the exit code. */
 import { readFileSync } from 'node:fs';
+import module from 'node:module';
+import { homedir } from 'node:os';
 import { join } from 'node:path';
 import { debuglog } from 'node:util';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { isNodeNewEnough } from '#core/platform/node-version.ts';
-import { catalog } from './catalog.ts';
 import { CommandError, exitCodes, Finished } from './exit.ts';
 import { explained, failureOf, printFailure } from './failure.ts';
-import { helpHint, parse, type Call } from './program.ts';
+import { helpHint } from './help.ts';
+import type { Call } from './program.ts';
 import { colored } from './terminal.ts';
 import { durationText, jsonLine } from './text.ts';
 
@@ -16,9 +18,8 @@ import { durationText, jsonLine } from './text.ts';
  * this process. A command that serves first stops its servers.
  */
 function endWithParent(serves: boolean): void {
-  if (process.send === undefined) return;
   const end = (): void => void process.kill(process.pid, serves ? 'SIGTERM' : 'SIGKILL');
-  if (!process.connected) end();
+  if (process.send !== undefined && !process.connected) end();
   process.once('disconnect', end);
   process.channel?.unref();
 }
@@ -83,15 +84,29 @@ async function run({ command, path, given }: Call): Promise<number> {
   }
 }
 
+/**
+ * Code that is loaded after this call is compiled only at the first start. Node's own folder for that is in the
+ * temporary folder, where another user could put code.
+ */
+function keepCompiledCode(): void {
+  try {
+    module.enableCompileCache(join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'pgquorum/compiled'));
+  } catch {
+    // The user has no home folder, so each start compiles.
+  }
+}
+
 async function main(args: readonly string[]): Promise<number> {
   // The arguments after `--` belong to another program.
   const isJson = args.slice(0, args.includes('--') ? args.indexOf('--') : undefined).includes('--json');
   try {
+    keepCompiledCode();
+    const { catalog } = await import('./catalog.ts');
     if (args[0] === 'complete' && args[1] === '--') {
       process.stdout.write(await (await import('./completion.ts')).completions(catalog, args.slice(2)));
       return exitCodes.done;
     }
-    const wish = parse(catalog, args);
+    const wish = (await import('./program.ts')).parse(catalog, args);
     if (wish.kind !== 'call' || wish.command.serves !== true) endWithReader(isJson);
     if (wish.kind === 'call') return await run(wish);
     if (wish.kind === 'help') process.stdout.write(`${colored(process.stdout, wish.text)}\n`);

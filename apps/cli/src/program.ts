@@ -3,7 +3,7 @@ import { Command as Parser, CommanderError, Option as ParsedOption } from 'comma
 import type { FrameOptions } from './cli.ts';
 import { nameOf, type Command } from './command.ts';
 import { usageError } from './exit.ts';
-import { commandHelp, flagsOf, longOf, ownOptions, programHelp, shown, type Catalog } from './help.ts';
+import { commandHelp, flagsOf, helpHint, longOf, ownOptions, programHelp, shown, type Catalog } from './help.ts';
 import { globalOptions, yes, type Option } from './options.ts';
 import { closest } from './text.ts';
 
@@ -53,11 +53,6 @@ export function parse(catalog: Catalog, args: readonly string[]): Wish {
   }
   return wish;
 }
-
-export const helpHint = (path: readonly string[]): string =>
-  path.length === 0
-    ? 'pgquorum help lists all commands.'
-    : `pgquorum help ${path.join(' ')} shows the arguments.`;
 
 /** Every command accepts `--yes`, so that a script need not know which ones ask. */
 const optionsOf = (command: Command): (readonly [string, Option<unknown>])[] => [
