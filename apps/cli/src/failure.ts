@@ -20,6 +20,12 @@ const lateCodes = new Set(['connection_failed', 'deadline_exceeded', 'timeout', 
 export const exitCodeOf = (code: string): number =>
   lateCodes.has(code) ? exitCodes.notInTime : exitCodes.failed;
 
+/** The detail of such a code often has only the name of the object, because the answer has a title too. */
+export const sentenceOf = ({ code, detail }: Pick<Failure, 'code' | 'detail'>): string =>
+  code.endsWith('_not_found') && /^(dead letter|\w+) (".*"|\S+)$/.test(detail)
+    ? `${detail} does not exist`
+    : detail;
+
 export function failureOf(cause: unknown): Failure {
   if (cause instanceof CommandError)
     return {
@@ -30,8 +36,8 @@ export function failureOf(cause: unknown): Failure {
       more: cause.more,
     };
   if (cause instanceof ClientError) {
-    const { code, detail, hint, body } = cause;
-    return { code, detail, hint, exitCode: exitCodeOf(code), more: body };
+    const { code, hint, body } = cause;
+    return { code, detail: sentenceOf(cause), hint, exitCode: exitCodeOf(code), more: body };
   }
   if (isPgquorumError(cause)) {
     const { code, detail, extra } = cause;
@@ -47,6 +53,8 @@ export function failureOf(cause: unknown): Failure {
 export const isUnanswered = (cause: unknown): boolean =>
   cause instanceof ClientError &&
   (cause.code === 'connection_failed' || (cause.code === 'deadline_exceeded' && isUnanswered(cause.cause)));
+
+const namesShown = 8;
 
 /** Replaces the hints of the API by those that fit a command. `words` are its arguments. */
 export async function explained(cause: unknown, cli: Cli, words: readonly string[]): Promise<Failure> {
@@ -64,9 +72,12 @@ export async function explained(cause: unknown, cli: Cli, words: readonly string
   if (code === 'unexpected_answer')
     return { ...failure, hint: `${cli.url} does not answer like a gateway. Check --url or PGQUORUM_URL.` };
   if (cause.status === 401) return { ...failure, hint: 'Set PGQUORUM_API_KEY, or give --api-key @file.' };
+  if (code === 'invalid_request') return { ...failure, hint: '' };
   const [, kind] = /^(collection|node)_not_found$/.exec(code) ?? [];
   if (kind !== 'collection' && kind !== 'node') return failure;
   const names = await namesOf(kind, cli);
+  if (names.length > 0 && names.length <= namesShown)
+    return { ...failure, hint: `The ${kind}s are: ${names.join(', ')}` };
   const meant = words
     .filter((word) => failure.detail.split(/[^\w-]/).includes(word) && !names.includes(word))
     .flatMap((word) => closest(word, names) ?? [])[0];

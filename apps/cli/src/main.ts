@@ -59,7 +59,7 @@ async function run({ command, path, given }: Call): Promise<number> {
       .flat()
       .filter((one) => typeof one === 'string');
     const failure = await explained(cause, cli, words);
-    const isBare = failure.code === 'usage' && failure.hint === '';
+    const isBare = ['usage', 'invalid_request'].includes(failure.code) && failure.hint === '';
     printFailure(isBare ? { ...failure, hint: helpHint(path) } : failure, given.json);
     return failure.exitCode;
   };
@@ -90,7 +90,9 @@ async function run({ command, path, given }: Call): Promise<number> {
  */
 function keepCompiledCode(): void {
   try {
-    module.enableCompileCache(join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'pgquorum/compiled'));
+    module.enableCompileCache(
+      join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'pgquorum/compiled'),
+    );
   } catch {
     // The user has no home folder, so each start compiles.
   }

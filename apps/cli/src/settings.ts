@@ -12,6 +12,7 @@ import {
 import { parseDocument } from 'yaml';
 import { loadSettings, settingsTable, type Settings } from '#core/platform/config/settings.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { withoutPasswords } from './text.ts';
 
 export const settingsFile = 'pgquorum.yaml';
 
@@ -30,7 +31,7 @@ export function describeSettings() {
   }
   const all = Object.entries(settingsTable).map(([key, { env, fallback, unit, secret, about }]) => {
     const value = asText(settings[key as keyof Settings]) ?? null;
-    const shown = value !== null && secret === true ? '***' : value;
+    const shown = value && (secret === true ? '***' : withoutPasswords(value));
     return { name: env, value: shown, default: asText(fallback) ?? null, unit, about };
   });
   return { all, mistakes };

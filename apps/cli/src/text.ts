@@ -113,7 +113,7 @@ function cellText(cell: Cell): string {
   if (cell === null || cell === undefined) return '-';
   if (typeof cell === 'string') return cell;
   if (typeof cell === 'number')
-    return Number.isInteger(cell) ? countText(cell) : String(Number(cell.toPrecision(4)));
+    return Number.isInteger(cell) || cell >= 1000 ? countText(cell) : String(Number(cell.toPrecision(4)));
   if (typeof cell === 'boolean') return cell ? 'yes' : 'no';
   return Array.isArray(cell) ? cell.map(cellText).join(', ') || '-' : JSON.stringify(cell);
 }

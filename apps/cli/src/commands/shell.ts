@@ -1,6 +1,6 @@
 /** The commands that are about the program itself. */
 import { command } from '../command.ts';
-import { CommandError, usageError } from '../exit.ts';
+import { usageError } from '../exit.ts';
 import { flag } from '../options.ts';
 import { widthOfStream } from '../terminal.ts';
 import { bold, dim, folded } from '../text.ts';
@@ -27,9 +27,7 @@ export const settings = command({
         'none',
       );
     if (items.length === 0)
-      throw new CommandError('usage', `no setting contains ${word}`, {
-        hint: 'pgquorum settings lists all.',
-      });
+      throw usageError(`no setting contains ${word}`, 'pgquorum settings lists all.');
     const width = Math.min(100, widthOfStream(process.stdout)) - 2;
     const texts = items.map(({ name, value, unit, about, default: fallback }) => {
       const usual = value === fallback ? '' : dim(` (default: ${fallback ?? 'unset'})`);

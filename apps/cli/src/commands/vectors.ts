@@ -12,7 +12,7 @@ import type {
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
 import { CommandError, exitCodes, usageError } from '../exit.ts';
-import { exitCodeOf } from '../failure.ts';
+import { exitCodeOf, sentenceOf } from '../failure.ts';
 import { consistency, decimal, flag, integer, json, required, text, withDefault } from '../options.ts';
 import { dim, fieldsText, oneLine } from '../text.ts';
 
@@ -34,7 +34,8 @@ const writtenText = (verb: string, { id, version, acks }: WrittenItem): string =
 /** Warns of each item that has failed. Returns the others, and the exit code. */
 function sorted<Item extends object>(items: readonly (Item | FailedItem)[], cli: Cli): [Item[], number] {
   const failed = items.filter((item): item is FailedItem => 'error' in item);
-  for (const { id, error } of failed) cli.warn(oneLine(`${id}: ${error.detail}`));
+  for (const { id, error } of failed)
+    cli.warn(oneLine(error.code === 'vector_not_found' ? sentenceOf(error) : `${id}: ${error.detail}`));
   const good = items.filter((item): item is Item => !('error' in item));
   return [good, failed[0] === undefined ? exitCodes.done : exitCodeOf(failed[0].error.code)];
 }
@@ -105,8 +106,8 @@ export const get = command({
     const include = siblings ? 'siblings' : undefined;
     const items = await cli.client.vectors.getAll(collection, ids, { consistency: level, include });
     if (items.length === 1 && 'error' in items[0]!) {
-      const { code, detail } = items[0].error;
-      throw new CommandError(code, detail, { exitCode: exitCodeOf(code) });
+      const { error } = items[0];
+      throw new CommandError(error.code, sentenceOf(error), { exitCode: exitCodeOf(error.code) });
     }
     const [rows, exitCode] = sorted<StoredVector>(items, cli);
     cli.print({ items }, rows.map(rowText).join('\n\n'));
