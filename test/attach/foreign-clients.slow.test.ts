@@ -193,7 +193,7 @@ function guideSteps(heading: string, tool: string): Step[][] {
     const places = nodes!.split(' ').map((node) => Number(node.slice('$N'.length)) - 1);
     return places.map((place) => ['migrating', tool, url(place), ...words!.split(' ')]);
   };
-  return lines.split('# wait for POST /v1/verify').map((part) => part.trim().split('\n').flatMap(stepsOf));
+  return lines.split('pgquorum verify || exit').map((part) => part.trim().split('\n').flatMap(stepsOf));
 }
 
 /** Follows the instructions in the refusal of a table's key. */

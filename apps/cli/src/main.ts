@@ -34,15 +34,17 @@ function endOnSignalsAsFirstProcess(): void {
     process.on(name, () => process.listenerCount(name) === 1 && process.exit(128 + number));
 }
 
-/** A reader such as `head` may stop early, which is no failure. A full disk is one. */
-function endWithReader(isJson: boolean): void {
+/** Ends the process after an error that no command can catch. A reader such as `head` may stop early: that is none. */
+function endOnStrayErrors(isJson: boolean): void {
+  const fail = (cause: unknown): void => {
+    debuglog('pgquorum')('%O', cause);
+    printFailure(failureOf(cause), isJson);
+    process.exit(exitCodes.failed);
+  };
+  process.on('uncaughtException', fail);
   process.stdout.on('error', (cause: NodeJS.ErrnoException) => {
     if (cause.code === 'EPIPE') process.exit();
-    printFailure(
-      failureOf(new CommandError('output_failed', `the output cannot be written: ${cause.message}`)),
-      isJson,
-    );
-    process.exit(exitCodes.failed);
+    fail(new CommandError('output_failed', `the output cannot be written: ${cause.message}`));
   });
   process.stderr.on('error', () => undefined);
 }
@@ -109,7 +111,7 @@ async function main(args: readonly string[]): Promise<number> {
       return exitCodes.done;
     }
     const wish = (await import('./program.ts')).parse(catalog, args);
-    if (wish.kind !== 'call' || wish.command.serves !== true) endWithReader(isJson);
+    if (wish.kind !== 'call' || wish.command.serves !== true) endOnStrayErrors(isJson);
     if (wish.kind === 'call') return await run(wish);
     if (wish.kind === 'help') process.stdout.write(`${colored(process.stdout, wish.text)}\n`);
     else {

@@ -12,7 +12,7 @@ export const up = command({
     'databases instead.',
   serves: true,
   examples: ['pgquorum up', 'PGQUORUM_HTTP_PORT=9000 pgquorum up'],
-  run: async () => (await import('../supervisor/up.ts')).up(),
+  run: async (_, cli) => (await import('../supervisor/up.ts')).up(cli.options.json),
 });
 
 export const down = command({

@@ -24,7 +24,7 @@ import { readClusterFile, removeClusterFile, writeClusterFile } from './cluster-
 import { ProcessRecord } from './leftovers.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 
-export async function up(): Promise<number> {
+export async function up(isJson = false): Promise<number> {
   const settings = readSettings();
   const folder = openDataFolder(settings.dataDir, serverAccount(), print);
   const lock = tryLock(folder.lockFile);
@@ -38,7 +38,7 @@ export async function up(): Promise<number> {
     );
   }
   try {
-    return await runUntilStopped(withFarElections(settings), folder);
+    return await runUntilStopped(withFarElections(settings), folder, isJson);
   } finally {
     lock.release();
   }
@@ -84,7 +84,7 @@ async function openRegions(
   return regions;
 }
 
-async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<number> {
+async function runUntilStopped(settings: Settings, folder: DataFolder, isJson: boolean): Promise<number> {
   const stop = stopSignal();
   const record = new ProcessRecord(folder.childrenFile);
   removeClusterFile(folder.clusterFile);
@@ -128,7 +128,7 @@ async function runUntilStopped(settings: Settings, folder: DataFolder): Promise<
         print,
         onChange: (pids) => note({ children: pids }),
       });
-      await serve(applications, { settings, folder, nodes, topology, stop });
+      await serve(applications, { settings, folder, nodes, topology, stop, isJson });
     }
   } catch (cause) {
     if (!stop.signal.aborted) throw cause;
@@ -151,9 +151,10 @@ async function serve(
     nodes: readonly ClusterNode[];
     topology: Topology;
     stop: StopSignal;
+    isJson: boolean;
   },
 ): Promise<void> {
-  const { settings, folder, nodes, topology, stop } = options;
+  const { settings, folder, nodes, topology, stop, isJson } = options;
   await applications.start();
   const starting = new Nodes(nodes, { poolMax: 1, application: 'pgquorum up' });
   try {
@@ -177,7 +178,8 @@ async function serve(
   });
   try {
     updateClusterFile();
-    process.stdout.write(`pgquorum ready: dashboard ${http}/ HTTP ${http} gRPC ${grpc}\n`);
+    const ready = `pgquorum ready: dashboard ${http}/ HTTP ${http} gRPC ${grpc}`;
+    process.stdout.write(`${isJson ? JSON.stringify({ ready: true, http, grpc }) : ready}\n`);
     await stop.requested;
   } finally {
     await watched.close();

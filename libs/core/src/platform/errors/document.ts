@@ -2,12 +2,16 @@
 import { wrapped } from '../wrapped.ts';
 import { errorCodes } from './codes.ts';
 
+/** Markdown would take `<name>` for a tag, except in code. */
+const escaped = (text: string): string =>
+  text.replaceAll(/`[^`]*`|</g, (found) => (found === '<' ? '\\<' : found));
+
 export function errorsDocument(): string {
   const sections = Object.entries(errorCodes)
     .toSorted(([a], [b]) => (a < b ? -1 : 1))
     .map(([code, { http, grpc, retry, title, hint }]) => {
       const answer = `HTTP ${http}, gRPC ${grpc}.${retry ? ' Trying again can help.' : ''}`;
-      return `## \`${code}\`\n\n${wrapped(`**${title}.** ${hint.replaceAll('<', '\\<')}`)}\n\n${answer}\n`;
+      return `## \`${code}\`\n\n${wrapped(`**${title}.** ${escaped(hint)}`)}\n\n${answer}\n`;
     });
   return `# Errors
 
