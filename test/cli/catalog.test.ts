@@ -60,7 +60,9 @@ function callsIn(line: string): string[][] {
     const end = words.findIndex((word) => /^([|;&<>)]|#.*)$/.test(word));
     return words
       .slice(0, end < 0 ? undefined : end)
-      .map((word) => word.replaceAll(/'([^']*)'|"([^"]*)"/g, '$1$2').replace(/^(@.*|\$.*|<.*>|…)$/, '1'));
+      .map((word) =>
+        word.replaceAll(/'([^']*)'|"([^"]*)"/g, '$1$2').replace(/(?<=^|=)(@.*|\$.*|<.*>|…)$/, '1'),
+      );
   });
 }
 

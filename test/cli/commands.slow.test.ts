@@ -74,7 +74,7 @@ async function withoutReplicator(work: () => Promise<void>): Promise<void> {
   }
 }
 
-test('collections are created, changed, altered and shown, and a misspelled name is answered with those that exist', async () => {
+test('collections are created, changed, altered and shown, and a wrong name gets the right ones', async () => {
   await text('collections create docs --dimension 3 --shards 4 --conflicts vector-clock --index none');
   await text('collections change docs --metadata-index');
   await text('collections alter docs', 'alter table docs add column year int');
@@ -206,7 +206,7 @@ test('conflicts are listed, compared, restored and resolved, and events tell of 
   });
 });
 
-test('status names a dead letter and its command, through a gateway or without, and dead letters are replayed or discarded', async () => {
+test('status names dead letters, with or without a gateway, and they are replayed or discarded', async () => {
   await gateway.sql(1, `alter table docs add constraint small check (year < 3000)`);
   await gateway.sql(0, `insert into docs (id, year) values ('d1', 3001), ('d2', 3002)`);
   const letters = await eventually('both rows are refused', async () => {
@@ -253,7 +253,8 @@ test('a table with rows on two nodes is attached after a preview, and detached',
   for (const at of [0, 1])
     await gateway.sql(
       at,
-      `create table papers (id text primary key, v vector(3), n int); insert into papers values ('p', '[1,0,0]', ${at})`,
+      `create table papers (id text primary key, v vector(3), n int);
+       insert into papers values ('p', '[1,0,0]', ${at})`,
     );
   expect(await text('attach papers --dry-run')).toContain('Keys on several nodes: 1, of which 1 differ');
   expect(await run('attach public.papers')).toMatchObject({
@@ -342,7 +343,7 @@ test('the throttle, the mode of rebalancing and the leader are shown and changed
   expect(await text('resume --yes')).toBe('no voter was waiting\n');
 });
 
-test('a node and a witness are added without their password in the arguments, get shards and votes, and are removed', async () => {
+test('a node is added with its URL from standard input, gets shards and a vote, and is removed; a witness too', async () => {
   await text('collections create parts --dimension 3 --shards 4 --replication-factor 1 --index none');
   const [{ url }, witness] = [spare.nodes[0]!, spare.nodes[1]!];
   const added = await runCli('nodes add n3 @- --learner --zone z3'.split(' '), { env, input: url });

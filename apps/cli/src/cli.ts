@@ -169,8 +169,8 @@ export class Cli {
   }
 
   /**
-   * Like `follow`, but it always waits. Ctrl-C cancels the job, and a second one ends the command at once. `ofJob` makes
-   * the result for a key that may not see it.
+   * Like `follow`, but it always waits. Ctrl-C cancels the job, and a second one ends the command at once. `ofJob`
+   * makes the result for a key that may not see it.
    */
   async resultOf<Result>({ job: { id } }: StartedJob, ofJob?: (job: Job) => Result): Promise<Result> {
     const cancel = (): void =>

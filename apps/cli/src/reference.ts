@@ -17,7 +17,9 @@ function sections(command: Command, parents: readonly string[]): string[] {
   const isGroup = run === undefined || commands.some((one) => one.run === run);
   const own = isGroup ? [] : [optionList(ownOptions(command)), ['```sh', ...examples, '```'].join('\n')];
   const heading = `${parents.length === 0 ? '###' : '####'} \`${[...parents, use].join(' ')}\``;
-  return [heading, wrapped(prose(`${about}. ${details ?? ''}`.trim()), ''), ...own, ...inner].filter((part) => part !== '');
+  return [heading, wrapped(prose(`${about}. ${details ?? ''}`.trim()), ''), ...own, ...inner].filter(
+    (part) => part !== '',
+  );
 }
 
 export function commandsDocument(catalog: Catalog): string {
@@ -27,8 +29,8 @@ export function commandsDocument(catalog: Catalog): string {
   ]);
   return `# Commands
 
-This page is generated from \`apps/cli/src/commands\`. \`pgquorum help <command>\` prints the same. In a project that has
-the package, write \`npx pgquorum\`.
+This page is generated from \`apps/cli/src/commands\`. \`pgquorum help <command>\` prints the same. In a project
+that has the package, write \`npx pgquorum\`.
 
 Every command has these options:
 
@@ -47,10 +49,10 @@ ${optionList(Object.entries(globalOptions))}
   \`{"error": {"code", "detail", "hint"}}\` on standard error, with a [code](errors.md) or \`usage\`.
 - **Questions.** A command asks before it destroys more than the rows that you name. Without a terminal, and with
   \`--json\`, it never asks: it needs \`--yes\` then.
-- **Jobs.** A command waits for its [job](jobs.md) and shows the progress. Ctrl-C cancels the job. After \`--no-wait\` or
-  \`--timeout\` the job goes on, and \`pgquorum jobs wait <id>\` follows it.
-- **Secrets.** Other users of a machine can see arguments. For a key, the URL of a database, or any JSON, write \`@file\`
-  instead, or \`@-\` for standard input.
+- **Jobs.** A command waits for its [job](jobs.md) and shows the progress. Ctrl-C cancels the job. After
+  \`--no-wait\` or \`--timeout\` the job goes on, and \`pgquorum jobs wait <id>\` follows it.
+- **Secrets.** Other users of a machine can see arguments. For a key, the URL of a database, or any JSON, write
+  \`@file\` instead, or \`@-\` for standard input.
 
 ${parts.join('\n\n')}
 `;

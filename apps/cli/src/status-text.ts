@@ -109,6 +109,7 @@ export function statusText(status: Status, screen: Screen): string {
       ),
     );
   const hidden = rest.length === 0 ? '' : `, ${rest.flat().length} not shown`;
-  const last = `${counted(status.health.problems.length, 'problem')}${hidden}. To see all in full: pgquorum status --all`;
+  const all = counted(status.health.problems.length, 'problem');
+  const last = `${all}${hidden}. To see all in full: pgquorum status --all`;
   return [...lines, '', dim(shortened(last, screen.width))].join('\n');
 }

@@ -224,7 +224,7 @@ function explainRows(cause: PgquorumError, cli: Cli): never {
   const rows = cause.body['rows'] as NonNullable<AttachPreview['rows']>;
   if (!cli.options.json) cli.note(rowsText(rows, cli));
   throw new CommandError(cause.code, 'several nodes have rows, and nothing was changed', {
-    hint: "--merge all keeps the rows of all nodes, and losing rows as conflicts. --merge only:<node> keeps one node's.",
+    hint: '--merge all keeps all rows, and losers as conflicts. --merge only:<node> keeps the rows of one node.',
     more: { rows },
   });
 }

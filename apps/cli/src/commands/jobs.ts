@@ -31,7 +31,8 @@ const jobText = (job: Job): string =>
   fieldsText({
     job: `${job.id} on ${job.home}`,
     kind: job.kind,
-    state: `${stateText(job.state)}${job.cancelRequested === true && job.state === 'running' ? ', to be cancelled' : ''}`,
+    state: stateText(job.state),
+    'cancel requested': job.cancelRequested,
     progress: progressText(job.progress),
     started: job.createdAt,
     updated: job.updatedAt,

@@ -25,7 +25,7 @@ export const init = command({
   destroys: true,
   examples: [
     'pgquorum init',
-    'pgquorum init --node berlin=postgres://pgquorum:secret@db1/shop --node tokyo=@tokyo.url --zone tokyo=asia',
+    'pgquorum init --node berlin=@berlin.url --node tokyo=@tokyo.url --zone tokyo=asia',
   ],
   run: async ({ node, zone }, cli) => (await import('../setup/init.ts')).init({ node, zone }, cli),
 });

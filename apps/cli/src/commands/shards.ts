@@ -156,7 +156,7 @@ export const rebalance = command({
     const { moved = 0, bytes = 0, preferred = 0, skipped = 0 } = done ?? {};
     cli.print(
       done,
-      `moved ${counted(moved, 'shard')} (${bytesText(bytes)}); primaries changed: ${preferred}; steps skipped: ${skipped}`,
+      `moved ${counted(moved, 'shard')} (${bytesText(bytes)}); new primaries: ${preferred}; skipped: ${skipped}`,
     );
   },
 });

@@ -26,12 +26,11 @@ export const settings = command({
         { NAME: (one) => one.name, VALUE: (one) => one.value, ABOUT: (one) => one.about },
         'none',
       );
-    if (items.length === 0)
-      throw usageError(`no setting contains ${word}`, 'pgquorum settings lists all.');
+    if (items.length === 0) throw usageError(`no setting contains ${word}`, 'pgquorum settings lists all.');
     const width = Math.min(100, widthOfStream(process.stdout)) - 2;
     const texts = items.map(({ name, value, unit, about, default: fallback }) => {
       const usual = value === fallback ? '' : dim(` (default: ${fallback ?? 'unset'})`);
-      const first = `${bold(name)}: ${value ?? 'unset'}${unit === undefined || value === null ? '' : ` ${unit}`}${usual}`;
+      const first = `${bold(name)}: ${value === null ? 'unset' : `${value} ${unit ?? ''}`.trim()}${usual}`;
       return [first, ...folded(about, width)].join('\n  ');
     });
     cli.print({ items }, texts.join('\n\n'));

@@ -27,9 +27,12 @@ function embeddingText(vector: Embedding | null): string {
     : `[${vector.slice(0, 6).join(', ')}, … ${vector.length} values]`;
 }
 
-const writtenText = (verb: string, { id, version, acks }: WrittenItem): string =>
-  // A key without topology:read gets no names of nodes.
-  `${oneLine(id)} is ${verb}: version ${version.text}${(acks as unknown) === undefined ? '' : `, on ${acks.join(', ')}`}`;
+/** A key without topology:read gets no names of nodes. */
+const writtenText = (
+  verb: string,
+  { id, version, acks }: Pick<WrittenItem, 'id' | 'version'> & Partial<WrittenItem>,
+): string =>
+  `${oneLine(id)} is ${verb}: version ${version.text}${acks === undefined ? '' : `, on ${acks.join(', ')}`}`;
 
 /** Warns of each item that has failed. Returns the others, and the exit code. */
 function sorted<Item extends object>(items: readonly (Item | FailedItem)[], cli: Cli): [Item[], number] {

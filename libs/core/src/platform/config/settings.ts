@@ -1,7 +1,7 @@
 /**
  * Every setting of pgquorum, in one typed table: name, default, unit, range and a description. Values come from the
- * environment or from `pgquorum.yaml`; the environment wins. All mistakes are reported together. `pgquorum settings` and
- * docs/reference/settings.md are generated from this table.
+ * environment or from `pgquorum.yaml`; the environment wins. All mistakes are reported together. `pgquorum settings`
+ * and docs/reference/settings.md are generated from this table.
  *
  * To add a setting, add it to `settingsTable`, or to one of its parts, which are the sections of the document.
  * `UnsetKey` must have the keys of all settings without a default, and no others. Then run `npm run generate`, which
