@@ -22,13 +22,19 @@ function endedChildrenMs(): number {
 
 function runningMs(pid: string): number {
   return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => {
-    const read = (file: string): string[] => readFileSync(`/proc/${pid}/task/${thread}/${file}`, 'latin1').split(' ');
+    const read = (file: string): string[] =>
+      readFileSync(`/proc/${pid}/task/${thread}/${file}`, 'latin1').split(' ');
     const children = read('children').filter((one) => one !== '');
-    return sum + Number(read('schedstat')[0]) / 1e6 + children.reduce((more, one) => more + runningMs(one), 0);
+    return (
+      sum + Number(read('schedstat')[0]) / 1e6 + children.reduce((more, one) => more + runningMs(one), 0)
+    );
   }, 0);
 }
 
-async function measure(line: string, through: 'gateway' | 'databases'): Promise<[wallMs: number, cpuMs: number]> {
+async function measure(
+  line: string,
+  through: 'gateway' | 'databases',
+): Promise<[wallMs: number, cpuMs: number]> {
   await using server = createServer((socket) => socket.on('error', () => undefined).resume());
   await once(server.listen(0, '127.0.0.1'), 'listening');
   const address = `127.0.0.1:${(server.address() as AddressInfo).port}`;
@@ -41,7 +47,10 @@ async function measure(line: string, through: 'gateway' | 'databases'): Promise<
   const env = { PATH: process.env['PATH'], HOME: process.env['HOME'], ...settings };
   const child = spawn(script, line.split(' '), { cwd: tmpdir(), env, stdio: 'ignore', detached: true });
   const ended = once(child, 'close');
-  const hasConnected = await Promise.race([once(server, 'connection').then(() => true), ended.then(() => false)]);
+  const hasConnected = await Promise.race([
+    once(server, 'connection').then(() => true),
+    ended.then(() => false),
+  ]);
   const wallMs = performance.now() - startMs;
   if (!hasConnected && child.exitCode !== 0) throw new Error(`pgquorum ${line} has failed`);
   const cpuMs = !isLinux ? NaN : hasConnected ? runningMs(String(child.pid)) : endedChildrenMs() - beforeMs;
@@ -50,7 +59,11 @@ async function measure(line: string, through: 'gateway' | 'databases'): Promise<
   return [wallMs, cpuMs];
 }
 
-const median = (values: number[]): string => values.toSorted((a, b) => a - b)[values.length >> 1]!.toFixed(0).padStart(4);
+const median = (values: number[]): string =>
+  values
+    .toSorted((a, b) => a - b)
+    [values.length >> 1]!.toFixed(0)
+    .padStart(4);
 
 for (const [line, through] of [
   ['--version', 'gateway'],

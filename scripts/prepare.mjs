@@ -141,7 +141,8 @@ function removeOrphans(kept) {
   const dist = join(projectRoot, 'dist');
   for (const file of filesBelow(dist)) {
     const source = relative(dist, file).replace(/\.(js|js\.map|d\.ts)$/, '');
-    if (/\.(js|map|d\.ts)$/.test(file) && !kept.has(source) && !basename(file).startsWith('part-')) rmSync(file);
+    if (/\.(js|map|d\.ts)$/.test(file) && !kept.has(source) && !basename(file).startsWith('part-'))
+      rmSync(file);
   }
 }
 

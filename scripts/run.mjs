@@ -83,6 +83,7 @@ if (process.argv[1] !== undefined && realpathSync(process.argv[1]) === fileURLTo
   }
   endWithNpx();
   // A second process takes as long to start as the command does. It is needed only to get a newer Node.
-  if (Number.parseInt(process.versions.node) >= 24 || !existsSync(projectNode)) await import(pathToFileURL(program).href);
+  if (Number.parseInt(process.versions.node) >= 24 || !existsSync(projectNode))
+    await import(pathToFileURL(program).href);
   else process.exitCode = await runPgquorum(process.argv.slice(2));
 }

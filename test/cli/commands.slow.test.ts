@@ -232,10 +232,16 @@ test('status names dead letters, with or without a gateway, and they are replaye
 });
 
 test('verify fails while nodes differ, and names the repair', async () => {
+  const [{ enable }] = (await gateway.sql<{ enable: string }>(
+    1,
+    `select string_agg(format('alter table docs enable %s trigger %I',
+       case tgenabled when 'A' then 'always' else '' end, tgname), ';') as enable
+       from pg_trigger where tgrelid = 'docs'::regclass and tgenabled in ('A', 'O')`,
+  )) as [{ enable: string }];
   // A repair that runs by itself may fetch the discarded row. It cannot see this difference.
   await query(
     { url: fresh.nodes[1]!.superUrl },
-    `set session_replication_role = replica; update docs set year = 1 where id = 'a'`,
+    `alter table docs disable trigger user; update docs set year = 1 where id = 'a'; ${enable}`,
   );
   expect(await run('verify docs --deep')).toMatchObject({
     code: 1,
@@ -267,17 +273,6 @@ test('a table with rows on two nodes is attached after a preview, and detached',
   );
   await text('detach old --losers public.lost');
   expect(await gateway.sql(0, 'select count(*)::int from lost')).toEqual([{ count: 1 }]);
-});
-
-test('leases are listed, transferred and released through the gateway', async () => {
-  const options = { ttlMs: 60_000 };
-  const first = await client.leases.acquire('report', { holder: 'first', ...options });
-  const second = client.leases.acquire('report', { holder: 'second', ...options });
-  await eventually('one waits', async () => /report +first .* second/.test(await text('leases')));
-  await text('lease transfer report --to second --yes');
-  await refusesWithoutYes('lease release report');
-  expect(await text('lease release report --yes')).toMatch(/^second no longer holds/);
-  for (const lease of [first, await second]) if (lease.kind === 'granted') await lease[Symbol.asyncDispose]();
 });
 
 test('bench measures, shows the time left, and removes its collection also after Ctrl-C', async () => {
@@ -343,9 +338,9 @@ test('the throttle, the mode of rebalancing and the leader are shown and changed
   expect(await text('resume --yes')).toBe('no voter was waiting\n');
 });
 
-test('a node is added with its URL from standard input, gets shards and a vote, and is removed; a witness too', async () => {
+test('a node is added with its URL from standard input, and gets a vote and shards', async () => {
   await text('collections create parts --dimension 3 --shards 4 --replication-factor 1 --index none');
-  const [{ url }, witness] = [spare.nodes[0]!, spare.nodes[1]!];
+  const { url } = spare.nodes[0]!;
   const added = await runCli('nodes add n3 @- --learner --zone z3'.split(' '), { env, input: url });
   expect(added).toMatchObject({ code: 0, stdout: 'n3 has joined the cluster\n' });
   expect(await text('nodes promote n3')).toBe('n3 is a voter\n');
@@ -359,20 +354,35 @@ test('a node is added with its URL from standard input, gets shards and a vote, 
   );
   expect(await text('shards')).toMatch(/^COLLECTION +SHARDS +MOVING +n1 +n2 +n3\ndocs +4 +0 +4 +4 +4\n/);
   expect(await text('shards --hot')).toBe('no shard is hot\n');
-  await text('nodes add w --witness', witness.url);
-  expect(await text('nodes demote n3')).toBe('n3 is a learner\n');
-  await eventually('the list has both', async () =>
-    /^n3 +z3 +\w+ +learner [^]*^w .* (witness|leader) /m.test(await text('nodes')),
-  );
   expect(await text('jobs --json')).not.toContain(new URL(url).password);
-  await refusesWithoutYes('nodes remove n3');
-  await text('nodes remove w --yes');
-  await text('nodes remove n3 --yes');
-  await eventually('two are left', async () => (await client.cluster.nodes()).length === 2);
+});
+
+test('leases are listed, transferred and released through the gateway', async () => {
+  const options = { ttlMs: 60_000 };
+  const first = await client.leases.acquire('report', { holder: 'first', ...options });
+  const second = client.leases.acquire('report', { holder: 'second', ...options });
+  await eventually('one waits', async () => /report +first .* second/.test(await text('leases')));
+  await text('lease transfer report --to second --yes');
+  await refusesWithoutYes('lease release report');
+  expect(await text('lease release report --yes')).toMatch(/^second no longer holds/);
+  for (const lease of [first, await second]) if (lease.kind === 'granted') await lease[Symbol.asyncDispose]();
 });
 
 test('the writers of a leased collection are transferred', async () => {
   await text('collections create orders --dimension 3 --shards 2 --writes leased --index none');
   await text('writers orders transfer --to n2');
   expect(await text('writers orders')).toMatch(/^SHARD .*\n +0 +n2 .*\n +1 +n2 /);
+  await client.collections.drop('orders');
+});
+
+test('a witness is added, and it and a learner are removed', async () => {
+  await text('nodes add w --witness', spare.nodes[1]!.url);
+  expect(await text('nodes demote n3')).toBe('n3 is a learner\n');
+  await eventually('the list has both', async () =>
+    /^n3 +z3 +\w+ +learner [^]*^w .* (witness|leader) /m.test(await text('nodes')),
+  );
+  await refusesWithoutYes('nodes remove n3');
+  await text('nodes remove w --yes');
+  await text('nodes remove n3 --yes');
+  await eventually('two are left', async () => (await client.cluster.nodes()).length === 2);
 });

@@ -3,7 +3,16 @@ import { Command as Parser, CommanderError, Option as ParsedOption } from 'comma
 import type { FrameOptions } from './cli.ts';
 import { nameOf, type Command } from './command.ts';
 import { usageError } from './exit.ts';
-import { commandHelp, flagsOf, helpHint, longOf, ownOptions, programHelp, shown, type Catalog } from './help.ts';
+import {
+  commandHelp,
+  flagsOf,
+  helpHint,
+  longOf,
+  ownOptions,
+  programHelp,
+  shown,
+  type Catalog,
+} from './help.ts';
 import { globalOptions, yes, type Option } from './options.ts';
 import { closest } from './text.ts';
 
