@@ -38,15 +38,16 @@ const withoutCommand: Readonly<Record<string, string>> = {
 
 test('every operation is called by a command, or is listed with a reason', () => {
   const source = files
-    .filter(({ path }) => /^apps\/cli\/src\/.*(?<!\.test)\.ts$/.test(path))
+    .filter(({ path }) => /^(apps\/cli\/src|libs\/files)\/.*(?<!\.test)\.ts$/.test(path))
     .map(({ text }) => withoutComments(text).replaceAll(/\s+/g, ''))
     .join('\n');
   const uncalled = allOperations.filter(({ client }) => {
     // The client has no method for the files of the console.
     if (client === null) return false;
     const method = typeof client === 'string' ? client : Object.values(client)[0]!;
-    // `all` reads every page of `list`.
-    return ![method, method.replace(/\.list$/, '.all')].some((name) => source.includes(`client.${name}(`));
+    // `all` reads every page of `list`, and `exportLines` is `export` without parsing.
+    const names = [method, method.replace(/\.list$/, '.all'), `${method}Lines`];
+    return !names.some((name) => source.includes(`${name.includes('.') ? '' : 'client.'}${name}(`));
   });
   expect(uncalled.map(({ id }) => id).toSorted()).toEqual(Object.keys(withoutCommand).toSorted());
 });

@@ -81,7 +81,7 @@ test('collections are created, changed, altered and shown, and a wrong name gets
   expect(await gateway.sql(1, 'select year from docs')).toEqual([]);
   expect(await run('collections alter docs', 'alter table docs drop column year')).toMatchObject({ code: 2 });
   expect(await text('collections')).toMatch(
-    /^NAME .*\ndocs +vector\(3\) +cosine +none +4 +all +vector-clock +any\n$/,
+    /^NAME .*\ndocs +0 .*B +vector\(3\) +cosine +none +4 +all +vector-clock +any\n$/,
   );
   expect(await text('collections show docs')).toMatch(/^metadata index +yes$/m);
   expect(await run('get dcos a')).toEqual({

@@ -70,12 +70,15 @@ function partsText({ type, strategy: kind, ...more }: Readonly<Record<string, un
 const list = command({
   use: 'list',
   about: 'List the collections',
+  details: 'The rows of large collections are estimated.',
   examples: ['pgquorum collections'],
   run: async (_, cli) =>
     cli.list(
-      { items: await cli.client.collections.list() },
+      { items: await cli.client.collections.sizes() },
       {
         NAME: (one) => one.name,
+        ROWS: (one) => one.size?.rows,
+        SIZE: (one) => one.size && bytesText(one.size.bytes),
         VECTORS: vectorsText,
         METRIC: (one) => one.definition.metric,
         INDEX: (one) => one.definition.index.type,
