@@ -344,4 +344,16 @@ describeInBrowser('the collections', (open) => {
     expect(await textsOf(`select count(*), count(doc -> 'seen') as seen from parts`)).toEqual(['3 1']);
     expect(await textsOf('select count(*) from parts_losers')).toEqual(['1']);
   });
+
+  test('the rows of an attached table without metadata are listed and searched', async () => {
+    await gateway.sql(
+      0,
+      `create table bare (n int primary key, v vector(2)); insert into bare values (7, '[1,2]')`,
+    );
+    await client.jobs.wait(await client.collections.attach('bare', { table: 'public.bare' }));
+    const { page } = await visit('/bare');
+    await page.getByText('1 row', { exact: true }).waitFor();
+    await page.getByRole('link', { name: 'Find rows like 7' }).click();
+    await page.getByRole('region', { name: '1 match' }).waitFor();
+  });
 });

@@ -14,11 +14,11 @@ import { readObject } from './values.ts';
 
 interface Chosen {
   readonly collection: string;
-  readonly filter: Values;
+  readonly filter: Values | undefined;
   readonly count: number;
 }
 
-const isAll = ({ filter }: Chosen): boolean => Object.keys(filter).length === 0;
+const isAll = ({ filter }: Chosen): boolean => filter === undefined;
 const requestOf = (chosen: Chosen) => (isAll(chosen) ? { all: true } : { filter: chosen.filter });
 
 const Which = ({ chosen }: { readonly chosen: Chosen }) =>

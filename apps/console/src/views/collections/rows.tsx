@@ -15,7 +15,7 @@ import { ExportDialog, PatchDialog, confirmDelete } from './bulk.tsx';
 import { useDraft } from './form.ts';
 import { AddDialog } from './row.tsx';
 import { likeHref } from './search.tsx';
-import { fieldNames, fieldOf, hasMetadata, readObject, valueText } from './values.ts';
+import { fieldNames, fieldOf, hasMetadata, readFilter, valueText } from './values.ts';
 
 const fieldsMax = 5;
 
@@ -27,7 +27,7 @@ export function Rows({ collection }: { readonly collection: Collection }) {
   const close = () => setDialog(undefined);
   const counted = useLoad(
     async (options) => {
-      const filter = readObject('The filter', text);
+      const filter = readFilter(text);
       return { collection: name, filter, ...(await client.vectors.count(name, { filter }, options)) };
     },
     [text],
@@ -97,7 +97,7 @@ async function fullPage(
   wanted: { limit: number; cursor?: string },
   options: CallOptions,
 ) {
-  const request = { filter: readObject('The filter', text), include: ['metadata', 'embedding'] as const };
+  const request = { filter: readFilter(text), include: ['metadata', 'embedding'] as const };
   let page: VectorPage = { items: [], nextCursor: wanted.cursor };
   do {
     const limit = wanted.limit - page.items.length;

@@ -12,7 +12,7 @@ import { href, setQuery, useRoute } from '../../state/route.ts';
 import { client } from '../../state/session.ts';
 import { Picture } from './picture.tsx';
 import { useDraft } from './form.ts';
-import { captionOf, exampleVector, readEmbedding, readObject } from './values.ts';
+import { captionOf, exampleVector, readEmbedding, readFilter } from './values.ts';
 
 interface Query {
   readonly by: string;
@@ -34,7 +34,7 @@ async function run({ name, definition }: Collection, { by, q, k, filter }: Query
       ...origin,
       text: by === 'text' ? q : undefined,
       k: Number(k),
-      filter: readObject('The filter', filter),
+      filter: readFilter(filter),
       include: ['metadata', 'embedding'],
       allowPartial: true,
     },

@@ -70,6 +70,12 @@ export function readObject(label: string, text: string): Values {
   return value;
 }
 
+/** An empty filter is left out, because a table without metadata refuses even that. */
+export function readFilter(text: string): Values | undefined {
+  const filter = readObject('The filter', text);
+  return Object.keys(filter).length === 0 ? undefined : filter;
+}
+
 export function readEmbedding(text: string, definition: CollectionDefinition) {
   try {
     const embedding = embeddingOf(text);
