@@ -12,7 +12,7 @@ import { build } from 'esbuild';
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const folder = join(root, 'dist/console');
 
-/** This file of hyparquet-compressors is not used, but it would compile WebAssembly, which the page's policy forbids. */
+/** An unused file of hyparquet-compressors would compile WebAssembly, which the page's policy forbids. */
 const withoutWasm = {
   name: 'without-wasm',
   setup: ({ onResolve }) =>

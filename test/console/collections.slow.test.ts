@@ -299,7 +299,8 @@ describeInBrowser('the collections', (open) => {
       await gateway.sql(
         node,
         `create table parts (shop text, n int, sku text unique, v vector(2), doc jsonb, primary key (shop, n));
-         insert into parts values ('acme', 1, 'a', '[1,1]', '{"from": ${node}}'), ('acme', ${node + 2}, 'b${node}', null, '{}')`,
+         insert into parts values ('acme', 1, 'a', '[1,1]', '{"from": ${node}}'),
+           ('acme', ${node + 2}, 'b${node}', null, '{}')`,
       );
     const { page, allowErrors, checkLook } = await visit('');
     await press(page, 'Attach a table');

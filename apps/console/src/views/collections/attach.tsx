@@ -171,7 +171,8 @@ const Plan = ({
       Nothing has been changed yet.{' '}
       {created.length > 0 && `The table will be created on ${created.join(', ')}. `}
       {rows &&
-        `${plural(rows.shared, 'key is', 'keys are')} on several nodes, ${countText(rows.differing)} of them with different rows. `}
+        `${plural(rows.shared, 'key is', 'keys are')} on several nodes, ` +
+          `${countText(rows.differing)} of them with different rows. `}
       {rows?.samples.length
         ? `For example: ${rows.samples
             .slice(0, 5)
@@ -202,7 +203,7 @@ function Merge({
       '': 'First check that the rows of one key belong together at all.',
       all: 'Where the rows of a key differ, one wins. The others are kept as conflicts.',
     }[merge] ??
-    `The tables of the other nodes are emptied and filled again. At least ${plural(lost, 'row')} will be lost for good.`;
+    `The tables of the other nodes are emptied and filled again. That deletes ${plural(lost, 'row')} or more.`;
   const options = [
     { value: '', label: 'Choose' },
     { value: 'all', label: 'Keep the rows of all nodes' },

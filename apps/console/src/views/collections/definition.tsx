@@ -79,6 +79,19 @@ export const writesLabels = { any: 'On every node', leased: 'One writer per shar
 const optionsOf = <Value extends string>(labels: Readonly<Record<Value, string>>) =>
   (Object.keys(labels) as Value[]).map((value) => ({ value, label: labels[value] }));
 
+const IndexFields = ({ values, field }: Form<Settings>) => (
+  <div class="columns thirds">
+    <Select label="Vector index" options={indexTypes} {...field('index')} />
+    {values.index === 'hnsw' && <Field label="m" type="number" placeholder="16" {...field('m')} />}
+    {values.index === 'hnsw' && (
+      <Field label="ef_construction" type="number" placeholder="64" {...field('efConstruction')} />
+    )}
+    {values.index === 'ivfflat' && (
+      <Field label="Lists" type="number" placeholder="by the rows" {...field('lists')} />
+    )}
+  </div>
+);
+
 function SettingsFields({
   form: { values, field },
   before,
@@ -95,18 +108,7 @@ function SettingsFields({
   const indexed = field('metadataIndex');
   return (
     <>
-      {!before?.attached && (
-        <div class="columns thirds">
-          <Select label="Vector index" options={indexTypes} {...field('index')} />
-          {values.index === 'hnsw' && <Field label="m" type="number" placeholder="16" {...field('m')} />}
-          {values.index === 'hnsw' && (
-            <Field label="ef_construction" type="number" placeholder="64" {...field('efConstruction')} />
-          )}
-          {values.index === 'ivfflat' && (
-            <Field label="Lists" type="number" placeholder="by the rows" {...field('lists')} />
-          )}
-        </div>
-      )}
+      {!before?.attached && <IndexFields values={values} field={field} />}
       <div class="columns thirds">
         <Select<string> label="Text search" options={texts} {...field('textIn')} />
         {values.textIn !== '' && (
@@ -154,16 +156,18 @@ function SettingsFields({
 const metricsOf = (type: VectorType): readonly Metric[] =>
   type === 'bit' ? ['hamming', 'jaccard'] : ['cosine', 'l2', 'inner-product', 'l1'];
 
+const blank = {
+  name: '',
+  dimension: '',
+  vectorType: 'vector' as VectorType,
+  metric: 'cosine' as Metric,
+  shards: '',
+  replicas: '',
+};
+
 export function CreateDialog({ onClose }: { readonly onClose: () => void }) {
   const settings = useForm(settingsOf());
-  const { values, field } = useForm({
-    name: '',
-    dimension: '',
-    vectorType: 'vector' as VectorType,
-    metric: 'cosine' as Metric,
-    shards: '',
-    replicas: '',
-  });
+  const { values, field } = useForm(blank);
   const { name, vectorType } = values;
   const metrics = metricsOf(vectorType);
   const metric = metrics.includes(values.metric) ? values.metric : metrics[0]!;

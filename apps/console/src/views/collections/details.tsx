@@ -16,23 +16,23 @@ import { DetachDialog } from './attach.tsx';
 import { ChangeDialog, strategyLabels, writesLabels } from './definition.tsx';
 import { indexesOf, typeText } from './values.ts';
 
+const drop = (name: string): void =>
+  confirm({
+    title: `Drop ${name}?`,
+    text: 'This removes the table with all its rows and conflicts from every node. Only a backup can bring it back.',
+    action: 'Drop collection',
+    typed: name,
+    run: async () => {
+      await client.collections.drop(name);
+      toast(`Dropped ${name}.`);
+      navigate(['collections']);
+    },
+  });
+
 export function Details({ collection }: { readonly collection: Collection }) {
   const { name, definition } = collection;
   const [dialog, setDialog] = useState<'change' | 'detach'>();
   const close = () => setDialog(undefined);
-  const indexes = indexesOf(definition);
-  const drop = (): void =>
-    confirm({
-      title: `Drop ${name}?`,
-      text: 'This removes the table with all its rows and conflicts from every node. Only a backup can bring it back.',
-      action: 'Drop collection',
-      typed: name,
-      run: async () => {
-        await client.collections.drop(name);
-        toast(`Dropped ${name}.`);
-        navigate(['collections']);
-      },
-    });
   return (
     <>
       <div class="columns">
@@ -48,18 +48,7 @@ export function Details({ collection }: { readonly collection: Collection }) {
         >
           <Definition collection={collection} />
         </Card>
-        <Card title="Indexes">
-          {indexes.length > 0 && (
-            <Facts of={Object.fromEntries(indexes.map((one) => [one.name, one.about]))} />
-          )}
-          {definition.attached ? (
-            <p class="muted">The indexes of an attached table are yours. Manage them with SQL.</p>
-          ) : (
-            definition.index.type === 'none' && (
-              <p class="muted">There is no vector index, so searches compare all rows.</p>
-            )
-          )}
-        </Card>
+        <Indexes collection={collection} />
       </div>
       {may('listShards', name) && <Shards name={name} />}
       {definition.attached && may('detachTable', name) && (
@@ -80,7 +69,7 @@ export function Details({ collection }: { readonly collection: Collection }) {
           title="Drop the collection"
           description="Its rows are deleted on every node."
           actions={
-            <Button kind="danger" icon={Trash2} onClick={drop}>
+            <Button kind="danger" icon={Trash2} onClick={() => drop(name)}>
               Drop
             </Button>
           }
@@ -89,6 +78,22 @@ export function Details({ collection }: { readonly collection: Collection }) {
       {dialog === 'change' && <ChangeDialog collection={collection} onClose={close} />}
       {dialog === 'detach' && <DetachDialog name={name} onClose={close} />}
     </>
+  );
+}
+
+function Indexes({ collection: { definition } }: { readonly collection: Collection }) {
+  const indexes = indexesOf(definition);
+  return (
+    <Card title="Indexes">
+      {indexes.length > 0 && <Facts of={Object.fromEntries(indexes.map((one) => [one.name, one.about]))} />}
+      {definition.attached ? (
+        <p class="muted">The indexes of an attached table are yours. Manage them with SQL.</p>
+      ) : (
+        definition.index.type === 'none' && (
+          <p class="muted">There is no vector index, so searches compare all rows.</p>
+        )
+      )}
+    </Card>
   );
 }
 
@@ -123,6 +128,17 @@ function Definition({ collection: { definition, createdAt } }: { readonly collec
 /** More cells than this would be too narrow to see. */
 const cellsMax = 128;
 
+const roleOf = ({ primary, replicas, next }: Shard, node: string): string =>
+  primary === node
+    ? 'primary'
+    : replicas.includes(node)
+      ? 'replica'
+      : next?.includes(node)
+        ? 'arriving'
+        : 'absent';
+
+const idsText = (shards: readonly Shard[]): string => shards.map(({ id }) => id).join(', ');
+
 function Shards({ name }: { readonly name: string }) {
   const loaded = useLoad((options) => client.cluster.shards(name, options), [], { everyMs: 15_000 });
   const shards = loaded.data ?? [];
@@ -132,27 +148,13 @@ function Shards({ name }: { readonly name: string }) {
     held(node).some((one) => one[field] === null)
       ? null
       : held(node).reduce((all, one) => all + one[field]!, 0);
-  const roleOf = ({ primary, replicas, next }: Shard, node: string): string =>
-    primary === node
-      ? 'primary'
-      : replicas.includes(node)
-        ? 'replica'
-        : next?.includes(node)
-          ? 'arriving'
-          : 'absent';
   const columns: (Column<string> | false)[] = [
     { title: 'Node', cell: (node) => <strong>{node}</strong> },
     shards.length <= cellsMax && {
       title: 'Placement',
       wide: true,
       cell: (node) => (
-        <div
-          class="shard-cells"
-          role="img"
-          aria-label={`Shards ${held(node)
-            .map(({ id }) => id)
-            .join(', ')}`}
-        >
+        <div class="shard-cells" role="img" aria-label={`Shards ${idsText(held(node))}`}>
           {shards.map((one) => (
             <span
               key={one.id}

@@ -89,6 +89,33 @@ async function open(file: File, side: File | undefined, choice: Choice): Promise
   return openSource(fileOfBlob(file.name, file), { ...choice, side: side && fileOfBlob(side.name, side) });
 }
 
+function start(collection: Collection, files: readonly File[], choice: Choice): void {
+  const { main, side } = arranged(files);
+  const label = main.length === 1 ? main[0]!.name : plural(main.length, 'file');
+  void runImport(collection.name, label, async function* (signal) {
+    let before: FileProgress | undefined;
+    for (const file of main) {
+      const source = await open(file, side, choice);
+      for await (before of importSource(client, collection, source, { before, signal })) yield before;
+    }
+  });
+}
+
+function filesText(files: readonly File[]): string {
+  const names = files.map(({ name }) => name).join(', ');
+  return `${names.slice(0, 200)} · ${bytesText(files.reduce((sum, { size }) => sum + size, 0))}`;
+}
+
+const Replacing = (props: { checked: boolean; onChange: (checked: boolean) => void }) => (
+  <Notice
+    tone="warn"
+    role="alert"
+    title="The ids are row numbers, and the collection has rows with these ids"
+  >
+    <Checkbox label="Replace them" hint="Or give the ids a prefix." {...props} />
+  </Notice>
+);
+
 function Preview({ files, into, known, onClose }: ImportProps) {
   const { main, side } = useMemo(() => arranged(files), []);
   const [name, setName] = useState(into ?? nameFor(main[0]!.name.split('.')[0]!));
@@ -109,31 +136,15 @@ function Preview({ files, into, known, onClose }: ImportProps) {
       setMayReplace(false);
       return false;
     }
-    void runImport(
-      name,
-      main.length === 1 ? main[0]!.name : plural(main.length, 'file'),
-      async function* (signal) {
-        let before: FileProgress | undefined;
-        for (const file of main)
-          for await (before of importSource(client, collection, await open(file, side, choice), {
-            before,
-            signal,
-          }))
-            yield before;
-      },
-    );
+    start(collection, files, choice);
     if (into === undefined) navigate(['collections', name]);
     return true;
   };
-  const about = `${files
-    .map((file) => file.name)
-    .join(', ')
-    .slice(0, 200)} · ${bytesText(files.reduce((sum, { size }) => sum + size, 0))}`;
   return (
     <Dialog
       wide
       title={into === undefined ? 'Import' : `Import into ${into}`}
-      description={about}
+      description={filesText(files)}
       submit={{ label: existing ? 'Import' : 'Create and import', run, disabled: source === undefined }}
       onClose={onClose}
     >
@@ -149,20 +160,7 @@ function Preview({ files, into, known, onClose }: ImportProps) {
         <Skeleton lines={6} />
       )}
       {existing && <p class="muted">Rows of {name} that have the same id are replaced.</p>}
-      {mayReplace !== undefined && (
-        <Notice
-          tone="warn"
-          role="alert"
-          title="The ids are row numbers, and the collection has rows with these ids"
-        >
-          <Checkbox
-            label="Replace them"
-            hint="Or give the ids a prefix."
-            checked={mayReplace}
-            onChange={setMayReplace}
-          />
-        </Notice>
-      )}
+      {mayReplace !== undefined && <Replacing checked={mayReplace} onChange={setMayReplace} />}
     </Dialog>
   );
 }

@@ -22,7 +22,6 @@ const fieldsMax = 5;
 export function Rows({ collection }: { readonly collection: Collection }) {
   const { name, definition } = collection;
   const { filter: text = '' } = useRoute().query;
-  const [draft, setDraft] = useDraft(text);
   const [dialog, setDialog] = useState<'add' | 'patch' | 'export'>();
   const close = () => setDialog(undefined);
   const counted = useLoad(
@@ -35,29 +34,10 @@ export function Rows({ collection }: { readonly collection: Collection }) {
   // Deleting and patching say how many rows they change, so they need the current count.
   const chosen = counted.error === undefined ? counted.data : undefined;
   const isNone = !chosen?.count;
-  const apply = (event: Event): void => {
-    event.preventDefault();
-    if (draft === text) reloadAll();
-    else setQuery({ filter: draft });
-  };
   return (
     <Card flush>
       <div class="bar">
-        {hasMetadata(definition) && (
-          <form class="row filter-bar" onSubmit={apply}>
-            <Field
-              label="Filter"
-              hideLabel
-              mono
-              placeholder={'{"year": {"$gte": 2020}}'}
-              value={draft}
-              onChange={setDraft}
-            />
-            <Button type="submit" icon={ListFilter}>
-              Apply
-            </Button>
-          </form>
-        )}
+        {hasMetadata(definition) && <FilterForm text={text} />}
         <span class="muted grow nowrap row-count" role="status">
           {chosen && plural(chosen.count, 'row')}
         </span>
@@ -87,6 +67,30 @@ export function Rows({ collection }: { readonly collection: Collection }) {
       {dialog === 'patch' && counted.data && <PatchDialog chosen={counted.data} onClose={close} />}
       {dialog === 'export' && counted.data && <ExportDialog chosen={counted.data} onClose={close} />}
     </Card>
+  );
+}
+
+function FilterForm({ text }: { readonly text: string }) {
+  const [draft, setDraft] = useDraft(text);
+  const apply = (event: Event): void => {
+    event.preventDefault();
+    if (draft === text) reloadAll();
+    else setQuery({ filter: draft });
+  };
+  return (
+    <form class="row filter-bar" onSubmit={apply}>
+      <Field
+        label="Filter"
+        hideLabel
+        mono
+        placeholder={'{"year": {"$gte": 2020}}'}
+        value={draft}
+        onChange={setDraft}
+      />
+      <Button type="submit" icon={ListFilter}>
+        Apply
+      </Button>
+    </form>
   );
 }
 

@@ -145,20 +145,14 @@ function SearchForm({
   );
 }
 
-function Found({
-  collection,
-  answer,
-  isText,
-}: {
-  collection: Collection;
-  answer: Awaited<ReturnType<typeof run>>;
-  isText: boolean;
-}) {
-  // A key without topology:read gets no names of nodes.
-  const { matches, origin, partial, shardsSearched, shardsTotal, nodes = [], ms } = answer;
-  const [active, setActive] = useState<string>();
-  const open = (row: string): void => setQuery({ row });
-  const columns: Column<Match>[] = [
+const open = (row: string): void => setQuery({ row });
+
+function columnsOf(
+  collection: Collection,
+  matches: readonly Match[],
+  { isText, setActive }: { isText: boolean; setActive: (id: string | undefined) => void },
+): Column<Match>[] {
+  return [
     { title: '#', kind: 'number', cell: (match) => <span class="muted">{matches.indexOf(match) + 1}</span> },
     {
       title: 'Row',
@@ -190,6 +184,21 @@ function Found({
       ),
     },
   ];
+}
+
+function Found({
+  collection,
+  answer,
+  isText,
+}: {
+  collection: Collection;
+  answer: Awaited<ReturnType<typeof run>>;
+  isText: boolean;
+}) {
+  // A key without topology:read gets no names of nodes.
+  const { matches, origin, partial, shardsSearched, shardsTotal, nodes = [], ms } = answer;
+  const [active, setActive] = useState<string>();
+  const columns = columnsOf(collection, matches, { isText, setActive });
   return (
     <>
       {partial && (

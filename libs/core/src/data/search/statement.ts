@@ -199,11 +199,8 @@ function searchSql(
   const { table, definition } = collection;
   const values: unknown[] = [];
   const bind = (value: unknown): string => `$${values.push(value)}`;
-  const target = () =>
-    castSql(`${bind(near)}::${typeSql[sentAs[definition.vectorType]]}`, definition.vectorType);
   const column = `t.${quoteName(embeddingColumn(table)!)}`;
-  const { operator } = metricOperators[definition.metric];
-  const distance = near === null ? '0::float8' : `${column} operator(public.${operator}) ${target()}`;
+  const distance = near === null ? '0::float8' : distanceSql(definition, column, bind(near));
   const hasEmbedding = `${column} is not null`;
   const conditions = conditionsOf(collection, request, { shards, way, bind });
   const metadata = metadataColumn(table);
@@ -251,6 +248,11 @@ function searchSql(
       from (${nearest}) n${joined} order by ${order} ${limit(request.k)}`,
     values,
   };
+}
+
+function distanceSql({ vectorType, metric }: Collection['definition'], column: string, sent: string): string {
+  const target = castSql(`${sent}::${typeSql[sentAs[vectorType]]}`, vectorType);
+  return `${column} operator(public.${metricOperators[metric].operator}) ${target}`;
 }
 
 /** The columns of the answer. `n` is the alias of the nearest rows, `v` that of their versions. */
