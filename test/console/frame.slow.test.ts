@@ -5,6 +5,7 @@
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { SignJWT } from 'jose';
 import type { Locator, Page } from 'playwright-core';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
@@ -20,11 +21,16 @@ const grants = {
   admin: '*',
   reader: 'vectors:read@docs',
   decider: 'conflicts:write@do*',
-  watcher: 'cluster:read+vectors:read',
 };
 const keyOf = (name: keyof typeof grants): string => `the-secret-of-${name}-is-long-enough`;
 const keysOf = (names: readonly (keyof typeof grants)[]): string =>
   names.map((name) => `${name}=sha256:${digestOf(keyOf(name)).toString('hex')}:${grants[name]}`).join();
+const jwtSecret = 'a-secret-for-tokens-that-is-long-enough-for-hs256';
+const tokenOf = (pgquorum: string): Promise<string> =>
+  new SignJWT({ sub: 'ada', pgquorum })
+    .setProtectedHeader({ alg: 'HS256' })
+    .setExpirationTime('1h')
+    .sign(Buffer.from(jwtSecret));
 const html = '<img src=x onerror="document.title=1"><b>bold</b>';
 
 let cluster: TestCluster;
@@ -74,7 +80,7 @@ describeInBrowser('the console', (open) => {
         createLogger({ app: 'test', level: 'silent' }),
       ),
       start({ PGQUORUM_BACKUP_TARGET: testRunFolder('no-backups') }),
-      start({ PGQUORUM_API_KEYS: keysOf(['admin', 'reader', 'decider', 'watcher']) }),
+      start({ PGQUORUM_API_KEYS: keysOf(['admin', 'reader', 'decider']), PGQUORUM_JWT_SECRET: jwtSecret }),
     ]);
     await everywhere(`select count(*)::int from pgquorum.conflict where state = 'open'`, [{ count: 33 }]);
   });
@@ -116,6 +122,27 @@ describeInBrowser('the console', (open) => {
       await button(page, 'Menu').click();
       await views(page).filter({ hasText: 'Conflicts' }).click();
       await page.getByRole('navigation').waitFor({ state: 'hidden' });
+    });
+
+    test('a hidden tab does not poll, and continues when it is shown', async () => {
+      const { page, requests } = await open(`${urlOf(gateway)}/#/nowhere`);
+      await page.clock.install();
+      await page.reload();
+      await page.getByText(/of 2 nodes/).waitFor();
+      await page.evaluate(
+        `Object.defineProperty(document, 'hidden', { value: true, configurable: true }).title`,
+      );
+      const polls = () => requests.filter((one) => one === 'GET /v1/cluster/health').length;
+      const before = polls();
+      for (let round = 0; round < 6; round++) {
+        await page.clock.fastForward(5000);
+        await page.evaluate(`fetch('/v1/cluster/nodes').then(({ status }) => status)`);
+      }
+      // One poll may have begun before the tab was hidden.
+      const whileHidden = polls();
+      expect(whileHidden - before).toBeLessThanOrEqual(1);
+      await page.evaluate(`delete document.hidden; document.dispatchEvent(new Event('visibilitychange'))`);
+      await eventually('it polls again', () => polls() > whileHidden);
     });
 
     test('a view that fails leaves the others usable', async () => {
@@ -166,10 +193,14 @@ describeInBrowser('the console', (open) => {
     });
 
     test.each([
-      ['reader', ['Collections', 'Conflicts']],
-      ['watcher', ['Overview', 'Collections', 'Conflicts', 'Jobs']],
-    ] as const)('the key of a %s gets its views, and no request of them fails', async (name, titles) => {
-      const { page } = await open(`${urlOf(keyed)}/`, { apiKey: keyOf(name) });
+      ['a key for one collection', () => keyOf('reader'), ['Collections', 'Conflicts']],
+      [
+        'a token without topology:read',
+        () => tokenOf('cluster:read+vectors:read'),
+        ['Overview', 'Collections', 'Conflicts', 'Jobs'],
+      ],
+    ] as const)('%s gets its views, and no request of them fails', async (_name, secret, titles) => {
+      const { page } = await open(`${urlOf(keyed)}/`, { apiKey: await secret() });
       await heading(page, titles[0]).waitFor();
       expect(await views(page).allTextContents()).toEqual(titles);
       for (const title of [...titles, 'Conflicts']) {

@@ -52,7 +52,7 @@ interface Shown {
 }
 
 function send(port: number, method: string, path: string, { cert, key = 'the-key', body }: Shown = {}) {
-  return new Promise<{ status: number; code: string }>((resolve, reject) => {
+  return new Promise<{ status: number; code: string; principal?: unknown }>((resolve, reject) => {
     const sent = request(
       {
         host: 'localhost',
@@ -71,6 +71,9 @@ function send(port: number, method: string, path: string, { cert, key = 'the-key
           resolve({
             status: answer.statusCode ?? 0,
             code: text.startsWith('{') ? ((JSON.parse(text) as { code?: string }).code ?? 'ok') : 'ok',
+            ...(path === '/v1/access' && {
+              principal: (JSON.parse(text) as { principal: unknown }).principal,
+            }),
           }),
         );
       },
@@ -160,6 +163,15 @@ describe('with an authority of clients', () => {
       status: 200,
       code: 'ok',
     });
+  });
+
+  test('a key without one is not even recognized', async () => {
+    const principal = async (shown: Shown) =>
+      (await send(gateway.gateway.httpPort, 'GET', '/v1/access', shown)).principal;
+    expect([await principal({ cert: 'client' }), await principal({})]).toEqual([
+      expect.stringMatching(/^key:/),
+      null,
+    ]);
   });
 
   test('a resumed session is worth no more than what was shown at its beginning', async () => {

@@ -7,6 +7,7 @@ import { Store, useStore } from '../state/store.ts';
 import { Button, Field } from './controls.tsx';
 import { ErrorNotice } from './feedback.tsx';
 import { classes, type Children } from './layout.tsx';
+import { toast } from './toast.tsx';
 
 interface DialogProps extends Children {
   readonly title: string;
@@ -28,7 +29,8 @@ interface DialogProps extends Children {
 export function Dialog({ title, description, onClose, wide, actions, submit, children }: DialogProps) {
   const id = useId();
   const dialog = useRef<HTMLDialogElement>(null);
-  const action = useAction();
+  // The user may have closed the dialog while the action ran.
+  const action = useAction((error) => dialog.current?.open || toast(error));
   useLayoutEffect(() => {
     const opener = document.activeElement as HTMLElement | null;
     dialog.current!.showModal();
@@ -38,6 +40,7 @@ export function Dialog({ title, description, onClose, wide, actions, submit, chi
   }, []);
   const onSubmit = (event: Event): void => {
     event.preventDefault();
+    event.stopPropagation(); // a dialog may be inside another form
     if (submit && !submit.disabled) void action.run(async () => (await submit.run()) === false || onClose());
   };
   return (

@@ -9,6 +9,7 @@ import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Leave, WaitingRoom } from '#core/platform/requests/waiting-room.ts';
 import type { Access } from '../access/access.ts';
 import type { AuditLog } from '../access/audit.ts';
+import { nobody } from '../access/guard.ts';
 import { callerOf, type Identity } from '../access/identity.ts';
 import { presentsCertificate } from '../access/transport.ts';
 import type { RightsGuard } from '../serving/rights.guard.ts';
@@ -40,9 +41,12 @@ export function installAccess(
     const { url } = request.routeOptions;
     request.route = url;
     request.operation = url === undefined ? undefined : operationOfRoute(request.method, url);
-    if (needsCertificate && request.operation?.needs !== 'no key' && !presentsCertificate(request.socket))
+    const lacksCertificate = needsCertificate && !presentsCertificate(request.socket);
+    if (lacksCertificate && request.operation?.needs !== 'no key')
       throw new PgquorumError('unauthenticated', 'the request needs a client certificate');
-    request.identity = await guard.identifyHttp(request.headers, request.operation);
+    const identity = await guard.identifyHttp(request.headers, request.operation);
+    // Otherwise a stranger could try keys on the routes that need none.
+    request.identity = lacksCertificate ? nobody : identity;
     if (request.operation?.needs !== 'no key') limits.count(request.identity);
     if (url === undefined) return;
     if (request.operation === undefined)

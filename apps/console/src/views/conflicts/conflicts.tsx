@@ -84,16 +84,16 @@ function ListPage({ collections }: { readonly collections: readonly Collection[]
   return (
     <Page title={title} description={description} actions={actions}>
       {job !== undefined && may('getJob') && <DecisionJob key={job} id={job} />}
-      <div class="row spread">
-        <Segments
-          label="State"
-          value={state}
-          options={states.map((value) => ({ value, label: labelText(value) }))}
-          onChange={(value) => setQuery({ state: value })}
-        />
-        {named && <Count query={query} />}
-      </div>
       <Card flush>
+        <div class="bar spread">
+          <Segments
+            label="State"
+            value={state}
+            options={states.map((value) => ({ value, label: labelText(value) }))}
+            onChange={(value) => setQuery({ state: value })}
+          />
+          {named && <Count query={query} />}
+        </div>
         <Filters query={query} collections={collections} />
         {named === undefined ? <None query={{}} /> : <List query={query} />}
       </Card>
