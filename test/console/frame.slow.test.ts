@@ -257,7 +257,8 @@ describeInBrowser('the console', (open) => {
         ]).then((all) => all.map(({ status }) => status))`);
         expect(outcomes).toEqual(['rejected', 'rejected', 'rejected', 'rejected']);
         await page.evaluate(`new Promise((onload) =>
-          document.body.append(Object.assign(document.createElement('iframe'), { src: '${urlOf(gateway)}/', onload })))`);
+          document.body.append(Object.assign(document.createElement('iframe'),
+            { src: '${urlOf(gateway)}/', onload })))`);
         expect(await page.frames()[1]!.evaluate('location.protocol')).toBe('chrome-error:');
         for (const [method, action] of [
           ['post', restore],
@@ -360,7 +361,8 @@ describeInBrowser('the console', (open) => {
       await field.fill((await field.inputValue()).replace('lazy', 'both kinds of'));
       await button(page, 'Resolve').click();
       await everywhere(
-        `select embedding::text, metadata ->> 'title' as title, metadata ->> 'isbn' as isbn from docs where id = 'edited'`,
+        `select embedding::text, metadata ->> 'title' as title, metadata ->> 'isbn' as isbn
+          from docs where id = 'edited'`,
         [{ embedding: '[1,1,0]', title: 'Notes on both kinds of replication', isbn: '12345678901234567890' }],
       );
     });

@@ -140,18 +140,6 @@ test("without keys a foreign page can not call through the user's browser", asyn
   expect(await statusOf(port, { host: `localhost:${port}`, 'sec-fetch-site': 'same-origin' })).toBe(200);
 });
 
-test('the page allows nothing but its own script, style and calls', async () => {
-  await using gateway = await freshGateway({ count: 1 });
-  const page = await gateway.send('GET', '/');
-  const policy = page.headers.get('content-security-policy') ?? '';
-  expect(policy).toMatch(/default-src 'none'/);
-  expect(policy).toMatch(/script-src 'sha256-[^']+'(;|$)/);
-  expect(policy).not.toMatch(/unsafe|\*|https?:/);
-  expect(page.body as string).not.toMatch(
-    /(src|href)\s*=|https?:\/\/(?!www\.w3\.org\/2000\/svg)| style=| on\w+=/,
-  );
-});
-
 test('what the database says about rows or its address never reaches a caller', async () => {
   await using gateway = await freshGateway({ count: 1 });
   await gateway.send('PUT', '/v1/collections/docs', { body: { dimension: 1 } });

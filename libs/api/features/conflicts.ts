@@ -52,7 +52,7 @@ export const conflict = shows<ConflictView>()(
             .unknown()
             .optional()
             .describe(
-              'The current row, in the form of the losing one. Only a single record has it, for callers who may read rows.',
+              'The current row, like the losing one. Only a single record has it, and only with `vectors:read`.',
             ),
         })
         .nullable(),

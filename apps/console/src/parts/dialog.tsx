@@ -16,7 +16,7 @@ interface DialogProps extends Children {
   readonly wide?: boolean;
   /** More buttons at the bottom. */
   readonly actions?: ComponentChildren;
-  /** Makes the dialog a form. It closes when `run` succeeds, unless that returns false, and shows the error otherwise. */
+  /** Makes the dialog a form. It shows the error of `run`. After success it closes, unless `run` returns false. */
   readonly submit?: {
     readonly label: string;
     readonly run: () => unknown;

@@ -53,7 +53,8 @@ export function Comparison({ conflict, collection }: Compared) {
       collection={collection}
     />
   );
-  const summary = `${countText(differing.length)} of ${plural(pairs.length, 'field')} ${differing.length === 1 ? 'differs' : 'differ'}`;
+  const verb = differing.length === 1 ? 'differs' : 'differ';
+  const summary = `${countText(differing.length)} of ${plural(pairs.length, 'field')} ${verb}`;
   return (
     <Card flush title="The two rows" description={isHidden || pairs.length === 0 ? undefined : summary}>
       <table class="comparison" aria-label="Loser and winner">
@@ -147,6 +148,6 @@ function Line({ pair, differs, absent, collection }: LineProps) {
 function shortened(text: string): string {
   const elements = text.split(',');
   if (elements.length <= 4) return text.length > 64 ? `${text.slice(0, 64)}…` : text;
-  const first = elements.slice(0, 4).join(', ');
-  return `${first.replaceAll(/(\.\d{4})\d+/g, '$1')}, … ${countText(elements.length - 4)} more${text[0] === '[' ? ']' : '}'}`;
+  const first = elements.slice(0, 4).map((one) => one.replace(/(\.\d{4})\d+/, '$1'));
+  return `${first.join(', ')}, … ${countText(elements.length - 4)} more${text[0] === '[' ? ']' : '}'}`;
 }

@@ -106,7 +106,9 @@ function Decisions({ conflict, collection }: Compared) {
   const restore = (): void =>
     confirm({
       title: `Restore the loser of ${key}?`,
-      text: `${loser.deleted ? 'The row is deleted' : 'The losing row is written again'} on all its nodes. The current row becomes a conflict record, so you can get it back.`,
+      text:
+        `${loser.deleted ? 'The row is deleted' : 'The losing row is written again'} on all its nodes. ` +
+        'The current row becomes a conflict record, so you can get it back.',
       action: 'Restore loser',
       danger: loser.deleted,
       run: () =>
@@ -116,7 +118,9 @@ function Decisions({ conflict, collection }: Compared) {
   const keep = (): void =>
     confirm({
       title: `Resolve the conflicts of ${key}?`,
-      text: `The row stays ${current?.deleted ? 'deleted' : 'as it is'}, and all its open conflicts are closed. Their losers can be restored until closed records expire.`,
+      text:
+        `The row stays ${current?.deleted ? 'deleted' : 'as it is'}, and all its open conflicts are closed. ` +
+        'Their losers can be restored until closed records expire.',
       action: keepLabel,
       run: () => resolve(conflict, current?.deleted ? { deleted: true } : {}),
     });
