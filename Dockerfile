@@ -1,5 +1,6 @@
-# One image for the gateway and the replicators: they differ in their command. The bases are arguments, so that a
-# mirror, a hardened image or one made without any registry can be used: docker build --build-arg NODE_IMAGE=… .
+# One image for the gateway, the replicators and every other command: `docker run <image> status`. The bases are
+# arguments, so that a mirror, a hardened image or one made without any registry can be used:
+# docker build --build-arg NODE_IMAGE=… .
 ARG NODE_IMAGE=node:24-bookworm-slim
 # Backups need its pg_dump, which must be at least as new as the nodes. A trial restore needs its server and pgvector.
 ARG POSTGRES_IMAGE=pgvector/pgvector:pg18
@@ -17,24 +18,29 @@ RUN npm ci --ignore-scripts
 COPY tsconfig.json tsconfig.build.json ./
 COPY libs libs
 COPY apps apps
-COPY scripts/bundle.mjs scripts/bundle-console.mjs scripts/
+COPY scripts/bundle.mjs scripts/bundle-console.mjs scripts/licenses.mjs scripts/
 RUN npx tsc -p tsconfig.build.json && node scripts/bundle.mjs && node scripts/bundle-console.mjs
+RUN rm -r dist/libs/testing && find dist -name '*.testing.*' -delete
 
 FROM ${POSTGRES_IMAGE}
 COPY --from=manifest /usr/local/bin/node /usr/local/bin/node
 RUN useradd --uid 1000 --create-home node \
- && install --directory --owner node --mode 700 /var/backups/pgquorum \
+ && install --directory --owner node --mode 700 /var/backups/pgquorum /var/lib/pgquorum \
+ && ln -s /app/scripts/run.mjs /usr/local/bin/pgquorum \
  && ln -s "$(dirname "$(readlink -f "$(command -v postgres)")")" /usr/local/postgres-bin
-ENV NODE_ENV=production PGQUORUM_PG_BIN=/usr/local/postgres-bin
+ENV NODE_ENV=production PGQUORUM_PG_BIN=/usr/local/postgres-bin PGQUORUM_DATA_DIR=/var/lib/pgquorum
 WORKDIR /app
-COPY package.json ./
+COPY package.json LICENSE ./
+COPY scripts/run.mjs scripts/prepare.mjs scripts/
 COPY --from=modules /app/node_modules node_modules
 COPY --from=modules /app/sbom.json ./
 COPY migrations migrations
 COPY libs/core/proto libs/core/proto
 COPY --from=build /app/dist dist
+# Commands read and write pgquorum.yaml in this folder.
+WORKDIR /var/lib/pgquorum
 USER node
 EXPOSE 8080 50051
 STOPSIGNAL SIGTERM
-ENTRYPOINT []
-CMD ["node", "dist/apps/gateway/src/main.js"]
+ENTRYPOINT ["pgquorum"]
+CMD ["gateway"]

@@ -4,7 +4,7 @@
 #   docker compose up --build --wait
 #
 # A healthy container means that its own process can serve. For the health of the cluster:
-#   docker compose exec gateway node dist/apps/cli/src/main.js status
+#   docker compose exec gateway pgquorum status
 #
 # Only the gateway is published, on this machine's loopback. For SQL on a node:
 #   docker compose exec n1 psql --username=pgquorum pgquorum
@@ -85,7 +85,7 @@ x-application: &application
 
 x-replicator: &replicator
   <<: *application
-  command: [node, dist/apps/replicator/src/main.js]
+  command: [replicator]
   healthcheck:
     # A Node for each look would take a tenth of a processor for as long as the services run.
     test:
@@ -176,7 +176,7 @@ services:
 
   gateway:
     <<: *application
-    command: [node, dist/apps/gateway/src/main.js]
+    command: [gateway]
     environment:
       <<: *settings
       PGQUORUM_ZONE: z1

@@ -54,10 +54,19 @@ function hasPackages() {
 export async function installIfMissing() {
   if (!hasPackages()) {
     process.stderr.write('installing packages (npm ci)\n');
-    await npm('ci', '--include=dev', '--prefer-offline', '--no-audit', '--no-fund', '--loglevel=error');
+    await npm(
+      'ci',
+      '--include=dev',
+      '--ignore-scripts',
+      '--prefer-offline',
+      '--no-audit',
+      '--no-fund',
+      '--loglevel=error',
+    );
   }
-  // Install scripts of packages are disabled (.npmrc), because some of them compile for a long time and the results are
-  // not used here. Only the install script of Node is needed, which downloads the program.
+  // Install scripts of packages do not run, because some of them compile for a long time and the results are not used
+  // here. Only the install script of Node is needed, which downloads the program. `allowScripts` in package.json says
+  // the same to a plain `npm ci`. `ignore-scripts` in .npmrc would also keep `npm pack` from building.
   if (!existsSync(projectNode))
     await npm('rebuild', 'node', '--ignore-scripts=false', '--prefer-offline', '--loglevel=error');
 }

@@ -1,6 +1,9 @@
 /** Runs everything in docker-compose.yml: the project's own image, three nodes, and Kafka between them. */
 import { setTimeout as delay } from 'node:timers/promises';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { run } from '#embedded/process.ts';
+import { projectImage } from '#testing/docker-images.ts';
+import { eventually } from '#testing/wait.ts';
 import { ComposeCluster, containersSkipped } from './compose-cluster.ts';
 
 const skipped = await containersSkipped();
@@ -96,6 +99,41 @@ const agreeMsMax = 300_000;
   test('carry a write at the gateway to all nodes', async () => {
     await write('by-gateway', [1, 2, 3]);
     await agree(['by-gateway']);
+  });
+
+  test('answer a command that runs in their image', async () => {
+    const { stdout } = await cluster.runCommand('status', '--json');
+    expect(stdout).toContain('"totalNodes":3');
+  });
+
+  /** Without an init process. Returns the exit code after `docker stop`, which is sent when the log has `sign`. */
+  async function stopAsFirstProcess(args: readonly string[], sign: string): Promise<string> {
+    const started = await run('docker', [
+      'run',
+      '--detach',
+      '--stop-timeout=120',
+      await projectImage(),
+      ...args,
+    ]);
+    const id = started.stdout.trim();
+    try {
+      await eventually(
+        `the log has "${sign}"`,
+        async () => {
+          const { stdout, stderr } = await run('docker', ['logs', id]);
+          return (stdout + stderr).includes(sign);
+        },
+        { everyMs: 500 },
+      );
+      await run('docker', ['stop', id]);
+      return (await run('docker', ['wait', id])).stdout.trim();
+    } finally {
+      await run('docker', ['rm', '--force', '--volumes', id]);
+    }
+  }
+
+  test('have an image that runs a whole cluster as its first process, and stops it in order', async () => {
+    expect(await stopAsFirstProcess(['up'], 'pgquorum ready')).toBe('0');
   });
 
   test('make a backup with the pg_dump of their image', async () => {

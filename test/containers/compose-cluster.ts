@@ -15,7 +15,7 @@ import {
   type StartedTestContainer,
 } from 'testcontainers';
 import { projectRoot } from '#core/platform/config/project-root.ts';
-import { run } from '#embedded/process.ts';
+import { run, type RunResult } from '#embedded/process.ts';
 import { dockerProblem, projectImage, testImage } from '#testing/docker-images.ts';
 import { testRunPid } from '#testing/test-run.ts';
 import {
@@ -92,6 +92,13 @@ export class ComposeCluster implements AsyncDisposable {
   async isHealthy(name: string): Promise<boolean> {
     const [, ...command] = this.#file?.services[name]?.healthcheck.test ?? [];
     return (await this.#container(name).exec(command)).exitCode === 0;
+  }
+
+  /** Runs a command of pgquorum in a new container, with the settings of the gateway. */
+  runCommand(...args: string[]): Promise<RunResult> {
+    const { image, environment } = this.#file!.services['gateway']!;
+    const settings = Object.entries(environment).map(([name, value]) => `--env=${name}=${value}`);
+    return run('docker', ['run', '--rm', `--network=${this.#networkId()}`, ...settings, image, ...args]);
   }
 
   /** Disconnects a service from the network. Packets of its peers get lost, as if a cable was pulled. */

@@ -161,11 +161,10 @@ describe('docker-compose.yml', () => {
     }
   });
 
-  test('runs entry points that the sources have', () => {
-    const entries = applications.map(([, { command }]) => command ?? []);
-    expect(entries.every(([program]) => program === 'node')).toBe(true);
-    const sources = entries.map(([, entry]) => entry?.replace(/^dist\//, '').replace(/\.js$/, '.ts') ?? '');
-    expect(sources.filter((path) => !existsSync(join(projectRoot, path)))).toEqual([]);
+  test('runs the commands gateway and replicator', () => {
+    expect(applications.map(([, { command }]) => command)).toEqual(
+      applications.map(([name]) => [name.replace(/-.*/, '')]),
+    );
   });
 
   const compose = composeCommand();
@@ -229,7 +228,8 @@ describe('the Dockerfile', () => {
     const copied = words('COPY').map((args) => args.at(-1)?.replace(/\/$/, ''));
     expect(copied).toEqual(expect.arrayContaining(['migrations', 'libs/core/proto']));
     const assets = readdirSync(join(projectRoot, 'apps'), { recursive: true, withFileTypes: true }).filter(
-      (entry) => entry.isFile() && !entry.name.endsWith('.ts'),
+      // The files of the console are built into dist.
+      (entry) => entry.isFile() && !entry.name.endsWith('.ts') && !entry.parentPath.includes('apps/console'),
     );
     const folders = new Set(assets.map((entry) => entry.parentPath.slice(projectRoot.length + 1)));
     expect(

@@ -1,0 +1,21 @@
+/** Collects the licenses of the packages in bundles. Nearly all of them require that a copy includes their text. */
+import { readFileSync, readdirSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+
+/** `results` are those of esbuild, with `metafile`. Their paths begin at `root`. */
+export function writeLicenses(file, { root, results }) {
+  const folders = results
+    .flatMap(({ metafile }) => Object.keys(metafile.inputs))
+    .flatMap((input) => /^.*node_modules\/(@[^/]+\/)?[^/]+/.exec(input)?.[0] ?? []);
+  const notices = [...new Set(folders)].map((folder) => noticeOf(join(root, folder)));
+  writeFileSync(file, [...new Set(notices)].sort((a, b) => (a < b ? -1 : 1)).join(`\n${'-'.repeat(80)}\n\n`));
+}
+
+function noticeOf(folder) {
+  const { name, version, license, author } = JSON.parse(readFileSync(join(folder, 'package.json'), 'utf8'));
+  const texts = readdirSync(folder, { withFileTypes: true })
+    .filter((entry) => entry.isFile() && /^(licen[cs]e|copying|notice)/i.test(entry.name))
+    .map((entry) => readFileSync(join(folder, entry.name), 'utf8').trim());
+  const none = `The package has no file with its license. Its author: ${author?.name ?? author ?? 'not named'}`;
+  return `${name} ${version} (${license})\n\n${texts.join('\n\n') || none}\n`;
+}
