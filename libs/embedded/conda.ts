@@ -25,7 +25,7 @@ interface Installer {
   readonly calls: (folder: string, packages: readonly string[]) => string[][];
 }
 
-const create = ['create', '--yes', '--quiet', '--prefix'];
+const create = ['create', '--yes', '--prefix'];
 const fromChannel = ['--override-channels', '--channel', channel];
 
 const likeConda = (name: string): Installer => ({

@@ -75,8 +75,8 @@ function program(name: string, script: string): void {
   writeFileSync(join(folder, 'bin', name), text, { mode: 0o755 });
 }
 
-/** The fifth argument is the prefix. */
-const installs = `umask 077; mkdir "$5"; ln -s ${wheel} "$5/bin"`;
+/** The fourth argument is the prefix. */
+const installs = `umask 077; mkdir "$4"; ln -s ${wheel} "$4/bin"`;
 const cached = (): string[] => readdirSync(join(folder, 'cache'));
 
 testOrder('the machine comes first, then conda-forge, then Docker, then the wheel', async () => {
