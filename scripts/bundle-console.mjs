@@ -8,6 +8,7 @@ import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { brotliCompressSync, constants, gzipSync } from 'node:zlib';
 import { build } from 'esbuild';
+import { writeLicenses } from './licenses.mjs';
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const folder = join(root, 'dist/console');
@@ -22,7 +23,7 @@ const withoutWasm = {
     })),
 };
 
-const { outputFiles } = await build({
+const { outputFiles, metafile } = await build({
   absWorkingDir: root,
   entryPoints: { console: 'apps/console/src/main.tsx', favicon: 'apps/console/favicon.svg' },
   tsconfig: 'apps/console/tsconfig.json',
@@ -40,6 +41,7 @@ const { outputFiles } = await build({
   format: 'esm',
   target: 'es2023',
   write: false,
+  metafile: true,
   logLevel: 'warning',
 });
 
@@ -74,3 +76,4 @@ for (const { path, contents } of outputFiles) {
   );
 }
 writeFileSync(join(folder, 'index.html'), page);
+writeLicenses(join(folder, 'licenses.txt'), { root, results: [{ metafile }] });

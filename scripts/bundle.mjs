@@ -9,9 +9,14 @@
 import { readdirSync, rmSync } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { build } from 'esbuild';
+import * as esbuild from 'esbuild';
+import { writeLicenses } from './licenses.mjs';
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
+
+const results = [];
+const build = async (options) =>
+  results.push(await esbuild.build({ ...options, absWorkingDir: root, metafile: true }));
 
 /** These packages read files from their own folders, so Node loads them from node_modules. */
 const withFiles = ['@grpc/*', 'grpc-health-check', 'pino', '@node-rs/crc32', '@platformatic/wasm-utils'];
@@ -111,3 +116,5 @@ await build({
   // The comments with the names of the files stay. A test reads from them what a command has loaded.
   legalComments: 'eof',
 });
+
+writeLicenses(join(root, 'dist/licenses.txt'), { root, results });

@@ -108,6 +108,7 @@ export async function buildIfStale() {
     'tsconfig.build.json',
     'scripts/bundle.mjs',
     'scripts/bundle-console.mjs',
+    'scripts/licenses.mjs',
     'package-lock.json',
     'node_modules/typescript/package.json',
   ].map((file) => join(projectRoot, file));

@@ -18,11 +18,9 @@ const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'];
  * Ctrl-C twice and treats both as one. If this process is killed, the command sees its channel close, and ends too.
  * Resolves with the exit code.
  */
-export async function runPgquorum(args, options = {}) {
+export async function runPgquorum(args, { node = projectNode, ...options } = {}) {
   const { spawn } = await import('node:child_process');
   return new Promise((resolve) => {
-    // If the package was installed without dev dependencies, it does not have its own Node.
-    const node = existsSync(projectNode) ? projectNode : process.execPath;
     const child = spawn(node, [program, ...args], {
       stdio: ['inherit', 'inherit', 'inherit', 'ipc'],
       ...options,
@@ -83,7 +81,11 @@ if (process.argv[1] !== undefined && realpathSync(process.argv[1]) === fileURLTo
   }
   endWithNpx();
   // A second process takes as long to start as the command does. It is needed only to get a newer Node.
-  if (Number.parseInt(process.versions.node) >= 24 || !existsSync(projectNode))
-    await import(pathToFileURL(program).href);
-  else process.exitCode = await runPgquorum(process.argv.slice(2));
+  const [major, minor] = process.versions.node.split('.').map(Number);
+  if (major < 24 && existsSync(projectNode)) process.exitCode = await runPgquorum(process.argv.slice(2));
+  else if (major > 22 || (major === 22 && minor >= 15)) await import(pathToFileURL(program).href);
+  else {
+    const { fetchNode } = await import('./fetch-node.mjs');
+    process.exitCode = await runPgquorum(process.argv.slice(2), { node: fetchNode() });
+  }
 }

@@ -10,8 +10,8 @@ export function isNodeNewEnough(): boolean {
   const [major = 0, minor = 0] = process.versions.node.split('.').map(Number);
   if (major > needed[0] || (major === needed[0] && minor >= needed[1])) return true;
   process.stderr.write(
-    `pgquorum needs Node ${needed.join('.')} or newer; this is ${process.versions.node}. npm start installs a ` +
-      'suitable one as node_modules/.bin/node.\n',
+    `pgquorum needs Node ${needed.join('.')} or newer; this is ${process.versions.node}. Start it as npx ` +
+      'pgquorum, which gets a suitable one.\n',
   );
   process.exitCode = 1;
   return false;
