@@ -44,7 +44,10 @@ export function openDataFolder(
 ): DataFolder {
   const paths = dataFolderPaths(path);
   try {
+    const isNew = !existsSync(paths.root);
     makeTraversableFolder(paths.root, account);
+    // The folder may be in a project of the user, and contains passwords.
+    if (isNew) writeFileSync(join(paths.root, '.gitignore'), '*\n');
     mkdirSync(paths.logs, { recursive: true, mode: 0o700 });
   } catch (cause) {
     throw new PgquorumError(
