@@ -245,6 +245,7 @@ async function main() {
   process.stdout.write(`npm start ${user === undefined ? 'as this account' : `as ${user}`} in ${tree}\n`);
   const first = await started('the first start');
   expectWithin('the first start', firstStartMs.max, [first.readyMs]);
+  expect('it says which Postgres it took', /^Postgres [\d.]+ from /m.test(first.output), first.output);
   expect('nothing is warned of', !/warning/i.test(first.output), first.output.slice(-2000));
   if (account === undefined && first.readyMs >= firstStartMs.goal)
     reportSlow('the first start', firstStartMs.goal);

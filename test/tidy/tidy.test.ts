@@ -237,6 +237,17 @@ describe('documents', () => {
     expect(unknown).toEqual([]);
   });
 
+  test('package.json says for every install script whether it may run', () => {
+    const { allowScripts } = JSON.parse(textOf('package.json')) as { allowScripts: object };
+    const { packages } = JSON.parse(readFileSync(join(projectRoot, 'package-lock.json'), 'utf8')) as {
+      packages: Record<string, { hasInstallScript?: boolean }>;
+    };
+    const names = Object.keys(packages)
+      .filter((path) => path !== '' && packages[path]!.hasInstallScript === true)
+      .map((path) => path.split('node_modules/').at(-1));
+    expect(new Set(Object.keys(allowScripts))).toEqual(new Set(names));
+  });
+
   test('every dependency has a reason in docs/internals/decisions.md', () => {
     const { dependencies, devDependencies } = JSON.parse(textOf('package.json')) as Record<
       'dependencies' | 'devDependencies',
