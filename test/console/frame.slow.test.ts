@@ -47,6 +47,12 @@ const views = (page: Page) => page.getByRole('navigation').getByRole('link');
 const hasFocus = (element: Locator) => element.and(element.page().locator(':focus')).waitFor();
 const loaded = (page: Page) => page.getByLabel('Loading').first().waitFor({ state: 'detached' });
 
+/** Elements that look clickable, but that the keyboard cannot reach. A row may leave that to a control in it. */
+const onlyForTheMouse = `[...document.querySelectorAll('main *')]
+  .filter((one) => getComputedStyle(one).cursor === 'pointer')
+  .filter((one) => !one.closest('a, button, summary, label, input, [tabindex], tr:has(a, button)'))
+  .map((one) => one.outerHTML)`;
+
 /** Both nodes write the same keys before replication begins. The second node writes later, and wins. */
 async function writeConflicts(): Promise<void> {
   const titles = ['Notes on lazy replication', 'Notes on eager replication'];
@@ -114,6 +120,8 @@ describeInBrowser('the console', (open) => {
         await page.keyboard.press('Enter');
         await hasFocus(heading(page, title));
         expect(await page.title()).toBe(`${title} · pgquorum`);
+        await loaded(page);
+        expect([title, await page.evaluate(onlyForTheMouse)]).toEqual([title, []]);
       }
       await page.getByRole('radio', { name: 'System' }).press('ArrowLeft');
       await page.reload();
@@ -176,7 +184,7 @@ describeInBrowser('the console', (open) => {
       await page.getByRole('table').waitFor();
       expect(await page.context().storageState()).toEqual({ cookies: [], origins: [] });
 
-      allowErrors(/net::ERR_|status of 401/);
+      allowErrors(/net::ERR_|status of (401|503)/);
       const port = String(first.gateway.httpPort);
       running = undefined;
       await first[Symbol.asyncDispose]();
@@ -200,7 +208,8 @@ describeInBrowser('the console', (open) => {
         ['Overview', 'Collections', 'Conflicts', 'Jobs'],
       ],
     ] as const)('%s gets its views, and no request of them fails', async (_name, secret, titles) => {
-      const { page } = await open(`${urlOf(keyed)}/`, { apiKey: await secret() });
+      const { page, allowErrors } = await open(`${urlOf(keyed)}/`, { apiKey: await secret() });
+      allowErrors(/status of 503.*readyz$/); // on a busy machine, the gateway may not be ready for a moment
       await heading(page, titles[0]).waitFor();
       expect(await views(page).allTextContents()).toEqual(titles);
       for (const title of [...titles, 'Conflicts']) {

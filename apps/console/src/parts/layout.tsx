@@ -14,7 +14,9 @@ export interface Children {
 export const classes = (...names: readonly (string | false | undefined)[]): string =>
   names.filter(Boolean).join(' ');
 
-let isFirstPage = true;
+/** The first page leaves the focus at the start of the document. */
+let shownTitle: string | undefined;
+let hasNavigated = false;
 
 interface PageProps extends Children {
   readonly title: string;
@@ -31,8 +33,12 @@ export function Page({ title, description, badges, actions, parent, children }: 
   const heading = useRef<HTMLHeadingElement>(null);
   useLayoutEffect(() => {
     document.title = `${title} · pgquorum`;
-    if (!isFirstPage) heading.current?.focus({ preventScroll: true });
-    isFirstPage = false;
+    const isNew = title !== (shownTitle ?? title);
+    shownTitle = title;
+    hasNavigated ||= isNew;
+    // A page that replaces its own placeholder must not take the focus from where the user has moved it.
+    if (!isNew && !(hasNavigated && document.activeElement === document.body)) return;
+    heading.current?.focus({ preventScroll: true });
     scrollTo(0, 0);
   }, [title]);
   return (
