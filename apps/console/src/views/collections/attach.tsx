@@ -157,7 +157,7 @@ function AttachFields({ form: { field }, name }: { form: Form<typeof blank>; nam
 }
 
 const Plan = ({
-  preview: { created = [], warnings, rows },
+  preview: { created, warnings, rows },
   needsMerge,
 }: {
   preview: AttachPreview;
@@ -169,7 +169,7 @@ const Plan = ({
       title={needsMerge ? 'The nodes have different rows' : 'The table can be attached'}
     >
       Nothing has been changed yet.{' '}
-      {created.length > 0 && `The table will be created on ${created.join(', ')}. `}
+      {Array.isArray(created) && created.length > 0 && `The table will be created on ${created.join(', ')}. `}
       {rows &&
         `${plural(rows.shared, 'key is', 'keys are')} on several nodes, ` +
           `${countText(rows.differing)} of them with different rows. `}

@@ -195,8 +195,9 @@ function Found({
   answer: Awaited<ReturnType<typeof run>>;
   isText: boolean;
 }) {
+  const { matches, origin, partial, shardsSearched, shardsTotal, ms } = answer;
   // A key without topology:read gets no names of nodes.
-  const { matches, origin, partial, shardsSearched, shardsTotal, nodes = [], ms } = answer;
+  const nodes = (answer.nodes as readonly string[] | undefined) ?? [];
   const [active, setActive] = useState<string>();
   const columns = columnsOf(collection, matches, { isText, setActive });
   return (
