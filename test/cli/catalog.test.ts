@@ -141,6 +141,7 @@ test('options stand before or after the command, and the words after -- belong t
   expect(parse(catalog, ['lease', 'run', 'r', '--', 'ls', '--json', '--help'])).toMatchObject({
     given: { json: false, command: ['ls', '--json', '--help'] },
   });
+  expect(() => parse(catalog, ['lease', 'run', 'r', 'ls', '--json'])).toThrow('must follow --');
   expect(() => parse(catalog, ['help', 'nodes', 'ad'])).toThrow('there is no command nodes ad');
   expect(() => parse(catalog, ['up', '--timeout', '1s'])).toThrow('takes no --timeout');
 });

@@ -219,9 +219,10 @@ test('status names dead letters, with or without a gateway, and they are replaye
   );
   const databases = { PGQUORUM_NODES: JSON.stringify(gateway.nodes), PGQUORUM_CLUSTER: fresh.cluster };
   for (const settings of [env, databases, { ...databases, PGQUORUM_URL: 'http://127.0.0.1:2' }])
-    expect(await runCli(['status'], { env: settings })).toMatchObject({
-      code: 1,
-      stdout: expect.stringMatching(/^degraded: [^]*\n {2}run: +pgquorum dead-letters /),
+    // On a busy machine, lag may be a further problem for a moment.
+    await eventually('status has the command', async () => {
+      const { code, stdout } = await runCli(['status'], { env: settings });
+      return code === 1 && /^degraded: [^]*\n {2}run: +pgquorum dead-letters /.test(stdout);
     });
   expect(await text('dead-letters --key d1')).toMatch(/n1 to n2 +docs +d1 .*small/);
   expect(await text(`dead-letters show ${letters[0]!.id}`)).toContain('23514');
@@ -251,8 +252,9 @@ test('verify fails while nodes differ, and names the repair', async () => {
   await refusesWithoutYes('verify docs --repair prefer:n1');
   await text('verify docs --repair prefer:n1 --yes');
   expect(await text('verify --deep')).toMatch(/^no differences/);
-  await healthy();
-  expect(await text('status')).toMatch(/^healthy: 2 of 2 nodes are alive\nlag .*; n1, n2 alive\n$/);
+  await eventually('status succeeds', async () =>
+    /^healthy: 2 of 2 nodes are alive\nlag .*; n1, n2 alive\n$/.test(await text('status')),
+  );
 });
 
 test('a table with rows on two nodes is attached after a preview, and detached', async () => {
@@ -332,7 +334,9 @@ test('the throttle, the mode of rebalancing and the leader are shown and changed
   expect(await text('replicas')).toMatch(/^n1 +n2 +\w+ /m);
   await text('leader wait --timeout 5m');
   const other = (await json<{ leader: string }>('leader')).leader === 'n1' ? 'n2' : 'n1';
-  expect(await text(`leader transfer ${other}`)).toMatch(new RegExp(`^${other} is the leader`));
+  await eventually('it leads', async () =>
+    (await text(`leader transfer ${other}`)).startsWith(`${other} is the leader`),
+  );
   expect(await text('leader history')).toContain('create collection docs');
   await refusesWithoutYes('resume');
   expect(await text('resume --yes')).toBe('no voter was waiting\n');

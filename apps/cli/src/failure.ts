@@ -94,7 +94,7 @@ function reasonOf(cause: unknown): string {
 
 /** The names that exist, for suggestions. There are none if the gateway does not tell them quickly. */
 export async function namesOf(kind: 'collection' | 'node', cli: Cli): Promise<string[]> {
-  const quickly = { deadlineMs: 2000, retries: 0 };
+  const quickly = { deadlineMs: 5000, retries: 0 };
   try {
     return kind === 'node'
       ? (await cli.client.cluster.nodes(quickly)).map(({ id }) => id)

@@ -47,6 +47,9 @@ export function parse(catalog: Catalog, args: readonly string[]): Wish {
     });
     parser.action(() => {
       refuseUnknown(parser, command, path);
+      // Otherwise an option of the other program could be taken for one of ours.
+      if (command.use.endsWith('<command...>') && args.at(-parser.args.length) !== '--')
+        throw usageError('the command must follow --', helpHint(path));
       wish = callOf(parser, command, path) ?? { kind: 'help', text: helpOf(path, command) };
     });
     // Only the commands that the arguments name are built, which saves time at each start.
