@@ -45,7 +45,7 @@ test('writes whose answers are lost are repeated under one key, and written once
     counters.push(Number(((await write()) as WrittenItem).version.counter));
     const keys = proxy.seen.map(({ headers }) => headers['idempotency-key']);
     expect(keys).toHaveLength(2);
-    expect(keys[0]).toMatch(/^[0-9a-f-]{36}$/);
+    expect(keys[0]).toMatch(/^[0-9a-f]{32}$/);
     expect(new Set(keys).size).toBe(1);
   }
   // Each write of a node gets the next counter.
