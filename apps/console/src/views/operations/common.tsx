@@ -8,7 +8,7 @@ import { Loaded } from '../../parts/feedback.tsx';
 import { hasEnded, useJob } from '../../parts/job.tsx';
 import { Page } from '../../parts/layout.tsx';
 import { useLoad } from '../../state/load.ts';
-import { setQuery, useRoute } from '../../state/route.ts';
+import { navigate, setQuery, useRoute } from '../../state/route.ts';
 import { client, may } from '../../state/session.ts';
 import { JobReport, jobSubject, jobTitle } from './reports.tsx';
 
@@ -16,16 +16,19 @@ import { JobReport, jobSubject, jobTitle } from './reports.tsx';
 export const showJob = ({ job }: StartedJob): void => setQuery({ job: job.id });
 
 export function OperationsPage({ children, ...page }: ComponentProps<typeof Page>) {
-  const id = useRoute().query['job'];
+  const { path, query } = useRoute();
+  // Other views link to `#/jobs/<id>`.
+  const id = query['job'] ?? path[1];
+  const close = (): void => (path.length > 1 ? navigate([path[0]!]) : setQuery({ job: undefined }));
   return (
     <Page {...page}>
       {children}
-      {id && <JobDialog key={id} id={id} />}
+      {id && <JobDialog key={id} id={id} onClose={close} />}
     </Page>
   );
 }
 
-function JobDialog({ id }: { readonly id: string }) {
+function JobDialog({ id, onClose }: { readonly id: string; readonly onClose: () => void }) {
   const load = useJob(id);
   const job = load.data;
   return (
@@ -33,7 +36,7 @@ function JobDialog({ id }: { readonly id: string }) {
       wide
       title={job ? jobTitle(job) : 'Job'}
       description={job && jobSubject(job)}
-      onClose={() => setQuery({ job: undefined })}
+      onClose={onClose}
       actions={job && mayCancel(job) && <CancelButton job={job} />}
     >
       <Loaded of={load}>{(shown) => <JobReport job={shown} />}</Loaded>

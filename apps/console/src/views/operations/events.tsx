@@ -8,6 +8,7 @@ import { labelText, plural, timeText } from '../../parts/format.ts';
 import { Badge, Card, type Tone } from '../../parts/layout.tsx';
 import { Table } from '../../parts/table.tsx';
 import { toError } from '../../state/load.ts';
+import { href } from '../../state/route.ts';
 import { client } from '../../state/session.ts';
 import { OperationsPage } from './common.tsx';
 
@@ -129,7 +130,7 @@ const Events = ({ shown, isFiltered }: { readonly shown: Kept; readonly isFilter
 );
 
 function Details({ event }: { readonly event: ClusterEvent }) {
-  const { id: _id, type: _type, at: _at, node: _node, happened, ...fields } = event;
+  const { id: _id, type: _type, at: _at, node: _node, happened, conflictId, ...fields } = event;
   return (
     <div class="event-fields">
       {typeof happened === 'string' && <strong>{labelText(happened)}</strong>}
@@ -140,6 +141,7 @@ function Details({ event }: { readonly event: ClusterEvent }) {
             <span class="muted">{name}</span> {typeof value === 'string' ? value : JSON.stringify(value)}
           </span>
         ))}
+      {typeof conflictId === 'string' && <a href={href(['conflicts', conflictId])}>Show the conflict</a>}
     </div>
   );
 }

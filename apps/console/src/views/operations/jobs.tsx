@@ -2,7 +2,7 @@
 import { ListChecks } from 'lucide-preact';
 import type { ComponentChildren } from 'preact';
 import type { Job, JobQuery, JobState } from '#client/index.ts';
-import { Segments } from '../../parts/controls.tsx';
+import { Select } from '../../parts/controls.tsx';
 import { Empty, Loaded } from '../../parts/feedback.tsx';
 import { durationText, labelText } from '../../parts/format.ts';
 import { hasEnded, JobBadge, JobProgress } from '../../parts/job.tsx';
@@ -24,11 +24,12 @@ export function JobsView() {
     <OperationsPage title="Jobs" description="Long work. It runs in the replicators, and survives a restart.">
       <Card flush>
         <div class="bar">
-          <Segments
+          <Select
             label="State"
+            hideLabel
             value={state ?? ''}
             options={[
-              { value: '', label: 'All' },
+              { value: '', label: 'All states' },
               ...states.map((value) => ({ value, label: labelText(value) })),
             ]}
             onChange={(chosen) => setQuery({ state: chosen })}
@@ -83,12 +84,13 @@ export function JobTable({
             </>
           ),
         },
-        { title: 'State', cell: ({ state }) => <JobBadge state={state} /> },
+        { title: 'State', wide: true, cell: ({ state }) => <JobBadge state={state} /> },
         { title: 'Progress', cell: (job) => <Progress job={job} /> },
         { title: 'Began', wide: true, cell: ({ createdAt }) => <Ago time={createdAt} /> },
         {
           title: 'Actions',
           kind: 'actions',
+          wide: true,
           cell: (job) => mayCancel(job) && <CancelButton small job={job} />,
         },
       ]}
@@ -99,6 +101,11 @@ export function JobTable({
 function Progress({ job }: { readonly job: Job }) {
   const tookMs = Date.parse(job.updatedAt) - Date.parse(job.createdAt);
   if (job.error) return <span class="muted job-cell">{job.error.detail}</span>;
-  if (hasEnded(job)) return <span class="muted">Ended after {durationText(tookMs)}</span>;
+  if (hasEnded(job))
+    return (
+      <span class="muted">
+        {labelText(job.state)} after {durationText(tookMs)}
+      </span>
+    );
   return <JobProgress label={jobTitle(job)} state={job.state} progress={job.progress} />;
 }

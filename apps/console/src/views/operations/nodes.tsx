@@ -1,5 +1,5 @@
 /** The nodes and witnesses, who leads their decisions, and how fast they replicate. */
-import { Compass, Play, Plus, Square, Stethoscope } from 'lucide-preact';
+import { Compass, Play, Plus, CircleStop, Stethoscope } from 'lucide-preact';
 import { useState } from 'preact/hooks';
 import type { CallOptions, EmbeddedNode, Throttle } from '#client/index.ts';
 import { Button, Field } from '../../parts/controls.tsx';
@@ -138,7 +138,7 @@ function Power({
       run: () => client.embedded.stop(name),
     });
   const [word, icon, onClick] =
-    state === 'stopped' ? ['Start', Play, () => client.embedded.start(name)] : ['Stop', Square, stop];
+    state === 'stopped' ? ['Start', Play, () => client.embedded.start(name)] : ['Stop', CircleStop, stop];
   return (
     <Button small kind="ghost" icon={icon} label={`${word} ${name}`} onClick={onClick}>
       {word}
@@ -173,7 +173,7 @@ function Decisions({ of }: { readonly of: Awaited<ReturnType<typeof loadMembers>
     </>
   );
   return (
-    <Card title="Decisions" actions={actions}>
+    <Card title="Decisions" description="A majority of the voters decides on nodes, shards and leases.">
       <Facts
         of={{
           Leader: of ? (of.leader ?? <Badge tone="warn">None</Badge>) : dash,
@@ -182,6 +182,7 @@ function Decisions({ of }: { readonly of: Awaited<ReturnType<typeof loadMembers>
           Voters: of ? `${voters.filter(({ served }) => served).length} of ${voters.length} take part` : dash,
         }}
       />
+      {actions && <div class="row">{actions}</div>}
     </Card>
   );
 }
@@ -197,7 +198,7 @@ function Bandwidth() {
     </Button>
   );
   return (
-    <Card title="Bandwidth" actions={change}>
+    <Card title="Bandwidth" description="An edge carries the changes of one node to another.">
       <Loaded of={load} lines={2}>
         {({ bytesPerSecond, totalBytesPerSecond }) => (
           <Facts
@@ -205,7 +206,7 @@ function Bandwidth() {
           />
         )}
       </Loaded>
-      <p class="muted">An edge carries the changes of one node to another. A limit also slows copies.</p>
+      {change && <div class="row">{change}</div>}
       {edited && <Limits limits={edited} onClose={() => edit(undefined)} />}
     </Card>
   );

@@ -5,7 +5,7 @@ import type { RebalanceNode, RebalancePlan, Shard } from '#client/index.ts';
 import { Button, Segments, Select } from '../../parts/controls.tsx';
 import { confirm, Dialog } from '../../parts/dialog.tsx';
 import { Empty, Loaded, Notice } from '../../parts/feedback.tsx';
-import { bytesText, compactText, countText, labelText } from '../../parts/format.ts';
+import { bytesText, compactText, countText, labelText, plural } from '../../parts/format.ts';
 import { Meter } from '../../parts/job.tsx';
 import { Badge, Card, Scroll } from '../../parts/layout.tsx';
 import { Table, type Column } from '../../parts/table.tsx';
@@ -119,8 +119,20 @@ function Plan({ plan, onStarted }: { readonly plan: RebalancePlan; readonly onSt
   );
   return (
     <>
-      <Notice tone={run ? 'accent' : 'good'} role="status" title={labelText(summary)} actions={run}>
-        {notes.length > 0 && notes.map((note) => <p key={note}>{note}</p>)}
+      <Notice
+        tone={run ? 'accent' : 'good'}
+        role="status"
+        title={summary.replace(/^./, (first) => first.toUpperCase())}
+        actions={run}
+      >
+        {notes.length > 0 && (
+          <details>
+            <summary>{plural(notes.length, 'note')} on what stays as it is</summary>
+            {notes.map((note) => (
+              <p key={note}>{note}</p>
+            ))}
+          </details>
+        )}
       </Notice>
       <Holdings plan={plan} />
       {steps.length > 0 && (

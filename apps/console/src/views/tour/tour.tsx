@@ -3,7 +3,7 @@
  * it shows the embedded nodes that are stopped, so that there is always a way to start them.
  */
 import './tour.css';
-import { Check, GitCompareArrows, Play, RotateCcw, Square, X } from 'lucide-preact';
+import { Check, GitCompareArrows, Play, RotateCcw, CircleStop, X } from 'lucide-preact';
 import type { ComponentChildren } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import type { Conflict, EmbeddedNode } from '#client/index.ts';
@@ -168,7 +168,7 @@ function Outage(props: StepProps) {
         </div>
       ) : (
         <div class="row">
-          <Button kind="primary" icon={Square} onClick={() => client.embedded.stop(node)}>
+          <Button kind="primary" icon={CircleStop} onClick={() => client.embedded.stop(node)}>
             Stop {node}
           </Button>
         </div>
