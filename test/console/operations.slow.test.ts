@@ -41,6 +41,8 @@ async function startUp(run: string): Promise<void> {
       PGQUORUM_HTTP_PORT: '0',
       PGQUORUM_GRPC_PORT: '0',
       PGQUORUM_ARCHIVE_INTERVAL_MS: '200',
+      // The background comparison would repair what the tests repair by hand.
+      PGQUORUM_VERIFY_ROWS_PER_S: '0',
       PGQUORUM_API_KEYS: `admin=sha256:${digest(keys.admin)},reader=sha256:${digest(keys.reader)}:${grants}`,
     },
   });
@@ -97,7 +99,12 @@ async function finish(page: Page, title: string): Promise<string> {
 }
 
 describeInBrowser('the console of pgquorum up', (open) => {
-  const visit = (view: string, apiKey = keys.admin) => open(`${started.http}/#/${view}`, { apiKey });
+  const visit = async (view: string, apiKey = keys.admin) => {
+    const visited = await open(`${started.http}/#/${view}`, { apiKey });
+    // A request may meet a node that stops, or an election. The client or the next poll repeats it.
+    visited.allowErrors(/status of 50[34] /);
+    return visited;
+  };
 
   beforeAll(async () => {
     folder = mkdtempSync(join(tmpdir(), 'pgquorum-console-'));
@@ -232,6 +239,14 @@ describeInBrowser('the console of pgquorum up', (open) => {
   });
 
   test('a throttled sync shows its time left among the jobs, and is cancelled', async () => {
+    // With the limit, these rows keep the job running for minutes.
+    await sql('n1', `insert into tour_writes select 'bulk' || n, '[1,1]' from generate_series(1, 5000) n`);
+    await eventually('n3 has them', () =>
+      valueOn('n3', `select true from tour_writes where id = 'bulk5000'`),
+    );
+    await eventually('n2 has them', () =>
+      valueOn('n2', `select true from tour_writes where id = 'bulk5000'`),
+    );
     const { page, checkLook } = await visit('nodes');
     await press(page, 'Change limits');
     await page.getByLabel('Each edge, in MB/s').fill('0.002');
@@ -286,7 +301,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await page.getByText('No dead letters').waitFor();
     expect(await valueOn('n2', `select count(*)::int from parts where id = 'replayed'`)).toBe(1);
 
-    // The background comparison merges missing rows, but it does not see this difference.
+    // A session that claims to apply changes writes behind the triggers.
     await sql(
       'n3',
       `set local pgquorum.apply = 'on'; update parts set embedding = '[9,9]' where id = 'replayed'`,
@@ -391,6 +406,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
       consistency: 'all',
     });
     const moment = new Date(Date.now() + 1);
+    await archivedPast(moment.getTime());
     await client.vectors.deleteAll('parts', ['replayed', 'after the snapshot'], { consistency: 'all' });
     await archivedPast(Date.now());
     await page.reload();
@@ -544,5 +560,6 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await confirm(page, 'Remove n3 as lost?', 'Remove as lost', 'n3');
     await finish(page, 'Remove a node');
     await row(page, 'Nodes', 'n3').waitFor({ state: 'detached' });
+    await page.getByRole('complementary', { name: 'Stopped nodes' }).waitFor({ state: 'detached' });
   });
 });

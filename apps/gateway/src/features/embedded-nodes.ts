@@ -1,6 +1,7 @@
 /** Serves the operations on the embedded nodes. `pgquorum up` stops and starts them, when this gateway asks it to. */
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { provokeConflict } from '#core/data/conflicts/provoke.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
@@ -21,14 +22,17 @@ export class EmbeddedNodesController {
 
   constructor(
     @Inject(supervisorToken) private readonly supervisor: AskSupervisor | null,
+    @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(ControlBoard) private readonly board: ControlBoard,
     @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,
     @Inject(ReplicaRouter) private readonly router: ReplicaRouter,
   ) {}
 
+  /** Leaves out nodes that were removed from the cluster, so that nobody is asked to start them. */
   @Serves(api.listEmbeddedNodes)
   async list(): Promise<Result<'listEmbeddedNodes'>> {
-    return { items: (await this.supervisor?.({ kind: 'list' })) ?? [] };
+    const all = (await this.supervisor?.({ kind: 'list' })) ?? [];
+    return { items: all.filter(({ name }) => this.nodes.byName(name) !== undefined) };
   }
 
   @Serves(api.stopEmbeddedNode)

@@ -21,8 +21,8 @@ export const RebalancingView = () => (
   >
     <Mode />
     {may('rebalance') && <Planning />}
-    <HotShards />
-    <Shards />
+    {may('listNodes') && <HotShards />}
+    {may('listNodes') && <Shards />}
   </OperationsPage>
 );
 

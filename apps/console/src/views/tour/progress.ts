@@ -49,8 +49,9 @@ export const mayLoadSample = (): boolean => mayFill(sampleName);
 export const useEmbedded = (everyMs?: number): Load<readonly EmbeddedNode[]> =>
   useLoad((options) => client.embedded.nodes(options), [], { everyMs, when: may('listEmbeddedNodes') });
 
+/** With fewer than three nodes, none can be stopped. */
 export const mayTour = (embedded: readonly EmbeddedNode[] = []): boolean =>
-  embedded.length > 0 &&
+  embedded.length >= 3 &&
   mayLoadSample() &&
   mayFill(writesName) &&
   may('getLag') &&
