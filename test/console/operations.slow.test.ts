@@ -148,6 +148,9 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await eventually('writes go on', async () => (await counted('Without n3')) >= 5);
     await expect(sql('n3', 'select 1')).rejects.toThrow();
     await tour.getByText('confirmed by n1 and n2').waitFor();
+    const problems = page.getByRole('region', { name: 'Problems' });
+    await problems.getByRole('button', { name: 'Start n3' }).waitFor();
+    expect(await problems.innerText()).toContain('pgquorum nodes start n3');
     await checkLook('tour-outage');
 
     await press(tour, 'Next');

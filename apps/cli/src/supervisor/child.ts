@@ -70,11 +70,12 @@ export class SupervisedChild {
     for (const stream of [child.stdout!, child.stderr!]) {
       createInterface({ input: stream }).on('line', (line) => this.#onLine(line, log));
     }
-    child.on('message', async (message) => {
+    const answer = async (message: unknown): Promise<void> => {
       const reply = await replyTo(message, onRequest!);
       // If the process has ended meanwhile, nobody waits for the reply.
       if (reply !== undefined) child.send(reply, () => undefined);
-    });
+    };
+    child.on('message', (message) => void answer(message));
     let ended = false;
     const end = (how: string) => {
       if (ended) return;

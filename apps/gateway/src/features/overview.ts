@@ -15,7 +15,7 @@ import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { settingsToken } from '../core.module.ts';
 import { Serves } from '../serving/decorators.ts';
 import { ControlModule } from './control.ts';
-import { StatusModule } from './status.ts';
+import { StatusModule, StatusViews } from './status.ts';
 
 const noFigures = { shards: null, openConflicts: null, deadLetters: null, writesPerSecond: null };
 
@@ -27,6 +27,7 @@ class OverviewController {
     @Inject(settingsToken) private readonly settings: Settings,
     @Inject(Nodes) private readonly nodes: Nodes,
     @Inject(StatusBoard) private readonly board: StatusBoard,
+    @Inject(StatusViews) private readonly views: StatusViews,
     @Inject(ControlBoard) private readonly control: ControlBoard,
   ) {}
 
@@ -34,7 +35,7 @@ class OverviewController {
   async overview(): Promise<Result<'getOverview'>> {
     const [status, health, control] = await Promise.all([
       this.board.read(),
-      this.board.health(),
+      this.views.health(),
       // The overview is needed most when no node answers.
       this.control.read().catch((cause: unknown) => {
         if (isPgquorumError(cause) && cause.code === 'replicas_unavailable') return null;

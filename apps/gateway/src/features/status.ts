@@ -11,10 +11,12 @@ import type { Health } from '#core/health/problems/problem.ts';
 import { StatusBoard, type NodeView } from '#core/health/status.pg.ts';
 import { replicaStatuses, type ReplicaView } from '#core/health/status/replica-status.ts';
 import type { ShardNumber } from '#core/model/versioning/version.ts';
+import { actions, advise } from '#core/platform/errors/actions.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { pageOf } from '#core/platform/requests/short-list.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { provide, settingsToken } from '../core.module.ts';
+import type { AskSupervisor } from '#embedded/channel.ts';
+import { provide, settingsToken, supervisorToken } from '../core.module.ts';
 import { GatewayMetrics } from '../metrics.ts';
 import { Route, Serves } from '../serving/decorators.ts';
 
@@ -27,6 +29,7 @@ export class StatusViews {
     @Inject(Nodes) private readonly all: Nodes,
     @Inject(ShardPlacement) private readonly placement: ShardPlacement,
     @Inject(CollectionDirectory) private readonly directory: CollectionDirectory,
+    @Inject(supervisorToken) private readonly supervisor: AskSupervisor | null,
   ) {}
 
   async nodes(): Promise<(NodeView & { primaryOf: number | null })[]> {
@@ -37,8 +40,19 @@ export class StatusViews {
       .map((view) => ({ ...view, primaryOf: primaries === null ? null : (primaries.get(view.id) ?? 0) }));
   }
 
-  health(): Promise<Health> {
-    return this.board.health();
+  /** An embedded node that was stopped on request only needs a start. Only the supervisor knows that it was. */
+  async health(): Promise<Health> {
+    const health = await this.board.health();
+    if (this.supervisor === null || !health.problems.some(({ code }) => code === 'node_unreachable'))
+      return health;
+    const stopped = (await this.supervisor({ kind: 'list' })).filter(({ state }) => state === 'stopped');
+    const problems = health.problems.map((problem) => {
+      const node = stopped.find(({ name }) => name === problem.node)?.name;
+      if (node === undefined || problem.code !== 'node_unreachable') return problem;
+      const why = `node ${node} was stopped on request`;
+      return { ...problem, why, ...advise`start it with ${actions.startNode(node)}` };
+    });
+    return { ...health, problems };
   }
 
   async lag(): Promise<LagView> {

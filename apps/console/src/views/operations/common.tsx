@@ -8,7 +8,7 @@ import { Loaded } from '../../parts/feedback.tsx';
 import { hasEnded, useJob } from '../../parts/job.tsx';
 import { Page } from '../../parts/layout.tsx';
 import { useLoad } from '../../state/load.ts';
-import { navigate, setQuery, useRoute } from '../../state/route.ts';
+import { setQuery, useRoute } from '../../state/route.ts';
 import { client, may } from '../../state/session.ts';
 import { JobReport, jobSubject, jobTitle } from './reports.tsx';
 
@@ -16,14 +16,11 @@ import { JobReport, jobSubject, jobTitle } from './reports.tsx';
 export const showJob = ({ job }: StartedJob): void => setQuery({ job: job.id });
 
 export function OperationsPage({ children, ...page }: ComponentProps<typeof Page>) {
-  const { path, query } = useRoute();
-  // Other views link to `#/jobs/<id>`.
-  const id = query['job'] ?? path[1];
-  const close = (): void => (path.length > 1 ? navigate([path[0]!]) : setQuery({ job: undefined }));
+  const id = useRoute().query['job'];
   return (
     <Page {...page}>
       {children}
-      {id && <JobDialog key={id} id={id} onClose={close} />}
+      {id && <JobDialog key={id} id={id} onClose={() => setQuery({ job: undefined })} />}
     </Page>
   );
 }

@@ -133,7 +133,7 @@ async function writeOne(isNodeStopped: boolean): Promise<void> {
   if (tour.value === null) return;
   const { writes, node } = tour.value;
   if (answer === null) return advance({ writes: { ...writes, failed: writes.failed + 1 } });
-  const { acks = [] } = answer.results[0] as WrittenItem;
+  const { acks } = answer.results[0] as WrittenItem;
   const missed = writes.missed + Number(isNodeStopped && !acks.includes(node!));
   advance({ writes: { ...writes, confirmed: writes.confirmed + 1, missed, acks } });
 }

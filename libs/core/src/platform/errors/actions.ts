@@ -58,6 +58,8 @@ export const actions = {
       collection,
       repair: `prefer:${node}`,
     }),
+  startNode: (node: string) =>
+    harmless(`Start ${node}`, ['nodes', 'start', node], 'startEmbeddedNode', { node }),
   removeNode: (node: string) =>
     destroying(`Remove ${node}`, ['nodes', 'remove', node], 'removeReplica', { node }),
   declareLost: (node: string) =>
