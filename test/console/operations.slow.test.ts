@@ -493,7 +493,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     }
   });
 
-  test('a database is added after its findings are corrected, changes its role, and is removed, and so is a witness', async () => {
+  test('a database is added once it is ready, changes its role, and is removed, and so is a witness', async () => {
     await using fresh = await startServers({ count: 1, fsync: true, originPrivileges: true });
     const url = new URL(fresh.nodes[0]!.url);
     const { page, checkLook } = await visit('nodes');

@@ -32,6 +32,7 @@ export function BackupsView() {
   const [asked, ask] = useState<Asked>();
   const shared = { target, onClose: () => ask(undefined) };
   const backups = load.data?.items ?? [];
+  const damaged = load.data?.damaged.join(', ');
   const actions = (
     <>
       {may('restoreBackup') && (
@@ -47,11 +48,7 @@ export function BackupsView() {
     </>
   );
   return (
-    <OperationsPage
-      title="Backups"
-      description="They are made while everybody goes on writing."
-      actions={actions}
-    >
+    <OperationsPage title="Backups" description="Made while everybody goes on writing." actions={actions}>
       {may('getBackupSchedule') && (
         <div class="columns">
           <Card title="Schedule" actions={status.data && <ScheduleButtons schedule={status.data.schedule} />}>
@@ -65,16 +62,8 @@ export function BackupsView() {
         title="Stored backups"
         description={load.data && <code class="job-cell">{load.data.target}</code>}
       >
-        <Loaded of={load}>
-          {({ items, damaged }) => (
-            <>
-              {damaged.length > 0 && (
-                <Notice tone="bad">These backups cannot be read: {damaged.join(', ')}</Notice>
-              )}
-              <Backups backups={items} onAsk={ask} />
-            </>
-          )}
-        </Loaded>
+        <Loaded of={load}>{({ items }) => <Backups backups={items} onAsk={ask} />}</Loaded>
+        {damaged && <Notice tone="bad">These backups cannot be read: {damaged}</Notice>}
         {footer}
       </Card>
       {asked?.kind === 'make' && <Make {...shared} />}

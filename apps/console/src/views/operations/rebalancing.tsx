@@ -233,15 +233,13 @@ function Shards() {
 type NamedShard = Shard & { readonly collection: string };
 const shardTones = { active: 'good', moving: 'accent', degraded: 'warn', unavailable: 'bad' } as const;
 
-function ShardTable({
-  label,
-  shards,
-  empty,
-}: {
-  label: string;
-  shards: readonly NamedShard[];
-  empty?: object;
-}) {
+interface ShardTableProps {
+  readonly label: string;
+  readonly shards: readonly NamedShard[];
+  readonly empty?: object;
+}
+
+function ShardTable({ label, shards, empty }: ShardTableProps) {
   const when = may('moveShard') && shards.length > 0;
   const nodes =
     useLoad((options) => client.cluster.nodes(options), [], { when }).data?.map(({ id }) => id) ?? [];
