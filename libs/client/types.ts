@@ -566,10 +566,7 @@ export interface Conflict {
   readonly current: {
     readonly version: Version;
     readonly deleted: boolean;
-    /**
-     * The current row, in the form of the losing one. Only a single record has it, for callers who may read
-     * rows.
-     */
+    /** The current row, like the losing one. Only a single record has it, and only with `vectors:read`. */
     readonly row?: unknown;
   } | null;
   /** True if the losing row equals the current row, or is within the cosine tolerance. Null if there is no row. */

@@ -80,7 +80,8 @@ async function run({ command, path, given }: Call): Promise<number> {
     return (await command.run!(given as never, cli)) ?? exitCodes.done;
   } catch (cause) {
     if (cause instanceof Finished) return exitCodes.done;
-    return report(over.signal.aborted ? over.signal.reason : cause);
+    clearTimeout(timer);
+    return await report(over.signal.aborted ? over.signal.reason : cause);
   } finally {
     clearTimeout(timer);
   }
