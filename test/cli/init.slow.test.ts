@@ -83,6 +83,18 @@ test('a settings file is changed only with consent, and a superuser is not told 
   });
 });
 
+test('an address without a password, and one where nothing listens, are explained', async () => {
+  const nodes = [
+    `a=postgres://mover@127.0.0.1:${servers.nodes[0]!.port}/shop`,
+    'b=postgres://x:y@127.0.0.1:1/z',
+  ];
+  const { code, stdout } = await runCli(['init', ...nodes.flatMap((one) => ['--node', one])], {
+    cwd: newFolder(),
+  });
+  expect(stdout).toMatch(/asks for a password, and the address has none[^]*ECONNREFUSED/);
+  expect([code, scriptsIn(stdout)]).toEqual([1, []]);
+});
+
 test('in a terminal it asks for the databases, makes up a password, and checks again', async () => {
   const server = servers.nodes[1]!;
   const cwd = newFolder();

@@ -10,7 +10,7 @@ import { quoteTable } from '../../postgres/identifier.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { defineJob, type JobWork } from '../../jobs/job.ts';
 import { bestSample, takeSample, type ClockSample } from '../../model/clock-drift.ts';
-import { loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
+import { libpqVariables, loginOf, withConnection, type ConnectOptions } from '../../postgres/connect.pg.ts';
 import {
   inspectedSettings,
   type CollectionFact,
@@ -21,7 +21,7 @@ import {
 import { preflightReport, type PreflightReport } from './preflight.ts';
 import { mayBeReplica } from '../../postgres/replica-role.pg.ts';
 import { mayRun, mayRunEach, originTrials, trials, tryReplication } from '../../postgres/rights.pg.ts';
-import { isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
+import { isCondition, isConnectionError, sqlStateOf } from '../../postgres/sqlstate.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { poolerBetween } from '../../postgres/pooler.pg.ts';
 
@@ -85,16 +85,24 @@ async function inspect(node: NodeAddress, needs: PreflightNeeds): Promise<Inspec
     });
   } catch (cause) {
     const failure = driverError(cause);
-    if (!isConnectionError(failure) && sqlStateOf(failure) === null) throw cause;
+    const lacksPassword = isPasswordMissing(node, failure);
+    if (!lacksPassword && !isConnectionError(failure) && sqlStateOf(failure) === null) throw cause;
     return {
       name: node.name,
       reached: false,
       login: loginOf(node),
-      sqlstate: sqlStateOf(failure),
-      message: messageOf(failure),
+      sqlstate: lacksPassword ? null : sqlStateOf(failure),
+      message: lacksPassword
+        ? 'the server asks for a password, and the address has none'
+        : messageOf(failure),
     };
   }
 }
+
+/** With SCRAM the driver gives up by itself. With other methods the server refuses. */
+const isPasswordMissing = (node: NodeAddress, failure: unknown): boolean =>
+  (failure instanceof Error && failure.message.includes('client password must be')) ||
+  (isCondition(sqlStateOf(failure), 'invalid_password') && libpqVariables(node)['PGPASSWORD'] === undefined);
 
 const driverError = (cause: unknown): unknown =>
   cause instanceof PgquorumError && cause.cause !== undefined ? cause.cause : cause;
