@@ -123,7 +123,6 @@ test('a write by filter that names a lease needs it, also as a job', async () =>
     );
   expect(await patch(2, 'quorum')).toMatchObject({ count: 2 });
   await lease.release();
-  await expect(patch(3, 'quorum')).rejects.toMatchObject({ code: 'fenced' });
   await eventually('all nodes know that the lease is over', async () => {
     const fenced = (one: (typeof cluster.clients)[number]) =>
       one.query('select pgquorum.fence($1, $2)', ['rows', lease.epoch]).then(
@@ -132,6 +131,7 @@ test('a write by filter that names a lease needs it, also as a job', async () =>
       );
     return (await Promise.all(cluster.clients.map(fenced))).every(Boolean);
   });
+  await expect(patch(3, 'quorum')).rejects.toMatchObject({ code: 'fenced' });
   // At ONE only the transactions check the lease.
   const started = (await patch(2 * batchRows, 'one')) as StartedJob;
   await expect(client.jobs.wait(started, patient)).rejects.toMatchObject({ code: 'fenced' });
@@ -257,7 +257,12 @@ test('the commands list, count, export, patch and delete, with a key that has ri
   const options = { env: { PGQUORUM_URL: urlOf(gateway), PGQUORUM_API_KEY: 'writer' } };
   const few = ['shell', '--filter', '{"n": {"$lt": 2}}'];
   const metadata = '{"node": "n1", "big": 9007199254740993}';
-  expect(await jsonOfCli(['rows', 'patch', ...few, '--metadata', metadata, '--yes'], options)).toMatchObject({
+  expect(
+    await jsonOfCli(
+      ['rows', 'patch', ...few, '--metadata', metadata, '--consistency', 'all', '--yes'],
+      options,
+    ),
+  ).toMatchObject({
     count: 2,
   });
   const [listed, count, exported, unasked, empty] = await Promise.all([

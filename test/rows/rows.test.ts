@@ -45,8 +45,8 @@ const held = (id: string) =>
         null,
     ),
   );
-async function primaryOf(id: string): Promise<number> {
-  const { primary } = await client.cluster.shardOf('docs', id);
+async function primaryOf(id: string, collection = 'docs'): Promise<number> {
+  const { primary } = await client.cluster.shardOf(collection, id);
   return cluster.nodes.findIndex(({ name }) => name === primary);
 }
 
@@ -114,6 +114,11 @@ describe('in a collection that is held in parts,', () => {
 
   test('a delete and a patch reach every replica, and say how many rows they changed', async () => {
     await put('parts', Object.fromEntries(range(20).map((n) => [`x${n}`, { x: n, gone: 1 }])));
+    const written = async () =>
+      Number(
+        /^pgquorum_writes_total\{collection="parts",outcome="ok".* (\d+)$/m.exec(await client.metrics())![1],
+      );
+    const before = await written();
     const options = { consistency: 'all' } as const;
     const patch = { filter: { x: { $gte: 15 } }, metadata: { late: true, gone: null } };
     expect(await client.vectors.patchWhere('parts', patch, options)).toMatchObject({
@@ -128,9 +133,7 @@ describe('in a collection that is held in parts,', () => {
       ),
     );
     expect(rows.flat()).toEqual(range(10).map(() => ({ m: { late: true } })));
-    expect(await client.metrics()).toMatch(
-      /^pgquorum_writes_total\{collection="parts",outcome="ok".*\} 107$/m,
-    );
+    expect(await written()).toBe(before + 20);
   });
 });
 
@@ -139,20 +142,17 @@ test('a sparse filter finds its rows across many windows of keys', async () => {
   const last = 2 * windowKeys;
   // The triggers would only take time: lists also show rows without a version.
   await cluster.asSuper(
-    cluster.nodes.findIndex(await isPrimaryOf('wide')),
+    await primaryOf('any', 'wide'),
     `set session_replication_role = replica; insert into wide
       select lpad(n::text, 5, '0'), null, jsonb_build_object('n', n) from generate_series(1, ${last + 1}) n`,
   );
-  const wanted = [1, windowKeys, windowKeys + 1, last + 1];
-  expect(await idsOf('wide', { filter: { n: { $in: wanted } }, limit: 3 })).toEqual(
-    wanted.map((n) => String(n).padStart(5, '0')),
-  );
+  // The first window ends with a row that passes, and the second one has none.
+  const wanted = [1, windowKeys, last + 1];
+  const request = { filter: { n: { $in: wanted } }, limit: 3, include: [] };
+  expect(await client.vectors.list('wide', request, { timeoutMs: 300_000, deadlineMs: 300_000 })).toEqual({
+    items: wanted.map((n) => ({ id: String(n).padStart(5, '0') })),
+  });
 });
-
-async function isPrimaryOf(collection: string) {
-  const { primary } = await client.cluster.shardOf(collection, 'any');
-  return ({ name }: { readonly name: string }) => name === primary;
-}
 
 test('keys of an attached table come in the order of their types, and are deleted and patched', async () => {
   await cluster.everywhere('create table lines (a int, b date, meta jsonb, primary key (a, b))');

@@ -67,7 +67,8 @@ export const changeRowsWork =
   (options: WorkOptions): JobWork<RowsJob> =>
   async (job, { nodes }) => {
     await using parts = openParts(nodes, options);
-    await parts.router.nodes.probeBriefly();
+    // A node is not used until it has answered a probe.
+    await parts.router.nodes.probeNow(deadlineIn(batchTimeoutMs, job.signal));
     return await changeRows(job, parts, options);
   };
 
