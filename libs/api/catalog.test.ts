@@ -14,7 +14,8 @@ test('what changes something and is neither a write of vectors by id nor a renew
   for (const { id, method, tag, audit, needs, rpc } of allOperations) {
     const reads =
       method === 'get' ||
- (/^(vectors|search)$/.test(tag) && !/^(delete|patch)Vectors$/.test(id)) || /^(importVectors|renewLease)$/.test(id);
+      (/^(vectors|search)$/.test(tag) && !/^(delete|patch)Vectors$/.test(id)) ||
+      /^(importVectors|renewLease)$/.test(id);
     expect([id, audit !== undefined]).toEqual([id, !reads]);
     if (needs === 'no key') expect(rpc).toBeUndefined();
   }

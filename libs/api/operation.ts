@@ -48,9 +48,11 @@ export interface Declaration {
   readonly topology?: true;
   /** This is an administrative call. The audit log shows it under this action, with these fields of the request. */
   readonly audit?: {
- readonly action: string; readonly fields: readonly string[];
- /** Only calls that have one of these fields are logged. */
- readonly onlyWith?: readonly string[] };
+    readonly action: string;
+    readonly fields: readonly string[];
+    /** Only calls that have one of these fields are logged. */
+    readonly onlyWith?: readonly string[];
+  };
   /**
    * The call lasts as long as the caller wants. It takes no slot of the running requests, so its method must limit it.
    */

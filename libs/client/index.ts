@@ -17,4 +17,11 @@ export type { IfMatch, SettleOptions, WaitOptions } from './admin.ts';
 export type { StreamOptions } from './server-events.ts';
 export type { CallOptions } from './transport.ts';
 export type * from './types.ts';
-export type { ChosenRows, ExportOptions, GetOptions, ImportOptions, SearchOptions, WriteOptions } from './vectors.ts';
+export type {
+  ChosenRows,
+  ExportOptions,
+  GetOptions,
+  ImportOptions,
+  SearchOptions,
+  WriteOptions,
+} from './vectors.ts';

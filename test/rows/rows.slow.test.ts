@@ -215,7 +215,8 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
   await cluster.create('large', { shards: 1, replicationFactor: 1 });
   const sql = (text: string) => query({ url: cluster.superUrls[0]! }, text);
   // The triggers would only take time.
-  await sql(`set local session_replication_role = replica; insert into large select 'k' || n, null, jsonb_build_object('n', n)
+  await sql(`set local session_replication_role = replica;
+    insert into large select 'k' || n, null, jsonb_build_object('n', n)
     from generate_series(1, ${5 * windowKeys + 1}) n; analyze large`);
   const none = { filter: { n: -1 } };
   const late = { ...deadlineIn(300_000), timeoutMs: 1_000_000 };
@@ -244,7 +245,7 @@ test('a large table: a list ends in time, a count stops at its deadline, and an 
   expect(some.items.map(({ id }) => id)).toEqual(['k7', 'k99999']);
 });
 
-test('the commands list, count, export, patch and delete, with a key that has rights on the collection only', async () => {
+test('the commands list, count, export, patch and delete, with a key for one collection', async () => {
   await cluster.create('shell');
   await fill('shell', batchRows + 10);
   const keys = Object.entries({ writer: 'vectors:read+vectors:write@shell', reader: 'vectors:read' });

@@ -225,7 +225,8 @@ test('a row that stops matching while the write waits for it is left alone', asy
     const changing = post(`docs/vectors/${verb}?consistency=one&timeoutMs=300000`, body);
     try {
       await eventually('the write waits for the row', async () => {
-        const waiting = `select from pg_stat_activity where datname = current_database() and wait_event = 'transactionid'`;
+        const waiting = `select from pg_stat_activity where datname = current_database()
+          and wait_event = 'transactionid'`;
         return (await cluster.query(place, waiting)).length > 0;
       });
     } finally {

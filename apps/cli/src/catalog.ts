@@ -22,7 +22,20 @@ import type { Catalog } from './help.ts';
 export const catalog: Catalog = {
   Start: [up, down, init, doctor, status, settings, completion],
 
-  Data: [collections, attach, detach, put, patch, get, deleteRows, search, rows, importFiles, exportRows, tail],
+  Data: [
+    collections,
+    attach,
+    detach,
+    put,
+    patch,
+    get,
+    deleteRows,
+    search,
+    rows,
+    importFiles,
+    exportRows,
+    tail,
+  ],
 
   Repair: [conflicts, deadLetters, verify, sync],
 

@@ -272,7 +272,11 @@ export const vectorOperations = operations('vectors', {
     params: inCollection,
     headers: writeHeaders,
     fenced: true,
-    audit: { action: 'vectors.delete-where', fields: ['collection', 'all'], onlyWith: ['filter', 'filterJson', 'all'] },
+    audit: {
+      action: 'vectors.delete-where',
+      fields: ['collection', 'all'],
+      onlyWith: ['filter', 'filterJson', 'all'],
+    },
     body: idsRequest.partial().extend(chosenRows),
     answers: {
       ...answer(

@@ -28,7 +28,8 @@ export class AuditLog {
 
   write({ operation, principal, requestId, transport, fields, outcome }: AuditedCall): void {
     if (operation.audit === undefined) return;
-    if (operation.audit.onlyWith?.some((name) => fields.some((place) => valueIn(place, name))) === false) return;
+    if (operation.audit.onlyWith?.some((name) => fields.some((place) => valueIn(place, name))) === false)
+      return;
     this.#logger.info(
       {
         principal,

@@ -2,7 +2,13 @@
  * Converts the messages about vectors, which are written by hand. In a message as the loader returns it, names
  * are camelCase, 64-bit integers are texts, and absent fields are missing.
  */
-import { readEmbedding, showEmbedding, showVersion, type EmbeddingMessage, type FenceMessage } from '#api/own-messages.ts';
+import {
+  readEmbedding,
+  showEmbedding,
+  showVersion,
+  type EmbeddingMessage,
+  type FenceMessage,
+} from '#api/own-messages.ts';
 import { readJson } from '#api/wire.ts';
 import type { Sibling } from '#core/data/conflicts/siblings.ts';
 import type { StoredVector } from '#core/data/reads/stored-vector.ts';

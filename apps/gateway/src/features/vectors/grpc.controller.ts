@@ -1,7 +1,13 @@
 /** Serves vectors and searches over gRPC. Messages get the form of HTTP, so that both use the same checks. */
 import { Controller, Inject } from '@nestjs/common';
 import { api } from '#api/catalog.ts';
-import { readEmbedding, readFence, showEmbedding, showVersion, type EmbeddingMessage } from '#api/own-messages.ts';
+import {
+  readEmbedding,
+  readFence,
+  showEmbedding,
+  showVersion,
+  type EmbeddingMessage,
+} from '#api/own-messages.ts';
 import { job } from '#api/schemas.ts';
 import { readJson, writeValue } from '#api/wire.ts';
 import type { SearchResult } from '#core/data/search/result.ts';

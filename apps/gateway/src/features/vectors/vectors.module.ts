@@ -55,9 +55,29 @@ import { VectorOperations } from './vectors.ts';
     ),
     provide(
       VectorOperations,
-      [settingsToken, CollectionDirectory, Writer, Patcher, ChangeCalls, Reader, Searcher, GatewayMetrics, ReadRates],
+      [
+        settingsToken,
+        CollectionDirectory,
+        Writer,
+        Patcher,
+        ChangeCalls,
+        Reader,
+        Searcher,
+        GatewayMetrics,
+        ReadRates,
+      ],
       (settings, directory, writer, patcher, changes, reader, searcher, metrics, reads) =>
-        new VectorOperations({ settings, directory, writer, patcher, changes, reader, searcher, metrics, reads }),
+        new VectorOperations({
+          settings,
+          directory,
+          writer,
+          patcher,
+          changes,
+          reader,
+          searcher,
+          metrics,
+          reads,
+        }),
     ),
   ],
 })

@@ -67,10 +67,7 @@ export class Exporter {
   }
 
   /** Reads the next page while the caller uses the current one. Ends with an error if rows are missing. */
-  async *pages(
-    collection: CollectionRow,
-    request: ExportRequest,
-  ): AsyncGenerator<readonly PageRow[], void> {
+  async *pages(collection: CollectionRow, request: ExportRequest): AsyncGenerator<readonly PageRow[], void> {
     const { after } = request;
     const first = after === null ? 0 : shardOf(after, collection.table);
     const pages = this.#pages(collection, shardsFrom(collection, first), request);
@@ -107,7 +104,11 @@ export class Exporter {
   #page(name: string, { shard, after }: Place, request: ExportRequest): Promise<Page> {
     const { embedding, crdt, filter, token } = request;
     const deadline = deadlineIn(pageTimeoutMs, request.signal);
-    const wanted = { columns: { embedding, crdt, metadata: true }, limit: pageRows, byVersions: true } as const;
+    const wanted = {
+      columns: { embedding, crdt, metadata: true },
+      limit: pageRows,
+      byVersions: true,
+    } as const;
     return patiently(deadline, async () => {
       const collection = await this.#router.directory.get(name, deadline);
       return this.#scanner.page({ ...wanted, collection, deadline, filter, token, shards: [shard], after });

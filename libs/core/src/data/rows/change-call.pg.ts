@@ -34,11 +34,16 @@ export interface ChangeRequest {
   readonly metadata?: unknown;
 }
 
-export function parseChange(collection: CollectionRow, { filter: given, all, metadata }: ChangeRequest): RowChange {
+export function parseChange(
+  collection: CollectionRow,
+  { filter: given, all, metadata }: ChangeRequest,
+): RowChange {
   if (all !== undefined && typeof all !== 'boolean') throw invalid('all: must be true or false');
   const filter = parseRowFilter(collection, given);
   if (all !== true && (filter === null || passesAll(filter)))
-    throw invalid('filter: is missing or empty, so every row would match; if you mean all rows, send "all": true');
+    throw invalid(
+      'filter: is missing or empty, so every row would match; if you mean all rows, send "all": true',
+    );
   checkPatched(collection, { metadata });
   return { filter, metadata: metadata === undefined ? null : metadataText(metadata) };
 }

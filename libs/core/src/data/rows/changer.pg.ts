@@ -138,7 +138,7 @@ const changing = (change: RowChange): WriteKind<KeyItem> => ({
   },
 });
 
-/** $1: the ids. `is true` keeps the server from finding the rows by an index on the metadata instead of by their keys. */
+/** $1: the ids. `is true` keeps the server from using an index on the metadata instead of the keys. */
 function changeSql(collection: CollectionRow, { filter, metadata }: RowChange, bind: Bind): string {
   const { table } = collection;
   const rows = quoteTable(tableNameOf(table));

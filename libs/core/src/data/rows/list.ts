@@ -47,7 +47,8 @@ export async function listRows(
     // One more row shows whether there is another page.
     const page = await scanner.page({ ...request, columns, after, limit: limit + 1 - rows.length });
     rows.push(...page.rows);
-    for (const { embedding, metadata } of page.rows) bytes += (embedding?.length ?? 0) + (metadata?.length ?? 0);
+    for (const { embedding, metadata } of page.rows)
+      bytes += (embedding?.length ?? 0) + (metadata?.length ?? 0);
     after = rows.length > limit ? rows[limit - 1]!.id : page.next;
   } while (
     after !== null &&
@@ -79,7 +80,9 @@ const makeCursor = ({ name }: CollectionRow, id: string): string =>
   Buffer.from(`${name}/${id}`).toString('base64url');
 
 function parseCursor(cursor: string, collection: CollectionRow): string {
-  const id = Buffer.from(cursor, 'base64url').toString().slice(collection.name.length + 1);
+  const id = Buffer.from(cursor, 'base64url')
+    .toString()
+    .slice(collection.name.length + 1);
   try {
     checkId(collection.table, id);
     if (makeCursor(collection, id) === cursor) return id;

@@ -217,7 +217,8 @@ export const passesAll = (filter: Filter): boolean => constantOf(filter) === tru
 function constantOf(filter: Filter): boolean | null {
   const parts = Object.entries(filter).map(([key, value]) => {
     if (key === '$and' || key === '$or') return combined((value as Filter[]).map(constantOf), key === '$or');
-    if (key !== '$not') return isOperators(value) && (value['$in'] as unknown[] | undefined)?.length === 0 ? false : null;
+    if (key !== '$not')
+      return isOperators(value) && (value['$in'] as unknown[] | undefined)?.length === 0 ? false : null;
     const inner = constantOf(value as Filter);
     return inner === null ? null : !inner;
   });

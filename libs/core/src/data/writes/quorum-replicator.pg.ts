@@ -178,8 +178,13 @@ export class QuorumReplicator {
    * The first replica of a shard has all of its writes, unless another node has stood in for it, because it was down or
    * its table was locked. So has the writer of a leased collection. Any other node may lack the last ones.
    */
-  async catchUp(context: LevelContext, node: Node, item: KeyItem & { readonly isFirst: boolean }): Promise<void> {
-    const isCurrent = item.isFirst && this.#router.nodes.isSteady(node) && !node.holdsBack(context.collection.name);
+  async catchUp(
+    context: LevelContext,
+    node: Node,
+    item: KeyItem & { readonly isFirst: boolean },
+  ): Promise<void> {
+    const isCurrent =
+      item.isFirst && this.#router.nodes.isSteady(node) && !node.holdsBack(context.collection.name);
     if (!isCurrent) await this.catchUpAll(context, node, [item]);
   }
 
@@ -188,12 +193,18 @@ export class QuorumReplicator {
     const { collection, level, deadline } = context;
     if (level === 'one' || collection.writers !== undefined) return;
     await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
-    const groups = Map.groupBy(items, ({ shard }) => JSON.stringify(replicaSets(collection, shard, this.#router.nodes)));
+    const groups = Map.groupBy(items, ({ shard }) =>
+      JSON.stringify(replicaSets(collection, shard, this.#router.nodes)),
+    );
     for (const group of groups.values()) await this.#bringMajority(context, node, group);
   }
 
   /** The shards of the items must have the same replicas. */
-  async #bringMajority({ collection, deadline }: LevelContext, node: Node, items: readonly KeyItem[]): Promise<void> {
+  async #bringMajority(
+    { collection, deadline }: LevelContext,
+    node: Node,
+    items: readonly KeyItem[],
+  ): Promise<void> {
     const { nodes } = this.#router;
     const sets = replicaSets(collection, items[0]!.shard, nodes);
     const answered = new Set([node.name]);

@@ -181,6 +181,7 @@ export class Writer {
     parts: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: WriteKind<T> },
   ): Promise<WriteContext['collection']> {
     const { outcomes } = parts;
+    const { readBack: states } = outcomes;
     const { deadline } = context;
     let { collection } = context;
     /** Items whose commit was sent to a node that did not answer. */
@@ -195,13 +196,9 @@ export class Writer {
         work: async (node, items, routing) => {
           collection = routing.collection;
           const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
-          const { expected, readBack } = this.#replicator.committingOn(
-            node,
-            { ...context, collection },
-            items,
-            outcomes.readBack,
-          );
-          if (parts.verb.readsRows) await this.#replicator.catchUpAll({ ...context, collection }, node, items);
+          const current = { ...context, collection };
+          const { expected, readBack } = this.#replicator.committingOn(node, current, items, states);
+          if (parts.verb.readsRows) await this.#replicator.catchUpAll(current, node, items);
           try {
             const outcome = await this.#shared.write(node, {
               verb: parts.verb,
