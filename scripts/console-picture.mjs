@@ -42,7 +42,7 @@ async function photograph(url) {
   try {
     const page = await browser.newPage({ viewport: { width: 1360, height: 810 }, deviceScaleFactor: 2 });
     await page.goto(`${url}/#/overview?range=5m`);
-    await page.waitForFunction(`document.querySelectorAll('.lane.good.busy').length === 6`);
+    await page.locator('.lane.good.busy').nth(5).waitFor({ state: 'attached' });
     await page.getByRole('img', { name: /^Lag/ }).waitFor();
     await page.screenshot({ path: join(projectRoot, 'docs/images/console.png') });
   } finally {

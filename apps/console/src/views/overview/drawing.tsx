@@ -182,7 +182,7 @@ function NodeCard(props: { node: OverviewNode; role: string; place: number; at: 
         {detail}
       </text>
       {role !== 'voter' && (
-        <g class="tag" transform={`translate(${size.width - tagWidth - 7} -9)`}>
+        <g class="tag" transform={`translate(${size.width - tagWidth - 7} ${isLarge ? -9 : -12})`}>
           <rect width={tagWidth} height={18} rx={9} />
           {role === 'leader' && <Crown x={isLarge ? 8 : 4.5} y={3.5} size={11} />}
           {(isLarge || role !== 'leader') && (

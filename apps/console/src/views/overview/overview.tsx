@@ -61,7 +61,8 @@ function sentence({ status, healthyNodes, totalNodes, problems }: Health, nodes:
   if (down.length === 0) return `${healthyNodes} of ${plural(totalNodes, 'node')} work, but ${attention}.`;
   const others =
     healthyNodes === 1 ? 'one node still takes writes' : `${healthyNodes} nodes still take writes`;
-  return `${names.format(down)} ${down.length === 1 ? 'is' : 'are'} down, and ${healthyNodes > 0 ? others : attention}.`;
+  const gone = `${names.format(down)} ${down.length === 1 ? 'is' : 'are'} down`;
+  return `${gone}, and ${healthyNodes > 0 ? others : attention}.`;
 }
 
 function Sentence({ health, nodes }: { readonly health: Health; readonly nodes: Overview['nodes'] }) {
