@@ -1,0 +1,239 @@
+/** The overview with real traffic, outages and problems. The long form has 7 nodes and 100 collections. */
+import { hash } from 'node:crypto';
+import type { INestApplicationContext } from '@nestjs/common';
+import { afterAll, beforeAll, expect, jest, test } from '@jest/globals';
+import pg from 'pg';
+import type { Page } from 'playwright-core';
+import { listeningLogger } from '#testing/cluster.pg.ts';
+import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { startReplicator } from '../../apps/replicator/src/app.module.ts';
+import { untilHealthy } from '../health/health-fixture.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { describeInBrowser } from './browser.ts';
+
+const isLong = process.env['PGQUORUM_TEST_LONG'] === '1';
+const size = isLong ? { nodes: 7, collections: 100 } : { nodes: 3, collections: 6 };
+const cluster = 'overview';
+const env = { PGQUORUM_HEARTBEAT_INTERVAL_MS: isLong ? '1000' : '300', PGQUORUM_METRICS_PORT: '0' };
+const keys = Object.entries({ watcher: 'cluster:read', seer: 'cluster:read+topology:read' })
+  .map(([who, grants]) => `${who}=sha256:${hash('sha256', `the-key-of-the-${who}`)}:${grants}`)
+  .join(',');
+const last = `n${size.nodes}`;
+
+let servers: Servers;
+let gateway: TestGateway;
+let replicator: INestApplicationContext;
+
+const urlOf = ({ gateway: { httpPort } }: TestGateway): string =>
+  `http://127.0.0.1:${httpPort}/#/overview?range=5m`;
+const drawing = (page: Page, says: RegExp) =>
+  page.getByRole('region', { name: 'Cluster' }).getByRole('img', { name: says });
+const problem = (page: Page, kind: string) =>
+  page.getByRole('region', { name: 'Problems' }).getByRole('listitem').filter({ hasText: kind });
+const isWell = (page: Page) => page.getByText('nodes take writes, and changes reach every node').waitFor();
+
+async function replicate(): Promise<void> {
+  replicator = await startReplicator(settingsFor(gateway.nodes, cluster, env), listeningLogger().logger);
+}
+
+const write = () => gateway.sql(0, 'insert into docs (id) values (gen_random_uuid())');
+
+async function create(name: string): Promise<void> {
+  const body = { dimension: 1, index: { type: 'none' } };
+  expect(await gateway.send('PUT', `/v1/collections/${name}`, { body })).toMatchObject({ status: 201 });
+}
+
+async function confirm(page: Page, action: string, name: string): Promise<void> {
+  await page.getByRole('button', { name: action }).click();
+  const dialog = page.getByRole('dialog', { name: action });
+  expect(await dialog.getByRole('button', { name: action }).isDisabled()).toBe(true);
+  await dialog.getByLabel(`Type ${name} to confirm`).fill(name);
+  await dialog.getByRole('button', { name: action }).click();
+}
+
+/** Waits until an answer costs exactly so many statements. One that was kept costs fewer. Probes do not count. */
+async function expectStatements(path: string, count: number): Promise<void> {
+  const tookMs = await eventually(`${path} costs ${count} statements`, async () => {
+    using query = jest.spyOn(pg.Client.prototype, 'query');
+    const beganMs = performance.now();
+    expect(await gateway.send('GET', path)).toMatchObject({ status: 200 });
+    const sent = query.mock.calls.filter(([statement], at) => {
+      const { connectionParameters } = query.mock.contexts[at] as { connectionParameters: pg.ClientConfig };
+      const isProbe = (statement as unknown as pg.QueryConfig).name === 'probe';
+      return /^pgquorum gateway( status)?$/.test(connectionParameters.application_name ?? '') && !isProbe;
+    });
+    expect(sent.length).toBe(count);
+    return performance.now() - beganMs;
+  });
+  report(`GET ${path}, with ${count} statements`, tookMs);
+}
+
+const report = (what: string, ms: number) =>
+  isLong && process.stdout.write(`${what}: ${Math.round(ms)} ms\n`);
+
+/** Gives each node the samples of a whole day. */
+const fillHistory = (node: number) =>
+  gateway.sql(
+    node,
+    `insert into pgquorum.sample
+     select (extract(epoch from now())::bigint / 10 - n) * 10000, array_agg(a.number), array_agg(b.number),
+       array_agg(100 * random())
+     from generate_series(60, $1) n, pgquorum.member a, pgquorum.member b
+     where not (a.spare or a.retired or b.spare or b.retired) group by n on conflict do nothing`,
+    [isLong ? 8640 : 100],
+  );
+
+describeInBrowser('the overview', (open) => {
+  beforeAll(async () => {
+    servers = await startServers({ count: size.nodes });
+    const nodes = servers.nodes.map(({ name, url }, at) => ({ name, url, zone: `z${(at % 3) + 1}` }));
+    gateway = await startGateway({ nodes, cluster, env });
+    await replicate();
+  });
+  afterAll(async () => {
+    await replicator?.close();
+    await gateway?.[Symbol.asyncDispose]();
+    await servers?.[Symbol.asyncDispose]();
+  });
+
+  test('an empty cluster offers sample data, and then shows what is written and where it flows', async () => {
+    const { page } = await open(urlOf(gateway));
+    await page.getByRole('button', { name: 'Load sample data' }).waitFor();
+    await create('docs');
+    await page.reload();
+    await isWell(page);
+    await drawing(page, /leader, is alive/).waitFor();
+    const chart = page.getByRole('img', { name: /^Writes per second\. At most: n1 [1-9].*, n2 0,/ });
+    await eventually('the writes flow from n1 to each peer, and are charted', async () => {
+      await write();
+      return (await page.locator('.lane .dots').count()) === size.nodes - 1 && (await chart.isVisible());
+    });
+    const motions = { reduce: 'none', 'no-preference': 'flow' } as const;
+    for (const reducedMotion of ['reduce', 'no-preference'] as const) {
+      await page.emulateMedia({ reducedMotion });
+      const motion = await eventually('changes flow', async () => {
+        await write();
+        return page.evaluate<string | undefined>(
+          `[...document.querySelectorAll('.dots')].map((dots) => getComputedStyle(dots).animationName)[0]`,
+        );
+      });
+      expect(motion).toBe(motions[reducedMotion]);
+    }
+    const asked = page.waitForResponse(/traffic\?rangeMs=86400000/);
+    await page.getByRole('radio', { name: '24h' }).check();
+    expect((await asked).status()).toBe(200);
+    await page.getByRole('radio', { name: 'Table' }).check();
+    await page.getByRole('table', { name: 'Edges' }).getByRole('row', { name: 'n2 to n1 Active' }).waitFor();
+  });
+
+  test('an outage is shown as it happens, and so is its end', async () => {
+    const { page, checkLook } = await open(urlOf(gateway));
+    await isWell(page);
+    await servers.nodes.at(-1)!.stop();
+    try {
+      await page.getByText(`${last} is down`).waitFor();
+      await drawing(page, new RegExp(`${last} in z\\d, voter, is down.*n1 to ${last}: down`)).waitFor();
+      await problem(page, 'Node unreachable')
+        .getByText(`pgquorum nodes remove ${last} --lost`, { exact: true })
+        .last()
+        .waitFor();
+      await checkLook('overview-outage');
+    } finally {
+      await servers.nodes.at(-1)!.start();
+    }
+    await isWell(page);
+    await drawing(page, /(\d+) of \1 edges are active/).waitFor();
+  });
+
+  test('a button repairs a problem after asking, and only keys that may do so get it', async () => {
+    await gateway.sql(
+      0,
+      `alter table docs disable trigger user; insert into docs (id) values ('loaded');
+       alter table docs enable trigger user`,
+    );
+    await using guarded = await startGateway({
+      nodes: gateway.nodes,
+      cluster,
+      env: { ...env, PGQUORUM_API_KEYS: keys },
+    });
+    for (const who of ['seer', 'watcher']) {
+      const { page } = await open(urlOf(guarded), { apiKey: `the-key-of-the-${who}` });
+      await problem(page, 'Rows unversioned')
+        .getByText('pgquorum verify docs --deep', { exact: true })
+        .last()
+        .waitFor();
+      expect(await page.getByRole('button', { name: /Keep the rows|Compare the nodes/ }).count()).toBe(0);
+      expect(/\bn1\b/.test(await page.getByRole('main').innerText())).toBe(who === 'seer');
+      await page.close();
+    }
+    const { page } = await open(urlOf(gateway));
+    await confirm(page, 'Keep the rows of n1', 'docs');
+    await page.getByRole('status').filter({ hasText: 'Keep the rows of n1' }).getByText('Done').waitFor();
+    await isWell(page);
+    await eventually(
+      'n2 has the row',
+      async () => (await gateway.sql(1, `select from docs where id = 'loaded'`)).length > 0,
+    );
+    await page.getByRole('button', { name: 'Dismiss' }).click();
+    await page.getByRole('region', { name: 'Repairs' }).waitFor({ state: 'detached' });
+  });
+
+  test('a button replays a dead letter', async () => {
+    const { page } = await open(urlOf(gateway));
+    await gateway.sql(1, `alter table docs add constraint only_here check (id <> 'dead')`);
+    await gateway.sql(0, `insert into docs (id) values ('dead')`);
+    await problem(page, 'Dead letters').getByRole('link', { name: 'Show the dead letters' }).waitFor();
+    await gateway.sql(1, 'alter table docs drop constraint only_here');
+    await page.getByRole('button', { name: 'Replay the oldest' }).click();
+    await isWell(page);
+    expect(await gateway.sql(1, `select from docs where id = 'dead'`)).toHaveLength(1);
+  });
+
+  test(`requests and statements stay few with ${size.nodes} nodes and ${size.collections} collections`, async () => {
+    // Otherwise each edge would follow each of these changes.
+    await replicator.close();
+    for (let number = 2; number <= size.collections; number++) await create(`c${number}`);
+    await replicate();
+    await untilHealthy(gateway);
+    for (let node = 0; node < size.nodes; node++) await fillHistory(node);
+    await expectStatements('/v1/overview', 6 * size.nodes);
+    await expectStatements('/v1/cluster/traffic?rangeMs=3600000', size.nodes);
+    await expectStatements('/v1/cluster/traffic?rangeMs=86400000', size.nodes);
+    await expectStatements('/v1/collection-sizes', 3);
+
+    const { page, requests, checkLook } = await open(urlOf(gateway));
+    const sinceLoad = () => page.evaluate<number>('performance.now()');
+    await page.getByRole('img', { name: /^Lag of each node/ }).waitFor();
+    report('the overview in the browser', await sinceLoad());
+    await checkLook('overview');
+    const beganMs = await sinceLoad();
+    await page.getByRole('navigation').getByRole('link', { name: 'Collections' }).click();
+    await page.getByRole('link', { name: 'c2', exact: true }).waitFor();
+    report('the collections in the browser', (await sinceLoad()) - beganMs);
+    const paths = new Set(requests.filter((request) => request.includes('/v1/')));
+    expect([...paths].toSorted()).toEqual(
+      [
+        'access',
+        'cluster/health',
+        'cluster/traffic',
+        'collection-sizes',
+        'collections',
+        'embedded/nodes',
+        'overview',
+      ].map((path) => `GET /v1/${path}`),
+    );
+  });
+
+  test('a button declares a node lost', async () => {
+    const { page } = await open(urlOf(gateway));
+    await servers.nodes.at(-1)!.stop();
+    await confirm(page, `Declare ${last} lost`, last);
+    await page
+      .getByRole('status')
+      .filter({ hasText: `Declare ${last} lost` })
+      .getByText('Done')
+      .waitFor();
+    await drawing(page, new RegExp(`^(?!.*${last})`)).waitFor();
+  });
+});
