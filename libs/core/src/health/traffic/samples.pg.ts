@@ -41,7 +41,8 @@ interface StoredSeries {
 }
 
 /** $1 the start, $2 the length of a step, $3 the end. A node keeps its name when it takes a new number. */
-const readSql = `select o.name as "from", t.name as "to", json_agg(json_build_array(p.step, p.value, p.samples)) as points
+const readSql = `select o.name as "from", t.name as "to",
+    json_agg(json_build_array(p.step, p.value, p.samples)) as points
   from (
     select (s.at_ms - $1::bigint) / $2::bigint as step, f.origin, f.target, count(*) as samples,
       round((case when f.origin = f.target then avg(f.value) else max(f.value) end)::numeric, 2) as value
