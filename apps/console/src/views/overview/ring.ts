@@ -73,11 +73,15 @@ function areaOf(centres: readonly Point[], card: Size, height: number): Omit<Zon
   const row = centres.filter(({ y }) => y === outer.y);
   const corners = centres.flatMap((centre) =>
     [-1, 1].flatMap((dy) => {
-      const y = centre.y + dy * (card.height / 2 - 4 + (centre.y === outer.y && dy === side ? labelHeight : 0));
+      const y =
+        centre.y + dy * (card.height / 2 - 4 + (centre.y === outer.y && dy === side ? labelHeight : 0));
       return [-1, 1].map((dx) => ({ x: centre.x + dx * (card.width / 2 - 4), y }));
     }),
   );
-  return { outline: hullOf(corners), label: { x: (row[0]!.x + row.at(-1)!.x) / 2, y: outer.y + side * (card.height / 2 + 18) } };
+  return {
+    outline: hullOf(corners),
+    label: { x: (row[0]!.x + row.at(-1)!.x) / 2, y: outer.y + side * (card.height / 2 + 18) },
+  };
 }
 
 /** The convex hull, by Andrew's monotone chain. */
