@@ -16,7 +16,7 @@ describeWithPython('Python over gRPC', () => {
   let cluster: ReadmeCluster;
   beforeAll(async () => {
     cluster = await readmeCluster();
-    await cluster.shell(cluster.command('curl -X PUT localhost:8080/v1/collections/docs'));
+    await cluster.shell(cluster.command('collections create docs'));
     await print(cluster.block('ts', firstSteps));
   });
   afterAll(async () => cluster?.[Symbol.asyncDispose]());

@@ -1,6 +1,6 @@
 /**
  * Runs the examples of the README and of the first steps exactly as a reader copies them, one after the other in one
- * cluster: curl, psql and TypeScript. For Python, see test/documents/readme-python.slow.test.ts.
+ * cluster: commands, curl, psql and TypeScript. For Python, see test/documents/readme-python.slow.test.ts.
  */
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { eventually } from '#testing/wait.ts';
@@ -17,13 +17,9 @@ beforeAll(async () => {
 });
 afterAll(async () => cluster?.[Symbol.asyncDispose]());
 
-test('curl', async () => {
-  expect(await cluster.shell(cluster.command('curl -X PUT localhost:8080/v1/collections/docs'))).toContain(
-    '"name":"docs"',
-  );
-  expect(await cluster.shell(cluster.command('curl localhost:8080/v1/collections/docs/vectors'))).toContain(
-    '"id":"a"',
-  );
+test('a collection and a write', async () => {
+  expect(await cluster.shell(cluster.command('collections create docs'))).toContain('docs is ready');
+  expect(await cluster.shell(cluster.command('put docs a'))).toContain('a is written');
 });
 
 testWithPsql('psql on a node', async () => {
@@ -37,22 +33,18 @@ testWithPsql('psql on a node', async () => {
       '"id":"b"',
     ),
   );
+  expect(await cluster.shell(cluster.command('pgquorum search docs'))).toMatch(/^a .*first/m);
 });
 
 testWithPsql('two nodes that change one row at the same time, and the loser restored', async () => {
   const step = (part: string): string => cluster.command(part, firstSteps);
   const meet = ['n1=', 'n2=', 'change()', 'change "$n1"'].map(step);
-  let id: string | undefined;
-  await eventually('a conflict', async () => {
+  const [id] = await eventually('a conflict', async () => {
     await cluster.shell(...meet);
-    const { items } = JSON.parse(await cluster.shell(step('v1/conflicts?state=open'))) as {
-      items: { id: string }[];
-    };
-    id = items[0]?.id;
-    return id !== undefined;
+    return /^[\da-f-]{36}(?= +docs +a )/m.exec(await cluster.shell(step('conflicts list')));
   });
-  const restored = await cluster.shell(step('/restore').replace(/[^/]+(?=\/restore$)/, id!));
-  expect(JSON.parse(restored)).toMatchObject({ id, key: 'a', replaced: expect.any(String) });
+  const restored = await cluster.shell(step('conflicts restore').replace(/\S+$/, id));
+  expect(restored).toMatch(/^a of docs is restored\nTo undo this: /);
 });
 
 test('TypeScript', async () => {

@@ -6,7 +6,7 @@ import type { BackupScheduleRequest, BackupScheduleStatus } from '../../../../li
 import { command } from '../command.ts';
 import { CommandError, usageError } from '../exit.ts';
 import { choice, duration, flag, option, readDuration, repeated, text, unitsMs } from '../options.ts';
-import { bytesText, countText, fieldsText } from '../text.ts';
+import { bytesText, counted, countText, fieldsText } from '../text.ts';
 
 export const target = text('place', 'A folder, or s3://bucket/prefix (default: PGQUORUM_BACKUP_TARGET)');
 
@@ -132,7 +132,7 @@ export const backup = command({
     const started = await cli.client.backups.create({ target: given.target, collections: given.collection });
     const made = await cli.follow<BackupResult>(started);
     for (const warning of made.warnings) cli.warn(warning);
-    const rows = `${countText(rowsOf(made.collections))} rows of ${namesOf(made.collections)}`;
+    const rows = `${counted(rowsOf(made.collections), 'row')} of ${namesOf(made.collections)}`;
     cli.print(made, `backup ${made.id} is in ${made.target}: ${rows}, ${bytesText(made.bytes)}`);
   },
 });

@@ -82,6 +82,8 @@ select not exists (select from pg_roles where rolname = ${quoteText(PGUSER)}) as
 \\if :new_role
   create role ${role} login${password};
   alter role ${role} set search_path = public;
+\\else
+  \\warn The role exists and keeps its password. If the login still fails, correct the password in the address.
 \\endif
 \\if :new_database
   create database ${database} owner ${role} encoding 'UTF8' template template0;
