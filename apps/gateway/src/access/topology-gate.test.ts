@@ -49,6 +49,16 @@ test('a problem of the cluster keeps its code and cause, and names no node', () 
   });
 });
 
+test('the report of attach keeps its numbers and keys, and names no node', () => {
+  const report = (node: string) => ({
+    nodes: [{ node, rows: 5, onlyHere: 2, wins: 1 }],
+    shared: 3,
+    differing: 1,
+    samples: [{ key: 'n1', nodes: [node], winner: node }],
+  });
+  expect(gate.show({ rows: report('n-2') }, blind)).toEqual({ rows: report('(hidden)') });
+});
+
 test('what callers have stored is left as it is', () => {
   const stored = {
     id: 'a',

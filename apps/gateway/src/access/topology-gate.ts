@@ -5,6 +5,7 @@
 import { nodeFields } from '#api/schemas.ts';
 import { offered, type Action } from '#core/platform/errors/actions.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
+import type { RowReport } from '#core/schema/attach/row-report.ts';
 import type { Identity } from './identity.ts';
 
 const mayOf = ({ rights }: Identity): boolean => rights.has('topology:read');
@@ -39,6 +40,20 @@ type Fields = Readonly<Record<string, unknown>>;
 const withoutNodes = (actions: readonly Action[], hide: (text: string) => string): Action[] =>
   offered(actions.filter(({ command }) => hide(command) === command));
 
+const isRowReport = (value: unknown): value is RowReport =>
+  typeof value === 'object' && value !== null && 'samples' in value;
+
+/** The report of attach keeps its shape, because its numbers say what a merge would do. */
+const withHiddenNames = (report: RowReport, hide: (text: string) => string): RowReport => ({
+  ...report,
+  nodes: report.nodes.map((one) => ({ ...one, node: hide(one.node) })),
+  samples: report.samples.map(({ key, nodes, winner }) => ({
+    key,
+    nodes: nodes.map(hide),
+    winner: hide(winner),
+  })),
+});
+
 export class TopologyGate {
   readonly #nodeNames: () => readonly string[];
 
@@ -69,6 +84,7 @@ export class TopologyGate {
       // In the answer of attach, `created` lists nodes. In that of put it is a boolean, which stays.
       if (name === 'created' && Array.isArray(value)) continue;
       if (name === 'actions') shown[name] = withoutNodes(value as Action[], hide);
+      else if (name === 'rows' && isRowReport(value)) shown[name] = withHiddenNames(value, hide);
       else if (containers.has(name)) shown[name] = this.#inside(value, hide);
       else if (texts.has(name) && typeof value === 'string') shown[name] = hide(value);
       else if (textLists.has(name) && Array.isArray(value))
