@@ -32,7 +32,7 @@ async function deadServer(how: 'closes' | 'hangs') {
 }
 
 test('a misspelled command and malformed JSON say what to do, and end with 2', async () => {
-  expect(await runCli(['colections'])).toEqual({
+  expect(await runCli(['colections', 'create', 'docs', '--dimension', '3'])).toEqual({
     code: 2,
     stdout: '',
     stderr:

@@ -76,6 +76,8 @@ function declare(parser: Parser, command: Command, path: readonly string[]): voi
   parser.allowExcessArguments(command.commands !== undefined);
   parser.exitOverride((cause) => {
     if (cause.exitCode === 0) throw cause;
+    // The options of a misspelled command are unknown too, but its name is the mistake.
+    refuseUnknown(parser, command, path);
     throw usageError(cause.message.replace(/^error: /, '').replace('\n', ' '), helpHint(path));
   });
   for (const [name, option] of optionsOf(command)) {
