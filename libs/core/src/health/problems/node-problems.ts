@@ -265,7 +265,9 @@ function deadLetters({ name, facts, details }: Reached): OfNode[] {
   return [
     {
       code: 'dead_letters',
-      what: `node ${name} has ${facts.deadLetters} dead letter${facts.deadLetters === 1 ? '' : 's'}: changes that it cannot apply`,
+      what:
+        `node ${name} has ${facts.deadLetters} dead letter${facts.deadLetters === 1 ? '' : 's'}: ` +
+        'changes that it cannot apply',
       sinceMs,
       cause: explainState(sqlstate, name)?.cause ?? 'other',
       why,
