@@ -10,6 +10,7 @@ import { listRows } from '#core/data/rows/list.ts';
 import { windowKeys } from '#core/data/rows/page.pg.ts';
 import { RowScanner } from '#core/data/rows/scanner.pg.ts';
 import { startJob } from '#core/jobs/job-store.pg.ts';
+import { preflightJob } from '#core/membership/preflight/preflight.pg.ts';
 import { digestOf } from '#core/platform/access/api-key.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { FaultProxy } from '#embedded/fault-proxy.ts';
@@ -101,6 +102,33 @@ test('a job shows its total, and deletes nothing more after it is cancelled', as
     await holder!.query('rollback');
   }
   expect(await copies('cancel')).toBe(2 * batchRows);
+});
+
+test('jobs that change rows do not keep the other jobs of their node from running', async () => {
+  await cluster.create('held', { shards: 1 });
+  await fill('held', 1);
+  const { epoch } = await directory.get('held', deadlineIn(300_000));
+  const request = deleteRowsJob.request(
+    { collection: 'held', epoch, consistency: 'all', onTimeout: 'fail' },
+    { change: JSON.stringify({ filter: null, metadata: null }) },
+  );
+  const [holder, , home] = cluster.clients;
+  const ids: string[] = [];
+  await holder!.query('begin; select from held for update');
+  try {
+    while (ids.length < 2) ids.push((await startJob(home!, request)).id);
+    await eventually(
+      'a job waits for the row',
+      async () => (await client.jobs.get(ids[0]!)).progress.total === 1,
+    );
+    const { id } = await startJob(home!, preflightJob.request({}));
+    await client.jobs.wait(id, patient);
+    // A job that had made room after its timeout would have an error.
+    for (const one of ids) expect(await client.jobs.get(one)).not.toHaveProperty('error');
+  } finally {
+    await holder!.query('rollback');
+    for (const id of ids) await client.jobs.wait(id, patient);
+  }
 });
 
 test('a job leaves a later collection with the same name alone', async () => {

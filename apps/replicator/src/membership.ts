@@ -6,6 +6,7 @@ import { runAutomaticRebalance } from '#core/shards/rebalance/automatic.pg.ts';
 import { runShardUpkeep } from '#core/shards/moves/upkeep.pg.ts';
 import { watchIdentity } from '#core/membership/identity/identity.pg.ts';
 import { admitWaiting } from '#core/membership/founding/open-cluster.pg.ts';
+import { deleteRowsJob, patchRowsJob } from '#core/data/rows/change-job.pg.ts';
 import { runJobs } from '#core/jobs/runner.pg.ts';
 import type { Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
@@ -121,9 +122,11 @@ export const rebalanceShards: NodeLoop = (r) => (schedule, node) =>
 const atOnceMax = 2;
 /** These jobs may wait for an unreachable node: they continue when it is back, or removed. */
 const awaited = [removeReplicaJob.kind];
+const ofApplications = [deleteRowsJob.kind, patchRowsJob.kind];
 
 export const runNodeJobs: NodeLoop = (r) => {
   const { nodes, logger } = r;
   const works = jobWorks(r);
-  return (schedule, home) => runJobs({ home, nodes, works, atOnceMax, awaited, logger }, schedule);
+  return (schedule, home) =>
+    runJobs({ home, nodes, works, atOnceMax, awaited, ofApplications, logger }, schedule);
 };

@@ -33,19 +33,25 @@ export interface RunnerOptions {
    * against `atOnceMax`.
    */
   readonly awaited?: readonly string[];
+  /**
+   * Kinds of jobs that applications start, in any number. They run one at a time beside the others, so that they cannot
+   * keep a backup or a repair from running.
+   */
+  readonly ofApplications?: readonly string[];
   readonly logger: Logger;
 }
 
 /** Runs until the signal aborts. The next runner continues the jobs from their checkpoints. */
 export async function runJobs(options: RunnerOptions, schedule: Schedule): Promise<void> {
-  const { home, works, atOnceMax, awaited = [], logger } = options;
+  const { home, works, atOnceMax, awaited = [], ofApplications = [], logger } = options;
   const groups = [
     {
-      kinds: Object.keys(works).filter((kind) => !awaited.includes(kind)),
+      kinds: Object.keys(works).filter((kind) => !awaited.includes(kind) && !ofApplications.includes(kind)),
       max: atOnceMax,
       running: new Set<string>(),
     },
     { kinds: awaited, max: awaitedMax, running: new Set<string>() },
+    { kinds: ofApplications, max: 1, running: new Set<string>() },
   ];
   await using checks = WorkChecks.on(home.address);
   const client = await connect(home.address, { application: 'pgquorum jobs', answerWithinMs: 10_000 });
