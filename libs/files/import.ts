@@ -25,6 +25,8 @@ export interface FileProgress {
   /** The job that builds the index after a large import. */
   readonly indexJob?: string;
   readonly hint?: string;
+  /** Whether the ids are row numbers. */
+  readonly isNumbered?: boolean;
 }
 
 const failuresMax = 100;
@@ -78,6 +80,13 @@ export async function* importSource(
   { before = none, ...options }: Omit<ImportOptions, 'from'> & { readonly before?: FileProgress } = {},
 ): AsyncGenerator<FileProgress, void> {
   checkFits(source, definition);
+  // The user has seen, and agreed to, only the ids of the first file.
+  const isNumbered = source.id === null;
+  if (isNumbered && before.isNumbered === false)
+    throw new FileError(
+      `${source.name}: has no column of ids, unlike the file before it`,
+      'Its row numbers could replace other rows. Name its column, or import it on its own.',
+    );
   const failures = [...before.failures];
   const fail = (place: string, problem: string): void => {
     if (failures.length < failuresMax) failures.push({ place, problem });
@@ -105,6 +114,6 @@ export async function* importSource(
     const [written, failed] = [before.written + report.written, before.failed + report.failed + unreadable];
     const done = report.line + unreadable;
     const total = report.done ? done : source.estimate();
-    yield { written, failed, failures: [...failures], done, total, indexJob, hint };
+    yield { written, failed, failures: [...failures], done, total, indexJob, hint, isNumbered };
   }
 }

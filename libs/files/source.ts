@@ -84,6 +84,7 @@ export async function openSource(file: DataFile, choice: Choice = {}): Promise<S
       sample: entries,
       close,
       async *entries(shape, number) {
+        if (choice.side !== undefined) await checkSameRows(file, choice.side);
         for await (const row of all) yield entryOf(row, number++, shape);
       },
     };
@@ -93,13 +94,36 @@ export async function openSource(file: DataFile, choice: Choice = {}): Promise<S
   }
 }
 
+const unevenFiles = (main: { name: string }, side: { name: string }, counts: string): FileError =>
+  new FileError(
+    `${main.name} and ${side.name}: ${counts}`,
+    'Both files must have the same rows, in the same order.',
+  );
+
+/**
+ * One line too many, such as a header, would give each row the id of its neighbour. That must be known before a row is
+ * written, so this reads files that do not state their number of rows. A pipe can be read only once.
+ */
+async function checkSameRows(main: DataFile, side: DataFile): Promise<void> {
+  if (main.size === null || side.size === null) return;
+  const [first, second] = [await countRows(main), await countRows(side)];
+  if (first !== second) throw unevenFiles(main, side, `they have ${first} and ${second} rows`);
+}
+
+async function countRows(file: DataFile): Promise<number> {
+  const { total, rows } = await openTable(file);
+  let count = 0;
+  // Leaving the loop closes the file.
+  for await (const _ of rows) {
+    if (total !== null) return total;
+    count += 1;
+  }
+  return count;
+}
+
 /** Puts the columns of two files side by side. Those of the first file win. */
 function joined(main: OpenTable, side: OpenTable): OpenTable {
-  const uneven = (counts: string): FileError =>
-    new FileError(
-      `${main.name} and ${side.name}: ${counts}`,
-      'Both files must have the same rows, in the same order.',
-    );
+  const uneven = (counts: string): FileError => unevenFiles(main, side, counts);
   async function* rows(): AsyncGenerator<Row, void> {
     let count = 0;
     try {

@@ -72,6 +72,17 @@ test('row numbers go on from file to file, and replace the rows of an earlier im
   ]);
 });
 
+test('a later file without the column of the ids does not replace rows by its row numbers', async () => {
+  const [first, second] = [join(folder, 'first.csv'), join(folder, 'second.csv')];
+  writeFileSync(first, 'id,embedding\n1,[1]\n');
+  writeFileSync(second, 'key,embedding\n7,[2]\n');
+  expect(await run(['mixed', first, second, '--create'])).toMatchObject({
+    code: 1,
+    stderr: expect.stringContaining('second.csv: has no column of ids'),
+  });
+  expect(await rowsOf('mixed')).toEqual(['1 [1] {}']);
+});
+
 test('rows that fail are named by their line, also in a later request, and the others are written', async () => {
   const lines = Array.from({ length: 4100 }, (_, at) => JSON.stringify({ id: at, embedding: [at, 1] }));
   lines[4] = 'no JSON';

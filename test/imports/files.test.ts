@@ -7,7 +7,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { embeddingOf, fitted, type Shape } from '../../libs/files/embedding.ts';
 import { definitionFor } from '../../libs/files/import.ts';
 import { openSource, type Choice } from '../../libs/files/source.ts';
-import { fileOfBlob, type DataFile } from '../../libs/files/table.ts';
+import { fileOfBlob, sampleRows, type DataFile } from '../../libs/files/table.ts';
 
 /** Its chunks have 7 bytes, so they end inside of characters, numbers and quotes. */
 function fileWith(name: string, content: string | Buffer): DataFile {
@@ -110,6 +110,15 @@ describe('.npy', () => {
     [fileWith('ids.txt', 'x\ny\nz'), 'the first ends after 2 rows'],
   ])('a side file with other rows is refused (%#)', async (side, message) => {
     expect(await refusal(sample('f4.npy'), { side })).toContain(message);
+  });
+
+  test('a side file with one row too many is refused before a row gets the id of its neighbour', async () => {
+    const rows = Array.from({ length: 2 * sampleRows }, (_, n) => n);
+    const main = fileWith('a.ndjson', rows.map((n) => `{"embedding":[${n},1,2]}`).join('\n'));
+    const source = await openSource(main, { side: fileWith('ids.txt', ['id', ...rows].join('\n')) });
+    await expect(source.entries({ vectorType: 'vector', dimension: 3 }, 0).next()).rejects.toThrow(
+      'they have 400 and 401 rows',
+    );
   });
 });
 
