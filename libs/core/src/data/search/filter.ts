@@ -16,6 +16,8 @@ import { isRawNumber } from '../../platform/requests/lossless-json.ts';
 
 const levelsMax = 16;
 const conditionsMax = 256;
+/** The index gets a copy of the field's name for each value of `$in`, so a long name would fill the memory. */
+const fieldLengthMax = 1024;
 /** `$in` with more values than this does not use the index, which is searched once for each value. */
 const indexedValuesMax = 1000;
 
@@ -49,6 +51,8 @@ function compileObject(filter: unknown, state: State, path: string, level: numbe
   if (!isObject(filter) || isRawNumber(filter)) throw invalid(`${path}: must be an object`);
   if (level > levelsMax) throw invalid(`${path}: is nested more than ${levelsMax} levels deep`);
   const parts = Object.entries(filter).map(([key, value]) => {
+    if (key.length > fieldLengthMax)
+      throw invalid(`${path}: has a field name of more than ${fieldLengthMax} characters`);
     const here = `${path}.${key}`;
     if (key === '$and' || key === '$or') return compileList(key, value, state, here, level);
     if (key === '$not')
@@ -56,7 +60,14 @@ function compileObject(filter: unknown, state: State, path: string, level: numbe
     if (key.startsWith('$')) throw unknownField(here);
     return compileField(key, value, state, here);
   });
-  return parts.length === 0 ? 'true' : `(${parts.join(' and ')})`;
+  if (parts.length > 0) return `(${parts.join(' and ')})`;
+  countCondition(state);
+  return 'true';
+}
+
+/** An empty filter counts too. Postgres plans a huge statement for a long time, and cannot be cancelled meanwhile. */
+function countCondition({ used }: State): void {
+  if (++used.conditions > conditionsMax) throw invalid(`filter: has more than ${conditionsMax} conditions`);
 }
 
 function compileList(key: '$and' | '$or', value: unknown, state: State, path: string, level: number): string {
@@ -121,9 +132,7 @@ const orders: Readonly<Record<string, string>> = { $gt: '>', $gte: '>=', $lt: '<
 
 function compileOperator(comparison: Comparison): string {
   const { operator, operand, state, path } = comparison;
-  state.used.conditions += 1;
-  if (state.used.conditions > conditionsMax)
-    throw invalid(`filter: has more than ${conditionsMax} conditions`);
+  countCondition(state);
   checkValue(operand, path);
   switch (operator) {
     case '$eq':
