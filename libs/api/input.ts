@@ -7,6 +7,7 @@
 import { z } from 'zod';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import { checkFields, invalid, isObject, parseWith } from '#core/platform/requests/fields.ts';
+import { isRawNumber } from '#core/platform/requests/lossless-json.ts';
 import { fieldOfHeader, type InputOf, type Operation } from './operation.ts';
 import { formOf } from './wire.ts';
 
@@ -76,5 +77,9 @@ function parsed(schema: z.ZodObject | undefined, value: unknown): Fields {
   const { passed = [], checked = [] } = Object.groupBy(Object.entries(value), ([name]) =>
     unchecked.has(schema.shape[name]) ? 'passed' : 'checked',
   );
+  // A number that was kept as its text is an object, which zod would take for a record.
+  for (const [name, one] of checked)
+    if (isRawNumber(one) && formOf(schema.shape[name]).core instanceof z.ZodRecord)
+      throw invalid(`${name}: must be an object`);
   return { ...parseWith(schema, Object.fromEntries(checked)), ...Object.fromEntries(passed) };
 }

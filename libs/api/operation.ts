@@ -46,6 +46,8 @@ export interface Declaration {
   readonly anywhere?: true;
   /** The call is about nodes by name, so it also needs `topology:read`. */
   readonly topology?: true;
+  /** The call changes the rows that pass a filter. So its body must not have a name twice in one object. */
+  readonly writesByFilter?: true;
   /** This is an administrative call. The audit log shows it under this action, with these fields of the request. */
   readonly audit?: {
     readonly action: string;

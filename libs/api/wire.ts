@@ -12,7 +12,7 @@
 import type { FieldBase, Type } from 'protobufjs';
 import { z } from 'zod';
 import { PgquorumError } from '#core/platform/errors/error.ts';
-import { parseLossless } from '#core/platform/requests/lossless-json.ts';
+import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-json.ts';
 import { fieldOfHeader, type Operation } from './operation.ts';
 
 export interface Wire<Value = never> {
@@ -157,11 +157,15 @@ function readValue(sent: unknown, form: Form, field: FieldBase): unknown {
 
 export function readJson(field: string, text: string | undefined): unknown {
   if (text === undefined || text === '') return undefined;
+  let value: unknown;
   try {
-    return parseLossless(text);
+    value = parseLossless(text);
   } catch (cause) {
     throw new PgquorumError('malformed_json', `${field}: is not valid JSON`, { cause });
   }
+  const repetition = field.endsWith('filter_json') ? repetitionIn(text) : null;
+  if (repetition !== null) throw new PgquorumError('invalid_request', `${field}: ${repetition}`);
+  return value;
 }
 
 /** Converts a value from its JSON form to its form in a message. */

@@ -1,6 +1,7 @@
 /** Methods for collections, vectors and search. */
 import { CollectionsCalls, routes } from './calls.ts';
 import { givenEmbedding, sentEmbedding, type EmbeddingInput } from './embedding.ts';
+import { PgquorumError } from './error.ts';
 import { exportRows, importItems, type ExportRequest } from './lines.ts';
 import { Calls, randomKey, requestTo, type CallOptions, type Request, type Transport } from './transport.ts';
 import type {
@@ -119,6 +120,22 @@ export class Collections extends CollectionsCalls {
   }
 }
 
+/**
+ * `JSON.stringify` leaves out `undefined`, and writes NaN as null and a set as `{}`. A filter would then match more
+ * rows than the caller means, and a patch would remove a field. In a patch, `undefined` changes nothing.
+ */
+function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown): void {
+  JSON.stringify(given ?? null, (name, value: unknown) => {
+    const kind = Object.prototype.toString.call(value).slice(8, -1);
+    const isKept =
+      kind === 'Number' ? Number.isFinite(value) : /^(Null|Boolean|String|Array|Object)$/.test(kind);
+    if (isKept || (value === undefined && field === 'metadata')) return value;
+    const shown = kind === 'Number' || kind === 'Undefined' ? String(value) : `a ${kind}`;
+    const detail = `${field}: ${name || 'it'} is ${shown}, which JSON cannot express; nothing was sent`;
+    throw new PgquorumError({ code: 'invalid_request', status: 0, detail });
+  });
+}
+
 export class Vectors extends Calls {
   readonly #float32: boolean;
 
@@ -156,20 +173,23 @@ export class Vectors extends Calls {
   }
 
   /** Deletes the rows that pass a filter. If they are many, the answer is a job: see `jobs.wait`. */
-  deleteWhere(
+  async deleteWhere(
     collection: string,
     { filter, all }: ChosenRows,
     options?: WriteOptions,
   ): Promise<ChangedRows | StartedJob> {
+    checkSentUnchanged('filter', filter);
     return this.#write(requestTo(routes.deleteVectors, { collection }, { body: { filter, all } }), options);
   }
 
   /** Merges `metadata` into the rows that pass a filter. If they are many, the answer is a job: see `jobs.wait`. */
-  patchWhere(
+  async patchWhere(
     collection: string,
     body: PatchWhereRequest,
     options?: WriteOptions,
   ): Promise<ChangedRows | StartedJob> {
+    checkSentUnchanged('filter', body.filter);
+    checkSentUnchanged('metadata', body.metadata);
     return this.#write(requestTo(routes.patchVectors, { collection }, { body }), options);
   }
 

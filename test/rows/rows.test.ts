@@ -4,6 +4,7 @@ import { windowKeys } from '#core/data/rows/page.pg.ts';
 import { metadataBytesMax } from '#core/data/writes/item.ts';
 import { encodeToken } from '#core/data/writes/token.ts';
 import { dotOf, type VersionColumns } from '#core/model/versioning/version-view.ts';
+import { parseLossless } from '#core/platform/requests/lossless-json.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { PgquorumClient, type CollectionRequest, type ListRequest } from '../../libs/client/index.ts';
@@ -213,6 +214,62 @@ test('an empty filter changes nothing, however it is written, unless the caller 
     count: 2,
   });
   expect(await client.vectors.deleteWhere('few', { all: true })).toMatchObject({ count: 2 });
+});
+
+test('a filter does not lose a condition on its way, which would make it match more rows', async () => {
+  await create('wide', { shards: 1 });
+  await put('wide', numbered(4));
+  const refused = { code: 'invalid_request' };
+  for (const n of [undefined, { $gt: undefined, $lt: 9 }, { $ne: NaN }, { $ne: new Set([1]) }]) {
+    const filter = { odd: true, n };
+    await expect(client.vectors.deleteWhere('wide', { filter })).rejects.toMatchObject(refused);
+    await expect(client.vectors.patchWhere('wide', { filter, metadata: {} })).rejects.toMatchObject(refused);
+  }
+  const twice = '{"n": {"$gt": 2}, "n": {"$lt": 9}}';
+  for (const [verb, body] of [
+    ['delete', `{"filter": ${twice}}`],
+    ['delete', '{"filter": {"n": 1}, "filter": {"odd": true}}'],
+    ['patch', `{"filter": ${twice}, "metadata": {"odd": null}}`],
+  ]) {
+    const answer = await fetch(
+      `http://127.0.0.1:${gateway.gateway.httpPort}/v1/collections/wide/vectors/${verb}`,
+      {
+        method: 'POST',
+        headers: { 'content-type': 'application/json' },
+        body,
+      },
+    );
+    expect(await answer.json()).toMatchObject({ ...refused, detail: expect.stringContaining('twice') });
+  }
+  using grpc = new GrpcClient(gateway.gateway.grpcPort);
+  for (const [name, more] of [
+    ['Delete', {}],
+    ['PatchWhere', { metadataJson: '{"odd": null}' }],
+  ] as const)
+    expect(
+      await failure(grpc.call('Vectors', name, { collection: 'wide', filterJson: twice, ...more })),
+    ).toMatchObject({
+      reason: 'invalid_request',
+    });
+  expect(await client.vectors.count('wide', { filter: { odd: { $exists: true } } })).toEqual({ count: 4 });
+});
+
+test('a patch is refused if it would remove a field for NaN, or if it is a long number', async () => {
+  await create('patched', { shards: 1 });
+  await put('patched', { a: { n: 1 } });
+  const long = parseLossless('12345678901234567890123') as Record<string, unknown>;
+  for (const metadata of [{ n: NaN }, long])
+    await expect(client.vectors.patchWhere('patched', { all: true, metadata })).rejects.toMatchObject({
+      code: 'invalid_request',
+    });
+  expect((await client.vectors.list('patched')).items).toEqual([{ id: 'a', metadata: { n: 1 } }]);
+});
+
+test.each([
+  ['many empty filters', { $and: range(257).map(() => ({})) }],
+  ['a long name, which $in would copy for each value', { ['a'.repeat(1025)]: { $in: [1, 2] } }],
+])('a filter with %s is refused before it becomes a huge statement', async (_, filter) => {
+  expect((await post('parts/vectors/count', { filter })).body).toMatchObject({ code: 'invalid_request' });
 });
 
 test('a row that stops matching while the write waits for it is left alone', async () => {

@@ -1,5 +1,6 @@
 /** The kinds of options that a command can declare, each with the function that reads its value. */
 import { readFileSync } from 'node:fs';
+import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-json.ts';
 import { usageError } from './exit.ts';
 
 export interface Option<Value> {
@@ -87,23 +88,31 @@ export function readIndirect(given: string): string {
   }
 }
 
-/** A whole number of 64 bits keeps its digits on its way to the gateway. The types of Node lack these two features. */
-const keepDigits = (_: string, value: unknown, { source = '' }: { source?: string } = {}): unknown =>
-  /^-?\d{16,}$/.test(source)
-    ? (JSON as unknown as { rawJSON(text: string): unknown }).rawJSON(source)
-    : value;
+function readJson(given: string): unknown {
+  const content = readIndirect(given);
+  let value: unknown;
+  try {
+    value = parseLossless(content);
+  } catch (cause) {
+    const advice = `put it in single quotes and its names in double quotes, as in '{"year": 2024}', or write @file`;
+    throw new Error(`it is not JSON (${(cause as Error).message}); ${advice}`, { cause });
+  }
+  const repetition = repetitionIn(content);
+  if (repetition !== null) throw new Error(repetition);
+  return value;
+}
 
-/** JSON, or `@file`. Only the gateway checks that it has the type. */
-export const json = <Value>(about: string): Optional<Value> =>
-  option('json', about, (given) => {
-    const content = readIndirect(given);
-    try {
-      return JSON.parse(content, keepDigits) as Value;
-    } catch (cause) {
-      const advice = `put it in single quotes and its names in double quotes, as in '{"year": 2024}', or write @file`;
-      throw new Error(`it is not JSON (${(cause as Error).message}); ${advice}`, { cause });
-    }
-  });
+/** JSON, or `@file`. Numbers keep their digits. Only the gateway checks that it has the type. */
+export const json = <Value>(about: string): Optional<Value> => ({
+  about,
+  value: 'json',
+  fallback: undefined,
+  read: (given, before) => {
+    // If the last of two filters won, a delete would match more rows than the user means.
+    if (before !== undefined) throw new Error('it is given twice; put everything into one');
+    return readJson(given) as Value;
+  },
+});
 
 export const required = <Value>(base: Optional<Value>): Option<Value> =>
   ({ ...base, isRequired: true }) as Option<Value>;

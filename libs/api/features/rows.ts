@@ -96,6 +96,7 @@ export const rowOperations = operations('vectors', {
     needs: ['vectors:write'],
     on: 'collection',
     fenced: true,
+    writesByFilter: true,
     audit: { action: 'vectors.patch-where', fields: ['collection', 'all'] },
     params: inCollection,
     query: writeQuery,

@@ -272,6 +272,7 @@ export const vectorOperations = operations('vectors', {
     params: inCollection,
     headers: writeHeaders,
     fenced: true,
+    writesByFilter: true,
     audit: {
       action: 'vectors.delete-where',
       fields: ['collection', 'all'],

@@ -10,7 +10,7 @@ import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
-import { parseLossless } from '#core/platform/requests/lossless-json.ts';
+import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-json.ts';
 import type { Access } from '../access/access.ts';
 import { httpsOptions } from '../access/transport.ts';
 import type { GatewayMetrics } from '../metrics.ts';
@@ -132,11 +132,15 @@ function installParser(instance: FastifyInstance): void {
     if (bytes.length === 0) return done(null, undefined);
     if (isTooDeep(bytes))
       return done(new PgquorumError('malformed_json', 'the body has too many levels of lists and objects'));
+    let parsed: unknown;
     try {
-      done(null, parseLossless(decode(bytes)));
+      parsed = parseLossless(decode(bytes));
     } catch (cause) {
-      done(new PgquorumError('malformed_json', 'the body is not valid JSON', { cause }));
+      return done(new PgquorumError('malformed_json', 'the body is not valid JSON', { cause }));
     }
+    const repetition = request.operation?.writesByFilter ? repetitionIn(decode(bytes)) : null;
+    if (repetition !== null) return done(new PgquorumError('invalid_request', `the body: ${repetition}`));
+    done(null, parsed);
   });
 }
 

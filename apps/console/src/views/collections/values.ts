@@ -1,5 +1,5 @@
 /** Turns definitions and rows into text, and the text of fields back into values. Pure. */
-import { parseLossless } from '#core/platform/requests/lossless-json.ts';
+import { parseLossless, repetitionIn } from '#core/platform/requests/lossless-json.ts';
 import { embeddingOf, fitted } from '../../../../../libs/files/embedding.ts';
 import { isObject, type Values } from '../../../../../libs/files/table.ts';
 import type { CollectionDefinition, CollectionSize, Embedding } from '../../../../../libs/client/index.ts';
@@ -67,6 +67,8 @@ export function readObject(label: string, text: string): Values {
     throw new Error(`${label} is not valid JSON: ${(cause as Error).message}`, { cause });
   }
   if (!isObject(value)) throw new Error(`${label} must be a JSON object, such as {"year": 2024}.`);
+  const repetition = repetitionIn(text);
+  if (repetition !== null) throw new Error(`${label} cannot be used: ${repetition}.`);
   return value;
 }
 

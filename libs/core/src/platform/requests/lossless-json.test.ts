@@ -1,6 +1,6 @@
 import { expect, test } from '@jest/globals';
 import fc from 'fast-check';
-import { isRawNumber, parseLossless } from './lossless-json.ts';
+import { isRawNumber, parseLossless, repetitionIn } from './lossless-json.ts';
 
 test.each([
   '12345678901234567891',
@@ -67,4 +67,11 @@ test('integers of any length survive', () => {
       );
     }),
   );
+});
+
+test('a name is found if one object has it twice, however it is escaped, and only then', () => {
+  for (const text of ['{"a":1,"a":2}', '[{"b":{"a":{"c":"}"},"\\u0061" :2}}]'])
+    expect(repetitionIn(text)).toContain('"a" twice');
+  expect(repetitionIn('{"a":{"a":"a"},"b":[{"a":"\\"a\\":"},{"a":"\\\\"}]}')).toBeNull();
+  fc.assert(fc.property(fc.json(), (text) => repetitionIn(text) === null));
 });

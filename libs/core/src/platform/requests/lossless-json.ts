@@ -93,6 +93,30 @@ function digitsOf(number: string): { readonly digits: string; readonly exponent:
   return { digits: digits.slice(0, end), exponent: Number(exponent) + digits.length - end - fraction.length };
 }
 
+/**
+ * Finds a name that one object has twice, and returns a sentence about it, or null. `JSON.parse` keeps only the last
+ * value, so a filter would lose a condition and match more rows. The text must be valid JSON.
+ */
+export function repetitionIn(text: string): string | null {
+  const open: Set<string>[] = [];
+  let last = '';
+  for (let at = 0; at < text.length; at += 1) {
+    if (text[at] === '{') open.push(new Set());
+    else if (text[at] === '}') open.pop();
+    else if (text[at] === '"') {
+      const start = at;
+      for (at += 1; at < text.length && text[at] !== '"'; at += 1) if (text[at] === '\\') at += 1;
+      last = text.slice(start, at + 1);
+    } else if (text[at] === ':') {
+      const name = JSON.parse(last) as string;
+      if (open.at(-1)!.has(name))
+        return `an object has ${JSON.stringify(name.slice(0, 100))} twice; write it once, or use $and`;
+      open.at(-1)!.add(name);
+    }
+  }
+  return null;
+}
+
 /** Whether the value is a number that was kept as its text. */
 export const isRawNumber = (value: unknown): value is RawJson => json.isRawJSON(value);
 
