@@ -737,7 +737,7 @@ export const errorCodes = {
     'UNAVAILABLE',
     true,
     'A node answers, but cannot do the work',
-    '`pgquorum status` and the log of the server say what it lacks. Try again when that is repaired.',
+    'The log of the server and `pgquorum status` say what it lacks. Try again when that is repaired.',
   ),
 
   node_unreachable: entry(
