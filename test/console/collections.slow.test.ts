@@ -213,9 +213,18 @@ describeInBrowser('the collections', (open) => {
     await press(page, 'Add');
     await page.getByText('The row p00 exists').waitFor();
     await press(page, 'Cancel');
+    // So many rows are deleted by a job.
+    const more = Array.from({ length: 555 }, (_, n) => ({ id: `more${n}`, embedding: null }));
+    await client.vectors.upsert('drafts', more);
+    await page.reload();
+    await page.getByText('600 rows', { exact: true }).waitFor();
     await press(page, 'Delete');
     await page.getByLabel('Type drafts to confirm').fill('drafts');
     await press(page, 'Delete rows');
+    await page
+      .getByRole('status')
+      .filter({ hasText: /Deleting rows\s*Done/ })
+      .waitFor();
     await page.getByText('No rows yet').waitFor();
   });
 

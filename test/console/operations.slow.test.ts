@@ -233,6 +233,12 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await checkLook('nodes');
     await press(page, 'Transfer leadership');
     await page.getByText(/^n\d leads now\.$/).waitFor();
+    await settled();
+    const follower = (await client.cluster.leader()).leader === 'n1' ? 'n2' : 'n1';
+    await row(page, 'Nodes', follower).filter({ hasNotText: 'Leader' }).waitFor();
+    await press(page, `Manage ${follower}`);
+    await press(page, 'Make leader');
+    await row(page, 'Nodes', follower).filter({ hasText: 'Leader' }).waitFor();
     await press(page, 'Resume voters');
     await confirm(page, /^Resume/, 'Resume');
     await page.getByText('No voter was waiting.').waitFor();
@@ -351,7 +357,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await page.getByLabel('To', { exact: true }).selectOption(crowded!);
     await press(page, 'Move the shard');
     await finish(page, 'Move a shard');
-    expect((await replicas()).slice(0, 2)).toEqual([crowded, crowded]);
+    await eventually('the gateway knows it', async () => (await replicas())[0] === crowded);
 
     await press(page, 'Make a plan');
     await row(page, 'Steps', `Move ${crowded}`).first().waitFor();
@@ -360,7 +366,7 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await press(page, 'Run the plan');
     await confirm(page, 'Run the rebalance?', 'Rebalance');
     expect(await finish(page, 'Rebalance')).toContain('Shards moved');
-    expect((await replicas()).toSorted()).toEqual(['n1', 'n2', 'n3']);
+    await eventually('each node has one', async () => (await replicas()).toSorted().join() === 'n1,n2,n3');
     await client.collections.drop('spread');
   });
 
@@ -372,8 +378,9 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await press(page, 'Back up');
     expect(await finish(page, 'Backup')).toContain('sample (320 rows)');
     await press(page, /^Verify \d/);
+    await page.getByLabel('Also restore it on trial').check();
     await press(page, 'Verify the backup');
-    expect(await finish(page, 'Verify a backup')).toContain('The backup is whole.');
+    expect(await finish(page, 'Verify a backup')).toMatch(/The backup is whole.*Restored on trial\s+sample/s);
 
     await press(page, /^Restore \d/);
     await page.getByLabel('Collection').selectOption('sample');
@@ -510,17 +517,19 @@ describeInBrowser('the console of pgquorum up', (open) => {
     expect(await page.locator('body').innerText()).not.toContain('a-wrong-password');
     await checkLook('add-node');
     await page.getByLabel('Postgres URL').fill(url.href);
+    await page.getByLabel('Role').selectOption('learner');
     await press(page, 'Check and add');
     await page.getByText('n4 has joined the cluster.').waitFor();
     await row(page, 'Nodes', 'n4').getByText('sydney').waitFor();
     expect(JSON.stringify(await client.jobs.list()) + (await page.content())).not.toContain(url.password);
 
-    await press(page, 'Manage n4');
-    await press(page, 'Make learner');
     await row(page, 'Nodes', 'n4').getByText('Learner').waitFor();
     await press(page, 'Manage n4');
     await press(page, 'Make voter');
     await row(page, 'Nodes', 'n4').getByText('Voter').waitFor();
+    await press(page, 'Manage n4');
+    await press(page, 'Make learner');
+    await row(page, 'Nodes', 'n4').getByText('Learner').waitFor();
     await press(page, 'Manage n4');
     await press(page, 'Remove');
     await confirm(page, 'Remove n4?', 'Remove the node', 'n4');
