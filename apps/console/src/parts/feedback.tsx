@@ -1,4 +1,4 @@
-/** What a view shows instead of data, or beside it: notices, errors, and the states empty, loading and stale. */
+/** Notices, errors, and the states empty, loading and stale. A view shows them instead of data, or beside it. */
 import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert, type LucideIcon } from 'lucide-preact';
 import type { ComponentChildren } from 'preact';
 import { PgquorumError } from '#client/index.ts';

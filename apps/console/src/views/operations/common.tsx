@@ -1,4 +1,4 @@
-/** What the pages of Operations share: their frame, which can show a job. */
+/** The frame of the pages of Operations. It can show a job. */
 import './operations.css';
 import type { ComponentProps } from 'preact';
 import type { Collection, Job, StartedJob } from '#client/index.ts';

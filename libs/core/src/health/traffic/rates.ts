@@ -1,4 +1,4 @@
-/** What is written and what flows at this moment, from the counters in the status. Pure. */
+/** Computes the present rates of writes and of changes from the counters in the status. Pure. */
 import type { NodeFacts } from '../status/report.ts';
 import type { Edge } from '../status/status.ts';
 import type { Reading } from './samples.ts';
