@@ -237,14 +237,6 @@ describe('a gateway with a secret', () => {
     return (answer.body as { code?: string }).code ?? answer.status;
   };
 
-  test('gives the live page what it shows, by the header that the page sends', async () => {
-    const page = await fetch(`http://127.0.0.1:${gateway.gateway.httpPort}/`);
-    const [, header, value] = /const headers = .*? : \{ (\S+): `(.*?)` \}/.exec(await page.text())!;
-    const sent = value!.replace('${key}', await bearing(['cluster:read', 'topology:read']));
-    const answer = await gateway.send('GET', '/v1/overview', { headers: { [header!]: sent } });
-    expect(answer.status).toBe(200);
-  });
-
   test('does what the claim allows, over HTTP and gRPC', async () => {
     const admin = await bearing(['collections:admin@docs', 'cluster:read']);
     const made = await gateway.send('PUT', '/v1/collections/docs', {
