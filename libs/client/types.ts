@@ -400,9 +400,7 @@ export interface PatchWhereRequest {
 }
 
 /** Searches near an embedding, or near the vector with this id. Send one of them, or only a text. */
-export interface SearchRequest {
-  readonly embedding?: EmbeddingInput;
-  readonly id?: string;
+export type SearchRequest = {
   readonly k?: number;
   readonly filter?: Readonly<Record<string, unknown>> | null;
   readonly exact?: boolean;
@@ -420,7 +418,16 @@ export interface SearchRequest {
   readonly allowPartial?: boolean;
   /** The token from the answer to a write. The answer then includes that write. */
   readonly token?: string;
-}
+} & (
+  | { readonly embedding: EmbeddingInput; readonly id?: never }
+  | { readonly embedding?: never; readonly id: string }
+  | {
+      readonly embedding?: never;
+      readonly id?: never;
+      /** Searches the text of `textSearch` for these words. With a vector, the ranks of both searches are combined. */
+      readonly text: string;
+    }
+);
 
 export interface SearchAnswer {
   readonly matches: readonly Match[];

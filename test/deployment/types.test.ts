@@ -20,6 +20,7 @@ export const start: typeof Replicator = Replicator;
 // @ts-expect-error there is no such level
 await client.vectors.upsert('docs', [], { consistency: 'most' });
 await client.vectors.search('docs', { id: 'c', k: 1 });
+await client.vectors.search('docs', { text: 'apples' });
 // @ts-expect-error near an embedding or near an id, not both
 await client.vectors.search('docs', { id: 'c', embedding: [0, 1, 0] });
 `;

@@ -31,9 +31,16 @@ const ownTypes: Readonly<Record<string, string>> = {
 };
 
 /** Requests need exactly one of these fields. OpenAPI says so only in prose, because not all generators accept more. */
-const alternatives: Readonly<Record<string, readonly string[]>> = {
-  TextSearchRequest: ['field', 'column'],
+const alternatives: Readonly<Record<string, Alternatives>> = {
+  SearchRequest: { fields: ['embedding', 'id'], orOnly: 'text' },
+  TextSearchRequest: { fields: ['field', 'column'] },
 };
+
+interface Alternatives {
+  readonly fields: readonly string[];
+  /** A request with this field needs none of them. */
+  readonly orOnly?: string;
+}
 
 export function clientTypes(): string {
   const schemas = Object.entries(namedSchemas() as Record<string, Schema>);
@@ -121,20 +128,20 @@ function apiType(schema: z.ZodType): string {
 }
 
 function declarationOf(name: string, schema: Schema): string {
-  const fields = alternatives[name];
-  if (fields !== undefined) return `type ${name} = ${oneOf(fields, schema)}`;
+  const choice = alternatives[name];
+  if (choice !== undefined) return `type ${name} = ${oneOf(choice, schema)}`;
   // Prettier keeps a line break behind the first bracket.
   if (schema.properties !== undefined) return `interface ${name} ${objectType(schema).replace('{', '{\n')}`;
   return `type ${name} = ${typeOf(schema)}`;
 }
 
 /** Exactly one of these fields, beside all others. */
-function oneOf(fields: readonly string[], { properties = {}, ...schema }: Schema): string {
+function oneOf({ fields, orOnly }: Alternatives, { properties = {}, ...schema }: Schema): string {
   const others = Object.entries(properties).filter(([name]) => !fields.includes(name));
-  const either = fields.map((given) => {
-    const types = fields.map((name) => [name, name === given ? properties[name]! : { type: 'never' }]);
-    return objectType({ properties: Object.fromEntries(types), required: [given] });
-  });
+  const none = Object.fromEntries(fields.map((name) => [name, { type: 'never' }]));
+  const either = (orOnly === undefined ? fields : [...fields, orOnly]).map((given) =>
+    objectType({ properties: { ...none, [given]: properties[given]! }, required: [given] }),
+  );
   return `${objectType({ ...schema, properties: Object.fromEntries(others) })} & (${either.join(' | ')})`;
 }
 

@@ -31,8 +31,7 @@ async function run({ name, definition }: Collection, { by, q, k, filter }: Query
   const answer = await client.vectors.search(
     name,
     {
-      ...origin,
-      text: by === 'text' ? q : undefined,
+      ...(by === 'row' ? { id: q } : by === 'text' ? { text: q } : { embedding: origin.embedding! }),
       k: Number(k),
       filter: readFilter(filter),
       include: ['metadata', 'embedding'],
