@@ -56,6 +56,10 @@ export class PgquorumError extends Error {
 export const localError = (code: LocalCode, detail: string, cause?: unknown): PgquorumError =>
   new PgquorumError({ code, status: 0, detail, cause });
 
+/** The client refuses the request itself, and sends nothing. */
+export const invalidRequest = (detail: string, cause?: unknown): PgquorumError =>
+  new PgquorumError({ code: 'invalid_request', status: 0, detail, cause });
+
 /** Converts the body of an error answer. The answer may come from a gateway or from a proxy. */
 export function answeredError(status: number, text: string, requestId: string | null): PgquorumError {
   try {

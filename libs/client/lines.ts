@@ -7,7 +7,7 @@
  */
 import { givenFloats, sentEmbedding, type Embedding } from './embedding.ts';
 import { answeredError, localError, PgquorumError } from './error.ts';
-import { isTransient, pause, pauseMs, type CallOptions, type Transport } from './transport.ts';
+import { isTransient, jsonText, pause, pauseMs, type CallOptions, type Transport } from './transport.ts';
 import type { ExportedVector, ExportEnd, ImportItem, ImportReport } from './types.ts';
 
 const partLinesMax = 4000;
@@ -42,7 +42,7 @@ async function* partsOf(
       passed += 1;
       continue;
     }
-    const line = `${JSON.stringify({ ...item, embedding: sentEmbedding(item.embedding) })}\n`;
+    const line = `${jsonText({ ...item, embedding: sentEmbedding(item.embedding) })}\n`;
     lines.push(line);
     characters += line.length;
     if (lines.length === partLinesMax || characters >= partCharactersMax) yield take();

@@ -3,7 +3,7 @@
  * have the same effect when they are executed twice, and for writes with an idempotency key. Other requests are
  * repeated only if the gateway refused them because it was busy, or was never reached.
  */
-import { answeredError, localError, PgquorumError } from './error.ts';
+import { answeredError, invalidRequest, localError, PgquorumError } from './error.ts';
 
 export interface CallOptions {
   readonly signal?: AbortSignal;
@@ -59,11 +59,9 @@ export const requestTo = (
  */
 function segment(text: string): string {
   if (text === '' || text === '.' || text === '..')
-    throw new PgquorumError({
-      code: 'invalid_request',
-      status: 0,
-      detail: `'${text}' cannot be part of a URL: use getAll, deleteAll or upsert for a vector with this id`,
-    });
+    throw invalidRequest(
+      `'${text}' cannot be part of a URL: use getAll, deleteAll or upsert for a vector with this id`,
+    );
   return encodeURIComponent(text);
 }
 
@@ -72,6 +70,29 @@ export const randomKey = (): string =>
   Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join(
     '',
   );
+
+/** As `JSON.stringify`, but a bigint becomes a number with all its digits. */
+export function jsonText(value: unknown): string {
+  try {
+    return JSON.stringify(value);
+  } catch {
+    // A replacer is slow, so only values that need it get one.
+    return jsonWithBigints(value);
+  }
+}
+
+/** Node 20 has no `JSON.rawJSON`. So each bigint is written as a marked text, which then loses its mark and quotes. */
+function jsonWithBigints(value: unknown): string {
+  const mark = randomKey();
+  try {
+    const text = JSON.stringify(value, (_, one: unknown) =>
+      typeof one === 'bigint' ? `${mark}${one}` : one,
+    );
+    return text.replaceAll(new RegExp(`"${mark}(-?\\d+)"`, 'g'), '$1');
+  } catch (cause) {
+    throw invalidRequest(`the request cannot be written as JSON: ${String(cause)}`, cause);
+  }
+}
 
 /** A group of methods of the client. */
 export class Calls {
@@ -94,6 +115,9 @@ export class Transport {
   readonly #fetch: typeof fetch;
 
   constructor(options: TransportOptions) {
+    // A page may give a relative address, so this only refuses a missing one, and a host without a scheme.
+    if (typeof options.url !== 'string' || /^[\w.-]+:\d+(\/|$)/.test(options.url))
+      throw invalidRequest("url must be the address of a gateway, as in { url: 'http://127.0.0.1:8080' }");
     this.#options = options;
     this.#base = options.url.replace(/\/+$/, '');
     // The arrow function is necessary: a browser's own `fetch` throws if it is called as a method of another object.
@@ -179,7 +203,7 @@ export class Transport {
         ...(lines === undefined ? {} : { 'content-type': 'application/x-ndjson' }),
         ...Object.fromEntries(Object.entries(headers ?? {}).filter(([, value]) => value !== undefined)),
       } as Record<string, string>,
-      ...(body === undefined ? {} : { body: JSON.stringify(body) }),
+      ...(body === undefined ? {} : { body: jsonText(body) }),
       ...(lines === undefined ? {} : { body: lines }),
     });
   }

@@ -1,9 +1,17 @@
 /** Methods for collections, vectors and search. */
 import { CollectionsCalls, routes } from './calls.ts';
 import { givenEmbedding, sentEmbedding, type EmbeddingInput } from './embedding.ts';
-import { PgquorumError } from './error.ts';
+import { invalidRequest } from './error.ts';
 import { exportRows, importItems, type ExportRequest } from './lines.ts';
-import { Calls, randomKey, requestTo, type CallOptions, type Request, type Transport } from './transport.ts';
+import {
+  Calls,
+  jsonText,
+  randomKey,
+  requestTo,
+  type CallOptions,
+  type Request,
+  type Transport,
+} from './transport.ts';
 import type {
   AttachedTable,
   AttachPreview,
@@ -126,13 +134,14 @@ export class Collections extends CollectionsCalls {
  */
 function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown): void {
   JSON.stringify(given ?? null, (name, value: unknown) => {
+    if (typeof value === 'bigint') return null; // the transport sends its digits
     const kind = Object.prototype.toString.call(value).slice(8, -1);
     const isKept =
       kind === 'Number' ? Number.isFinite(value) : /^(Null|Boolean|String|Array|Object)$/.test(kind);
     if (isKept || (value === undefined && field === 'metadata')) return value;
     const shown = kind === 'Number' || kind === 'Undefined' ? String(value) : `a ${kind}`;
     const detail = `${field}: ${name || 'it'} is ${shown}, which JSON cannot express; nothing was sent`;
-    throw new PgquorumError({ code: 'invalid_request', status: 0, detail });
+    throw invalidRequest(detail);
   });
 }
 
@@ -320,7 +329,7 @@ export class Vectors extends Calls {
       path: requestTo(routes.exportVectors, { collection }).path,
       after,
       include: include?.join(','),
-      filter: filter == null ? undefined : JSON.stringify(filter),
+      filter: filter == null ? undefined : jsonText(filter),
       token,
       signal,
       float32: this.#float32,

@@ -77,6 +77,37 @@ test('an id that would lead out of its path is refused, and goes by the calls th
   expect((await client.collections.get('docs')).name).toBe('docs');
 });
 
+test('a bigint is sent with all its digits, by upsert, import and filter', async () => {
+  const big = -(2n ** 62n) - 1n;
+  await client.vectors.upsert('docs', [{ id: 'big 1', embedding: [1, 0], metadata: { big } }]);
+  const items = [{ id: 'big 2', embedding: [1, 0], metadata: { big } }];
+  const { token } = (await allOf(client.vectors.import('docs', items))).at(-1)!;
+  expect(await allOf(client.vectors.exportLines('docs', { filter: { big }, token: token! }))).toEqual([
+    expect.stringContaining('-4611686018427387905'),
+    expect.stringContaining('-4611686018427387905'),
+  ]);
+  expect(await client.vectors.deleteWhere('docs', { filter: { big } }, { consistency: 'all' })).toMatchObject(
+    { count: 2 },
+  );
+});
+
+test('a body that is no JSON and a missing address are not blamed on the connection', async () => {
+  const metadata: Record<string, unknown> = {};
+  metadata['self'] = metadata;
+  await expect(client.vectors.patch('docs', 'a', { metadata })).rejects.toMatchObject({
+    code: 'invalid_request',
+  });
+  for (const url of [undefined, 'localhost:8080'])
+    expect(() => new PgquorumClient({ url: url! })).toThrow('url must be the address of a gateway');
+});
+
+test('an unknown operator is answered with those that exist', async () => {
+  await expect(client.vectors.count('docs', { filter: { a: { $nin: [1] } } })).rejects.toMatchObject({
+    code: 'unknown_field',
+    detail: expect.stringMatching(/^filter\.a\.\$nin is no operator.* \$in, .*\$not/),
+  });
+});
+
 describe('what is repeated, and what is not:', () => {
   test.each([429, 502, 503, 504])('a read after %d', async (status) => {
     proxy.faults = [busy(status), busy(status)];

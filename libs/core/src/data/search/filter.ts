@@ -11,7 +11,7 @@
 import type { CrdtFields } from '../../model/crdt/field.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { checkJson } from '../writes/item.ts';
-import { invalid, isObject, unknownField } from '../../platform/requests/fields.ts';
+import { invalid, isObject } from '../../platform/requests/fields.ts';
 import { isRawNumber } from '../../platform/requests/lossless-json.ts';
 
 const levelsMax = 16;
@@ -47,6 +47,13 @@ interface State extends FilterTarget {
 export const compileFilter = (filter: unknown, target: FilterTarget): string =>
   compileObject(filter, { ...target, used: { conditions: 0, isLookedUp: false } }, 'filter', 1);
 
+const unknownOperator = (path: string): PgquorumError =>
+  new PgquorumError(
+    'unknown_field',
+    `${path} is no operator here: a field takes $eq, $ne, $gt, $gte, $lt, $lte, $in, $exists and $contains, and ` +
+      'filters are combined with $and, $or and $not',
+  );
+
 function compileObject(filter: unknown, state: State, path: string, level: number): string {
   if (!isObject(filter) || isRawNumber(filter)) throw invalid(`${path}: must be an object`);
   if (level > levelsMax) throw invalid(`${path}: is nested more than ${levelsMax} levels deep`);
@@ -57,7 +64,7 @@ function compileObject(filter: unknown, state: State, path: string, level: numbe
     if (key === '$and' || key === '$or') return compileList(key, value, state, here, level);
     if (key === '$not')
       return `not coalesce(${compileObject(value, { ...state, lookUp: undefined }, here, level + 1)}, false)`;
-    if (key.startsWith('$')) throw unknownField(here);
+    if (key.startsWith('$')) throw unknownOperator(here);
     return compileField(key, value, state, here);
   });
   if (parts.length > 0) return `(${parts.join(' and ')})`;
@@ -152,7 +159,7 @@ function compileOperator(comparison: Comparison): string {
     case '$lte':
       return compare(comparison, orders[operator]!);
     default:
-      throw unknownField(path);
+      throw unknownOperator(path);
   }
 }
 
