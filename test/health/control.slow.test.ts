@@ -238,13 +238,13 @@ test('G11: a member that is known to have lost writes waits for one call, and th
   expect(await gateway.sql(2, `select from pgquorum.lease where epoch <= ${epoch}`)).toEqual([]);
 });
 
-test('without a majority of the voters health says that writes go on and decisions do not', async () => {
+test('without a majority of the voters health says that writes at ONE go on and decisions do not', async () => {
   const beforeMs = Date.now();
   await Promise.all([servers.nodes[1]!.stop(), servers.nodes[2]!.stop()]);
   const problem = await untilProblem(gateway, { code: 'too_few_voters', cause: 'connection' });
   expect(problem).toMatchObject({
     what: expect.stringMatching(
-      /^only 1 of 3 voters can take part: writes and reads go on, but .* cannot be changed/,
+      /^only 1 of 3 voters can take part: requests at quorum fail .* by SQL go on; .* cannot be changed/,
     ),
     next: expect.stringContaining('bring back n2 or n3'),
   });

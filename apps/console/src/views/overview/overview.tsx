@@ -11,6 +11,7 @@ import { TrafficCard } from './charts.tsx';
 import { ClusterCard } from './drawing.tsx';
 import { greatest, sum, healthTones } from './figures.ts';
 import { Problems } from './problems.tsx';
+import { sentence } from './sentence.ts';
 
 /** A caller who may not know the nodes gets only the health. */
 type Seen = Overview | Pick<Overview, 'health'>;
@@ -44,25 +45,6 @@ export function OverviewView() {
       </Loaded>
     </Page>
   );
-}
-
-const names = new Intl.ListFormat('en-US');
-
-function sentence({ status, healthyNodes, totalNodes, problems }: Health, nodes: Overview['nodes']): string {
-  if (status === 'unavailable') return 'No node accepts writes.';
-  if (status === 'healthy') {
-    if (totalNodes === 1) return 'The only node is up and takes writes.';
-    if (healthyNodes < totalNodes)
-      return `${healthyNodes} of ${totalNodes} nodes serve, while the nodes change.`;
-    return `${totalNodes === 2 ? 'Both' : `All ${totalNodes}`} nodes take writes, and changes reach every node.`;
-  }
-  const down = nodes.filter((node) => node.status === 'down').map(({ name }) => name);
-  const attention = `${plural(problems.length, 'problem needs', 'problems need')} attention`;
-  if (down.length === 0) return `${healthyNodes} of ${plural(totalNodes, 'node')} work, but ${attention}.`;
-  const others =
-    healthyNodes === 1 ? 'one node still takes writes' : `${healthyNodes} nodes still take writes`;
-  const gone = `${names.format(down)} ${down.length === 1 ? 'is' : 'are'} down`;
-  return `${gone}, and ${healthyNodes > 0 ? others : attention}.`;
 }
 
 function Sentence({ health, nodes }: { readonly health: Health; readonly nodes: Overview['nodes'] }) {

@@ -97,6 +97,12 @@ test('a witness is asked only if the majority depends on it, and then it counts'
   expect(codes({ ...evidenceOf({}), witnesses: [] })).toEqual(['too_few_voters']);
 });
 
+test('without a majority, health does not promise that writes at quorum go on', () => {
+  expect(controlFindings({ ...evidenceOf({}), witnesses: [] }, [])).toMatchObject([
+    { what: expect.stringContaining('requests at quorum fail unless most replicas are up') },
+  ]);
+});
+
 test('a voter that cannot write is not said to lack its replicator', () => {
   const waiting = { leader: null, restartedMs: nowMs - hourMs };
   const evidence = evidenceOf({ leader: null }, waiting, { leader: null, unwritable: 'read_only' });

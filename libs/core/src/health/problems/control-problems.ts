@@ -11,7 +11,6 @@ import { newestMember, type Evidence, type HealthLimits } from './evidence.ts';
 import { whyUnwritable } from './node-problems.ts';
 import { explanationOf, type Explanation, type Finding } from './problem.ts';
 
-const writesGoOn = 'writes and reads go on, but';
 const cannotWrite: readonly Finding['code'][] = ['node_read_only', 'node_disk_full', 'node_commits_hang'];
 /** The problems of a node that keep it from taking part. */
 const absences: readonly Finding['code'][] = [
@@ -119,7 +118,8 @@ function tooFewVoters(missing: readonly string[], group: Group, ofNodes: readonl
   return {
     code: 'too_few_voters',
     what:
-      `only ${voters.length - missing.length} of ${voters.length} voters can take part: ${writesGoOn} ` +
+      `only ${voters.length - missing.length} of ${voters.length} voters can take part: requests at quorum ` +
+      'fail unless most replicas are up, while those at consistency one and by SQL go on; ' +
       'there are no leases, and collections, nodes and shards cannot be changed',
     // The majority was lost when this voter failed.
     sinceMs: times.length === missing.length ? times[Math.ceil(voters.length / 2) - 1] : undefined,
@@ -168,7 +168,7 @@ function noLeader({ nodes, limits }: Evidence, group: Group): Finding[] {
   return [
     {
       code: 'no_leader',
-      what: `the cluster has no leader: ${writesGoOn} it decides nothing by itself`,
+      what: `the cluster has no leader: writes and reads go on, but it decides nothing by itself`,
       sinceMs: Math.max(...times.map(({ atMs }) => atMs)),
       ...(idle.length > 0 && areTooMany([...idle, ...waiting], group)
         ? whyIdle(idle, 'an election needs a majority of the voters', group)
