@@ -277,6 +277,26 @@ test('a table with rows on two nodes is attached after a preview, and detached',
   expect(await gateway.sql(0, 'select count(*)::int from lost')).toEqual([{ count: 1 }]);
 });
 
+test('a refused attach prints every reason, with options and statements that work', async () => {
+  for (const at of [0, 1])
+    await gateway.sql(at, 'create table users (id bigserial primary key, email text unique)');
+  const [preview, { code, stderr }] = await Promise.all([run('attach users --dry-run'), run('attach users')]);
+  expect([code, preview.stderr]).toEqual([1, stderr]);
+  expect(stderr).toMatch(/^ {2}on n1, n2: drop the constraint, or add --allow-unique-constraints;/m);
+  const statements = [
+    ...stderr.matchAll(/^ {2}on n(\d): (alter sequence .*?) \(.* add --allow-sequences /gm),
+  ];
+  expect(statements.map(([, node]) => node)).toEqual(['1', '2']);
+  for (const [, node, statement] of statements) await gateway.sql(Number(node) - 1, statement!);
+  await text('attach users --allow-unique-constraints');
+  await withoutReplicator(async () => {
+    await gateway.sql(0, `insert into users (email) values ('a')`);
+    expect((await run('detach users --wait 100ms')).stderr).toContain('; or add --force, which');
+  });
+  await healthy();
+  await text('detach users');
+});
+
 test('bench measures, shows the time left, and removes its collection also after Ctrl-C', async () => {
   const { items } = await json<{ items: { p50Ms: number; maxMs: number; perSecond: number }[] }>(
     'bench --rows 30 --batch 20 --requests 5 --dimension 4',

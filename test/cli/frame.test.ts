@@ -1,7 +1,7 @@
 /** The built command without a cluster: its failures, and the code that it loads. */
 import { execFile } from 'node:child_process';
 import { once } from 'node:events';
-import { readFileSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer, type AddressInfo, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -66,6 +66,24 @@ test('a gateway or a database that does not answer ends a command with 3', async
   });
   for (const one of [late, direct])
     expect(one).toEqual({ code: 3, stdout: '', stderr: 'pgquorum: not done after 100 ms\n' });
+});
+
+test('status says how to go on if the embedded cluster was killed', async () => {
+  using closing = await deadServer('closes');
+  const folder = mkdtempSync(join(tmpdir(), 'pgquorum-killed-'));
+  try {
+    const nodes: unknown = JSON.parse(closing.databases.PGQUORUM_NODES);
+    writeFileSync(
+      join(folder, 'cluster.json'),
+      JSON.stringify({ http: closing.gateway.PGQUORUM_URL, nodes }),
+    );
+    expect(await runCli(['status'], { env: { PGQUORUM_DATA_DIR: folder } })).toMatchObject({
+      code: 1,
+      stderr: expect.stringMatching(/no node can be reached.*\n.*start it again with pgquorum up\.\n$/),
+    });
+  } finally {
+    rmSync(folder, { recursive: true });
+  }
 });
 
 test('a reader that has gone causes no error', async () => {

@@ -1,5 +1,6 @@
 /** The commands that create, change and remove collections. */
 import type { AttachJob } from '#core/schema/attach/attach-progress.ts';
+import type { Refusal } from '#core/schema/attach/attach-refusals.ts';
 import type { DdlJob } from '#core/schema/ddl/ddl-job.ts';
 import type {
   AttachPreview,
@@ -221,8 +222,35 @@ function rowsText(rows: NonNullable<AttachPreview['rows']>, cli: Cli): string {
   return [nodes, sum, ...(rows.samples.length === 0 ? [] : [samples])].join('\n');
 }
 
-/** The gateway's message names a field of the request. This one names the option, below the report. */
-function explainRows(cause: PgquorumError, cli: Cli): never {
+/** The gateway's advice names fields of the request. This replaces them by the options of the command. */
+const withOptions = (advice: string): string =>
+  advice
+    .replace('send allow.uniqueConstraints: true', 'add --allow-unique-constraints')
+    .replace('send allow.sequences: true', 'add --allow-sequences')
+    .replace(/allow\.triggers: \[(".*")\]/, '--allow-trigger $1')
+    .replace('send {"force": true}', 'add --force');
+
+/** Prints each reason once, and below it each way out with the nodes that need it. */
+function refusalsText(refusals: readonly Refusal[]): string {
+  const lines = [...Map.groupBy(refusals, ({ reason }) => reason)].flatMap(([reason, alike]) => [
+    reason,
+    ...[...Map.groupBy(alike, ({ wayOut }) => wayOut)].map(([wayOut, same]) => {
+      const nodes = same.flatMap(({ node }) => node ?? []).join(', ');
+      return `  ${nodes === '' ? '' : `on ${nodes}: `}${withOptions(wayOut)}`;
+    }),
+  ]);
+  return lines.join('\n');
+}
+
+/** Prints the report that the gateway's error has beside its message, and names options instead of fields. */
+function explainAttach(cause: PgquorumError, cli: Cli): never {
+  const refusals = cause.code === 'attach_refused' ? cause.body['refusals'] : undefined;
+  if (Array.isArray(refusals) && !cli.options.json) {
+    cli.note(refusalsText(refusals as Refusal[]));
+    throw new CommandError(cause.code, 'the table cannot be attached as it is, and nothing was changed', {
+      hint: 'Follow the advice for each reason above, and repeat the command.',
+    });
+  }
   if (cause.code !== 'rows_differ') throw cause;
   const rows = cause.body['rows'] as NonNullable<AttachPreview['rows']>;
   if (!cli.options.json) cli.note(rowsText(rows, cli));
@@ -280,7 +308,9 @@ export const attach = command({
     // The gateway compares all rows before it answers.
     const slowly = { deadlineMs: 3_600_000 };
     if (given.dryRun) {
-      const preview = await client.collections.previewAttach(name, request, slowly);
+      const preview = await client.collections
+        .previewAttach(name, request, slowly)
+        .catch((cause: PgquorumError) => explainAttach(cause, cli));
       for (const warning of preview.warnings) cli.warn(warning);
       const lines = [
         `${table} would become the collection ${name}`,
@@ -297,7 +327,7 @@ export const attach = command({
       );
     const started = await client.collections
       .attach(name, request, slowly)
-      .catch((cause: PgquorumError) => explainRows(cause, cli));
+      .catch((cause: PgquorumError) => explainAttach(cause, cli));
     for (const warning of started.warnings) cli.warn(warning);
     const done = await cli.follow<AttachJob['result']>(started);
     const lost = done.conflicts
@@ -319,7 +349,15 @@ export const detach = command({
   examples: ['pgquorum detach papers --losers public.papers_losers'],
   run: async ({ collection, losers, wait, force }, cli) => {
     if (force) await cli.confirm(`Changes of ${collection} that are on their way will never arrive.`);
-    await cli.client.collections.detach(collection, { losers, waitMs: wait, force, deadlineMs: 3_600_000 });
+    await cli.client.collections
+      .detach(collection, { losers, waitMs: wait, force, deadlineMs: 3_600_000 })
+      .catch((cause: PgquorumError) => {
+        if (cause.code !== 'detach_refused') throw cause;
+        throw new CommandError(cause.code, withOptions(cause.detail), {
+          hint: 'Nothing was changed.',
+          more: cause.body,
+        });
+      });
     cli.print({ detached: collection }, `${collection} is a plain table now: each write stays on its node`);
   },
 });

@@ -2,7 +2,7 @@
 import type { PgquorumClient, PgquorumError } from '../../../../libs/client/index.ts';
 import type { Cli } from '../cli.ts';
 import { command } from '../command.ts';
-import { exitCodes } from '../exit.ts';
+import { CommandError, exitCodes } from '../exit.ts';
 import { failureOf, isUnanswered } from '../failure.ts';
 import { flag } from '../options.ts';
 import { allProblemsText, statusText, type Status } from '../status-text.ts';
@@ -33,7 +33,17 @@ async function read(cli: Cli): Promise<Status> {
       const what = isUnanswered(cause) ? 'does not answer' : `has failed (${failureOf(cause).code})`;
       cli.warn(`the gateway at ${cli.url} ${what}; reading the databases`);
     }
-  return (await import('../direct/status.ts')).readStatus(cli.settings);
+  const { readStatus } = await import('../direct/status.ts');
+  return readStatus(cli.settings).catch((cause: unknown) => {
+    const failure = failureOf(cause);
+    if (failure.code !== 'replicas_unavailable') throw cause;
+    const hint =
+      (nodes ?? discovery) === undefined
+        ? 'These are the embedded nodes. If their process has ended, start it again with pgquorum up.'
+        : 'pgquorum doctor checks each database. If they answer but lack the tables of pgquorum, the cluster ' +
+          'is not founded yet, or was uninstalled.';
+    throw new CommandError(failure.code, failure.detail, { ...failure, hint });
+  });
 }
 
 export const status = command({
