@@ -265,6 +265,18 @@ test('a patch is refused if it would remove a field for NaN, or if it is a long 
   expect((await client.vectors.list('patched')).items).toEqual([{ id: 'a', metadata: { n: 1 } }]);
 });
 
+test('a patch with a filter that is nested thousands of levels deep is refused', async () => {
+  const answer = await fetch(
+    `http://127.0.0.1:${gateway.gateway.httpPort}/v1/collections/parts/vectors/patch`,
+    {
+      method: 'POST',
+      headers: { 'content-type': 'application/json' },
+      body: `{"metadata": {}, "filter": {"n": ${'['.repeat(20_000)}${']'.repeat(20_000)}}}`,
+    },
+  );
+  expect(await answer.json()).toMatchObject({ status: 400, code: 'invalid_request' });
+});
+
 test.each([
   ['many empty filters', { $and: range(257).map(() => ({})) }],
   ['a long name, which $in would copy for each value', { ['a'.repeat(1025)]: { $in: [1, 2] } }],

@@ -46,7 +46,6 @@ export class RowsController {
       options: given({ consistency, coordinator, onTimeout, timeoutMs }),
       idempotencyKey,
       lease,
-      body: JSON.stringify(request),
     });
   }
 

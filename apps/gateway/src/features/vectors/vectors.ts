@@ -112,10 +112,17 @@ export class VectorOperations {
   }
 
   /** Deletes or patches the rows that pass a filter. */
-  async changeWhere(name: string, request: ChangeRequest, call: WriteCall): Promise<ChangeAnswer> {
+  async changeWhere(
+    name: string,
+    request: ChangeRequest,
+    call: Omit<WriteCall, 'body'>,
+  ): Promise<ChangeAnswer> {
     const verb = request.metadata === undefined ? 'delete' : 'patch';
-    const context = await writeContextOf(this.#where, name, verb, call);
-    const answer = await this.#changes.run(context, parseChange(context.collection, request));
+    const context = await writeContextOf(this.#where, name, verb, { ...call, body: '' });
+    const change = parseChange(context.collection, request);
+    // Only a change that was checked is turned into text. Very deep nesting would overflow the stack.
+    const keyed = context.keyed && { ...context.keyed, body: JSON.stringify(change) };
+    const answer = await this.#changes.run({ ...context, keyed }, change);
     if ('count' in answer) this.#metrics.countWrite(name, 'ok', answer.count);
     return answer;
   }
