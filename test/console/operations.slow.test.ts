@@ -553,6 +553,17 @@ describeInBrowser('the console of pgquorum up', (open) => {
     expect(await cli('nodes', 'stop', 'n1')).toEqual({ name: 'n1', state: 'stopped' });
     expect(await cli('nodes', 'start', 'n1')).toEqual({ name: 'n1', state: 'running' });
     await settled();
+    // Postgres refuses to start in a folder that everybody may write.
+    const data = join(folder, 'data/nodes/n2/data');
+    chmodSync(data, 0o777);
+    try {
+      process.kill(parseInt(readFileSync(join(data, 'postmaster.pid'), 'utf8')), 'SIGQUIT');
+      await eventually('n2 has crashed', async () => (await states()) === 'running,starting,running');
+      await expect(cli('nodes', 'start', 'n2')).rejects.toThrow(/ended with 1: .*postgres-n2\.log/);
+    } finally {
+      chmodSync(data, 0o700);
+    }
+    await settled();
     await client.embedded.stop('n3');
     expect(await up.end('SIGTERM', 120_000)).toBe(true);
     await startUp('second');

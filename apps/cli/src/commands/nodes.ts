@@ -1,7 +1,7 @@
 /** The commands for the nodes of the cluster, their votes, and their leader. */
 import type { Leader, NodeRole } from '../../../../libs/client/index.ts';
 import { command, group } from '../command.ts';
-import { usageError } from '../exit.ts';
+import { CommandError, usageError } from '../exit.ts';
 import { decimal, flag, integer, readIndirect, text, withDefault } from '../options.ts';
 import { agoText, durationText, stateText } from '../text.ts';
 
@@ -153,7 +153,11 @@ const start = command({
   examples: ['pgquorum nodes start n3'],
   run: async ({ node }, cli) => {
     const now = await cli.client.embedded.start(node);
-    cli.print(now, `${node} is ${now.state}`);
+    if (now.state !== 'running')
+      throw new CommandError('embedded_failed', `the server of ${node} has not started, and is tried again`, {
+        hint: `The reason is in the output of pgquorum up, and in logs/postgres-${node}.log of its data folder.`,
+      });
+    cli.print(now, `${node} is running`);
   },
 });
 
