@@ -29,9 +29,16 @@ import { runWatching } from './watch.mjs';
 const daily = '.*(?<!\\.slow)\\.test\\.ts$';
 /** The laws of the model run again, with five times as many histories. */
 const slow = '.*\\.(slow|property)\\.test\\.ts$';
-/** These slow files run for minutes under load or with random faults. Only `test:all` and `test:long` include them. */
+/**
+ * These slow files run for minutes: under load, with random faults, or because they build images and install other
+ * applications. Only `test:all` and `test:long` include them.
+ */
 const endurance = [
   'api/fuzzer',
+  'attach/foreign-clients',
+  'backup/moments',
+  'cluster/unwritable-node',
+  'containers/cluster',
   'gateway/starvation',
   'guarantees/bank',
   'guarantees/history',
@@ -39,7 +46,9 @@ const endurance = [
   'guarantees/network-faults',
   'leases/leases',
   'leases/takeovers',
+  'shards/filling',
   'shards/membership',
+  'shards/rebalance-automatic',
   'shards/rebalance-kills',
   'simulation/leases',
 ];
