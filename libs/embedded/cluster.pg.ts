@@ -46,7 +46,10 @@ export class EmbeddedCluster {
     const { folder, print, signal } = this.#options;
     const nodesFolder = join(folder.serverFolder, 'nodes');
     const majors = places.map(({ name }) => majorOfData(nodesFolder, name));
-    const installation = await choosePostgres(this.#options, majors.find((major) => major !== undefined));
+    const installation = await choosePostgres(
+      this.#options,
+      majors.find((major) => major !== undefined),
+    );
     signal.throwIfAborted();
     this.programs = this.#programsOf(installation);
     this.#nodes = places.map(({ name, zone }) => {

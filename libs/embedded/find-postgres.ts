@@ -119,7 +119,12 @@ async function fromMachine({ pgBin, pgMajor, account, signal }: FindOptions): Pr
   const usable: Installation[] = [];
   for (const folder of pgBin === undefined ? placesOfPostgres() : [resolve(pgBin)]) {
     const origin = { pgSource: 'machine', pgBin: folder } as const;
-    const found = await localInstallation(folder, { source: `this machine (${folder})`, origin, account, signal });
+    const found = await localInstallation(folder, {
+      source: `this machine (${folder})`,
+      origin,
+      account,
+      signal,
+    });
     if (typeof found === 'string') refusals.push(found);
     else if (pgBin !== undefined || found.major === (pgMajor ?? found.major)) usable.push(found);
     else refusals.push(`${folder} has Postgres ${found.major}, not ${pgMajor}`);
@@ -139,7 +144,8 @@ function fromConda(options: FindOptions): Promise<Installation | string> {
 }
 
 async function fromDocker({ pgImage, pgMajor, print, signal }: FindOptions): Promise<Installation | string> {
-  const image = pgMajor === undefined ? pgImage : pgImage.replace(/(?<=^pgvector\/pgvector:pg)\d+$/, `${pgMajor}`);
+  const image =
+    pgMajor === undefined ? pgImage : pgImage.replace(/(?<=^pgvector\/pgvector:pg)\d+$/, `${pgMajor}`);
   const found = await dockerInstallation(image, { print, signal });
   if (typeof found === 'string' || found.major === (pgMajor ?? found.major)) return found;
   return `the image ${image} has Postgres ${found.major}, not ${pgMajor}`;

@@ -69,7 +69,12 @@ export function serverEnvironment(): NodeJS.ProcessEnv {
 /** Returns a folder of programs as an installation, or the reason why it cannot be used. */
 export async function localInstallation(
   binDir: string,
-  { source, origin, account, signal }: Pick<Installation, 'source' | 'origin'> & Pick<RunOptions, 'account' | 'signal'>,
+  {
+    source,
+    origin,
+    account,
+    signal,
+  }: Pick<Installation, 'source' | 'origin'> & Pick<RunOptions, 'account' | 'signal'>,
 ): Promise<Installation | string> {
   const postgres = join(binDir, 'postgres');
   if (!existsSync(postgres)) return `${binDir} has no program named postgres`;

@@ -18,7 +18,10 @@ if (skipped !== undefined) process.stderr.write(`skipped: embedded nodes in Dock
   chmodSync(cwd, 0o711);
   const image = await testImage('postgres');
   const ports = { PGQUORUM_HTTP_PORT: '0', PGQUORUM_GRPC_PORT: '0' };
-  const up = startCli(['up'], { cwd, env: { ...ports, PGQUORUM_PG_SOURCE: 'docker', PGQUORUM_PG_IMAGE: image } });
+  const up = startCli(['up'], {
+    cwd,
+    env: { ...ports, PGQUORUM_PG_SOURCE: 'docker', PGQUORUM_PG_IMAGE: image },
+  });
   try {
     await eventually('it is ready', () => up.child.exitCode !== null || up.printed.stdout.includes('ready'));
     expect(up.printed).toMatchObject({
