@@ -68,7 +68,7 @@ export interface SizedCollection {
   readonly definition: CollectionDefinition;
   readonly shards: number;
   readonly createdAt: string;
-  /** Of one copy. Missing while the table is locked. */
+  /** The size of one copy. It is missing while the table is locked. */
   readonly size?: CollectionSize;
 }
 

@@ -34,7 +34,7 @@ export interface Source extends Pick<OpenTable, 'name' | 'format' | 'total' | 'e
   readonly columns: readonly string[];
   readonly id: string | null;
   readonly embedding: string;
-  /** Of the first embedding. Null if the first rows have none. */
+  /** The shape of the first embedding. It is null if the first rows have no embedding. */
   readonly shape: ReturnType<typeof shapeOf> | null;
   /** The first rows, as they would be imported. */
   readonly sample: readonly Entry[];

@@ -82,7 +82,10 @@ const size = z
   })
   .meta({ id: 'CollectionSize' });
 const sizedCollection = z
-  .object({ ...fields, size: size.optional().describe('Of one copy. Missing while the table is locked.') })
+  .object({
+    ...fields,
+    size: size.optional().describe('The size of one copy. It is missing while the table is locked.'),
+  })
   .meta({ id: 'SizedCollection' });
 
 export const attachedTable = z

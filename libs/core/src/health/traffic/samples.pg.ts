@@ -80,8 +80,8 @@ export async function readTraffic(nodes: Nodes, rangeMs: number, periodMs: numbe
 }
 
 /**
- * Of lags, the greatest one that any node has seen counts. Of writes, the figure with the most samples counts, and of
- * these the first one: nodes read at different moments, so they may count a burst in different steps.
+ * Merges the series of all nodes. For a lag, it takes the greatest value. For writes, it takes the value of the first
+ * node that has the most samples: nodes read at different moments, so they may count a burst in different steps.
  */
 function merged(stored: readonly StoredSeries[], steps: number): Series {
   const values: Series = Array.from({ length: steps }, () => null);
