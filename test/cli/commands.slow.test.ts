@@ -5,6 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { shellWord } from '#core/platform/errors/actions.ts';
 import { freshNodes, type FreshNodes } from '#testing/fresh-nodes.pg.ts';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -12,7 +13,7 @@ import { PgquorumClient, type Job, type StartedJob } from '../../libs/client/ind
 import { Replicator } from '../../libs/library/replicator.ts';
 import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { jsonOfCli, program, quoted, runCli, startCli, type RunOptions, type Running } from './run.ts';
+import { jsonOfCli, program, runCli, startCli, type RunOptions, type Running } from './run.ts';
 
 const folder = mkdtempSync(join(tmpdir(), 'pgquorum-cli-'));
 let fresh: FreshNodes;
@@ -319,7 +320,7 @@ for (const [shell, flags, setup] of [
 ] as const) {
   const available = shells.includes(shell) && process.platform === 'linux';
   (available ? test : test.skip)(`${shell} completes commands, options, names and files`, async () => {
-    const stub = `[ "$1" = --json ] && { echo "got:$*"; exit; }; exec ${program.map(quoted).join(' ')} "$@"`;
+    const stub = `[ "$1" = --json ] && { echo "got:$*"; exit; }; exec ${program.map(shellWord).join(' ')} "$@"`;
     writeFileSync(join(folder, 'pgquorum'), `#!/bin/sh\n${stub}\n`, { mode: 0o755 });
     writeFileSync(join(folder, 'vectors.csv'), '');
     const settings = { ...env, PATH: `${folder}:${process.env['PATH']}`, HOME: folder, TERM: 'xterm' };

@@ -4,11 +4,10 @@ import { join } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { loadSettings } from '#core/platform/config/settings.ts';
-import { withClient, withDatabase } from '#embedded/database.pg.ts';
-import { run } from '#embedded/process.ts';
+import { withClient } from '#embedded/database.pg.ts';
 import { startServers, type Servers, type TestServer } from '#testing/servers.pg.ts';
-import { testInstallation } from '#testing/template.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { psql, scriptsIn } from './administrator.ts';
 import { runCli, startCli } from './run.ts';
 
 let servers: Servers;
@@ -19,13 +18,6 @@ beforeAll(async () => {
 });
 afterAll(async () => servers[Symbol.asyncDispose]());
 
-async function psql(server: TestServer, input: string): Promise<void> {
-  const program = join((await testInstallation(18)).folder!, 'psql');
-  const args = ['--no-psqlrc', '--set=ON_ERROR_STOP=on', withDatabase(server.superUrl, 'postgres')];
-  expect(await run(program, args, { input })).toMatchObject({ code: 0 });
-}
-
-const scriptsIn = (text: string): string[] => text.match(/^\\set ON_ERROR_STOP on$.*?(?=\n\n)/gms) ?? [];
 const newFolder = (): string => mkdtempSync(join(servers.folder, 'init-'));
 const fileIn = (cwd: string): string => join(cwd, 'pgquorum.yaml');
 const nodesIn = (cwd: string) => loadSettings({}, readFileSync(fileIn(cwd), 'utf8')).nodes;

@@ -3,6 +3,7 @@ import { spawn, type ChildProcessWithoutNullStreams } from 'node:child_process';
 import { once } from 'node:events';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { shellWord } from '#core/platform/errors/actions.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
 
@@ -31,14 +32,12 @@ export interface Running extends Disposable {
   readonly ended: Promise<Ended>;
 }
 
-export const quoted = (word: string): string => `'${word.replaceAll("'", "'\\''")}'`;
-
 export function startCli(
   args: readonly string[],
   { env = {}, cwd = tmpdir(), input, columns }: RunOptions = {},
 ): Running {
   const words = [...program, ...args];
-  const line = `stty cols ${columns} rows 24; exec ${words.map(quoted).join(' ')}`;
+  const line = `stty cols ${columns} rows 24; exec ${words.map(shellWord).join(' ')}`;
   const inTerminal =
     process.platform === 'linux' ? ['-qefc', line, '/dev/null'] : ['-q', '/dev/null', 'sh', '-c', line];
   const [file, ...rest] = columns === undefined ? words : ['script', ...inTerminal];

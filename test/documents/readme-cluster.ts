@@ -7,12 +7,13 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
+import { shellWord } from '#core/platform/errors/actions.ts';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { machineCacheDir } from '#embedded/find-postgres.ts';
 import { wheelBinDir } from '#embedded/wheel.ts';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
 import { Replicator } from '../../libs/library/replicator.ts';
-import { program, quoted } from '../cli/run.ts';
+import { program } from '../cli/run.ts';
 import { startGateway } from '../support/gateway-fixture.ts';
 
 const page = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
@@ -54,7 +55,7 @@ export async function readmeCluster(): Promise<ReadmeCluster> {
   const grpcAddress = `127.0.0.1:${gateway.gateway.grpcPort}`;
   const here = (text: string): string =>
     text
-      .replaceAll('npx pgquorum', `PGQUORUM_URL=http://localhost:8080 ${program.map(quoted).join(' ')}`)
+      .replaceAll('npx pgquorum', `PGQUORUM_URL=http://localhost:8080 ${program.map(shellWord).join(' ')}`)
       .replaceAll('localhost:8080', `127.0.0.1:${gateway.gateway.httpPort}`)
       .replaceAll('localhost:50051', grpcAddress);
   return {

@@ -4,9 +4,8 @@ import { join } from 'node:path';
 import { expect, test } from '@jest/globals';
 import { parquetWriteFile } from 'hyparquet-writer';
 import { withClient, withDatabase } from '#embedded/database.pg.ts';
-import { run } from '#embedded/process.ts';
 import { startServers, type TestServer } from '#testing/servers.pg.ts';
-import { testInstallation } from '#testing/template.pg.ts';
+import { psql, scriptsIn } from '../cli/administrator.ts';
 import { readerOf } from './transcript.ts';
 
 test('an ML engineer imports a Parquet file, searches it, cleans it up and exports it', async () => {
@@ -32,12 +31,6 @@ test('an ML engineer imports a Parquet file, searches it, cleans it up and expor
   expect(lines).toHaveLength(400);
   expect(JSON.parse(lines[0]!)).toMatchObject({ metadata: { recent: true }, embedding: { length: 16 } });
 });
-
-async function psql(server: TestServer, input: string): Promise<void> {
-  const program = join((await testInstallation(18)).folder!, 'psql');
-  const args = ['--no-psqlrc', '--set=ON_ERROR_STOP=on', withDatabase(server.superUrl, 'postgres')];
-  expect(await run(program, args, { input })).toMatchObject({ code: 0 });
-}
 
 /**
  * Both began as copies of one database. Then each got rows of its own, and Tokyo changes twenty prices. The
@@ -67,7 +60,7 @@ test('a DBA joins two databases that are in use, and loses no row of either', as
   });
   // The page leaves two things to the reader: running the printed scripts, and restarting the servers.
   const administer = async (printed: string): Promise<void> => {
-    const scripts = printed.match(/^\\set ON_ERROR_STOP on$.*?(?=\n\n)/gms)!;
+    const scripts = scriptsIn(printed);
     for (const [at, server] of [berlin, tokyo].entries()) await psql(server, scripts[at]!);
   };
   await administer(await reader.follow('pgquorum init'));

@@ -1,6 +1,7 @@
 /** Deletes, patches and exports the rows that pass a filter. */
 import { useEffect, useMemo, useState } from 'preact/hooks';
 import type { ChangedRows, StartedJob } from '#client/index.ts';
+import { shellWord } from '#core/platform/errors/actions.ts';
 import type { Values } from '../../../../../libs/files/table.ts';
 import { Command, JsonText } from '../../parts/code.tsx';
 import { Field } from '../../parts/controls.tsx';
@@ -107,7 +108,7 @@ export function ExportDialog({ chosen, onClose }: { chosen: Chosen; onClose: () 
   const [done, setDone] = useState<number>();
   const stop = useMemo(() => new AbortController(), []);
   useEffect(() => () => stop.abort(), []);
-  const filter = isAll(chosen) ? '' : ` --filter '${JSON.stringify(chosen.filter).replaceAll("'", `'\\''`)}'`;
+  const filter = isAll(chosen) ? '' : ` --filter ${shellWord(JSON.stringify(chosen.filter))}`;
   return (
     <Dialog
       title={`Export ${plural(chosen.count, 'row')}`}

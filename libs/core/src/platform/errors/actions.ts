@@ -16,12 +16,13 @@ export interface Action {
   readonly destroys: boolean;
 }
 
-const quoted = (word: string): string =>
+/** Quotes a word for a POSIX shell, if it needs that. */
+export const shellWord = (word: string): string =>
   /^[\w.:/-]+$/.test(word) ? word : `'${word.replaceAll("'", String.raw`'\''`)}'`;
 
 const harmless = (label: string, words: string[], operation?: string, input = {}): Action => ({
   label,
-  command: ['pgquorum', ...words].map(quoted).join(' '),
+  command: ['pgquorum', ...words].map(shellWord).join(' '),
   ...(operation !== undefined && { operation, input }),
   destroys: false,
 });
