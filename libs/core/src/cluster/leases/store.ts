@@ -164,10 +164,9 @@ export class LeaseStore implements AsyncDisposable {
   async transfer(resource: string, epoch: string, to: string): Promise<Held | Lost> {
     checkHolder(to, 'to');
     return this.#changing(resource, epoch, async ({ session, reader }, lease) => {
-      const isWaiting = lease.waiting.some(({ holder }) => holder === to);
-      if (isWaiting)
-        await this.#decided(session, session.send({ kind: 'transfer', resource, epoch: lease.epoch, to }));
-      const now = isWaiting ? await reader.get(resource) : lease;
+      // The log decides whether the holder waits. A read can miss a holder that an earlier read has shown.
+      await this.#decided(session, session.send({ kind: 'transfer', resource, epoch: lease.epoch, to }));
+      const now = await reader.get(resource);
       if (now?.epoch !== lease.epoch) return now?.holder === to ? held(now) : lost(now);
       const others = now.waiting.map(({ holder }) => holder).join(', ');
       throw new PgquorumError(
