@@ -13,6 +13,7 @@ create table pgquorum.topology (
   reconciled bigint not null default 0,
   lease_index bigint not null default 0,
   lease_lines bigint not null default 0,
+  transaction_index bigint not null default 0,
   current_since timestamptz,
   term bigint not null default 0,
   applied bigint not null default 0,
@@ -29,6 +30,8 @@ comment on column pgquorum.topology.index is 'The place in the log of the last c
 comment on column pgquorum.topology.reconciled is 'A replicator has found everything up to this index done here.';
 comment on column pgquorum.topology.lease_index is 'The place in the log of the last command in pgquorum.lease.';
 comment on column pgquorum.topology.lease_lines is 'Counts the takeovers of shards in leased collections.';
+comment on column pgquorum.topology.transaction_index is
+  'The place in the log of the last command in pgquorum.transaction_decision.';
 comment on column pgquorum.topology.current_since is
   'A start of the server after which this node has caught up with the log. After a later one, it may lack leases.';
 comment on column pgquorum.topology.applied is 'How far the member was when it last reported the leader and voters.';

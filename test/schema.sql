@@ -91,6 +91,76 @@ $$;
 
 COMMENT ON FUNCTION pgquorum.advance_dot(at_least bigint) IS 'Moves the sequence of counters forward to at least this one. Needed when the sequence went back: a key has already seen a higher counter of this node.';
 
+SET default_tablespace = '';
+
+SET default_table_access_method = heap;
+
+--
+-- Name: transaction_decision; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.transaction_decision (
+    id uuid NOT NULL,
+    index bigint NOT NULL,
+    is_committed boolean NOT NULL,
+    reason text COLLATE pg_catalog."C",
+    request uuid,
+    body_hash text COLLATE pg_catalog."C",
+    is_finished boolean NOT NULL,
+    stored_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+);
+
+--
+-- Name: TABLE transaction_decision; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.transaction_decision IS 'Whether a transaction with two phases commits. The first decision in the Raft log stands.';
+
+--
+-- Name: COLUMN transaction_decision.reason; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_decision.reason IS 'Why it was aborted.';
+
+--
+-- Name: COLUMN transaction_decision.request; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_decision.request IS 'Made from its idempotency key, if it has one.';
+
+--
+-- Name: COLUMN transaction_decision.is_finished; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_decision.is_finished IS 'The second phase is done on all nodes that are up.';
+
+--
+-- Name: await_decision(uuid, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.await_decision(of_id uuid, within_ms double precision) RETURNS SETOF pgquorum.transaction_decision
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  began timestamptz := clock_timestamp();
+  waited float8;
+begin
+  loop
+    return query select * from pgquorum.transaction_decision d where d.id = of_id;
+    waited := date_part('epoch', clock_timestamp() - began);
+    exit when found or waited * 1000 >= within_ms;
+    perform pg_sleep(greatest(0.001, waited / 20));
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION await_decision(of_id uuid, within_ms double precision); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.await_decision(of_id uuid, within_ms double precision) IS 'The decision, as soon as this node has it.';
+
 --
 -- Name: check_holders(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
@@ -199,6 +269,49 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.check_members(names text[]) IS 'Raises an error unless these are the members that this node knows, in byte order. They stay the same until the end of the transaction.';
+
+--
+-- Name: check_settled(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    AS $$
+declare
+  own record;
+begin
+  -- After a failover the node has a new number. When the log knows that number, it aborts what was prepared under the
+  -- old one. Only then does this node have all decisions about the parts that it may have lost.
+  select n.name, n.number, n.started = pg_postmaster_start_time() and (p.value ->> 'number')::smallint = n.number
+      and (p.value ->> 'index')::bigint <= t.lease_index as is_known
+    into own from pgquorum.node n, pgquorum.topology t, pgquorum.topology_part p
+    where p.kind = 'nodes' and p.name = t.member::text;
+  if own.is_known is not true then
+    raise exception 'node % has not yet confirmed that it has lost no transaction', own.name using errcode = 'PQ060';
+  end if;
+  if exists (
+    select from (
+      select p.id, p.node, p.shards from pgquorum.transaction_part p
+      where not p.is_finished and p.collection = of_collection and p.node <> own.name
+      union all
+      select p.id, p.node, p.shards from pgquorum.transaction_part p
+      where p.node = own.name and p.origin < own.number and p.collection = of_collection
+    ) p where p.shards && wanted
+      and not exists (select from pgquorum.transaction_marker m where m.id = p.id and m.node = p.node offset 0)
+  ) then
+    raise exception 'node % may still lack a committed transaction on these shards of %', own.name, of_collection
+      using errcode = 'PQ060';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION check_settled(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) IS 'For a transaction, before it uses shards of a collection that is leased or held in parts. Raises an error if an earlier transaction is committed, but neither its rows nor its locks may be here.';
 
 --
 -- Name: check_shards(text, integer[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1493,6 +1606,28 @@ CREATE FUNCTION pgquorum.lease_turn_key() RETURNS bigint
 COMMENT ON FUNCTION pgquorum.lease_turn_key() IS 'The key of the advisory lock that is the turn.';
 
 --
+-- Name: lock_keys(text, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.lock_keys(of_collection text, keys text[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  if cardinality(keys) = 0 then return; end if;
+  insert into pgquorum.key_lock (collection, key)
+    select of_collection, k.key from unnest(keys) k(key) order by k.key collate "C";
+  delete from pgquorum.key_lock l where l.collection = of_collection and l.key = any (keys);
+end
+$$;
+
+--
+-- Name: FUNCTION lock_keys(of_collection text, keys text[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.lock_keys(of_collection text, keys text[]) IS 'Locks keys that have no row, until the transaction ends.';
+
+--
 -- Name: lock_members(); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -1511,10 +1646,6 @@ $$;
 --
 
 COMMENT ON FUNCTION pgquorum.lock_members() IS 'Makes a change of the members wait for the transactions that rely on them.';
-
-SET default_tablespace = '';
-
-SET default_table_access_method = heap;
 
 --
 -- Name: shard_role; Type: TABLE; Schema: pgquorum; Owner: -
@@ -1569,6 +1700,40 @@ END;
 --
 
 COMMENT ON FUNCTION pgquorum.lock_sessions(lock_key bigint) IS 'The other sessions that hold this advisory lock or wait for it. `ours`: sessions of pgquorum''s own role.';
+
+--
+-- Name: mark_transaction(uuid, uuid, text, text, double precision, smallint); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint) RETURNS bigint
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    AS $$
+declare
+  own record;
+begin
+  select n.name, n.number, n.started = pg_postmaster_start_time() as is_confirmed, t.transaction_index
+    into strict own from pgquorum.node n, pgquorum.topology t;
+  if confirmed_as is not null and (own.is_confirmed and own.number = confirmed_as) is not true then
+    raise exception 'the other nodes have not yet confirmed node % since its server started', own.name
+      using errcode = 'PQ060';
+  end if;
+  insert into pgquorum.transaction_marker (id, node, is_committed, request, body_hash, answer, expires_at)
+    values (id, own.name, true, request, body_hash, answer, clock_timestamp() + kept_ms * interval '1 ms')
+    on conflict do nothing;
+  if not found then
+    raise exception 'another request has ended this transaction' using errcode = 'PQ060';
+  end if;
+  return own.transaction_index;
+end
+$$;
+
+--
+-- Name: FUNCTION mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint) IS 'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
 
 --
 -- Name: merge_patch(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -1699,6 +1864,7 @@ CREATE TABLE pgquorum.topology (
     reconciled bigint DEFAULT 0 NOT NULL,
     lease_index bigint DEFAULT 0 NOT NULL,
     lease_lines bigint DEFAULT 0 NOT NULL,
+    transaction_index bigint DEFAULT 0 NOT NULL,
     current_since timestamp with time zone,
     term bigint DEFAULT 0 NOT NULL,
     applied bigint DEFAULT 0 NOT NULL,
@@ -1745,6 +1911,12 @@ COMMENT ON COLUMN pgquorum.topology.lease_index IS 'The place in the log of the 
 --
 
 COMMENT ON COLUMN pgquorum.topology.lease_lines IS 'Counts the takeovers of shards in leased collections.';
+
+--
+-- Name: COLUMN topology.transaction_index; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.topology.transaction_index IS 'The place in the log of the last command in pgquorum.transaction_decision.';
 
 --
 -- Name: COLUMN topology.current_since; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -3522,6 +3694,21 @@ COMMENT ON COLUMN pgquorum.index_check.reached IS 'How many of the rows that are
 COMMENT ON COLUMN pgquorum.index_check.state IS 'rebuilt in vain: the new index misses rows too, so it is not rebuilt again.';
 
 --
+-- Name: key_lock; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.key_lock (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    key text NOT NULL COLLATE pg_catalog."C"
+);
+
+--
+-- Name: TABLE key_lock; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.key_lock IS 'Always empty. A transaction that inserts and deletes a row makes others wait that insert the same row.';
+
+--
 -- Name: lease; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -4474,6 +4661,71 @@ CREATE VIEW pgquorum.topology_shard AS
 COMMENT ON VIEW pgquorum.topology_shard IS 'Which nodes should hold each shard, and where it is moving.';
 
 --
+-- Name: transaction_marker; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.transaction_marker (
+    id uuid NOT NULL,
+    node text NOT NULL COLLATE pg_catalog."C",
+    is_committed boolean NOT NULL,
+    request uuid,
+    body_hash text COLLATE pg_catalog."C",
+    answer text COLLATE pg_catalog."C",
+    expires_at timestamp with time zone NOT NULL
+);
+
+--
+-- Name: TABLE transaction_marker; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.transaction_marker IS 'Each transaction writes a row here with its other rows. So the row shows that this database has the part of that node. Not replicated.';
+
+--
+-- Name: COLUMN transaction_marker.is_committed; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_marker.is_committed IS 'False: somebody has asked for the outcome first. The row then keeps the transaction from committing here.';
+
+--
+-- Name: COLUMN transaction_marker.answer; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_marker.answer IS 'What a repeated commit needs, as JSON. Null after a redo.';
+
+--
+-- Name: transaction_part; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.transaction_part (
+    id uuid NOT NULL,
+    node text NOT NULL COLLATE pg_catalog."C",
+    collection text NOT NULL COLLATE pg_catalog."C",
+    origin smallint NOT NULL,
+    shards integer[] NOT NULL,
+    states text[] NOT NULL COLLATE pg_catalog."C",
+    is_finished boolean NOT NULL
+);
+ALTER TABLE ONLY pgquorum.transaction_part ALTER COLUMN states SET STORAGE EXTERNAL;
+
+--
+-- Name: TABLE transaction_part; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.transaction_part IS 'The write set of a committed transaction, by node and collection. A part that its node has lost is redone from it.';
+
+--
+-- Name: COLUMN transaction_part.origin; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_part.origin IS 'The number under which the node has prepared the part.';
+
+--
+-- Name: COLUMN transaction_part.states; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_part.states IS 'Each written key as a pgquorum.v1.Change, in base64.';
+
+--
 -- Name: unconfirmed_dot; Type: SEQUENCE; Schema: pgquorum; Owner: -
 --
 
@@ -4715,6 +4967,13 @@ ALTER TABLE ONLY pgquorum.job
     ADD CONSTRAINT job_pkey PRIMARY KEY (id);
 
 --
+-- Name: key_lock key_lock_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.key_lock
+    ADD CONSTRAINT key_lock_pkey PRIMARY KEY (collection, key);
+
+--
 -- Name: lease lease_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -4939,6 +5198,27 @@ ALTER TABLE ONLY pgquorum.topology
     ADD CONSTRAINT topology_pkey PRIMARY KEY (only_row);
 
 --
+-- Name: transaction_decision transaction_decision_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.transaction_decision
+    ADD CONSTRAINT transaction_decision_pkey PRIMARY KEY (id);
+
+--
+-- Name: transaction_marker transaction_marker_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.transaction_marker
+    ADD CONSTRAINT transaction_marker_pkey PRIMARY KEY (id, node);
+
+--
+-- Name: transaction_part transaction_part_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.transaction_part
+    ADD CONSTRAINT transaction_part_pkey PRIMARY KEY (id, node, collection);
+
+--
 -- Name: unfolded unfolded_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -5096,6 +5376,30 @@ CREATE INDEX request_keyed_at ON pgquorum.request USING btree (at) WHERE ((get_b
 --
 
 CREATE INDEX request_other_at ON pgquorum.request USING btree (at) WHERE ((get_byte(uuid_send(request), 6) >> 4) <> 8);
+
+--
+-- Name: transaction_marker_expires_at; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX transaction_marker_expires_at ON pgquorum.transaction_marker USING btree (expires_at);
+
+--
+-- Name: transaction_marker_request; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE UNIQUE INDEX transaction_marker_request ON pgquorum.transaction_marker USING btree (request, node) WHERE (request IS NOT NULL);
+
+--
+-- Name: transaction_part_origin; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX transaction_part_origin ON pgquorum.transaction_part USING btree (node, origin);
+
+--
+-- Name: transaction_part_unfinished; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE INDEX transaction_part_unfinished ON pgquorum.transaction_part USING btree (collection) WHERE (NOT is_finished);
 
 --
 -- Name: conflict conflict_advanced; Type: TRIGGER; Schema: pgquorum; Owner: -

@@ -4,6 +4,7 @@ import { NestFactory } from '@nestjs/core';
 import { api, type Input } from '#api/catalog.ts';
 import { parseInput } from '#api/input.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
+import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -21,6 +22,7 @@ import { openNodes } from './open-nodes.ts';
 
 export interface Operations {
   readonly vectors: VectorOperations;
+  readonly transactions: Coordinator;
   readonly events: EventOperations;
   readonly status: StatusViews;
   readonly collections: CollectionsController;
@@ -44,6 +46,7 @@ export async function openOperations(settings: Settings, logger: Logger): Promis
     );
     return {
       vectors: app.get(VectorOperations),
+      transactions: app.get(Coordinator),
       events: app.get(EventOperations),
       status: app.get(StatusViews),
       collections: app.get(CollectionsController),
@@ -54,6 +57,7 @@ export async function openOperations(settings: Settings, logger: Logger): Promis
       input: (id, fields) => parseInput(api[id], fields),
       close: async () => {
         await app.close();
+        await app.get(Coordinator).close();
         await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);
         await opened.close();
       },

@@ -10,6 +10,7 @@ import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { StatusBoard } from '#core/health/status.pg.ts';
 import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
+import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -117,6 +118,7 @@ async function listen({
 
 async function closeAll(app: NestFastifyApplication, opened: OpenNodes): Promise<void> {
   await app.close();
+  await app.get(Coordinator).close();
   await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);
   await opened.close();
 }

@@ -14,11 +14,19 @@ type Place =
   | 'leave'
   | 'shards'
   | 'rows'
+  | 'transactions'
   | 'backup'
   | 'restore'
   | 'uninstall';
 
 const placeOf: Readonly<Record<Failpoint, Place>> = {
+  'transaction-committed': 'transactions',
+  'transaction-marked': 'transactions',
+  'transaction-part-prepared': 'transactions',
+  'transaction-prepared': 'transactions',
+  'transaction-decided': 'transactions',
+  'transaction-part-committed': 'transactions',
+  'transaction-finished': 'transactions',
   'source-announced': 'wal',
   'source-slot-made': 'wal',
   'feed-appended': 'kafka',

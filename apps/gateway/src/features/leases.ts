@@ -22,7 +22,7 @@ import { GatewayMetrics } from '../metrics.ts';
 import { waitMsOf, type Call } from '../serving/caller.ts';
 import { Serves } from '../serving/decorators.ts';
 import { OpenStreams } from '../serving/open-streams.ts';
-import { checkIdempotencyKey } from './vectors/write-context.ts';
+import { checkIdempotencyKey } from '#core/data/writes/options.ts';
 import { WritersController } from './writers.ts';
 
 const pollEveryMs = 200;

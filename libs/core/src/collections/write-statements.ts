@@ -87,6 +87,21 @@ function upsertAttached(table: CollectionTable, vectorType: VectorType): NamedSt
   );
 }
 
+/** Like `upsertStatement`, but leaves existing rows as they are. */
+export function insertStatement(table: CollectionTable, vectorType: VectorType): NamedStatement {
+  const metadata = metadataColumn(table);
+  const columns = [embeddingColumn(table)!, ...(metadata === null ? [] : [metadata])].map(quoteName);
+  const values = [
+    castSql('u.embedding', vectorType),
+    ...(metadata === null ? [] : [`coalesce(u.metadata, '{}')`]),
+  ];
+  return statement(
+    `insert into ${tableOf(table)} (${keyColumnsSql(table)}, ${columns.join(', ')}) overriding system value
+      select ${keyPartsSql(table, 'u.id')}, ${values.join(', ')} from ${givenSql(vectorType)}
+      on conflict (${keyColumnsSql(table)}) do nothing`,
+  );
+}
+
 /** Locks the rows in key order. The statement that follows may write or delete them in any order. */
 export const lockRowsStatement = (
   table: CollectionTable,

@@ -97,6 +97,7 @@ const conditions = {
   lease_epoch_unknown: ['PQ041', 'operator'],
   leases_behind: ['PQ042', 'operator'],
   flight_refused: ['PQ050', 'retry'],
+  transaction_unsettled: ['PQ060', 'retry'],
 } as const satisfies Record<string, readonly [sqlstate: string, ErrorClass]>;
 
 export type Condition = keyof typeof conditions;

@@ -12,7 +12,7 @@ import { LargeLoads, type LoadView } from '#core/data/imports/large-loads.pg.ts'
 import type { ParseLine } from '#core/data/imports/line.ts';
 import type { BlockOutcome, ImportProgress } from '#core/data/imports/progress.ts';
 import { readyBlock } from '#core/data/imports/write-block.pg.ts';
-import { defaultTimeoutMs } from '#core/data/writes/options.ts';
+import { checkIdempotencyKey, defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { positionsOf } from '#core/data/writes/write-token.pg.ts';
 import { tokenText } from '#core/data/writes/token.ts';
 import type { WriteContext, Writer } from '#core/data/writes/writer.pg.ts';
@@ -26,7 +26,7 @@ import { deadlineIn, patiently, remainingMs, within } from '#core/postgres/sessi
 import { type GatewayMetrics } from '../../metrics.ts';
 import type { WriteCall } from '../../serving/caller.ts';
 import { endOf, OpenStreams } from '../../serving/open-streams.ts';
-import { checkIdempotencyKey, writeContextOf } from '../vectors/write-context.ts';
+import { writeContextOf } from '../vectors/write-context.ts';
 
 /** Each import holds some blocks in memory. */
 const importsMax = 16;

@@ -2,23 +2,15 @@
 import { parseFence } from '#core/cluster/topology/lease-names.ts';
 import type { CollectionDirectory } from '#core/data/collections/directory.pg.ts';
 import { checkVerb } from '#core/data/writes/attached.ts';
-import { parseWriteOptions } from '#core/data/writes/options.ts';
+import { checkIdempotencyKey, parseWriteOptions } from '#core/data/writes/options.ts';
 import type { WriteContext } from '#core/data/writes/writer.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
-import { invalid } from '#core/platform/requests/fields.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import type { WriteCall } from '../../serving/caller.ts';
-
-const idempotencyKeyMax = 255;
 
 export interface ContextParts {
   readonly settings: Pick<Settings, 'consistencyLevel'>;
   readonly directory: CollectionDirectory;
-}
-
-export function checkIdempotencyKey(key: string | null): void {
-  if (key !== null && (key === '' || key.length > idempotencyKeyMax))
-    throw invalid(`Idempotency-Key: must have 1 to ${idempotencyKeyMax} characters`);
 }
 
 export async function writeContextOf(

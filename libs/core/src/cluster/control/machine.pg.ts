@@ -1,7 +1,7 @@
 /**
- * The state machine of a node's Raft member: the topology and the leases. It keeps both in memory, and writes each
- * change to the node's tables. They are apart because leases change far more often: those who follow the topology do
- * not wake for them, and they do not push decisions out of the history.
+ * The state machine of a node's Raft member: the topology, the leases and the decisions about transactions. It keeps
+ * them in memory, and writes each change to the node's tables. They are apart because the last two change far more
+ * often: those who follow the topology do not wake for them, and they do not push decisions out of the history.
  */
 import type pg from 'pg';
 import type { StateMachine } from '../../raft/ports.ts';
@@ -9,17 +9,25 @@ import { noLeases } from '../topology/lease-state.ts';
 import { storeLeases } from './lease-tables.pg.ts';
 import { inNewGeneration, nextMachineState, type Proposal } from '../topology/machine-state.ts';
 import { storeTopology } from './tables.pg.ts';
+import { storeDecisionChanges, storeDecisions } from './transaction-tables.pg.ts';
+import {
+  isTransactionCommand,
+  TransactionDecisions,
+  type TransactionCommand,
+} from '../topology/transaction-state.ts';
 import { fromSnapshot, noTopology, snapshotOf } from '../topology/topology.ts';
 
 /** The indexes that the tables have. */
 export interface Stored {
   readonly topology: number;
   readonly leases: number;
+  readonly transactions: number;
 }
 
 export class ControlMachine implements StateMachine {
   topology = noTopology;
   leases = noLeases;
+  transactions = new TransactionDecisions();
   readonly #client: pg.Client;
   /** After a start, the log is applied again from the last snapshot. The tables already have most of that. */
   readonly #atStart: Stored;
@@ -30,7 +38,12 @@ export class ControlMachine implements StateMachine {
   }
 
   async apply(command: Uint8Array, index: number): Promise<void> {
-    const proposal = JSON.parse(Buffer.from(command).toString()) as Proposal;
+    const proposal = JSON.parse(Buffer.from(command).toString()) as Proposal | TransactionCommand;
+    if (isTransactionCommand(proposal)) {
+      const changes = this.transactions.apply(proposal, index, this);
+      if (index > this.#atStart.transactions) await storeDecisionChanges(this.#client, index, changes);
+      return;
+    }
     const { topology, leases } = this;
     ({ topology: this.topology, leases: this.leases } = nextMachineState(this, proposal, index));
     if (this.leases !== leases && index > this.#atStart.leases)
@@ -42,19 +55,26 @@ export class ControlMachine implements StateMachine {
   /** The tables may have lost commands under the same indexes as this state, so they are replaced as a whole. */
   async beginGeneration(index: number, leaps: number): Promise<void> {
     ({ topology: this.topology, leases: this.leases } = inNewGeneration(this, index, leaps));
+    this.transactions = new TransactionDecisions({ ...this.transactions.stored, index });
     await this.#storeAll();
   }
 
   snapshot(): Uint8Array {
-    return snapshotOf(this.topology, this.leases);
+    return snapshotOf(this.topology, this.leases, this.transactions.stored);
   }
 
   async restore(snapshot: Uint8Array): Promise<void> {
-    ({ topology: this.topology, leases: this.leases } = fromSnapshot(snapshot));
+    const { topology, leases, transactions } = fromSnapshot(snapshot);
+    this.topology = topology;
+    this.leases = leases;
+    this.transactions = new TransactionDecisions(transactions);
     await this.#storeAll();
   }
 
+  /** The index of the leases shows how far the node has applied the log, so they come last. */
   async #storeAll(): Promise<void> {
+    if (this.transactions.index > this.#atStart.transactions)
+      await storeDecisions(this.#client, this.transactions.stored);
     if (this.topology.index > this.#atStart.topology) await storeTopology(this.#client, this.topology);
     if (this.leases.index > this.#atStart.leases) await storeLeases(this.#client, this.leases);
   }

@@ -22,6 +22,12 @@ import { PostgresMailbox } from '../../raft/mailbox.pg.ts';
 import { ControlConnections } from './connections.pg.ts';
 import { isLeaseCommand, decideLeases } from '../topology/lease-state.ts';
 import { isCurrent, noteCurrent, leaseCounts } from './lease-tables.pg.ts';
+import { decisionsIndex } from './transaction-tables.pg.ts';
+import {
+  isTransactionCommand,
+  TransactionDecisions,
+  type TransactionCommand,
+} from '../topology/transaction-state.ts';
 import { ControlMachine } from './machine.pg.ts';
 import type { Proposal } from '../topology/machine-state.ts';
 import type { WaitsFor } from '../topology/member-status.ts';
@@ -106,6 +112,7 @@ interface Found {
   readonly member: number;
   readonly stored: Topology;
   readonly leaseIndex: number;
+  readonly transactionIndex: number;
 }
 
 export class ControlMember {
@@ -128,7 +135,7 @@ export class ControlMember {
   private constructor(
     options: MemberOptions,
     client: pg.Client,
-    { cluster, stored, leaseIndex, member }: Found,
+    { cluster, stored, leaseIndex, transactionIndex, member }: Found,
   ) {
     this.#cluster = cluster;
     this.#options = options;
@@ -142,7 +149,11 @@ export class ControlMember {
     };
     this.raft = new RaftNode({
       id: member,
-      stateMachine: new ControlMachine(client, { topology: stored.index, leases: leaseIndex }),
+      stateMachine: new ControlMachine(client, {
+        topology: stored.index,
+        leases: leaseIndex,
+        transactions: transactionIndex,
+      }),
       storage: this.#storage,
       transport: new PostgresMailbox({
         member,
@@ -179,15 +190,16 @@ export class ControlMember {
   static async start(options: MemberOptions): Promise<ControlMember> {
     const { node, connections } = options;
     const client = await connections.on(node);
-    const [status, stored, { index: leaseIndex }] = await settled([
+    const [status, stored, { index: leaseIndex }, transactionIndex] = await settled([
       readMemberStatus(client),
       readTopology(client),
       leaseCounts(client),
+      decisionsIndex(client),
       client.query(`listen ${proposalChannel}`),
     ]);
     if (status?.name !== node.name)
       throw new PgquorumError('not_ready', `the database at the address of node ${node.name} is not set up`);
-    const member = new ControlMember(options, client, { ...status, stored, leaseIndex });
+    const member = new ControlMember(options, client, { ...status, stored, leaseIndex, transactionIndex });
     client.on('notification', ({ channel }) => channel === proposalChannel && member.#hint.abort());
     client.once('end', () =>
       member.#end(new PgquorumError('node_unreachable', `node ${node.name}: the connection was lost`)),
@@ -254,7 +266,7 @@ export class ControlMember {
       unwritable: Unwritable | null;
       index: string;
       epoch: string;
-      proposals: Proposal[];
+      proposals: (Proposal | TransactionCommand)[];
     }>({
       name: 'proposals',
       text: takeProposalsSql,
@@ -303,9 +315,15 @@ export class ControlMember {
   }
 
   /** The proposer waits for the decision in the history, and asks again if there is none. */
-  async #propose(proposal: Proposal): Promise<void> {
+  async #propose(proposal: Proposal | TransactionCommand): Promise<void> {
     try {
       // A command that cannot be applied would stop every member for good. So it is tried first.
+      if (isTransactionCommand(proposal)) {
+        const machine = this.raft.stateMachine;
+        new TransactionDecisions().apply(proposal, 1, machine);
+        await this.raft.propose(Buffer.from(JSON.stringify(proposal)));
+        return;
+      }
       if (isLeaseCommand(proposal)) {
         const { leases } = this.raft.stateMachine;
         decideLeases(leases, proposal, leases.index + 1);
@@ -322,7 +340,7 @@ export class ControlMember {
     } catch (cause) {
       if (this.#stopping.signal.aborted) return;
       this.#options.logger?.warn(
-        { err: cause, by: isLeaseCommand(proposal) ? 'leases' : proposal.by },
+        { err: cause, by: 'kind' in proposal ? proposal.kind : proposal.by },
         'a proposal was not decided',
       );
     }

@@ -8,6 +8,7 @@ import type { Clock } from '../../model/clocks/clock.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
 import { noLeases, restoredLeases, storedLeases, type LeaseState, type StoredLeases } from './lease-state.ts';
+import type { StoredDecisions } from './transaction-state.ts';
 import { openAddress } from './sealed-address.ts';
 
 export interface TopologyNode {
@@ -225,7 +226,7 @@ export const downNodes = (topology: Topology, sinceMs = Infinity): string[] =>
   });
 
 /** The nodes and witnesses of which leases need a majority. */
-export const leaseVoters = (topology: Topology): TopologyNode[] =>
+export const leaseVoters = (topology: NodeTopology): TopologyNode[] =>
   presentNodes(topology).filter(({ votes, change }) => votes && change !== 'lost');
 
 /**
@@ -293,13 +294,20 @@ export function topologyOf(index: number, parts: readonly TopologyPart[]): Topol
 export const snapshotOf = (
   topology: Topology,
   leases: LeaseState = { ...noLeases, index: topology.index },
-): Buffer => Buffer.from(JSON.stringify([topology.index, allParts(topology), storedLeases(leases)]));
+  transactions: StoredDecisions = { index: 0, forgotten: 0, decisions: [] },
+): Buffer =>
+  Buffer.from(JSON.stringify([topology.index, allParts(topology), storedLeases(leases), transactions]));
 
-export function fromSnapshot(data: Uint8Array): { topology: Topology; leases: LeaseState } {
-  const [index, parts, leases] = JSON.parse(Buffer.from(data).toString()) as [
+export function fromSnapshot(data: Uint8Array): {
+  topology: Topology;
+  leases: LeaseState;
+  transactions: StoredDecisions;
+} {
+  const [index, parts, leases, transactions] = JSON.parse(Buffer.from(data).toString()) as [
     number,
     TopologyPart[],
     StoredLeases,
+    StoredDecisions,
   ];
-  return { topology: topologyOf(index, parts), leases: restoredLeases(leases) };
+  return { topology: topologyOf(index, parts), leases: restoredLeases(leases), transactions };
 }

@@ -26,7 +26,13 @@ import { rowFilterSql } from '../search/statement.ts';
 import { metadataBytesMax, type KeyItem } from '../writes/item.ts';
 import type { WriteKind } from '../writes/shared-writes.pg.ts';
 import { tokenText } from '../writes/token.ts';
-import { checkVersioned, run, writeInSteps, type WrittenKey } from '../writes/transaction.pg.ts';
+import {
+  checkVersioned,
+  run,
+  writeInSteps,
+  type TransactionOptions,
+  type WrittenKey,
+} from '../writes/transaction.pg.ts';
 import type { WriteContext, Writer } from '../writes/writer.pg.ts';
 import type { RowScanner } from './scanner.pg.ts';
 
@@ -112,31 +118,45 @@ const changing = (change: RowChange): WriteKind<KeyItem> => ({
   readsRows: true,
   bytesOf: () => 0,
   writeOn: (_node, collection, given) => {
-    const { table } = collection;
-    const options = { ...given, table };
-    const { client } = options;
-    return writeInSteps(options, async (items) => {
-      const ids = textArray(items.map(({ id }) => id));
-      const values: unknown[] = [ids];
-      const text = changeSql(collection, change, (value) => `$${values.push(value)}`);
-      const [, changed, versions] = await settled([
-        run(client, lockRowsStatement(table, change.metadata === null ? 'update' : 'no key update'), [ids]),
-        // A separate statement after the lock: its snapshot includes the writes that the lock waited for.
-        client.query<{ id: string; isTooLarge: boolean }>(text, values),
-        run<WrittenKey>(client, versionsStatement(table), [ids]),
-      ]);
-      if (changed.rows.some(({ isTooLarge }) => isTooLarge))
-        throw new PgquorumError(
-          'invalid_metadata',
-          `metadata: this patch would make the metadata of a row larger than ${metadataBytesMax} bytes`,
-        );
-      const keys = new Set(changed.rows.map(({ id }) => id));
-      const written = versions.rows.filter(({ id }) => keys.has(id));
-      await checkVersioned(options, [...keys], written);
-      return written;
-    });
+    const options = { ...given, table: collection.table };
+    return writeInSteps(options, (items) =>
+      changeRows(
+        options,
+        collection,
+        change,
+        items.map(({ id }) => id),
+      ),
+    );
   },
 });
+
+/** Changes those of the rows that pass the filter, in a transaction that has begun. */
+export async function changeRows(
+  options: TransactionOptions,
+  collection: CollectionRow,
+  change: RowChange,
+  keys: readonly string[],
+): Promise<WrittenKey[]> {
+  const { client, table } = options;
+  const ids = textArray(keys);
+  const values: unknown[] = [ids];
+  const text = changeSql(collection, change, (value) => `$${values.push(value)}`);
+  const [, changed, versions] = await settled([
+    run(client, lockRowsStatement(table, change.metadata === null ? 'update' : 'no key update'), [ids]),
+    // A separate statement after the lock: its snapshot includes the writes that the lock waited for.
+    client.query<{ id: string; isTooLarge: boolean }>(text, values),
+    run<WrittenKey>(client, versionsStatement(table), [ids]),
+  ]);
+  if (changed.rows.some(({ isTooLarge }) => isTooLarge))
+    throw new PgquorumError(
+      'invalid_metadata',
+      `metadata: this patch would make the metadata of a row larger than ${metadataBytesMax} bytes`,
+    );
+  const done = new Set(changed.rows.map(({ id }) => id));
+  const written = versions.rows.filter(({ id }) => done.has(id));
+  await checkVersioned(options, [...done], written);
+  return written;
+}
 
 /** $1: the ids. `is true` keeps the server from using an index on the metadata instead of the keys. */
 function changeSql(collection: CollectionRow, { filter, metadata }: RowChange, bind: Bind): string {

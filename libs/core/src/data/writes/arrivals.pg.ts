@@ -29,6 +29,9 @@ export interface AwaitedWrite {
   readonly dots: readonly Dot[];
 }
 
+/** For a write that cannot be sent instead. It waits however slow the log is, until the caller calls these functions. */
+export type Patient = Set<() => void>;
+
 interface Waiting extends AwaitedWrite {
   readonly pace: LogPace;
   readonly beganMs: number;
@@ -63,19 +66,23 @@ export class ArrivalPoller {
    * Resolves with true when the node has the write on its disk. Resolves with false if the log is late, if the node
    * cannot be asked, or if it knows another topology. Then the write has to be sent.
    */
-  wait(write: AwaitedWrite, pace: LogPace): Promise<boolean> {
+  wait(write: AwaitedWrite, pace: LogPace, patient?: Patient): Promise<boolean> {
     const beganMs = performance.now();
-    if (!pace.isFast(beganMs) || this.#sessions.closed) return Promise.resolve(false);
+    if ((patient === undefined && !pace.isFast(beganMs)) || this.#sessions.closed)
+      return Promise.resolve(false);
     return new Promise((resolve) => {
       const end: Waiting['end'] = (outcome) => {
         if (!this.#waiting.delete(waiting)) return;
         clearTimeout(timer);
         const atMs = performance.now();
-        if (outcome !== 'unknown') pace[outcome]({ atMs, tookMs: atMs - beganMs });
+        // A long wait must not delay the first poll of later writes.
+        const counts = patient === undefined || atMs - beganMs < pace.timeoutMs;
+        if (outcome !== 'unknown' && counts) pace[outcome]({ atMs, tookMs: atMs - beganMs });
         resolve(outcome === 'arrived');
       };
       const waiting: Waiting = { ...write, pace, beganMs, among: this.#nodes.all, end };
-      const timer = setTimeout(() => end('timedOut'), pace.timeoutMs);
+      const timer = patient ? undefined : setTimeout(() => end('timedOut'), pace.timeoutMs);
+      patient?.add(() => end('unknown'));
       this.#waiting.add(waiting);
       // Opening a session takes a while.
       this.#pollAt(this.#sessions.isOpen ? beganMs + pace.firstPollMs : beganMs);

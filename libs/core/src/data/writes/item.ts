@@ -2,6 +2,8 @@
  * Parses the items of a write. An invalid item carries its own error. An unknown field makes the whole request fail.
  * Pure.
  */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { KeyTexts } from '../../model/changes/change.ts';
 import { PgquorumError, isPgquorumError } from '../../platform/errors/error.ts';
 import { shardOf, type Partitioned } from '../../model/placement/partitioning.ts';
 import { checkFields, invalid, isObject } from '../../platform/requests/fields.ts';
@@ -31,6 +33,10 @@ export interface WriteItem extends KeyItem {
   /** JSON text with the values that the CRDT fields shall have. Only set by imports. */
   readonly crdt?: string;
 }
+
+/** The parts of the key that an id stands for. */
+export const keyOf = ({ table }: CollectionRow, id: string): KeyTexts =>
+  table.key.length === 1 ? [id] : (JSON.parse(id) as string[]);
 
 export type CheckId = (id: string) => void;
 

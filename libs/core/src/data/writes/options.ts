@@ -1,10 +1,11 @@
 /** Parses the query options of writes and reads. Pure. */
-import { integerParameter, oneOf, unknownField } from '../../platform/requests/fields.ts';
+import { integerParameter, invalid, oneOf, unknownField } from '../../platform/requests/fields.ts';
 import { decodeToken, type Token } from './token.ts';
 import { levels, type Consistency } from '../../platform/config/levels.ts';
 
 export const defaultTimeoutMs = 10_000;
 const timeoutMsMax = 300_000;
+const idempotencyKeyMax = 255;
 
 export type QueryParameters = Readonly<Record<string, unknown>>;
 
@@ -40,6 +41,11 @@ export const parseTimeout = (value: unknown): number =>
   value === undefined
     ? defaultTimeoutMs
     : integerParameter('timeoutMs', value, { min: 1, max: timeoutMsMax });
+
+export function checkIdempotencyKey(key: string | null): void {
+  if (key !== null && (key === '' || key.length > idempotencyKeyMax))
+    throw invalid(`Idempotency-Key: must have 1 to ${idempotencyKeyMax} characters`);
+}
 
 export const parseToken = (value: unknown): Token | null => (value === undefined ? null : decodeToken(value));
 

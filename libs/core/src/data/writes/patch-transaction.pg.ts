@@ -53,13 +53,15 @@ export interface PatchRecord extends DotColumns {
   readonly now: VersionColumns | null;
 }
 
+interface WrittenPatch {
+  readonly kind: 'written';
+  readonly version: VersionColumns;
+  readonly operation: DotColumns | null;
+  readonly unchanged: Unchanged | undefined;
+}
+
 export type PatchOutcome =
-  | {
-      readonly kind: 'written';
-      readonly version: VersionColumns;
-      readonly operation: DotColumns | null;
-      readonly unchanged: Unchanged | undefined;
-    }
+  | WrittenPatch
   | { readonly kind: 'recorded'; readonly records: readonly PatchRecord[] }
   | { readonly kind: 'refused'; readonly error: PgquorumError };
 
@@ -138,6 +140,13 @@ export function patchOn(options: PatchOptions): Promise<ReadonlyMap<string, Patc
   });
 }
 
+/** Applies one patch in a transaction that has begun. Throws if the patch is refused. */
+export async function patchOne(given: Omit<PatchOptions, 'patches'>, patch: Patch): Promise<WrittenPatch> {
+  const options = { ...given, patches: [patch] };
+  const found = await lockAndRead(options, patch.item);
+  return write(options, { ...patch, bytesBefore: check(options, patch.item, found), base: found.version });
+}
+
 /** Reads what earlier attempts of these requests wrote. */
 async function recall({ client, table }: PatchOptions, repeated: readonly Patch[]): Promise<PatchRecord[][]> {
   const keyed = repeated.flatMap(({ request }) => (request.bodyHash === null ? [] : [request]));
@@ -204,7 +213,7 @@ async function write(
     bytesBefore,
     base,
   }: Patch & { readonly bytesBefore: number; readonly base: DotColumns | undefined },
-): Promise<PatchOutcome> {
+): Promise<WrittenPatch> {
   const { client, table, patches } = options;
   const namesModel = patches.some((patch) => patch.item.model !== null);
   const [, row, operated, versions] = await settled([

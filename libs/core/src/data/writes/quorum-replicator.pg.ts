@@ -13,7 +13,7 @@ import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease } from '../../collections/writers.ts';
-import { keyText, type KeyTexts, type WriteChange } from '../../model/changes/change.ts';
+import { keyText, type WriteChange } from '../../model/changes/change.ts';
 import { covers } from '../../model/clocks/clock.ts';
 import { dotText, type Dot } from '../../model/clocks/dot.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
@@ -34,8 +34,9 @@ import {
   type CommittedWrite,
   type LevelContext,
 } from './acknowledgement.ts';
+import { awaitLog } from './await-log.pg.ts';
 import type { Fencing } from './fencing.ts';
-import type { KeyItem } from './item.ts';
+import { keyOf, type KeyItem } from './item.ts';
 import type { Unchanged } from './patch-delta.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
@@ -77,9 +78,6 @@ function recordFailure(key: PendingKey, node: Node, cause: unknown): void {
   if (isTableBusy(cause)) (key.locks ??= new Map()).set(node.name, cause);
 }
 
-export const keyOf = ({ table }: CollectionRow, id: string): KeyTexts =>
-  table.key.length === 1 ? [id] : (JSON.parse(id) as string[]);
-
 export class QuorumReplicator {
   readonly #router: ReplicaRouter;
   readonly #states: ReplicaStates;
@@ -99,7 +97,7 @@ export class QuorumReplicator {
   }
 
   /** Called before anything is written. Throws `fenced` if most nodes say that the lease of the request is over. */
-  async checkFence({ fence, level }: LevelContext): Promise<void> {
+  async checkFence({ fence, level }: Pick<LevelContext, 'fence' | 'level'>): Promise<void> {
     if (fence !== undefined && level !== 'one') await this.#fencing.before(fence);
   }
 
@@ -326,12 +324,27 @@ export class QuorumReplicator {
         ),
       );
     }
-    const acknowledged = new Map(
-      writes.map(({ id, coordinator }) => {
-        const key = spreading.get(id)!;
-        return [id, acknowledgedBy(key.holders, { level, sets: key.sets, coordinator, locks: key.locks })];
-      }),
-    );
+    return this.#confirmLeases(context, writes, spreading);
+  }
+
+  /** Like `replicate`, but never sends a state: the writes must reach each replica together, as the log brings them. */
+  async awaitLog(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    { checksLeases }: { readonly checksLeases: boolean },
+  ): Promise<Map<string, Acknowledgement>> {
+    const spreading = await awaitLog({ router: this.#router, states: this.#states }, context, writes);
+    if (checksLeases) return this.#confirmLeases(context, writes, spreading);
+    return acknowledgements(context, writes, spreading);
+  }
+
+  async #confirmLeases(
+    context: LevelContext,
+    writes: readonly CommittedWrite[],
+    spreading: ReadonlyMap<string, PendingKey>,
+  ): Promise<Map<string, Acknowledgement>> {
+    const { collection, level } = context;
+    const acknowledged = acknowledgements(context, writes, spreading);
     if (level === 'one' || (context.fence === undefined && collection.writers === undefined))
       return acknowledged;
     const newer = (): Promise<CollectionRow> => this.#newerThan(collection, context.deadline);
@@ -550,13 +563,25 @@ export class QuorumReplicator {
   }
 }
 
+const acknowledgements = (
+  { level }: LevelContext,
+  writes: readonly CommittedWrite[],
+  spreading: ReadonlyMap<string, PendingKey>,
+): Map<string, Acknowledgement> =>
+  new Map(
+    writes.map(({ id, coordinator }) => {
+      const { holders, sets, locks } = spreading.get(id)!;
+      return [id, acknowledgedBy(holders, { level, sets, coordinator, locks })];
+    }),
+  );
+
 const sourceRefusalsMax = 5;
 /** The pause before a write is sent again to a replica that could not be reached. */
 const lostPauseMs = 100;
 const doubtPollMs = 10;
 
 /** Resolves when enough of them have answered, or when all have. */
-function enough(asked: readonly Promise<unknown>[], isEnough: () => boolean): Promise<void> {
+export function enough(asked: readonly Promise<unknown>[], isEnough: () => boolean): Promise<void> {
   return new Promise((resolve) => {
     const check = (): void => {
       if (isEnough()) resolve();

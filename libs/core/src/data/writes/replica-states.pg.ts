@@ -16,6 +16,7 @@ import type { CollectionTable } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { remainingMs } from '../../postgres/session.pg.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
 import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
@@ -25,7 +26,7 @@ import { dotText, type NodeNumber } from '../../model/clocks/dot.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { expectHolders, readExpecting, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
 import { ApplySessions } from './apply-sessions.pg.ts';
-import { ArrivalPoller, type AwaitedWrite } from './arrivals.pg.ts';
+import { ArrivalPoller, type AwaitedWrite, type Patient } from './arrivals.pg.ts';
 import { LogPace } from './log-pace.ts';
 import { deltaOf, withoutUnchanged, type Unchanged } from './patch-delta.ts';
 import { StateDelivery } from './state-delivery.pg.ts';
@@ -38,7 +39,7 @@ export interface StatesWanted {
    * Names of versions that are known to be on disk. If a state still has one of them, there is no need to wait for a
    * flush.
    */
-  readonly durable: ReadonlySet<string>;
+  readonly durable: ReadonlySet<string> | 'all';
   readonly deadline: Deadline;
   readonly expected: ExpectedTopology | null;
   /** The states are returned without these values, if that is possible. */
@@ -105,8 +106,8 @@ export class ReplicaStates {
    * Resolves with false if the write has to be sent. This proves something only if the identity of `source` is
    * confirmed (`confirmedNumber`): otherwise the node may know another write by the same name.
    */
-  arrived(node: Node, source: Node, write: AwaitedWrite): Promise<boolean> {
-    return this.#linkTo(node).arrivals.wait(write, this.#paceOf(source, node));
+  arrived(node: Node, source: Node, write: AwaitedWrite, patient?: Patient): Promise<boolean> {
+    return this.#linkTo(node).arrivals.wait(write, this.#paceOf(source, node), patient);
   }
 
   #paceOf(source: Node, node: Node): LogPace {
@@ -206,6 +207,24 @@ export class ReplicaStates {
   }
 
   /**
+   * Reads in a transaction what it has written. The states must not leave the process before the transaction is on
+   * disk. Returns null if the node is not confirmed.
+   */
+  readUncommitted(
+    client: pg.PoolClient,
+    node: Node,
+    wanted: Pick<StatesWanted, 'table' | 'keys' | 'deadline'>,
+  ): Promise<Map<string, WriteChange> | null> {
+    return this.#readOn(client, node, { ...wanted, durable: 'all', expected: null }).catch(
+      (cause: unknown) => {
+        // The table has changed, and the second try has met the failed transaction.
+        if (hasCondition(cause, 'in_failed_sql_transaction')) return null;
+        throw cause;
+      },
+    );
+  }
+
+  /**
    * Returns the number of the node if its identity is confirmed, otherwise null. A write that it committed before under
    * this number has a name that no other write has. Requests that ask at the same time share the question.
    */
@@ -247,7 +266,8 @@ export class ReplicaStates {
             if (delta === null) return await this.#readOn(client, node, { ...wanted, unchanged: undefined });
             states.set(key, delta);
           }
-        if (![...states.values()].every((state) => isDurable(state, durable))) await waitFlushed(client);
+        if (durable !== 'all' && ![...states.values()].every((state) => isDurable(state, durable)))
+          await waitFlushed(client);
         return states;
       } catch (cause) {
         if (!isReadOutdated(cause)) throw cause;

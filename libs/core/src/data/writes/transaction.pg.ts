@@ -29,6 +29,7 @@ import { modelOutdated, type Models, type NamedModel } from './model.ts';
 import {
   deletedVersionsStatement,
   deleteStatement,
+  insertStatement,
   lockRowsStatement,
   newRequestsStatement,
   ranksStatement,
@@ -330,6 +331,8 @@ export interface UpsertOptions extends WriteOptions<WriteItem> {
   /** The oid of the type that embeddings are sent as. */
   readonly vectorOid: number;
   readonly models: Models;
+  /** Keys that have a row are left as they are. */
+  readonly onlyNew?: boolean;
 }
 
 /**
@@ -343,52 +346,63 @@ const atOnceUntil = ({ parts, beginsBeforeMs }: WriteOptions<KeyItem>): string |
     : String(beginsBeforeMs);
 
 export async function upsertOn(options: UpsertOptions): Promise<NodeOutcome> {
-  const { client, table, parts } = options;
-  const send = (items: readonly WriteItem[], versions: NamedStatement, proof: readonly unknown[]) =>
-    sendUpsert(options, items, () =>
-      run<WrittenKey>(client, versions, [textArray(items.map(({ id }) => id)), ...proof]),
-    );
+  const { table, parts } = options;
   const until = atOnceUntil(options);
   if (until !== null && parts.every(({ items }) => items.every(({ model }) => model === null))) {
     const done = await writeAtOnce(options, (items) =>
-      send(items, writtenVersionsStatement(table), [until, items.length]),
+      sendUpsert(options, items, writtenVersionsStatement(table), [until, items.length]),
     );
     if (done !== null) return done;
   }
-  const refused = new Map<string, PgquorumError>();
+  let refused: NodeOutcome['refused'] = new Map();
   const outcome = await writeInSteps(options, async (items) => {
-    const keys = items.map(({ id }) => id);
-    if (byModel(items).size > 1)
-      await run(client, lockRowsStatement(table, 'no key update'), [textArray(keys)]);
-    for (const [id, error] of await outdated(options, items)) refused.set(id, error);
-    const writable = items.filter(({ id }) => !refused.has(id));
-    if (writable.length === 0) return [];
-    const written = await send(writable, versionsStatement(table), []);
-    await checkVersioned(
-      options,
-      writable.map(({ id }) => id),
-      written,
-    );
-    // A trigger that only skips an update without effect leaves the row, and its version.
-    if (written.filter(({ own, deleted }) => own || !deleted).length < writable.length)
-      throw new PgquorumError(
-        'constraint_violated',
-        'a trigger of the table prevents the write of the row, or changes its key',
-      );
-    return written;
+    const done = await upsertItems(options, items);
+    refused = done.refused;
+    return done.written;
   });
   return { ...outcome, refused };
+}
+
+/** Writes items, which are in key order, in a transaction that has begun. */
+export async function upsertItems(
+  options: UpsertOptions,
+  items: readonly WriteItem[],
+): Promise<{ written: readonly WrittenKey[]; refused: ReadonlyMap<string, PgquorumError> }> {
+  const { client, table } = options;
+  if (byModel(items).size > 1)
+    await run(client, lockRowsStatement(table, 'no key update'), [textArray(items.map(({ id }) => id))]);
+  const refused = await outdated(options, items);
+  const writable = items.filter(({ id }) => !refused.has(id));
+  if (writable.length === 0) return { written: [], refused };
+  const written = await sendUpsert(options, writable, versionsStatement(table), []);
+  await checkVersioned(
+    options,
+    writable.map(({ id }) => id),
+    written,
+  );
+  // A trigger that only skips an update without effect leaves the row, and its version.
+  if (written.filter(({ own, deleted }) => own || !deleted).length < writable.length)
+    throw new PgquorumError(
+      'constraint_violated',
+      'a trigger of the table prevents the write of the row, or changes its key',
+    );
+  return { written, refused };
 }
 
 async function sendUpsert(
   options: UpsertOptions,
   items: readonly WriteItem[],
-  readVersions: () => Promise<pg.QueryResult<WrittenKey>>,
+  versionsOf: NamedStatement,
+  proof: readonly unknown[],
 ): Promise<WrittenKey[]> {
   const upserted = settled(
     [...byModel(items)].flatMap(([model, group]) => upsertGroup(options, model, group)),
   );
-  const [, assigned, versions] = await settled([upserted, assignFields(options, items), readVersions()]);
+  const [, assigned, versions] = await settled([
+    upserted,
+    assignFields(options, items),
+    run<WrittenKey>(options.client, versionsOf, [textArray(items.map(({ id }) => id)), ...proof]),
+  ]);
   const operations = new Map(assigned?.rows.map(({ id, ...dot }) => [id, dot]));
   return versions.rows.map((row) =>
     operations.has(row.id) ? { ...row, operation: operations.get(row.id)! } : row,
@@ -458,7 +472,7 @@ async function outdated(
 const buffer = new SendBuffer();
 
 function upsertGroup(
-  { client, table, vectorType, vectorOid }: UpsertOptions,
+  { client, table, vectorType, vectorOid, onlyNew = false }: UpsertOptions,
   model: string,
   items: readonly WriteItem[],
 ): Promise<unknown>[] {
@@ -469,7 +483,7 @@ function upsertGroup(
   return [
     ...(model === '' ? [] : [nameModel(client, model)]),
     ...(table.attached === undefined ? [] : [run(client, lockRowsStatement(table, 'no key update'), [ids])]),
-    runBulk(client, { ...upsertStatement(table, vectorType), columns, buffer }),
+    runBulk(client, { ...(onlyNew ? insertStatement : upsertStatement)(table, vectorType), columns, buffer }),
   ];
 }
 
@@ -477,31 +491,42 @@ function upsertGroup(
 export const nameModel = (client: pg.ClientBase, model: string): Promise<unknown> =>
   client.query(`select set_config('pgquorum.model', $1, true)`, [model]);
 
+async function sendDelete(
+  { client, table }: TransactionOptions,
+  items: readonly KeyItem[],
+  versions: NamedStatement,
+  proof: readonly unknown[],
+) {
+  const ids = textArray(items.map(({ id }) => id));
+  const [, deleted, found] = await settled([
+    run(client, lockRowsStatement(table, 'update'), [ids]),
+    run<{ id: string }>(client, deleteStatement(table), [ids]),
+    run<WrittenKey>(client, versions, [ids, ...proof]),
+  ]);
+  const gone = new Set(deleted.rows.map((row) => row.id));
+  return { gone, written: found.rows.filter((row) => gone.has(row.id)) };
+}
+
+/** Deletes rows in a transaction that has begun. Returns the versions of those that were there. */
+export async function deleteItems(
+  options: TransactionOptions,
+  items: readonly KeyItem[],
+): Promise<WrittenKey[]> {
+  const { gone, written } = await sendDelete(options, items, versionsStatement(options.table), []);
+  await checkVersioned(options, [...gone], written);
+  return written;
+}
+
 /** Keys that have no row are in neither map. */
 export async function deleteOn(options: WriteOptions<KeyItem>): Promise<NodeOutcome> {
-  const { client, table } = options;
-  const send = async (items: readonly KeyItem[], versions: NamedStatement, proof: readonly unknown[]) => {
-    const ids = textArray(items.map(({ id }) => id));
-    const [, deleted, found] = await settled([
-      run(client, lockRowsStatement(table, 'update'), [ids]),
-      run<{ id: string }>(client, deleteStatement(table), [ids]),
-      run<WrittenKey>(client, versions, [ids, ...proof]),
-    ]);
-    const gone = new Set(deleted.rows.map((row) => row.id));
-    return { gone, written: found.rows.filter((row) => gone.has(row.id)) };
-  };
   const until = atOnceUntil(options);
   const done =
     until === null
       ? null
       : await writeAtOnce(
           options,
-          async (items) => (await send(items, deletedVersionsStatement(table), [until])).written,
+          async (items) =>
+            (await sendDelete(options, items, deletedVersionsStatement(options.table), [until])).written,
         );
-  if (done !== null) return done;
-  return writeInSteps(options, async (items) => {
-    const { gone, written } = await send(items, versionsStatement(table), []);
-    await checkVersioned(options, [...gone], written);
-    return written;
-  });
+  return done ?? writeInSteps(options, (items) => deleteItems(options, items));
 }

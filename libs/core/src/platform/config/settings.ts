@@ -806,6 +806,33 @@ export const settingsTable = {
     5000,
     'Largest number of vectors in one request.',
   ),
+  openTransactionsMax: setting(
+    'PGQUORUM_OPEN_TRANSACTIONS_MAX',
+    integer(1, 10_000),
+    24,
+    'How many transactions may be open in a gateway. Each holds a connection to the nodes that it uses, beside the ' +
+      'other connections of the gateway.',
+  ),
+  openTransactionsPerCallerMax: setting(
+    'PGQUORUM_OPEN_TRANSACTIONS_PER_CALLER_MAX',
+    integer(1, 10_000),
+    16,
+    'How many of those transactions one API key or token may have.',
+  ),
+  transactionTimeoutMs: setting(
+    'PGQUORUM_TRANSACTION_TIMEOUT_MS',
+    integer(100, 300_000),
+    30_000,
+    'A transaction is rolled back if it is still open after this time, unless it names another one when it begins.',
+    { unit: 'ms' },
+  ),
+  transactionLockTimeoutMs: setting(
+    'PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS',
+    integer(10, 300_000),
+    2000,
+    'How long a transaction waits for a lock, at least. This also ends deadlocks between nodes.',
+    { unit: 'ms' },
+  ),
 } as const;
 
 type Table = typeof settingsTable;

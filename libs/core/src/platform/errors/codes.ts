@@ -688,6 +688,58 @@ export const errorCodes = {
     'The request took too long',
     'Try again with a larger timeoutMs.',
   ),
+  transaction_aborted: entry(
+    409,
+    'ABORTED',
+    true,
+    'The transaction was rolled back',
+    'Nothing was written. Retry the whole transaction from its beginning. The field `reason` says what has happened.',
+  ),
+  transaction_not_found: entry(
+    404,
+    'NOT_FOUND',
+    false,
+    'There is no such transaction',
+    'Use the id and the key with which the transaction was begun. Its outcome is known for ten minutes after that.',
+  ),
+  transaction_committed: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The transaction is already committed',
+    'It cannot be continued or rolled back. Begin a new transaction.',
+  ),
+  transaction_too_large: entry(
+    413,
+    'RESOURCE_EXHAUSTED',
+    false,
+    'The transaction has too many or too large rows',
+    'Divide the work into smaller transactions, or raise PGQUORUM_WHOLE_TRANSACTION_BYTES_MAX on all gateways and ' +
+      'replicators.',
+  ),
+  too_many_transactions: entry(
+    429,
+    'RESOURCE_EXHAUSTED',
+    true,
+    'Too many transactions are open',
+    'Commit or roll back other transactions first. The limits are PGQUORUM_OPEN_TRANSACTIONS_MAX and ' +
+      'PGQUORUM_OPEN_TRANSACTIONS_PER_CALLER_MAX.',
+  ),
+  condition_failed: entry(
+    412,
+    'ABORTED',
+    false,
+    'A condition of the transaction does not hold',
+    'The transaction was rolled back. Read the row again before you begin another one.',
+  ),
+  prepared_transactions_disabled: entry(
+    409,
+    'FAILED_PRECONDITION',
+    false,
+    'The transaction needs two phases, but a node allows no prepared transactions',
+    'Raise max_prepared_transactions on the nodes that the detail names, and restart them. `pgquorum doctor` prints ' +
+      'the statement.',
+  ),
   write_outcome_unknown: entry(
     504,
     'DEADLINE_EXCEEDED',

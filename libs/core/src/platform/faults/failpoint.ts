@@ -44,6 +44,13 @@ export const failpoints = [
   'backfill-committed', // a batch has its versions, the job's checkpoint is older
   'restore-committed', // one node has committed restored rows, the job's checkpoint may be older
   'rows-changed', // a batch of a delete or patch by filter is written, the job's checkpoint is older
+  'transaction-committed', // a transaction is committed on its only node, its caller does not know
+  'transaction-marked', // with two phases: all parts have their markers, none is prepared
+  'transaction-part-prepared', // one part is prepared
+  'transaction-prepared', // all parts are prepared, nothing is proposed
+  'transaction-decided', // the log has decided, all parts are still prepared
+  'transaction-part-committed', // one part is committed
+  'transaction-finished', // all parts are committed, the caller does not know
   'job-checkpointed', // a job's checkpoint is stored
   'job-worked', // a job's work is done, its row does not say so yet
   'purge-horizon-raised', // a horizon is raised on one node

@@ -1,0 +1,67 @@
+/**
+ * The decisions about transactions in the tables of one node (migrations/000015_transactions.sql). Only the node's Raft
+ * member writes them, each command in one statement.
+ */
+import type pg from 'pg';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import type { DecisionChanges, StoredDecisions } from '../topology/transaction-state.ts';
+
+type Client = Pick<pg.ClientBase, 'query'>;
+
+/** $1 the new index, $2 the decisions to write, $3 the finished ones. `isGone` may use $4. */
+const storeSql = (isGone: string): string => `with moved as (
+    update pgquorum.topology set transaction_index = $1 where transaction_index < $1 returning 1
+  ), given as (
+    select * from jsonb_to_recordset($2) g(id uuid, index bigint, "isCommitted" boolean, reason text, key jsonb,
+      parts jsonb, "isFinished" boolean)
+    where exists (select from moved)
+  ), gone as (
+    delete from pgquorum.transaction_decision d where d.id ${isGone} and exists (select from moved)
+  ), gone_parts as (
+    delete from pgquorum.transaction_part p where p.id ${isGone} and exists (select from moved)
+  ), finished as (
+    update pgquorum.transaction_decision d set is_finished = true
+    where d.id = any ($3::uuid[]) and exists (select from moved)
+  ), finished_parts as (
+    update pgquorum.transaction_part p set is_finished = true
+    where p.id = any ($3::uuid[]) and exists (select from moved)
+  ), put as (
+    insert into pgquorum.transaction_decision (id, index, is_committed, reason, request, body_hash, is_finished)
+    select g.id, g.index, g."isCommitted", g.reason, (g.key ->> 'request')::uuid, g.key ->> 'bodyHash', g."isFinished"
+    from given g
+    on conflict (id) do update set index = excluded.index, is_committed = excluded.is_committed,
+      reason = excluded.reason, is_finished = excluded.is_finished
+  )
+  insert into pgquorum.transaction_part (id, node, collection, origin, shards, states, is_finished)
+  select g.id, p.node, p.collection, p.origin, p.shards, p.states, g."isFinished"
+  from given g, jsonb_to_recordset(g.parts) p(node text, collection text, origin smallint, shards integer[],
+    states text[])
+  on conflict (id, node, collection) do update set is_finished = excluded.is_finished`;
+
+const change = { name: 'change decisions', text: storeSql('= any ($4::uuid[])') };
+const replace = { name: 'replace decisions', text: storeSql('<> all ($4::uuid[])') };
+
+export async function decisionsIndex(client: Client): Promise<number> {
+  const { rows } = await client.query<{ index: number }>(
+    'select t.transaction_index::float8 as index from pgquorum.topology t',
+  );
+  return rows[0]?.index ?? Infinity;
+}
+
+/** The node must have all commands before this one. Does nothing if it has this one too. */
+export async function storeDecisionChanges(
+  client: Client,
+  index: number,
+  { added, finished, forgotten }: DecisionChanges,
+): Promise<void> {
+  // One statement must not change a row twice.
+  const gone = new Set(forgotten);
+  const values = [index, JSON.stringify(added), finished.filter((id) => !gone.has(id)), forgotten];
+  await runPrepared(client, { ...change, values });
+}
+
+/** Does nothing if the node has this state or a newer one. */
+export async function storeDecisions(client: Client, { index, decisions }: StoredDecisions): Promise<void> {
+  const values = [index, JSON.stringify(decisions), [], decisions.map(({ id }) => id)];
+  await runPrepared(client, { ...replace, values });
+}

@@ -1,0 +1,165 @@
+/**
+ * The decisions about transactions with two phases. This is a state machine of the Raft log, beside the topology and
+ * the leases. Pure, but it changes in place: there may be thousands of decisions.
+ *
+ * Invariant: the first decision about a transaction stands. The absence of a decision never means an abort. The
+ * protocol is in docs/internals/transactions.md.
+ */
+import { notHeldText } from './lease-names.ts';
+import type { MachineState } from './machine-state.ts';
+import { nodeNamed } from './topology.ts';
+
+/** The rows that one node has prepared in one collection. */
+export interface TransactionPart {
+  readonly node: string;
+  /** The number under which the node wrote them. */
+  readonly origin: number;
+  readonly collection: string;
+  readonly shards: readonly number[];
+  /** See cluster/transactions/write-set.ts. */
+  readonly states: readonly string[];
+}
+
+/** A lease that the caller holds, or that of a shard's writer. */
+export type NeededLease = { readonly resource: string } & (
+  { readonly epoch: number } | { readonly holder: string; readonly line: number }
+);
+
+/** Made from an idempotency key. */
+export interface TransactionKey {
+  readonly request: string;
+  readonly bodyHash: string;
+}
+
+export interface CommitCommand {
+  readonly kind: 'commit-transaction';
+  readonly id: string;
+  /** An index of this state from before the first part was prepared. */
+  readonly basedOn: number;
+  readonly key: TransactionKey | null;
+  readonly parts: readonly TransactionPart[];
+  readonly leases: readonly NeededLease[];
+}
+
+export interface AbortCommand {
+  readonly kind: 'abort-transaction';
+  readonly id: string;
+  readonly reason: string;
+}
+
+export interface SettleCommand {
+  readonly kind: 'settle-transactions';
+  /** Their second phase is done. */
+  readonly finished: readonly string[];
+  /** Nobody needs their decision or their write set any more. */
+  readonly forgotten: readonly string[];
+}
+
+export type TransactionCommand = CommitCommand | AbortCommand | SettleCommand;
+
+const kinds: readonly unknown[] = ['commit-transaction', 'abort-transaction', 'settle-transactions'];
+
+export const isTransactionCommand = (entry: object): entry is TransactionCommand =>
+  'kind' in entry && kinds.includes(entry.kind);
+
+export interface TransactionDecision {
+  readonly id: string;
+  readonly index: number;
+  readonly isCommitted: boolean;
+  /** Why it was aborted. */
+  readonly reason: string | null;
+  readonly key: TransactionKey | null;
+  /** Empty if it was aborted. */
+  readonly parts: readonly TransactionPart[];
+  readonly isFinished: boolean;
+}
+
+/** The effect of one command. */
+export interface DecisionChanges extends Omit<SettleCommand, 'kind'> {
+  readonly added: readonly TransactionDecision[];
+}
+
+/** The state as JSON, for snapshots. */
+export interface StoredDecisions {
+  /** The place in the log of the last command. */
+  readonly index: number;
+  /** The highest index of a forgotten decision. */
+  readonly forgotten: number;
+  readonly decisions: readonly TransactionDecision[];
+}
+
+const noDecisions: StoredDecisions = { index: 0, forgotten: 0, decisions: [] };
+
+export class TransactionDecisions {
+  #index: number;
+  #forgotten: number;
+  readonly #byId: Map<string, TransactionDecision>;
+
+  constructor({ index, forgotten, decisions }: StoredDecisions = noDecisions) {
+    this.#index = index;
+    this.#forgotten = forgotten;
+    this.#byId = new Map(decisions.map((decision) => [decision.id, decision]));
+  }
+
+  get index(): number {
+    return this.#index;
+  }
+
+  get stored(): StoredDecisions {
+    return { index: this.#index, forgotten: this.#forgotten, decisions: [...this.#byId.values()] };
+  }
+
+  apply(command: TransactionCommand, index: number, cluster: MachineState): DecisionChanges {
+    this.#index = index;
+    if (command.kind === 'settle-transactions') return this.#settle(command);
+    const added = this.#byId.has(command.id) ? [] : [this.#decisionOf(command, index, cluster)];
+    for (const decision of added) this.#byId.set(decision.id, decision);
+    return { added, finished: [], forgotten: [] };
+  }
+
+  #decisionOf(
+    command: CommitCommand | AbortCommand,
+    index: number,
+    cluster: MachineState,
+  ): TransactionDecision {
+    const common = { id: command.id, index, isFinished: false };
+    const reason = command.kind === 'abort-transaction' ? command.reason : this.#obstacle(command, cluster);
+    return command.kind === 'commit-transaction' && reason === null
+      ? { ...common, isCommitted: true, reason, key: command.key, parts: command.parts }
+      : { ...common, isCommitted: false, reason, key: null, parts: [] };
+  }
+
+  /** Why the transaction must not commit at this place in the log. */
+  #obstacle(
+    { basedOn, parts, leases: needed }: CommitCommand,
+    { topology, leases }: MachineState,
+  ): string | null {
+    // An abort of this transaction may be among the forgotten decisions.
+    if (basedOn < this.#forgotten) return 'the request to commit reached the log too late';
+    for (const { node: name, origin } of parts) {
+      const node = nodeNamed(topology, name);
+      if (node === undefined || node.change === 'lost') return `node ${name} was removed`;
+      if (node.number > origin) return `node ${name} has failed over, or was restored`;
+    }
+    for (const one of needed) {
+      const lease = leases.leases.get(one.resource);
+      if ('epoch' in one) {
+        if (lease?.epoch !== one.epoch) return notHeldText(one, lease);
+      } else if (lease?.holder !== one.holder || lease.line?.epoch !== one.line)
+        return `node ${one.holder} no longer writes ${one.resource}`;
+    }
+    return null;
+  }
+
+  #settle({ finished, forgotten }: SettleCommand): DecisionChanges {
+    for (const id of finished) {
+      const decision = this.#byId.get(id);
+      if (decision !== undefined) this.#byId.set(id, { ...decision, isFinished: true });
+    }
+    for (const id of forgotten) {
+      this.#forgotten = Math.max(this.#forgotten, this.#byId.get(id)?.index ?? 0);
+      this.#byId.delete(id);
+    }
+    return { added: [], finished, forgotten };
+  }
+}

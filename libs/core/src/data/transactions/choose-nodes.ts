@@ -1,0 +1,77 @@
+/**
+ * Chooses the node on which a transaction uses a shard. Locks exist on one node only, so all gateways must choose the
+ * same: the writer of a leased shard, and otherwise the oldest replica that the leader of the cluster counts as up.
+ *
+ * The order is the same for all collections and shards. So transactions on collections that every node holds run on one
+ * node. A gateway does not pass over a node just because it has lost it for a moment: other gateways may still use it.
+ */
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import { livenessNamed, nodeNamed } from '../../cluster/topology/topology.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { aborted } from './errors.ts';
+
+export interface ShardOf {
+  readonly collection: CollectionRow;
+  readonly shard: ShardNumber;
+}
+
+/** Without a majority no leader decides anything. Then a gateway gives up on a node after this many failure timeouts. */
+const lostTimes = 3;
+
+export class NodeChooser {
+  readonly #router: ReplicaRouter;
+  readonly #lostMs: number;
+
+  constructor(router: ReplicaRouter, failureTimeoutMs: number) {
+    this.#router = router;
+    this.#lostMs = lostTimes * failureTimeoutMs;
+  }
+
+  /** Transactions that visit nodes in this order do not deadlock between nodes. */
+  inOrder(some: Iterable<Node>): Node[] {
+    const { topology } = this.#router.nodes;
+    const place = (node: Node): number => nodeNamed(topology, node.name)?.member ?? node.number;
+    return [...some].toSorted((a, b) => place(a) - place(b));
+  }
+
+  /** Throws `transaction_aborted` if that node cannot be used now. */
+  nodeOf(of: ShardOf): Node {
+    const replicas = this.#replicasOf(of);
+    const node =
+      replicas.find((one) => this.#countsAsUp(one)) ?? replicas.find(({ takesWrites }) => takesWrites);
+    if (node?.takesWrites === true) return node;
+    const what = `shard ${of.shard} of ${of.collection.name}`;
+    throw aborted(
+      'node',
+      node === undefined
+        ? `no node that writes ${what} is available`
+        : `node ${node.name} runs the transactions on ${what}, but is not available`,
+    );
+  }
+
+  /** For transactions that take no locks to read: a node that can write all of these shards, if there is one. */
+  holdingAll(all: readonly ShardOf[]): Node | undefined {
+    let common: Node[] | undefined;
+    for (const of of all) {
+      const replicas = this.#replicasOf(of);
+      common = (common ?? replicas).filter((node) => node.takesWrites && replicas.includes(node));
+    }
+    return common?.find((node) => this.#countsAsUp(node)) ?? common?.[0];
+  }
+
+  #replicasOf({ collection, shard }: ShardOf): Node[] {
+    const { nodes, placement } = this.#router;
+    const { writers, name } = collection;
+    const names =
+      writers === undefined ? placement.replicasOf(collection, shard) : [writers.byShard[shard]?.node ?? ''];
+    return this.inOrder(nodes.inOrder(names).filter((node) => !nodes.lacks(node, name)));
+  }
+
+  #countsAsUp(node: Node): boolean {
+    const state = livenessNamed(this.#router.nodes.topology, node.name)?.state ?? 'up';
+    const isLost = !node.isUp && Date.now() - (node.lostAtMs ?? 0) > this.#lostMs;
+    return state === 'up' && !isLost && node.unwritable === null;
+  }
+}

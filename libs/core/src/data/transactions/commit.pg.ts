@@ -1,0 +1,280 @@
+/**
+ * Commits a transaction. If one node has written, it commits by itself. Otherwise each of them prepares its part, the
+ * Raft log decides, and then they commit (docs/internals/transactions.md).
+ *
+ * Invariant: a prepared part is rolled back only if the log has aborted the transaction, or if no commit was proposed.
+ * Only this code proposes commits. The replicators finish whatever it leaves undone (cluster/transactions).
+ */
+import { decideTransaction } from '../../cluster/transactions/decide.pg.ts';
+import { endPrepared, prepare } from '../../cluster/transactions/prepared.pg.ts';
+import { encodeState } from '../../cluster/transactions/write-set.ts';
+import type { Fence } from '../../cluster/topology/lease-names.ts';
+import { leaseVoters } from '../../cluster/topology/topology.ts';
+import type {
+  NeededLease,
+  TransactionKey,
+  TransactionPart,
+} from '../../cluster/topology/transaction-state.ts';
+import { statement } from '../../collections/write-statements.ts';
+import { lineOf, shardLease } from '../../collections/writers.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { settled } from '../../postgres/settled.ts';
+import { isConnectionError } from '../../postgres/sqlstate.ts';
+import { committingAtOnce, type CommitProgress } from '../../postgres/transaction.pg.ts';
+import { assertTopology } from '../routing/expected-topology.pg.ts';
+import { keyOf } from '../writes/item.ts';
+import { run } from '../writes/transaction.pg.ts';
+import { aborted, outcomeUnknown } from './errors.ts';
+import type { OperationResult } from './operations.ts';
+import { findCommitted, markersKeptMs, type Committed, type CommittedRows } from './outcome.pg.ts';
+import type { Participant } from './participant.pg.ts';
+import { levelOf, type Transaction, type TransactionParts } from './transaction.pg.ts';
+
+export interface CommitPlan {
+  /** The id that the caller knows. It begins with `uuid`. */
+  readonly id: string;
+  readonly uuid: string;
+  readonly level: Consistency | undefined;
+  /** Without a signal: a commit goes on if its caller leaves. */
+  readonly deadline: Deadline;
+  readonly fence: Fence | undefined;
+  readonly key: TransactionKey | null;
+  /** For a transaction that was sent as a whole. */
+  readonly results?: readonly OperationResult[];
+}
+
+const markStatement = statement('select pgquorum.mark_transaction($1, $2, $3, $4, $5, $6)::float8 as index');
+const pingStatement = statement('select');
+
+/** A patch sends little, but its state has the whole row. Base64 adds a third. */
+const writeSetTimes = 2;
+
+/** Ends the transaction in any case. Only `write_outcome_unknown` leaves open whether it has committed. */
+export async function commit(
+  parts: TransactionParts,
+  transaction: Transaction,
+  plan: CommitPlan,
+): Promise<Committed> {
+  const running = new Commit(parts, transaction, plan);
+  try {
+    const committed = await transaction.until(plan.deadline, () => running.run());
+    await transaction.end();
+    return committed;
+  } catch (cause) {
+    const failure = await transaction.fail(cause, plan.deadline);
+    throw running.inDoubt === null ? failure : outcomeUnknown(plan.id, running.inDoubt);
+  }
+}
+
+class Commit {
+  /** Why nobody knows the outcome, should the commit fail now. */
+  inDoubt: string | null = null;
+  readonly #parts: TransactionParts;
+  readonly #plan: CommitPlan;
+  readonly #writers: readonly Participant[];
+  readonly #readers: readonly Participant[];
+  readonly #committed: Committed;
+
+  constructor(parts: TransactionParts, { participants }: Transaction, plan: CommitPlan) {
+    this.#parts = parts;
+    this.#plan = plan;
+    this.#writers = participants.filter(({ hasWritten }) => hasWritten);
+    this.#readers = participants.filter(({ hasWritten }) => !hasWritten);
+    const { id, results, level = null } = plan;
+    this.#committed = { id, level, rows: this.#writers.flatMap(rowsOf), ...(results && { results }) };
+  }
+
+  async run(): Promise<Committed> {
+    // A node that has lost its connection has also lost its locks.
+    await settled(this.#readers.map(({ client }) => run(client, pingStatement, [])));
+    if (this.#writers.length === 0) return this.#committed;
+    if (this.#writers.length > 1) return this.#inTwoPhases();
+    await this.#inOnePhase(this.#writers[0]!);
+    return { ...this.#committed, visibleOn: [this.#writers[0]!.node.name] };
+  }
+
+  async #inOnePhase(writer: Participant): Promise<void> {
+    const { node, client } = writer;
+    const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
+    writer.closed();
+    try {
+      await committingAtOnce(client, progress, () => this.#mark(writer));
+    } catch (cause) {
+      if (progress.commitSent)
+        this.inDoubt = `the connection to node ${node.name} was lost during the commit`;
+      throw cause;
+    }
+    failpoint('transaction-committed');
+  }
+
+  /** Checks the caller's lease, and writes the marker. Returns the index of the decisions that the node has. */
+  async #mark({ client, uses }: Participant): Promise<number> {
+    const { uuid, key, fence, level, results } = this.#plan;
+    const { settings } = this.#parts;
+    const written = [...uses.values()].filter((use) => use.written.size > 0);
+    // Versions of a node that is not confirmed may still get other dots. Others must not wait for those, or store them.
+    const isShown =
+      this.#writers.length > 1 ||
+      written.some(({ collection }) => levelOf(collection, level, settings) !== 'one');
+    const [first] = written[0]!.written.values();
+    // The caller of a whole transaction can repeat it only with a key.
+    const answer =
+      results !== undefined && key === null ? { ...this.#committed, results: undefined } : this.#committed;
+    const [, { rows }] = await settled([
+      fence && assertTopology(client, { kind: 'lease', ...fence }),
+      run<{ index: number }>(client, markStatement, [
+        uuid,
+        key?.request ?? null,
+        key?.bodyHash ?? null,
+        JSON.stringify(answer),
+        Math.max(markersKeptMs, key === null ? 0 : settings.requestRetentionMs),
+        isShown ? first!.dot.origin : null,
+      ]),
+    ]);
+    return rows[0]!.index;
+  }
+
+  async #inTwoPhases(): Promise<Committed> {
+    const { uuid: id, key, deadline } = this.#plan;
+    const { nodes } = this.#parts.router;
+    this.#requireMajority();
+    const read = await settled(
+      this.#writers.map((writer) => settled([this.#mark(writer), this.#partsOf(writer)])),
+    );
+    const parts = read.flatMap(([, some]) => some);
+    this.#checkSize(parts);
+    failpoint('transaction-marked');
+    await this.#prepare();
+    failpoint('transaction-prepared');
+    this.inDoubt = 'the cluster has not decided in time, because it has no leader or no majority';
+    const basedOn = Math.max(...read.map(([index]) => index));
+    const command = { kind: 'commit-transaction', id, basedOn, key, parts, leases: this.#leases() } as const;
+    const verdict = await decideTransaction(nodes, command, deadline);
+    if (verdict === null) throw outcomeUnknown(this.#plan.id, this.inDoubt);
+    failpoint('transaction-decided');
+    if (!verdict.isCommitted) return this.#abort(verdict.reason!);
+    const visibleOn = await this.#endAll('commit');
+    failpoint('transaction-finished');
+    return { ...this.#committed, visibleOn };
+  }
+
+  /** Otherwise the prepared parts would hold their locks until a majority is back. */
+  #requireMajority(): void {
+    const { nodes } = this.#parts.router;
+    const voters = leaseVoters(nodes.topology);
+    // A gateway does not probe witnesses.
+    const up = voters.filter(({ name }) => nodes.byName(name)?.isUp !== false);
+    if (voters.length > 0 && up.length * 2 <= voters.length)
+      throw aborted(
+        'node',
+        `two phases need a majority of the voters, but only ${up.length} of ${voters.length} are up`,
+      );
+  }
+
+  async #partsOf({ node, client, uses }: Participant): Promise<TransactionPart[]> {
+    const written = [...uses.values()].filter((use) => use.written.size > 0);
+    return settled(
+      written.map(async ({ collection, written: rows }) => {
+        const keys = [...rows.keys()].map((id) => keyOf(collection, id));
+        const wanted = { table: collection.table, keys, deadline: this.#plan.deadline };
+        const states = await this.#parts.states.readUncommitted(client, node, wanted);
+        if (states?.size !== keys.length)
+          throw aborted('node', `node ${node.name} cannot read the rows that the transaction has written`);
+        return {
+          node: node.name,
+          origin: [...rows.values()][0]!.dot.origin,
+          collection: collection.name,
+          shards: [...new Set([...rows.values()].map(({ shard }) => shard))],
+          states: [...states.values()].map((state) => encodeState(state, node.name)),
+        };
+      }),
+    );
+  }
+
+  #checkSize(parts: readonly TransactionPart[]): void {
+    const bytes = parts.flatMap(({ states }) => states).reduce((sum, { length }) => sum + length, 0);
+    const max = writeSetTimes * this.#parts.settings.wholeTransactionBytesMax;
+    if (bytes > max)
+      throw new PgquorumError(
+        'transaction_too_large',
+        `with two phases the whole written rows go into the Raft log, and they have ${bytes} bytes there instead of ` +
+          `at most ${max}; nothing was written`,
+      );
+  }
+
+  async #prepare(): Promise<void> {
+    try {
+      await settled(
+        this.#writers.map(async (writer) => {
+          writer.closed();
+          await prepare(writer.client, { id: this.#plan.uuid, node: writer.node.name });
+          failpoint('transaction-part-prepared');
+        }),
+      );
+    } catch (cause) {
+      await this.#endAll('rollback');
+      throw cause;
+    }
+  }
+
+  #leases(): NeededLease[] {
+    const { fence } = this.#plan;
+    const ofShards = this.#writers.flatMap(({ node, uses }) =>
+      [...uses.values()].flatMap(({ collection, shards }) =>
+        collection.writers === undefined
+          ? []
+          : [...shards].map((shard) => ({
+              resource: shardLease(collection, shard),
+              holder: node.name,
+              line: lineOf(collection, { shard })!,
+            })),
+      ),
+    );
+    return fence === undefined ? ofShards : [fence, ...ofShards];
+  }
+
+  async #abort(reason: string): Promise<Committed> {
+    // If this process was frozen, the log may have committed the transaction and forgotten that since.
+    const earlier = await findCommitted(
+      this.#parts.router.nodes,
+      { uuid: this.#plan.uuid },
+      this.#plan.deadline,
+    );
+    if (earlier !== null) return this.#committed;
+    this.inDoubt = null;
+    await this.#endAll('rollback');
+    throw aborted('node', `the cluster has aborted the transaction: ${reason}`);
+  }
+
+  /** Returns the nodes on which it has succeeded. The replicators do it on the others. */
+  async #endAll(how: 'commit' | 'rollback'): Promise<string[]> {
+    const ended = await Promise.all(
+      this.#writers.map(async ({ node, client }) => {
+        const isEnded = await endPrepared(client, { id: this.#plan.uuid, node: node.name }, how).catch(
+          (cause: unknown) => {
+            if (isConnectionError(cause)) node.noticeLoss();
+            return false;
+          },
+        );
+        if (isEnded && how === 'commit') failpoint('transaction-part-committed');
+        return isEnded ? [node.name] : [];
+      }),
+    );
+    return ended.flat();
+  }
+}
+
+const rowsOf = ({ node, uses }: Participant): CommittedRows[] =>
+  [...uses.values()].flatMap(({ collection, written }) => {
+    if (written.size === 0) return [];
+    const lines = [...written.values()].map(({ shard }) => [shard, lineOf(collection, { shard })]);
+    return {
+      node: node.name,
+      collection: collection.name,
+      keys: [...written].map(([id, { dot }]) => [id, dot.origin, dot.counter] as const),
+      ...(collection.writers && { lines: Object.fromEntries(lines) }),
+    };
+  });

@@ -1,0 +1,477 @@
+/**
+ * The transactions of one process: it begins them, limits their number and their time, and runs the requests of each
+ * one after the other. All arguments and answers are plain JSON, except signals.
+ *
+ * An open transaction exists only in the process that began it, which its id names. The outcome of an ended one is in
+ * the nodes, so any process can answer a repeated commit (outcome.pg.ts).
+ */
+import { createHash, randomBytes } from 'node:crypto';
+import { parseFence } from '../../cluster/topology/lease-names.ts';
+import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
+import { keyedRequestId } from '../../model/versioning/request-id.ts';
+import { backoffMs } from '../../platform/backoff.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { jittered, pause } from '../../platform/loops.ts';
+import { invalid } from '../../platform/requests/fields.ts';
+import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
+import { checkIdempotencyKey, defaultTimeoutMs } from '../writes/options.ts';
+import { CatchUp } from './catch-up.pg.ts';
+import { NodeChooser } from './choose-nodes.ts';
+import { commit, type CommitPlan } from './commit.pg.ts';
+import { aborted, abortReasonOf, type AbortReason } from './errors.ts';
+import { headOf, parseOperation, type Operation, type OperationResult } from './operations.ts';
+import {
+  acknowledge,
+  findByKey,
+  markersKeptMs,
+  settleOutcome,
+  type CommitAnswer,
+  type Committed,
+} from './outcome.pg.ts';
+import { TransactionSessions } from './session.pg.ts';
+import { Transaction, type TransactionParts } from './transaction.pg.ts';
+
+export interface TransactionCall {
+  /** Only the caller that has begun a transaction can use it. */
+  readonly principal: string;
+  /** For `begin`, the time of the whole transaction. Otherwise that of the request. */
+  readonly timeoutMs?: number | undefined;
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface BeginCall extends TransactionCall {
+  readonly consistency?: Consistency | undefined;
+}
+
+export interface CommitCall extends BeginCall {
+  readonly onTimeout?: 'fail' | 'degrade' | undefined;
+  readonly idempotencyKey?: string | undefined;
+  /** `<resource>;<epoch>` */
+  readonly lease?: string | undefined;
+}
+
+export interface Begun {
+  readonly id: string;
+  readonly expiresAt: string;
+}
+
+export interface RunAnswer extends CommitAnswer {
+  /** Empty if the request was repeated, and the nodes that have the first answer are down. */
+  readonly results: readonly OperationResult[];
+}
+
+/** For metrics. Each attempt of a whole transaction counts. */
+export type TransactionEnd =
+  | { readonly kind: 'committed'; readonly nodes: number; readonly tookMs: number }
+  | { readonly kind: 'aborted'; readonly reason: AbortReason }
+  | { readonly kind: 'rolled-back' | 'failed' | 'unknown' };
+
+export interface CoordinatorOptions extends Pick<
+  TransactionParts,
+  'settings' | 'router' | 'replicator' | 'states'
+> {
+  readonly onEnd?: (end: TransactionEnd) => void;
+}
+
+interface Open {
+  readonly id: string;
+  readonly principal: string;
+  readonly level: Consistency | undefined;
+  readonly deadline: Deadline;
+  readonly timer: NodeJS.Timeout;
+  /** Null until an operation has succeeded. */
+  transaction: Transaction | null;
+  /** The last request. The next one waits for it. */
+  queue: Promise<unknown>;
+  /** Aborts the operation that runs, and those that wait. */
+  readonly ending: AbortController;
+}
+
+export const operationsMax = 1000;
+export const transactionMsMax = 300_000;
+/** Further whole transactions wait. They are short, and more at once would only wait for each other's locks. */
+export const runsAtOnce = 8;
+const runsWaiting = { waitingMax: 1024, waitMs: defaultTimeoutMs };
+const retryBackoff = { firstMs: 10, maxMs: 250 };
+/** This many errors of aborted transactions are kept for their later requests. */
+const abortedKeptMax = 10_000;
+
+const idPattern = /^([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12})\.([0-9a-f]{16})$/;
+
+/** An id is a uuid of version 7, which begins with the time, and the name of the process. */
+export function parseTransactionId(id: string): { uuid: string; owner: string; beganMs: number } {
+  const [, uuid, owner] = idPattern.exec(id) ?? [];
+  if (uuid === undefined || owner === undefined)
+    throw new PgquorumError('transaction_not_found', 'this is not the id of a transaction');
+  return { uuid, owner, beganMs: Number.parseInt(uuid.replace('-', '').slice(0, 12), 16) };
+}
+
+function newUuid(): string {
+  const hex = `${Date.now().toString(16).padStart(12, '0')}7${randomBytes(10).toString('hex').slice(1)}`;
+  return hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
+}
+
+export class Coordinator {
+  /** The name of this process in the ids of its transactions. */
+  readonly owner = randomBytes(8).toString('hex');
+  readonly #parts: TransactionParts;
+  readonly #onEnd: (end: TransactionEnd) => void;
+  readonly #open = new Map<string, Open>();
+  readonly #aborted = new Map<string, PgquorumError>();
+  readonly #runs = new WaitingRoom({ runningMax: runsAtOnce, ...runsWaiting });
+  #isClosed = false;
+
+  constructor({ onEnd = () => undefined, ...given }: CoordinatorOptions) {
+    const { router, replicator, settings } = given;
+    this.#onEnd = onEnd;
+    this.#parts = {
+      ...given,
+      chooser: new NodeChooser(router, settings.failureTimeoutMs),
+      catchUp: new CatchUp(router, replicator),
+      sessions: new TransactionSessions(router.nodes, settings.openTransactionsMax + runsAtOnce),
+    };
+  }
+
+  get openCount(): number {
+    return this.#open.size;
+  }
+
+  /** Asks no node: a transaction takes its connections when it needs them. */
+  begin({ principal, consistency, timeoutMs = this.#parts.settings.transactionTimeoutMs }: BeginCall): Begun {
+    this.#admit(principal);
+    if (timeoutMs > transactionMsMax) throw invalid(`timeoutMs: must be at most ${transactionMsMax}`);
+    const id = this.#newId();
+    const expire = () =>
+      void this.#abort(open, aborted('timeout', `the transaction was open for ${timeoutMs} ms`));
+    const open: Open = {
+      id,
+      principal,
+      level: consistency,
+      deadline: deadlineIn(timeoutMs),
+      timer: setTimeout(expire, timeoutMs),
+      transaction: null,
+      queue: Promise.resolve(),
+      ending: new AbortController(),
+    };
+    this.#open.set(id, open);
+    return { id, expiresAt: new Date(Date.now() + timeoutMs).toISOString() };
+  }
+
+  /** Any failure rolls the transaction back, so that no commit can write a half of it. */
+  execute(id: string, operation: unknown, call: TransactionCall): Promise<OperationResult> {
+    return this.#inTurn(id, call, async (open) => {
+      if (open === undefined) throw await this.#whyEnded(id, call);
+      const signal = AbortSignal.any([open.ending.signal, ...(call.signal ? [call.signal] : [])]);
+      const deadline = deadlineIn(
+        Math.min(call.timeoutMs ?? defaultTimeoutMs, remainingMs(open.deadline)),
+        signal,
+      );
+      const first = async (): Promise<OperationResult[]> => {
+        const transaction = new Transaction(this.#parts, open);
+        const results = await transaction.execute([operation], deadline);
+        open.transaction = transaction;
+        return results;
+      };
+      try {
+        // The caller has seen nothing yet, so the first operation can simply run again.
+        return (await (open.transaction?.execute([operation], deadline) ?? retrying(deadline, first)))[0]!;
+      } catch (cause) {
+        const failure = open.ending.signal.aborted ? (open.ending.signal.reason as unknown) : cause;
+        this.#forget(open, failure);
+        throw failure;
+      }
+    });
+  }
+
+  /** May be repeated, also in another process. */
+  async commit(id: string, call: CommitCall): Promise<CommitAnswer> {
+    const options = commitOptions(call);
+    const committed = await this.#inTurn(id, call, (open) =>
+      open === undefined
+        ? this.#committedBefore(id, options.deadline)
+        : this.#commitOpen(open, call, options),
+    );
+    return acknowledge(this.#parts, committed, options);
+  }
+
+  /** May be repeated. Throws `transaction_committed` if it comes too late. */
+  async rollback(id: string, call: TransactionCall): Promise<void> {
+    const open = this.#find(id, call);
+    if (open !== undefined) await this.#abort(open, rolledBack());
+    const reason = await this.#whyEnded(id, call);
+    if (abortReasonOf(reason) === undefined) throw reason;
+  }
+
+  /** Runs the operations and commits. It is retried here after a deadlock, or if a node or a shard changes. */
+  async run(operations: readonly unknown[], call: CommitCall): Promise<RunAnswer> {
+    if (operations.length === 0 || operations.length > operationsMax)
+      throw invalid(`operations: must have 1 to ${operationsMax} items`);
+    const options = commitOptions(call);
+    const deadline = { ...options.deadline, ...(call.signal && { signal: call.signal }) };
+    const key = keyOf(call, () => JSON.stringify(operations));
+    await this.#checkFence(options);
+    const leave = await this.#runs.enter(call.signal);
+    const committed = await retrying(deadline, () => {
+      this.#requireRunning();
+      const id = this.#newId();
+      const plan = { ...options, id, uuid: parseTransactionId(id).uuid, key };
+      const attempt = async (): Promise<Committed> => {
+        const whole = { request: key?.request ?? null };
+        const transaction = new Transaction(this.#parts, { level: options.level, deadline, whole });
+        const results = await transaction.execute(operations, deadline);
+        return commit(this.#parts, transaction, { ...plan, results });
+      };
+      return this.#onceByKey(
+        plan,
+        () => this.#parsed(operations, deadline),
+        () => this.#counted(attempt),
+      );
+    }).finally(leave);
+    return { ...(await acknowledge(this.#parts, committed, options)), results: committed.results ?? [] };
+  }
+
+  /** Rolls back all open transactions, and waits for the commits that are running. */
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    const reason = aborted('ended', 'the process that began the transaction has stopped');
+    await Promise.all([...this.#open.values()].map((open) => this.#abort(open, reason)));
+    await this.#parts.sessions.close();
+  }
+
+  #newId(): string {
+    return `${newUuid()}.${this.owner}`;
+  }
+
+  #requireRunning(): void {
+    if (this.#isClosed) throw new PgquorumError('shutting_down', 'this process begins no more transactions');
+  }
+
+  #admit(principal: string): void {
+    this.#requireRunning();
+    const { openTransactionsMax: max, openTransactionsPerCallerMax: ownMax } = this.#parts.settings;
+    const own = [...this.#open.values()].filter((open) => open.principal === principal).length;
+    if (own >= ownMax || this.#open.size >= max)
+      throw new PgquorumError(
+        'too_many_transactions',
+        own >= ownMax
+          ? `the caller has ${own} open transactions`
+          : `the gateway has ${max} open transactions`,
+      );
+  }
+
+  #find(id: string, { principal }: TransactionCall): Open | undefined {
+    const open = this.#open.get(id);
+    if (open !== undefined && open.principal !== principal)
+      throw new PgquorumError('transaction_not_found', 'another caller has begun this transaction');
+    return open;
+  }
+
+  /** `work` gets undefined if the transaction is not open when its turn has come. */
+  async #inTurn<T>(
+    id: string,
+    call: TransactionCall,
+    work: (open: Open | undefined) => Promise<T>,
+  ): Promise<T> {
+    const open = this.#find(id, call);
+    if (open === undefined) return work(undefined);
+    const done = open.queue.then(() => work(this.#open.get(id)));
+    open.queue = done.catch(() => undefined); // its caller gets the error
+    return done;
+  }
+
+  /** A commit that is running goes on. */
+  async #abort(open: Open, reason: PgquorumError): Promise<void> {
+    open.ending.abort(reason);
+    await this.#inTurn(open.id, open, async (still) => {
+      if (still === undefined) return;
+      await open.transaction?.end();
+      this.#forget(open, reason);
+    });
+  }
+
+  /** The transaction has no connections any more, and has not committed. */
+  #forget(open: Open, failure: unknown): void {
+    this.#close(open);
+    this.#onEnd(endOf(failure));
+    this.#keepAborted(open.id, failure);
+  }
+
+  #close({ id, timer }: Open): void {
+    clearTimeout(timer);
+    this.#open.delete(id);
+  }
+
+  #keepAborted(id: string, failure: unknown): void {
+    const isAbort = abortReasonOf(failure) !== undefined;
+    const code = isPgquorumError(failure) ? failure.code : 'internal';
+    const why = `the transaction was rolled back when an earlier request failed with ${code}`;
+    this.#aborted.set(id, isAbort ? (failure as PgquorumError) : aborted('ended', why));
+    if (this.#aborted.size > abortedKeptMax) this.#aborted.delete(this.#aborted.keys().next().value!);
+  }
+
+  async #commitOpen(open: Open, call: CommitCall, options: CommitOptions): Promise<Committed> {
+    const { id } = open;
+    const transaction = open.transaction ?? new Transaction(this.#parts, open);
+    // A repeat runs its operations again, and they may depend on what it reads. So they are not compared.
+    const key = keyOf(call, () => '');
+    const plan = {
+      ...options,
+      level: options.level ?? open.level,
+      id,
+      uuid: parseTransactionId(id).uuid,
+      key,
+    };
+    clearTimeout(open.timer);
+    try {
+      const committed = await this.#counted(async () => {
+        open.ending.signal.throwIfAborted();
+        await this.#checkFence(plan);
+        return this.#onceByKey(
+          plan,
+          () => Promise.resolve([]),
+          () => commit(this.#parts, transaction, plan),
+        );
+      });
+      if (committed.rows.length === 0 || committed.id !== id) this.#keepEmpty(id, committed);
+      return committed;
+    } catch (cause) {
+      if (endOf(cause).kind !== 'unknown') this.#keepAborted(id, cause);
+      throw cause;
+    } finally {
+      await transaction.end();
+      this.#close(open);
+    }
+  }
+
+  /** The outcomes of committed transactions that have left no marker under their own id. */
+  readonly #unmarked = new Map<string, Committed>();
+
+  #keepEmpty(id: string, committed: Committed): void {
+    this.#unmarked.set(id, { ...committed, visibleOn: [] });
+    if (this.#unmarked.size > abortedKeptMax) this.#unmarked.delete(this.#unmarked.keys().next().value!);
+  }
+
+  /** An earlier transaction with the same key may commit while this one runs. Then this one fails on its marker. */
+  async #onceByKey(
+    { key, id, deadline }: CommitPlan,
+    operations: () => Promise<readonly Operation[]>,
+    work: () => Promise<Committed>,
+  ): Promise<Committed> {
+    if (key === null) return work();
+    const earlier = () => findByKey(this.#parts.router.nodes, { key, id, deadline }, operations);
+    return (
+      (await earlier()) ??
+      work().catch(async (cause: unknown) => {
+        const found = await earlier();
+        if (found === null) throw cause;
+        return found;
+      })
+    );
+  }
+
+  #parsed(operations: readonly unknown[], deadline: Deadline): Promise<Operation[]> {
+    const { directory } = this.#parts.router;
+    return Promise.all(
+      operations.map(async (one) =>
+        parseOperation(one, await directory.get(headOf(one).collection, deadline)),
+      ),
+    );
+  }
+
+  async #counted(work: () => Promise<Committed>): Promise<Committed> {
+    const beganMs = performance.now();
+    try {
+      const committed = await work();
+      const nodes = new Set(committed.rows.map(({ node }) => node)).size;
+      this.#onEnd({ kind: 'committed', nodes, tookMs: performance.now() - beganMs });
+      return committed;
+    } catch (cause) {
+      this.#onEnd(endOf(cause));
+      throw cause;
+    }
+  }
+
+  #checkFence({ fence, level = this.#parts.settings.consistencyLevel }: CommitOptions): Promise<void> {
+    return this.#parts.replicator.checkFence({ fence, level });
+  }
+
+  /** Throws `transaction_aborted` if the transaction has not committed. It then never will. */
+  async #committedBefore(id: string, deadline: Deadline): Promise<Committed> {
+    const { uuid, beganMs } = parseTransactionId(id);
+    const known = this.#aborted.get(id) ?? this.#unmarked.get(id);
+    if (isPgquorumError(known)) throw known;
+    if (known !== undefined) return known;
+    // Allows for clocks that differ by some minutes.
+    if (Math.abs(Date.now() - beganMs) > markersKeptMs - transactionMsMax)
+      throw new PgquorumError(
+        'transaction_not_found',
+        'the transaction is so old that its outcome is forgotten',
+      );
+    const committed = await settleOutcome(this.#parts.router.nodes, { id, uuid, deadline });
+    if (committed === null)
+      throw aborted('ended', 'the transaction is not open any more, and has not committed');
+    return committed;
+  }
+
+  /** The error for a request that needs an open transaction. */
+  async #whyEnded(id: string, { timeoutMs = defaultTimeoutMs, signal }: TransactionCall): Promise<unknown> {
+    try {
+      await this.#committedBefore(id, deadlineIn(timeoutMs, signal));
+    } catch (cause) {
+      if (!isPgquorumError(cause) || cause.extra['committed'] !== true) return cause;
+    }
+    return new PgquorumError('transaction_committed', `transaction ${id}`);
+  }
+}
+
+type CommitOptions = ReturnType<typeof commitOptions>;
+
+function commitOptions({
+  consistency,
+  timeoutMs = defaultTimeoutMs,
+  onTimeout = 'fail',
+  lease,
+  idempotencyKey,
+}: CommitCall) {
+  checkIdempotencyKey(idempotencyKey ?? null);
+  const fence = lease === undefined ? undefined : parseFence(lease);
+  return { level: consistency, deadline: deadlineIn(timeoutMs), onTimeout, fence };
+}
+
+function keyOf({ principal, idempotencyKey }: CommitCall, body: () => string): TransactionKey | null {
+  if (idempotencyKey === undefined) return null;
+  const hash = (text: string): Buffer => createHash('sha256').update(text).digest();
+  // No collection has an empty name, so this differs from the keys of other writes.
+  const request = keyedRequestId(hash([principal, '', idempotencyKey].join('\0')));
+  return { request, bodyHash: hash(body()).toString('hex') };
+}
+
+const rolledBackText = 'a request has rolled the transaction back';
+const rolledBack = (): PgquorumError => aborted('ended', rolledBackText);
+
+function endOf(failure: unknown): TransactionEnd {
+  if (!isPgquorumError(failure)) return { kind: 'failed' };
+  if (failure.detail.startsWith(rolledBackText)) return { kind: 'rolled-back' };
+  const reason = abortReasonOf(failure);
+  if (reason !== undefined) return { kind: 'aborted', reason };
+  return { kind: failure.code === 'write_outcome_unknown' ? 'unknown' : 'failed' };
+}
+
+/** A wait for a lock is not repeated: the caller should learn that it has taken too long. */
+async function retrying<T>(deadline: Deadline, attempt: () => Promise<T>): Promise<T> {
+  for (let pauses = 0; ; pauses++) {
+    try {
+      return await attempt();
+    } catch (cause) {
+      const reason = abortReasonOf(cause);
+      const pauseMs = jittered(backoffMs(retryBackoff, pauses));
+      const isLast =
+        remainingMs(deadline) < pauseMs + retryBackoff.maxMs || deadline.signal?.aborted === true;
+      if (isLast || reason === undefined || reason === 'lock_timeout' || reason === 'timeout') throw cause;
+      await pause(pauseMs, deadline.signal);
+    }
+  }
+}

@@ -1,0 +1,65 @@
+/** The errors of transactions. `transaction_aborted` promises that nothing was written, and that a retry may succeed. */
+import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
+import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { isLaterModel, isStaleMap, lacksLeases, requestError } from '../../postgres/request-error.ts';
+import { hasCondition, isStalePlan, isTransient } from '../../postgres/sqlstate.ts';
+
+export type AbortReason =
+  | 'deadlock'
+  | 'lock_timeout'
+  /** Another writer has changed a row that the transaction could not lock. */
+  | 'conflict'
+  | 'timeout'
+  /** A node is down, or not ready. */
+  | 'node'
+  /** A shard has moved, or a table has changed. */
+  | 'topology'
+  /** The gateway has stopped, an operation has failed, or a request has rolled the transaction back. */
+  | 'ended';
+
+export const aborted = (reason: AbortReason, why: string, cause?: unknown): PgquorumError =>
+  new PgquorumError('transaction_aborted', `${why}; nothing was written, retry the whole transaction`, {
+    cause,
+    extra: { reason },
+  });
+
+export const abortReasonOf = (error: unknown): AbortReason | undefined =>
+  isPgquorumError(error) && error.code === 'transaction_aborted'
+    ? (error.extra['reason'] as AbortReason)
+    : undefined;
+
+export const outcomeUnknown = (id: string, why: string): PgquorumError =>
+  new PgquorumError(
+    'write_outcome_unknown',
+    `transaction ${id} may have committed: ${why}; repeat the commit to learn its outcome`,
+    { extra: { transaction: id } },
+  );
+
+/** The error for the caller if this cause has rolled the transaction back. */
+export function failureOf(
+  cause: unknown,
+  { node, collection }: { node?: string; collection?: string },
+): unknown {
+  const on = node === undefined ? 'a node' : `node ${node}`;
+  const because = (reason: AbortReason, why: string) => aborted(reason, why, cause);
+  if (isTransient(cause)) return because('deadlock', `a deadlock with another transaction on ${on}`);
+  if (hasCondition(cause, 'lock_not_available') || isTableBusy(cause))
+    return because(
+      'lock_timeout',
+      `another transaction on ${on} held a lock too long, perhaps in a deadlock`,
+    );
+  if (hasCondition(cause, 'query_canceled', 'idle_in_transaction_session_timeout'))
+    return because('timeout', `the time of the transaction was over on ${on}`);
+  if (isLaterModel(cause)) return because('conflict', 'another transaction has written a later model');
+  if (hasCondition(cause, 'transaction_unsettled')) return because('node', (cause as Error).message);
+  if (isStaleMap(cause) || isStalePlan(cause))
+    return because('topology', `the shards or the table have changed on ${on}`);
+  if (lacksLeases(cause)) return because('node', `${on} does not know the lease`);
+  if (isNodeFailure(cause))
+    return because(
+      'node',
+      `${on} cannot serve the transaction: ${isPgquorumError(cause) ? cause.detail : (cause as Error).message}`,
+    );
+  return requestError(cause, collection);
+}

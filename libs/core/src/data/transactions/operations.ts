@@ -1,0 +1,175 @@
+/** The operations of a transaction as callers send them, their results, and how they are checked. Pure. */
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import type { VersionView } from '../../model/versioning/version-view.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { checkFields, invalid, isObject, oneOf } from '../../platform/requests/fields.ts';
+import type { StoredVector } from '../reads/stored-vector.ts';
+import { parseChange } from '../rows/change-call.pg.ts';
+import type { Filter } from '../search/filter.ts';
+import { parseRowFilter } from '../search/statement.ts';
+import { checkPatched, checkVerb, idChecks, shapeOf } from '../writes/attached.ts';
+import type { EmbeddingView } from '../writes/embedding.ts';
+import { parseIfMatch } from '../writes/if-match.ts';
+import {
+  checkKey,
+  parseIds,
+  parseItems,
+  type KeyItem,
+  type ParsedItem,
+  type WriteItem,
+} from '../writes/item.ts';
+import { parsePatch, type PatchItem } from '../writes/patch-item.ts';
+
+/** The fields of each operation, beside `op` and `collection`. */
+const fieldsOf = {
+  upsert: ['vectors'],
+  patch: ['id', 'metadata', 'embedding', 'model', 'crdt', 'ifMatch'],
+  delete: ['ids', 'filter', 'all'],
+  get: ['ids', 'forUpdate'],
+  check: ['id', 'exists', 'ifMatch', 'filter'],
+} as const;
+
+export type OperationName = keyof typeof fieldsOf;
+export const operationNames = Object.keys(fieldsOf) as [OperationName, ...OperationName[]];
+
+export interface Condition {
+  readonly exists: boolean;
+  readonly ifMatch: string | null;
+  readonly filter: Filter | null;
+}
+
+export type Operation = { readonly collection: CollectionRow } & (
+  | { readonly kind: 'upsert'; readonly items: readonly WriteItem[] }
+  | { readonly kind: 'patch'; readonly items: readonly PatchItem[] }
+  | { readonly kind: 'delete'; readonly items: readonly KeyItem[] }
+  /** A null filter stands for all rows. */
+  | { readonly kind: 'delete-where'; readonly items: readonly KeyItem[]; readonly filter: Filter | null }
+  | { readonly kind: 'get'; readonly items: readonly KeyItem[]; readonly forUpdate: boolean }
+  | { readonly kind: 'check'; readonly items: readonly KeyItem[]; readonly condition: Condition }
+);
+
+/** Plain JSON, so that it can be stored and passed on. */
+export interface TransactionVector extends Omit<StoredVector, 'embedding' | 'metadata' | 'siblings'> {
+  readonly embedding: EmbeddingView | null;
+  readonly metadata: unknown;
+}
+
+export interface OperationResult {
+  /** The rows that were written, deleted or found. */
+  readonly count: number;
+  /** For upsert, patch and delete. */
+  readonly written?: readonly { readonly id: string; readonly version: VersionView }[];
+  /** For get. Ids without a row are left out. */
+  readonly vectors?: readonly TransactionVector[];
+}
+
+export const isWrite = ({ kind }: Operation): boolean => kind !== 'get' && kind !== 'check';
+
+/** Whether the operation relies on meeting all other transactions that use its keys. */
+export const needsLock = (operation: Operation): boolean =>
+  operation.kind === 'check' ||
+  (operation.kind === 'get' && operation.forUpdate) ||
+  (operation.kind === 'patch' && operation.items.some(({ ifMatch }) => ifMatch !== null));
+
+/** Checks what does not depend on the collection. */
+export function headOf(given: unknown): { readonly op: OperationName; readonly collection: string } {
+  if (!isObject(given)) throw invalid('an operation must be an object');
+  const op = oneOf('op', given['op'], operationNames);
+  const { collection } = given;
+  if (typeof collection !== 'string') throw invalid('collection: must be the name of a collection');
+  checkFields(given, '', ['op', 'collection', ...fieldsOf[op]]);
+  return { op, collection };
+}
+
+type Fields = Readonly<Record<string, unknown>>;
+
+/** In contrast to a batch, one wrong item refuses the whole operation. */
+export function parseOperation(given: unknown, collection: CollectionRow): Operation {
+  const { op } = headOf(given);
+  const fields = given as Fields;
+  const keys = (): KeyItem[] =>
+    allOf('ids', parseIds(fields['ids'], collection.definition, idChecks(collection).checkId));
+  switch (op) {
+    case 'upsert':
+      checkVerb(collection, op);
+      return {
+        kind: op,
+        collection,
+        items: allOf('vectors', parseItems(fields['vectors'], shapeOf(collection))),
+      };
+    case 'patch': {
+      const { op: _op, collection: _name, id: _id, ifMatch: _ifMatch, ...body } = fields;
+      checkPatched(collection, body);
+      const target = { id: keyOf(fields, collection).id, ifMatch: ifMatchOf(fields) };
+      return { kind: op, collection, items: [parsePatch(body, collection.definition, target)] };
+    }
+    case 'delete': {
+      const { ids, filter, all } = fields;
+      if (ids === undefined)
+        return {
+          kind: 'delete-where',
+          collection,
+          items: [],
+          filter: parseChange(collection, { filter, all }).filter,
+        };
+      if (filter !== undefined || all !== undefined)
+        throw invalid('ids: cannot be sent together with filter or all');
+      return { kind: op, collection, items: keys() };
+    }
+    case 'get':
+      return { kind: op, collection, items: keys(), forUpdate: flagOf(fields, 'forUpdate') ?? false };
+    case 'check':
+      return {
+        kind: op,
+        collection,
+        items: [keyOf(fields, collection)],
+        condition: conditionOf(fields, collection),
+      };
+  }
+}
+
+function allOf<T>(field: string, parsed: readonly ParsedItem<T>[]): T[] {
+  return parsed.map((one, at) => {
+    if (one.ok) return one.item;
+    throw new PgquorumError(one.error.code, `${field}.${at}: ${one.error.detail}`);
+  });
+}
+
+function keyOf(fields: Fields, collection: CollectionRow): KeyItem {
+  const id = checkKey(fields['id']);
+  idChecks(collection).checkId?.(id);
+  return { id, shard: shardOf(id, collection.definition) };
+}
+
+function flagOf(fields: Fields, name: string): boolean | undefined {
+  const value = fields[name];
+  if (value === undefined || typeof value === 'boolean') return value;
+  throw invalid(`${name}: must be true or false`);
+}
+
+function ifMatchOf({ ifMatch }: Fields): string | null {
+  if (ifMatch === undefined) return null;
+  if (typeof ifMatch !== 'string')
+    throw invalid('ifMatch: must be the text of a version, <origin>.<counter>');
+  return parseIfMatch(ifMatch);
+}
+
+function conditionOf(fields: Fields, collection: CollectionRow): Condition {
+  const exists = flagOf(fields, 'exists');
+  const ifMatch = ifMatchOf(fields);
+  const filter = parseRowFilter(collection, fields['filter']);
+  const isAboutRow = ifMatch !== null || filter !== null;
+  if (exists === undefined && !isAboutRow)
+    throw invalid('a check needs exists, ifMatch or a filter that is not empty');
+  if (exists === false && isAboutRow)
+    throw invalid('exists: cannot be false together with ifMatch or filter');
+  return { exists: exists ?? true, ifMatch, filter };
+}
+
+/** Adds to an error which of several operations has caused it. */
+export function inOperation(cause: unknown, at: number): unknown {
+  if (!isPgquorumError(cause) || 'operation' in cause.extra) return cause;
+  const extra = { ...cause.extra, operation: at };
+  return new PgquorumError(cause.code, `operations.${at}: ${cause.detail}`, { cause: cause.cause, extra });
+}

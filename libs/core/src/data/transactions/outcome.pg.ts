@@ -1,0 +1,285 @@
+/**
+ * The outcome of a transaction that has ended: how any gateway finds it in the nodes, and how it waits for the
+ * consistency level. Each node that has written has a marker with all that a repeated commit needs.
+ */
+import type pg from 'pg';
+import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { Fence } from '../../cluster/topology/lease-names.ts';
+import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
+import { preparedSql } from '../../cluster/transactions/prepared.pg.ts';
+import { requestStatement, statement } from '../../collections/write-statements.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { weakest } from '../../model/consistency.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { pause } from '../../platform/loops.ts';
+import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import type { Deadline } from '../../postgres/deadline.ts';
+import { runPrepared } from '../../postgres/driver/statements.pg.ts';
+import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
+import type { CommittedWrite, LevelOptions } from '../writes/acknowledgement.ts';
+import { tokenText } from '../writes/token.ts';
+import { run, type RecordedKey } from '../writes/transaction.pg.ts';
+import { tokenOfWrites } from '../writes/write-token.pg.ts';
+import { outcomeUnknown } from './errors.ts';
+import type { Operation, OperationResult } from './operations.ts';
+import { levelOf, type TransactionParts } from './transaction.pg.ts';
+
+/** How long a commit can be repeated without an idempotency key. It must be longer than any transaction. */
+export const markersKeptMs = 15 * 60_000;
+
+/** The rows that one node has written in one collection. */
+export interface CommittedRows {
+  readonly node: string;
+  readonly collection: string;
+  readonly keys: readonly (readonly [id: string, origin: number, counter: number])[];
+  /** In a leased collection, by shard. */
+  readonly lines?: Readonly<Record<number, number>>;
+}
+
+export interface Committed {
+  readonly id: string;
+  /** The level that the transaction has asked for. */
+  readonly level: Consistency | null;
+  readonly rows: readonly CommittedRows[];
+  readonly results?: readonly OperationResult[];
+  /** The nodes on which this very request has committed a part. */
+  readonly visibleOn?: readonly string[];
+}
+
+export interface CommitAnswer {
+  readonly id: string;
+  /** The level that all rows have reached. */
+  readonly consistency: Consistency;
+  /** The nodes that have written. If there are several, the commit had two phases. */
+  readonly nodes: readonly string[];
+  /** By collection. A read with the token sees the rows of the transaction. */
+  readonly tokens: Readonly<Record<string, string>>;
+}
+
+const askMs = 2000;
+const pollMs = 100;
+
+/** The answers of all nodes. Null stands for a node that has not answered. */
+function askAll<T>(nodes: Nodes, deadline: Deadline, ask: (client: pg.PoolClient, node: Node) => Promise<T>) {
+  return Promise.all(
+    nodes.all.map(async (node): Promise<T | null> => {
+      const withinMs = Math.min(sessionTimeoutMs(node.address, askMs), remainingMs(deadline));
+      try {
+        return await node.run(deadlineIn(withinMs, deadline.signal), (client) => ask(client, node));
+      } catch (cause) {
+        if (isNodeFailure(cause) || (isPgquorumError(cause) && cause.entry.retry)) return null;
+        throw cause;
+      }
+    }),
+  );
+}
+
+interface Marker {
+  readonly id: string;
+  readonly bodyHash: string | null;
+  readonly answer: string | null;
+}
+
+const markersSql = (column: string): string => `select m.id, m.body_hash as "bodyHash", m.answer
+  from pgquorum.transaction_marker m where m.${column} = $1 and m.is_committed`;
+
+async function findMarkers(nodes: Nodes, by: { uuid: string } | TransactionKey, deadline: Deadline) {
+  const [column, value] = 'uuid' in by ? ['id', by.uuid] : ['request', by.request];
+  const answers = await askAll(nodes, deadline, (client) =>
+    run<Marker>(client, statement(markersSql(column)), [value]),
+  );
+  return { markers: answers.flatMap((answer) => answer?.rows ?? []), isComplete: !answers.includes(null) };
+}
+
+/** Markers of a redo have no answer. */
+function committedOf(markers: readonly Marker[]): Committed | null {
+  const marker = markers.find(({ answer }) => answer !== null) ?? markers[0];
+  if (marker === undefined) return null;
+  return marker.answer === null
+    ? { id: marker.id, level: null, rows: [] }
+    : (parseLossless(marker.answer) as Committed);
+}
+
+/** Returns null if no node that answers has a part of the transaction. */
+export const findCommitted = async (
+  nodes: Nodes,
+  by: { uuid: string },
+  deadline: Deadline,
+): Promise<Committed | null> => committedOf((await findMarkers(nodes, by, deadline)).markers);
+
+/**
+ * Finds an earlier transaction with the same idempotency key. If its node does not answer, the replicas may still know
+ * its writes. `operations` is only called then.
+ */
+export async function findByKey(
+  nodes: Nodes,
+  { key, deadline, id }: { readonly key: TransactionKey; readonly deadline: Deadline; readonly id: string },
+  operations: () => Promise<readonly Operation[]>,
+): Promise<Committed | null> {
+  const { markers, isComplete } = await findMarkers(nodes, key, deadline);
+  if (markers.some(({ bodyHash }) => bodyHash !== key.bodyHash))
+    throw new PgquorumError(
+      'idempotency_key_reused',
+      'the first request with this Idempotency-Key had another body',
+    );
+  if (markers.length > 0 || isComplete) return committedOf(markers);
+  const rows: CommittedRows[] = [];
+  for (const [name, some] of Map.groupBy(await operations(), ({ collection }) => collection.name)) {
+    const ids = some.flatMap(({ items }) => items.map((item) => item.id));
+    const asked = requestStatement(some[0]!.collection.table, key.request, ids);
+    const answers = await askAll(nodes, deadline, (client) => runPrepared<RecordedKey>(client, asked));
+    const found = new Map(answers.flatMap((answer) => answer?.rows ?? []).map((row) => [row.id, row]));
+    for (const [origin, recorded] of Map.groupBy(found.values(), (row) => row.origin)) {
+      const keys = recorded.map((row) => [row.id, origin, Number(row.counter)] as const);
+      rows.push({ node: nodes.nameOf(origin), collection: name, keys });
+    }
+  }
+  return rows.length === 0 ? null : { id, level: null, rows };
+}
+
+type Finding = 'committed' | 'aborted' | 'open' | 'never';
+
+const findingSql = `select case
+    when exists (select from pgquorum.transaction_marker m where m.id = $1 and m.is_committed) then 'committed'
+    else (select case when d.is_committed then 'committed' else 'aborted' end
+      from pgquorum.transaction_decision d where d.id = $1) end as finding,
+  exists (select from ${preparedSql} p where p.id = $1) as "isPrepared"`;
+
+const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committed, expires_at)
+  values ($1, $2, false, clock_timestamp() + interval '${markersKeptMs} ms') on conflict do nothing`;
+
+/** Afterwards the transaction cannot begin to commit on this node any more. */
+async function blockOn(client: pg.PoolClient, node: Node, uuid: string): Promise<Finding> {
+  const find = async () =>
+    (await client.query<{ finding: Finding | null; isPrepared: boolean }>(findingSql, [uuid])).rows[0]!;
+  const before = await find();
+  if (before.finding !== null || before.isPrepared) return before.finding ?? 'open';
+  try {
+    await transactionWith(client, { settings: { lock_timeout: pollMs } }, () =>
+      client.query(blockSql, [uuid, node.name]),
+    );
+  } catch (cause) {
+    if (hasCondition(cause, 'lock_not_available')) return 'open';
+    throw cause;
+  }
+  return (await find()).finding ?? 'never';
+}
+
+/**
+ * For a transaction whose gateway cannot tell the outcome, or is gone. Returns null if it has not committed, and makes
+ * sure that it never does. If it is prepared, this waits until a replicator has had it decided.
+ */
+export async function settleOutcome(
+  nodes: Nodes,
+  { id, uuid, deadline }: { readonly id: string; readonly uuid: string; readonly deadline: Deadline },
+): Promise<Committed | null> {
+  for (;;) {
+    const findings = await askAll(nodes, deadline, (client, node) => blockOn(client, node, uuid));
+    const isCommitted = findings.includes('committed');
+    const found = isCommitted ? await findCommitted(nodes, { uuid }, deadline) : null;
+    if (found !== null) return { ...found, id };
+    if (!isCommitted && (findings.includes('aborted') || findings.every((one) => one === 'never')))
+      return null;
+    if (remainingMs(deadline) > 2 * pollMs && deadline.signal?.aborted !== true) {
+      await pause(pollMs, deadline.signal);
+      continue;
+    }
+    if (isCommitted) throw notYetReached(id, 'none of its nodes has made it visible yet');
+    const silent = nodes.all.filter((_, at) => findings[at] === null).map(({ name }) => name);
+    throw outcomeUnknown(
+      id,
+      findings.includes('open') ? 'it is not decided yet' : `${silent.join(', ')} cannot be asked`,
+    );
+  }
+}
+
+const notYetReached = (id: string, why: string): PgquorumError =>
+  new PgquorumError(
+    'consistency_not_met',
+    `transaction ${id} is committed, but ${why}; repeat the commit to wait longer`,
+    {
+      extra: { transaction: id, committed: true },
+    },
+  );
+
+export interface AcknowledgeOptions extends Pick<LevelOptions, 'onTimeout'> {
+  readonly level: Consistency | undefined;
+  readonly deadline: Deadline;
+  readonly fence: Fence | undefined;
+}
+
+/**
+ * Waits until enough replicas have the rows. They must come by the change log: only the log brings a transaction whole,
+ * and after the transactions on which it builds.
+ */
+export async function acknowledge(
+  parts: TransactionParts,
+  committed: Committed,
+  options: AcknowledgeOptions,
+): Promise<CommitAnswer> {
+  const { id, rows } = committed;
+  const nodes = [...new Set(rows.map(({ node }) => node))];
+  const level = options.level ?? committed.level ?? undefined;
+  const reached = await Promise.all(
+    [...Map.groupBy(rows, ({ collection }) => collection)].map(async ([name, some]) => {
+      const ofCollection = { ...committed, rows: some };
+      // With two phases the log has checked the leases.
+      return acknowledgeIn(parts, name, ofCollection, {
+        ...options,
+        level,
+        checksLeases: nodes.length === 1,
+      }).catch((cause: unknown) => {
+        if (!isPgquorumError(cause) || !cause.entry.retry || 'transaction' in cause.extra) throw cause;
+        throw cause.code === 'write_outcome_unknown'
+          ? outcomeUnknown(id, cause.detail)
+          : notYetReached(id, cause.detail);
+      });
+    }),
+  );
+  return {
+    id,
+    consistency: weakest(reached.map((one) => one.level)) ?? level ?? 'one',
+    nodes,
+    tokens: Object.fromEntries(reached.flatMap(({ name, token }) => (token === null ? [] : [[name, token]]))),
+  };
+}
+
+async function acknowledgeIn(
+  { router, replicator, settings }: TransactionParts,
+  name: string,
+  { id, rows, visibleOn = [] }: Committed,
+  options: AcknowledgeOptions & { readonly checksLeases: boolean },
+): Promise<{ name: string; level: Consistency; token: string | null }> {
+  const { deadline, onTimeout, checksLeases } = options;
+  const collection = await router.directory.get(name, deadline);
+  const level = levelOf(collection, options.level, settings);
+  const context = { collection, deadline, level, onTimeout, fence: options.fence };
+  const writes = rows.flatMap(({ node, keys, lines }) =>
+    keys.map(([key, origin, counter]): CommittedWrite => {
+      const shard = shardOf(key, collection.definition);
+      const fresh = visibleOn.includes(node);
+      const dots = [{ origin: origin as NodeNumber, counter }];
+      return { id: key, shard, dots, coordinator: node, fresh, line: fresh ? lines?.[shard] : undefined };
+    }),
+  );
+  const [acknowledged, token] = await Promise.all([
+    replicator.awaitLog(context, writes, { checksLeases }),
+    tokenOfWrites(context, writes, router.nodes),
+  ]);
+  const all = [...acknowledged.values()];
+  const refusal = all.find((one) => one.refusal !== undefined)?.refusal;
+  if (refusal !== undefined) throw refusal;
+  const late = all.find(({ met }) => !met);
+  if (late !== undefined && onTimeout === 'fail')
+    throw notYetReached(
+      id,
+      `fewer than the ${late.required} replicas that consistency=${level} needs had it in time`,
+    );
+  return { name, level: weakest(all.map(({ reached }) => reached))!, token: tokenText(token) };
+}

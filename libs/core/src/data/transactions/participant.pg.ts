@@ -1,0 +1,304 @@
+/**
+ * One node's part of a transaction: a Postgres transaction that stays open between requests. It runs the operations on
+ * the node's shards, and remembers what it has locked and written. After any failure it must be ended.
+ */
+import type pg from 'pg';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { sentAs, tableNameOf } from '../../collections/definition.ts';
+import { hasIdSql } from '../../collections/row-address.ts';
+import { lockRowsStatement, statement } from '../../collections/write-statements.ts';
+import type { Dot } from '../../model/clocks/dot.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import { dotOf, type VersionColumns } from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { textArray } from '../../postgres/binary-array.ts';
+import { quoteTable } from '../../postgres/identifier.ts';
+import { settled } from '../../postgres/settled.ts';
+import { rollBack } from '../../postgres/transaction.pg.ts';
+import { readRows } from '../reads/read-rows.pg.ts';
+import type { StoredRow } from '../reads/stored-vector.ts';
+import { assertTopology, type ExpectedTopology } from '../routing/expected-topology.pg.ts';
+import { changeRows } from '../rows/changer.pg.ts';
+import { canUseIndex, readPage } from '../rows/page.pg.ts';
+import type { Filter } from '../search/filter.ts';
+import { rowFilterSql } from '../search/statement.ts';
+import { checkIfMatch } from '../writes/if-match.ts';
+import type { KeyItem, WriteItem } from '../writes/item.ts';
+import type { PatchItem } from '../writes/patch-item.ts';
+import { patchOne } from '../writes/patch-transaction.pg.ts';
+import {
+  beginWrite,
+  byBytes,
+  deleteItems,
+  nameModel,
+  run,
+  upsertItems,
+  type RequestIdentity,
+  type TransactionOptions,
+  type WrittenKey,
+} from '../writes/transaction.pg.ts';
+import { aborted } from './errors.ts';
+import type { Condition } from './operations.ts';
+import type { HeldSession } from './session.pg.ts';
+
+export interface ParticipantLimits {
+  /** The server ends the transaction after this time, even if the gateway is frozen. */
+  readonly timeoutMs: number;
+  readonly lockTimeoutMs: number;
+  /** The id of the request for the versions, if the transaction has an idempotency key. */
+  readonly request: string | null;
+}
+
+/** The use of one collection on this node. */
+export interface Use {
+  readonly collection: CollectionRow;
+  /** The node has agreed to serve these. */
+  readonly shards: Set<ShardNumber>;
+  /** Keys that were read under lock, and whether they had a row. */
+  readonly locked: Map<string, boolean>;
+  /** The last write of each key. It covers the earlier ones. */
+  readonly written: Map<string, { readonly shard: ShardNumber; readonly dot: Dot }>;
+}
+
+export type Versioned = VersionColumns & { readonly id: string };
+
+const settledStatement = statement('select pgquorum.check_settled($1, $2)');
+const findPageRows = 1000;
+
+/** The setting needs a restart of the server, so it is read once for each connection. */
+const mayPrepare = new WeakMap<pg.PoolClient, boolean>();
+
+export class Participant {
+  readonly node: Node;
+  readonly client: pg.PoolClient;
+  readonly uses = new Map<string, Use>();
+  readonly #session: HeldSession;
+  readonly #limits: ParticipantLimits;
+  #state: 'new' | 'open' | 'closed' = 'new';
+
+  constructor(node: Node, session: HeldSession, limits: ParticipantLimits) {
+    this.node = node;
+    this.client = session.client;
+    this.#session = session;
+    this.#limits = limits;
+  }
+
+  get hasWritten(): boolean {
+    return [...this.uses.values()].some(({ written }) => written.size > 0);
+  }
+
+  /** Whether the transaction holds the key here. Nobody else can change it then. */
+  holds({ name }: CollectionRow, id: string): boolean {
+    const use = this.uses.get(name);
+    return use !== undefined && (use.locked.has(id) || use.written.has(id));
+  }
+
+  async allowsPrepared(): Promise<boolean> {
+    if (!mayPrepare.has(this.client)) {
+      const { rows } = await this.client.query<{ allows: boolean }>(
+        `select current_setting('max_prepared_transactions')::integer > 0 as allows`,
+      );
+      mayPrepare.set(this.client, rows[0]!.allows);
+    }
+    return mayPrepare.get(this.client)!;
+  }
+
+  /**
+   * Begins the transaction if necessary, and checks that the node serves the shards. The caller need not wait: if this
+   * fails, the statements that follow it fail too.
+   */
+  enter(
+    collection: CollectionRow,
+    shards: readonly ShardNumber[],
+    expect: (added: readonly { readonly shard: ShardNumber }[]) => ExpectedTopology[],
+  ): Promise<unknown> {
+    const { client } = this;
+    const { name, map, writers } = collection;
+    const begun =
+      this.#state === 'new'
+        ? beginWrite({ ...this.#options(collection), ...this.#limits }, this.#limits.request ?? '')
+        : undefined;
+    this.#state = 'open';
+    if (!this.uses.has(name))
+      this.uses.set(name, { collection, shards: new Set(), locked: new Map(), written: new Map() });
+    const known = this.uses.get(name)!.shards;
+    const added = shards.filter((shard) => !known.has(shard));
+    if (added.length === 0) return Promise.resolve(begun);
+    for (const shard of added) known.add(shard);
+    return settled([
+      begun,
+      ...expect(added.map((shard) => ({ shard }))).map((one) => assertTopology(client, one)),
+      map === undefined && writers === undefined ? undefined : run(client, settledStatement, [name, added]),
+    ]);
+  }
+
+  async upsert(collection: CollectionRow, items: readonly WriteItem[]): Promise<Versioned[]> {
+    const { vectorType, conflicts } = collection.definition;
+    const vectorOid = await this.node.vectorOid(sentAs[vectorType]);
+    const options = {
+      ...this.#options(collection),
+      parts: [],
+      vectorType,
+      vectorOid,
+      models: conflicts.models,
+    };
+    const { locked } = this.#useOf(collection);
+    const sorted = items.toSorted((a, b) => byBytes(a.id, b.id));
+    const all: WrittenKey[] = [];
+    // Writers without locks may insert a row that the transaction has found missing. It must not replace that row.
+    for (const [onlyNew, some] of Map.groupBy(sorted, ({ id }) => locked.get(id) === false)) {
+      const { written, refused } = await upsertItems({ ...options, onlyNew }, some);
+      const [refusal] = refused.values();
+      if (refusal !== undefined) throw refusal;
+      if (onlyNew && written.some(({ own }) => !own))
+        throw aborted('conflict', `another writer has inserted a row of ${collection.name} that was missing`);
+      await this.#forgetModel(some);
+      all.push(...written);
+    }
+    for (const { id } of items) if (locked.has(id)) locked.set(id, true);
+    return this.#record(collection, all);
+  }
+
+  async patch(collection: CollectionRow, item: PatchItem, request: RequestIdentity): Promise<Versioned[]> {
+    const { vectorType, conflicts } = collection.definition;
+    const options = { ...this.#options(collection), vectorType, models: conflicts.models };
+    const { version, operation } = await patchOne(options, { request, item });
+    await this.#forgetModel([item]);
+    // Operations on CRDT fields come after the row, and keep its version.
+    this.#useOf(collection).written.set(item.id, { shard: item.shard, dot: dotOf(operation ?? version) });
+    return [{ ...version, id: item.id }];
+  }
+
+  async delete(collection: CollectionRow, items: readonly KeyItem[]): Promise<Versioned[]> {
+    return this.#record(collection, await deleteItems(this.#options(collection), items));
+  }
+
+  /** Returns the ids of rows that pass the filter. Stops when there are more than `max`. */
+  async find(
+    collection: CollectionRow,
+    { filter, shards, max }: { filter: Filter | null; shards: readonly ShardNumber[]; max: number },
+  ): Promise<string[]> {
+    const isIndexed = await canUseIndex(this.client, collection, filter);
+    const columns = { embedding: null, metadata: false, crdt: false };
+    const wanted = { filter, shards, isIndexed, columns, limit: findPageRows };
+    const ids: string[] = [];
+    let after: string | null = null;
+    do {
+      const page = await readPage(this.client, collection, { ...wanted, after });
+      ids.push(...page.rows.map(({ id }) => id));
+      after = page.next;
+    } while (after !== null && ids.length <= max);
+    return ids;
+  }
+
+  /** Locks the rows, and deletes those that still pass the filter. */
+  async deletePassing(
+    collection: CollectionRow,
+    filter: Filter | null,
+    ids: readonly string[],
+  ): Promise<Versioned[]> {
+    const change = { filter, metadata: null };
+    return this.#record(collection, await changeRows(this.#options(collection), collection, change, ids));
+  }
+
+  read(collection: CollectionRow, ids: readonly string[]): Promise<Map<string, StoredRow>> {
+    return readRows(this.client, collection, ids, { siblings: false });
+  }
+
+  /** Locks the keys, with or without a row, and reads them. */
+  async lock(collection: CollectionRow, ids: readonly string[]): Promise<Map<string, StoredRow>> {
+    const { client } = this;
+    const { table, name } = collection;
+    const keys = textArray(ids);
+    const lockRows = () => run(client, lockRowsStatement(table, 'no key update'), [keys]);
+    const lockMissing = statement(
+      `select pgquorum.lock_keys($2, array(select u.id from unnest($1::text[]) u(id) where not exists (
+        select from ${quoteTable(tableNameOf(table))} t where ${hasIdSql(table, 't', 'u.id')} offset 0)))`,
+    );
+    for (;;) {
+      const [, , again, rows] = await settled([
+        lockRows(),
+        run(client, lockMissing, [keys, name]),
+        // The transaction that held a missing key may have inserted its row.
+        lockRows(),
+        this.read(collection, ids),
+      ]);
+      if ([...rows.values()].filter(({ present }) => present).length !== again.rowCount) continue;
+      const { locked } = this.#useOf(collection);
+      for (const id of ids) {
+        const isPresent = rows.get(id)?.present === true;
+        if (isPresent && locked.get(id) === false)
+          throw aborted('conflict', `another writer has inserted a row of ${name} that was missing`);
+        locked.set(id, isPresent);
+      }
+      return rows;
+    }
+  }
+
+  /** Locks the key, and throws unless the condition holds. Returns whether the key has a row. */
+  async check(
+    collection: CollectionRow,
+    id: string,
+    { exists, ifMatch, filter }: Condition,
+  ): Promise<boolean> {
+    const row = (await this.lock(collection, [id])).get(id);
+    const failed = (what: string): PgquorumError =>
+      new PgquorumError('condition_failed', `vector ${JSON.stringify(id)} of ${collection.name} ${what}`);
+    if ((row?.present === true) !== exists) throw failed(exists ? 'does not exist' : 'exists');
+    if (exists) checkIfMatch(ifMatch, row?.origin == null ? null : (row as VersionColumns));
+    if (filter === null) return exists;
+    const { table } = collection;
+    const values: unknown[] = [id];
+    const passes = rowFilterSql(collection, filter, {
+      bind: (value) => `$${values.push(value)}`,
+      isIndexed: false,
+    });
+    const { rowCount } = await this.client.query(
+      `select from ${quoteTable(tableNameOf(table))} t where ${hasIdSql(table, 't', '$1::text')} and (${passes}) is true`,
+      values,
+    );
+    if (rowCount === 0) throw failed('does not pass the filter');
+    return exists;
+  }
+
+  /** Call this when the transaction was committed or prepared, or is sent a statement that does so. */
+  closed(): void {
+    this.#state = 'closed';
+  }
+
+  /** Rolls back what is still open, and releases the connection. Resolves with the reason if it was cut. */
+  async end(failure?: unknown): Promise<unknown> {
+    if (this.#state === 'open') await rollBack(this.client);
+    this.#state = 'closed';
+    return this.#session.release(failure);
+  }
+
+  #useOf({ name }: CollectionRow): Use {
+    return this.uses.get(name)!;
+  }
+
+  #options({ table }: CollectionRow): TransactionOptions {
+    return {
+      client: this.client,
+      table,
+      timeoutMs: this.#limits.timeoutMs,
+      progress: { commitSent: false },
+      expected: [],
+    };
+  }
+
+  /** The setting would also apply to the later writes of the transaction. */
+  async #forgetModel(items: readonly { readonly model: unknown }[]): Promise<void> {
+    if (items.some(({ model }) => model !== null)) await nameModel(this.client, '');
+  }
+
+  #record(collection: CollectionRow, rows: readonly WrittenKey[]): Versioned[] {
+    const { written } = this.#useOf(collection);
+    // A trigger of the table may have skipped a write without effect.
+    for (const row of rows)
+      if (row.own) written.set(row.id, { shard: shardOf(row.id, collection.definition), dot: dotOf(row) });
+    return [...rows];
+  }
+}

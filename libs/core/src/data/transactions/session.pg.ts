@@ -1,0 +1,94 @@
+/**
+ * The connections of transactions. They have their own pool for each node, with room for all transactions that the
+ * gateway admits. So a transaction never waits for a connection, and never takes one from other requests.
+ */
+import type pg from 'pg';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import { createPool } from '../../postgres/connect.pg.ts';
+import { detectLostClient } from '../../postgres/connection-budget.pg.ts';
+import { deadlineIn, forUsers, withSession } from '../../postgres/session.pg.ts';
+import { isConnectionError, hasCondition } from '../../postgres/sqlstate.ts';
+
+/** A connection that its user keeps between requests. */
+export interface HeldSession {
+  readonly client: pg.PoolClient;
+  /** The caller must have ended the transaction. Resolves with the reason if the connection was cut. */
+  release(failure?: unknown): Promise<unknown>;
+}
+
+/** Transactions end their sessions much earlier, by their signals. */
+const heldMsMax = 3_600_000;
+
+export class TransactionSessions {
+  readonly #pools = new Map<Node, pg.Pool>();
+  readonly #closing = new Set<Promise<void>>();
+  readonly #max: number;
+
+  constructor(nodes: Nodes, max: number) {
+    this.#max = max;
+    nodes.onChange(() => {
+      for (const node of this.#pools.keys()) if (!nodes.all.includes(node)) this.#end(node);
+    });
+  }
+
+  /** The connection is cut if the signal aborts, or if the node is found to be down. */
+  hold(node: Node, signal: AbortSignal): Promise<HeldSession> {
+    const held = Promise.withResolvers<HeldSession>();
+    const options = {
+      ...forUsers,
+      pool: this.#poolOf(node),
+      deadline: deadlineIn(heldMsMax, signal),
+      onLost: (cut: () => void) => node.whenLost(cut),
+    };
+    const ended: Promise<unknown> = withSession(options, (client) => {
+      const released = Promise.withResolvers<void>();
+      const release = (failure?: unknown): Promise<unknown> => {
+        if (failure === undefined) released.resolve();
+        else released.reject(failure);
+        return ended;
+      };
+      held.resolve({ client, release });
+      return released.promise;
+    }).catch((cause: unknown) => {
+      if (isConnectionError(cause) && !hasCondition(cause, 'too_many_connections')) node.noticeLoss();
+      held.reject(cause);
+      return cause;
+    });
+    return held.promise;
+  }
+
+  #poolOf(node: Node): pg.Pool {
+    let pool = this.#pools.get(node);
+    if (pool === undefined) {
+      pool = createPool(
+        { ...node.address, places: undefined },
+        {
+          application: 'pgquorum transaction',
+          max: this.#max,
+          pipeline: true,
+          byKey: true,
+          patience: 'brief',
+        },
+      );
+      pool.on('connect', detectLostClient);
+      this.#pools.set(node, pool);
+    }
+    return pool;
+  }
+
+  #end(node: Node): void {
+    const closing = this.#pools
+      .get(node)!
+      .end()
+      .finally(() => this.#closing.delete(closing));
+    this.#pools.delete(node);
+    this.#closing.add(closing);
+  }
+
+  /** Waits until all sessions are released. */
+  async close(): Promise<void> {
+    for (const node of this.#pools.keys()) this.#end(node);
+    await Promise.all(this.#closing);
+  }
+}

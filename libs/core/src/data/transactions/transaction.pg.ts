@@ -1,0 +1,449 @@
+/**
+ * One open transaction: it sends each operation to the nodes of its shards (choose-nodes.ts), and collects the results.
+ * commit.pg.ts ends it. Only one call may run at a time.
+ */
+import { createHash } from 'node:crypto';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { CollectionRow } from '../../collections/catalog.pg.ts';
+import { shardOf } from '../../model/placement/partitioning.ts';
+import { keyedRequestId } from '../../model/versioning/request-id.ts';
+import { versionView } from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
+import type { Consistency } from '../../platform/config/levels.ts';
+import type { Settings } from '../../platform/config/settings.ts';
+import { isPgquorumError, PgquorumError, unreachable } from '../../platform/errors/error.ts';
+import { jittered } from '../../platform/loops.ts';
+import { timeOver, type Deadline } from '../../postgres/deadline.ts';
+import { isStaleDefinition } from '../../postgres/request-error.ts';
+import { deadlineIn, isOver, remainingMs } from '../../postgres/session.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import { resultOf, type StoredRow } from '../reads/stored-vector.ts';
+import { expectWriting } from '../routing/expected-topology.pg.ts';
+import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
+import { shardsFrom } from '../rows/scanner.pg.ts';
+import type { Filter } from '../search/filter.ts';
+import type { LevelContext } from '../writes/acknowledgement.ts';
+import type { KeyItem } from '../writes/item.ts';
+import type { QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
+import type { ReplicaStates } from '../writes/replica-states.pg.ts';
+import type { RequestIdentity } from '../writes/transaction.pg.ts';
+import type { CatchUp } from './catch-up.pg.ts';
+import type { NodeChooser } from './choose-nodes.ts';
+import { aborted, abortReasonOf, failureOf } from './errors.ts';
+import {
+  headOf,
+  inOperation,
+  isWrite,
+  needsLock,
+  parseOperation,
+  type Operation,
+  type OperationResult,
+  type TransactionVector,
+} from './operations.ts';
+import { Participant, type Versioned } from './participant.pg.ts';
+import type { TransactionSessions } from './session.pg.ts';
+
+export type TransactionSettings = Pick<
+  Settings,
+  | 'consistencyLevel'
+  | 'failureTimeoutMs'
+  | 'openTransactionsMax'
+  | 'openTransactionsPerCallerMax'
+  | 'requestRetentionMs'
+  | 'transactionLockTimeoutMs'
+  | 'transactionTimeoutMs'
+  | 'wholeTransactionBytesMax'
+>;
+
+/** The parts that all transactions of a process share. */
+export interface TransactionParts {
+  readonly settings: TransactionSettings;
+  readonly router: ReplicaRouter;
+  readonly replicator: QuorumReplicator;
+  readonly states: ReplicaStates;
+  readonly chooser: NodeChooser;
+  readonly catchUp: CatchUp;
+  readonly sessions: TransactionSessions;
+}
+
+export interface TransactionPlan {
+  /** Undefined: that of each collection. */
+  readonly level: Consistency | undefined;
+  /** The end of the whole transaction. */
+  readonly deadline: Deadline;
+  /** For a transaction that is sent as a whole. */
+  readonly whole?: { readonly request: string | null };
+}
+
+/** One node's share of an operation. */
+interface Step {
+  readonly at: number;
+  readonly operation: Operation;
+  readonly shards: readonly ShardNumber[];
+}
+
+/** As replication counts the size of a transaction. */
+const rowBytes = 200;
+
+export const levelOf = (
+  { definition }: CollectionRow,
+  level: Consistency | undefined,
+  settings: TransactionSettings,
+) => level ?? definition.consistency ?? settings.consistencyLevel;
+
+export class Transaction {
+  readonly #parts: TransactionParts;
+  readonly #plan: TransactionPlan;
+  readonly #participants = new Map<Node, Participant>();
+  /** The transaction keeps the shard maps that it has seen first. A node refuses them if they are out of date. */
+  readonly #collections = new Map<string, CollectionRow>();
+  /** By collection and shard. */
+  readonly #places = new Map<string, Node>();
+  readonly #cut = new AbortController();
+  /** Two transactions in a deadlock between nodes should not both give up. */
+  readonly #lockTimeoutMs: number;
+  #bytes = 0;
+
+  constructor(parts: TransactionParts, plan: TransactionPlan) {
+    this.#parts = parts;
+    this.#plan = plan;
+    const { transactionLockTimeoutMs: ms } = parts.settings;
+    this.#lockTimeoutMs = Math.ceil(ms + jittered(ms / 4));
+  }
+
+  get participants(): Participant[] {
+    return this.#parts.chooser
+      .inOrder(this.#participants.keys())
+      .map((node) => this.#participants.get(node)!);
+  }
+
+  /** Runs the operations in their order on each node. If one fails, the transaction is rolled back. */
+  async execute(given: readonly unknown[], deadline: Deadline): Promise<OperationResult[]> {
+    const where: { at?: number | undefined; node?: string; collection?: string } = {};
+    try {
+      return await this.until(deadline, async () => {
+        const operations: Operation[] = [];
+        for (const [at, one] of given.entries()) {
+          where.at = at;
+          operations.push(await this.#parse(one, deadline));
+        }
+        where.at = undefined;
+        const steps = await this.#assign(operations, deadline);
+        const results = operations.map(({ kind }): OperationResult => emptyResult(kind));
+        for (const node of this.#parts.chooser.inOrder(steps.keys()))
+          for (const step of steps.get(node)!) {
+            Object.assign(where, {
+              at: step.at,
+              node: node.name,
+              collection: step.operation.collection.name,
+            });
+            results[step.at] = joined(results[step.at]!, await this.#run(node, step, deadline));
+          }
+        return results.map((result, at) => inGivenOrder(result, operations[at]!));
+      });
+    } catch (cause) {
+      const failure = await this.fail(cause, deadline, where);
+      const isOwn = where.at !== undefined && abortReasonOf(failure) === undefined;
+      throw this.#plan.whole !== undefined && isOwn ? inOperation(failure, where.at!) : failure;
+    }
+  }
+
+  /** Runs `work`, and cuts all connections if it is still running at the deadline. */
+  async until<T>(deadline: Deadline, work: () => Promise<T>): Promise<T> {
+    if (isOver(deadline)) throw timeOver(deadline);
+    const cut = (): void => this.cut();
+    const timer = setTimeout(cut, remainingMs(deadline));
+    deadline.signal?.addEventListener('abort', cut, { once: true });
+    try {
+      return await work();
+    } finally {
+      clearTimeout(timer);
+      deadline.signal?.removeEventListener('abort', cut);
+    }
+  }
+
+  /** Makes a running call fail. The servers roll back what is not prepared. */
+  cut(): void {
+    this.#cut.abort();
+  }
+
+  /** Ends the transaction after a failure. Returns the error for the caller. */
+  async fail(
+    cause: unknown,
+    deadline: Deadline,
+    where: Parameters<typeof failureOf>[1] = {},
+  ): Promise<unknown> {
+    const wasCut = this.#cut.signal.aborted || isOver(deadline);
+    const tooLarge = (await this.end(cause)).find(
+      (one) => isPgquorumError(one) && one.code === 'answer_too_large',
+    );
+    if (tooLarge !== undefined) return tooLarge;
+    if (wasCut)
+      return aborted(
+        'timeout',
+        `the request did not finish within ${Math.round(deadline.timeoutMs)} ms`,
+        cause,
+      );
+    const failure = failureOf(cause, where);
+    if (
+      abortReasonOf(failure) === 'topology' ||
+      abortReasonOf(failure) === 'node' ||
+      isStaleDefinition(cause)
+    )
+      await this.#refresh(deadline);
+    return failure;
+  }
+
+  /** Rolls back what is still open, and releases all connections. */
+  async end(failure?: unknown): Promise<unknown[]> {
+    const participants = [...this.#participants.values()];
+    this.#participants.clear();
+    const withinMs = Math.max(0, ...participants.map(({ node }) => sessionTimeoutMs(node.address, 1000)));
+    const timer = setTimeout(() => this.cut(), withinMs);
+    const reasons = await Promise.all(participants.map((one) => one.end(failure)));
+    clearTimeout(timer);
+    return reasons;
+  }
+
+  /** So that a retry has the newest shard maps. */
+  async #refresh(deadline: Deadline): Promise<void> {
+    const { directory } = this.#parts.router;
+    await Promise.all(
+      [...this.#collections.values()].map((row) =>
+        directory.newerThan(row, deadline).catch(() => directory.forget(row.name)),
+      ),
+    );
+  }
+
+  async #parse(given: unknown, deadline: Deadline): Promise<Operation> {
+    const { collection: name } = headOf(given);
+    if (!this.#collections.has(name))
+      this.#collections.set(name, await this.#parts.router.directory.get(name, deadline));
+    const operation = parseOperation(given, this.#collections.get(name)!);
+    if (isWrite(operation)) this.#parts.router.nodes.checkTables(name);
+    this.#count(operation.items.reduce((sum, item) => sum + bytesOf(item), 0));
+    return operation;
+  }
+
+  get #bytesLeft(): number {
+    return this.#parts.settings.wholeTransactionBytesMax - this.#bytes;
+  }
+
+  #count(bytes: number): void {
+    this.#bytes += bytes;
+    if (this.#bytesLeft < 0)
+      throw new PgquorumError(
+        'transaction_too_large',
+        `the rows of a transaction may have ${this.#parts.settings.wholeTransactionBytesMax} bytes, and each counts ` +
+          `with ${rowBytes} bytes more; nothing was written`,
+      );
+  }
+
+  /** Divides the operations among the nodes, and checks before the first write that they can commit together. */
+  async #assign(operations: readonly Operation[], deadline: Deadline): Promise<Map<Node, Step[]>> {
+    const { chooser, replicator } = this.#parts;
+    const shardsOf = ({ kind, collection, items }: Operation): ShardNumber[] =>
+      kind === 'delete-where' ? shardsFrom(collection, 0) : [...new Set(items.map(({ shard }) => shard))];
+    const wanted = operations.map((operation) =>
+      shardsOf(operation).map((shard) => ({ collection: operation.collection, shard })),
+    );
+    const single =
+      this.#plan.whole === undefined || operations.some(needsLock)
+        ? undefined
+        : chooser.holdingAll(wanted.flat());
+    const steps = new Map<Node, Step[]>();
+    for (const [at, operation] of operations.entries()) {
+      const byNode = Map.groupBy(wanted[at]!, (of) => {
+        const place = `${of.collection.name} ${of.shard}`;
+        if (!this.#places.has(place)) this.#places.set(place, single ?? chooser.nodeOf(of));
+        return this.#places.get(place)!;
+      });
+      for (const [node, some] of byNode) {
+        if (!steps.has(node)) steps.set(node, []);
+        steps.get(node)!.push({ at, operation, shards: some.map(({ shard }) => shard) });
+      }
+      if (!isWrite(operation)) continue;
+      for (const { collection, shard } of wanted[at]!) {
+        const error = await replicator.unreachable(this.#context(collection, deadline), shard);
+        if (error !== null) throw error;
+      }
+    }
+    await settled([...steps.keys()].map((node) => this.#join(node)));
+    await this.#requirePrepared(steps);
+    return steps;
+  }
+
+  async #join(node: Node): Promise<void> {
+    if (this.#participants.has(node)) return;
+    const session = await this.#parts.sessions.hold(node, this.#cut.signal);
+    const limits = {
+      timeoutMs: remainingMs(this.#plan.deadline),
+      lockTimeoutMs: this.#lockTimeoutMs,
+      request: this.#plan.whole?.request ?? null,
+    };
+    this.#participants.set(node, new Participant(node, session, limits));
+  }
+
+  async #requirePrepared(steps: ReadonlyMap<Node, readonly Step[]>): Promise<void> {
+    const writing = this.participants.filter(
+      ({ node, hasWritten }) => hasWritten || steps.get(node)?.some(({ operation }) => isWrite(operation)),
+    );
+    if (writing.length < 2) return;
+    const allowed = await settled(writing.map((one) => one.allowsPrepared()));
+    const names = (some: readonly Participant[]): string => some.map(({ node }) => node.name).join(', ');
+    if (allowed.includes(false))
+      throw new PgquorumError(
+        'prepared_transactions_disabled',
+        `the transaction writes on the nodes ${names(writing)}, so it needs two phases, but ` +
+          `max_prepared_transactions is 0 on ${names(writing.filter((_, at) => !allowed[at]))}; nothing was written`,
+      );
+  }
+
+  #context(collection: CollectionRow, deadline: Deadline): LevelContext {
+    const level = levelOf(collection, this.#plan.level, this.#parts.settings);
+    return { collection, deadline, level, onTimeout: 'fail' };
+  }
+
+  async #run(node: Node, step: Step, deadline: Deadline): Promise<OperationResult> {
+    const participant = this.#participants.get(node)!;
+    const { operation, shards } = step;
+    const { collection } = operation;
+    const context = this.#context(collection, deadline);
+    const here = <T extends KeyItem>(items: readonly T[]): T[] =>
+      items.filter(({ shard }) => this.#places.get(`${collection.name} ${shard}`) === node);
+    if (operation.kind !== 'upsert')
+      await this.#catchUp(participant, context, here<KeyItem>(operation.items));
+    const { nodes } = this.#parts.router;
+    const entered = participant.enter(collection, shards, (added) =>
+      expectWriting(collection, added, { level: context.level, nodes, fence: undefined }),
+    );
+    const work = async (): Promise<OperationResult> => {
+      switch (operation.kind) {
+        case 'upsert':
+          return this.#written(await participant.upsert(collection, here(operation.items)));
+        case 'patch':
+          return this.#written(
+            await participant.patch(collection, operation.items[0]!, this.#requestOf(step)),
+          );
+        case 'delete':
+          return this.#written(await participant.delete(collection, here(operation.items)));
+        case 'delete-where':
+          return this.#written(await this.#deleteWhere(participant, context, { ...operation, shards }));
+        case 'get': {
+          const ids = here(operation.items).map(({ id }) => id);
+          const rows = await participant[operation.forUpdate ? 'lock' : 'read'](collection, ids);
+          return this.#found(participant, collection, [...rows.values()]);
+        }
+        case 'check':
+          return {
+            count: Number(await participant.check(collection, operation.items[0]!.id, operation.condition)),
+          };
+        default:
+          return unreachable(operation);
+      }
+    };
+    return (await settled([entered, work()]))[1];
+  }
+
+  /** The copy may wait for a lock of another transaction, so it has the same time limit as such a wait. */
+  async #catchUp(participant: Participant, context: LevelContext, items: readonly KeyItem[]): Promise<void> {
+    const { node } = participant;
+    const { collection, deadline } = context;
+    const withinMs = Math.min(remainingMs(deadline), sessionTimeoutMs(node.address, this.#lockTimeoutMs));
+    const others = items.filter(({ id }) => !participant.holds(collection, id));
+    try {
+      await this.#parts.catchUp.bring(
+        { ...context, deadline: deadlineIn(withinMs, this.#cut.signal) },
+        node,
+        others,
+      );
+    } catch (cause) {
+      if (!isPgquorumError(cause) || cause.code !== 'timeout') throw cause;
+      throw aborted(
+        'lock_timeout',
+        `node ${node.name} did not get the newest rows of ${collection.name} in time`,
+        cause,
+      );
+    }
+  }
+
+  /** If it has waited for another transaction that changed its rows, it looks again: that one may have added rows. */
+  async #deleteWhere(
+    participant: Participant,
+    context: LevelContext,
+    { filter, shards }: { readonly filter: Filter | null; readonly shards: readonly ShardNumber[] },
+  ): Promise<Versioned[]> {
+    const { collection } = context;
+    const wanted = () => ({ filter, shards, max: this.#bytesLeft / rowBytes });
+    const elsewhere = await this.#parts.catchUp.find(context, wanted());
+    if (elsewhere.length > wanted().max) this.#count(elsewhere.length * rowBytes);
+    const toItem = (id: string): KeyItem => ({ id, shard: shardOf(id, collection.definition) });
+    await this.#catchUp(participant, context, elsewhere.map(toItem));
+    const seen = new Set(elsewhere);
+    const deleted: Versioned[] = [];
+    for (const tried = new Set<string>(); ;) {
+      const ids = (await participant.find(collection, wanted())).filter((id) => !tried.has(id));
+      if (ids.length === 0) return deleted;
+      this.#count(ids.length * rowBytes);
+      await this.#catchUp(participant, context, ids.filter((id) => !seen.has(id)).map(toItem));
+      const gone = await participant.deletePassing(collection, filter, ids);
+      for (const row of gone) deleted.push(row);
+      if (gone.length === ids.length) return deleted;
+      for (const id of ids) tried.add(id);
+    }
+  }
+
+  /** Operations on CRDT fields count once for each request. So each patch of a transaction is a request of its own. */
+  #requestOf({ at }: Step): RequestIdentity {
+    const request = this.#plan.whole?.request ?? null;
+    if (request === null) return { id: '', bodyHash: null };
+    return { id: keyedRequestId(createHash('sha256').update(`${request} ${at}`).digest()), bodyHash: '' };
+  }
+
+  readonly #nameOf = (number: number): string => this.#parts.router.nodes.nameOf(number);
+
+  #written(rows: readonly Versioned[]): OperationResult {
+    return {
+      count: rows.length,
+      written: rows.map((row) => ({ id: row.id, version: versionView(row, this.#nameOf) })),
+    };
+  }
+
+  #found({ node }: Participant, collection: CollectionRow, rows: readonly StoredRow[]): OperationResult {
+    const vectors = rows.flatMap((row): TransactionVector[] => {
+      const found = resultOf(row, { node: node.name, collection, nameOf: this.#nameOf });
+      if ('error' in found) return [];
+      return [
+        { ...found, embedding: found.embedding?.parse() ?? null, metadata: found.metadata?.parse() ?? null },
+      ];
+    });
+    return { count: vectors.length, vectors };
+  }
+}
+
+function bytesOf(
+  item: KeyItem & { embedding?: Buffer | null | undefined; metadata?: string | null },
+): number {
+  return rowBytes + Buffer.byteLength(item.id + (item.metadata ?? '')) + (item.embedding?.length ?? 0);
+}
+
+const emptyResult = (kind: Operation['kind']): OperationResult =>
+  kind === 'check' ? { count: 0 } : kind === 'get' ? { count: 0, vectors: [] } : { count: 0, written: [] };
+
+const joined = (a: OperationResult, b: OperationResult): OperationResult => ({
+  count: a.count + b.count,
+  ...(a.written === undefined ? {} : { written: [...a.written, ...b.written!] }),
+  ...(a.vectors === undefined ? {} : { vectors: [...a.vectors, ...b.vectors!] }),
+});
+
+function inGivenOrder({ count, written, vectors }: OperationResult, { items }: Operation): OperationResult {
+  const places = new Map(items.map(({ id }, at) => [id, at]));
+  const sorted = <T extends { readonly id: string }>(rows: readonly T[]): T[] =>
+    rows.toSorted((a, b) => (places.get(a.id) ?? 0) - (places.get(b.id) ?? 0));
+  return {
+    count,
+    ...(written && { written: sorted(written) }),
+    ...(vectors && { vectors: sorted(vectors) }),
+  };
+}

@@ -1,0 +1,156 @@
+-- Transactions across collections and shards (docs/internals/transactions.md).
+--
+-- The Raft member of this node writes pgquorum.transaction_decision and pgquorum.transaction_part when it applies the
+-- log. The transactions themselves write the other tables.
+
+create table pgquorum.transaction_decision (
+  id uuid not null,
+  index bigint not null,
+  is_committed boolean not null,
+  reason text collate "C",
+  request uuid,
+  body_hash text collate "C",
+  is_finished boolean not null,
+  stored_at timestamptz not null default clock_timestamp(),
+  constraint transaction_decision_pkey primary key (id)
+);
+comment on table pgquorum.transaction_decision is
+  'Whether a transaction with two phases commits. The first decision in the Raft log stands.';
+comment on column pgquorum.transaction_decision.reason is 'Why it was aborted.';
+comment on column pgquorum.transaction_decision.request is 'Made from its idempotency key, if it has one.';
+comment on column pgquorum.transaction_decision.is_finished is 'The second phase is done on all nodes that are up.';
+
+create table pgquorum.transaction_part (
+  id uuid not null,
+  node text collate "C" not null,
+  collection text collate "C" not null,
+  origin smallint not null,
+  shards integer[] not null,
+  states text[] collate "C" not null,
+  is_finished boolean not null,
+  constraint transaction_part_pkey primary key (id, node, collection)
+);
+alter table pgquorum.transaction_part alter column states set storage external;
+create index transaction_part_unfinished on pgquorum.transaction_part (collection) where not is_finished;
+create index transaction_part_origin on pgquorum.transaction_part (node, origin);
+comment on table pgquorum.transaction_part is
+  'The write set of a committed transaction, by node and collection. A part that its node has lost is redone from it.';
+comment on column pgquorum.transaction_part.origin is 'The number under which the node has prepared the part.';
+comment on column pgquorum.transaction_part.states is 'Each written key as a pgquorum.v1.Change, in base64.';
+
+create table pgquorum.transaction_marker (
+  id uuid not null,
+  node text collate "C" not null,
+  is_committed boolean not null,
+  request uuid,
+  body_hash text collate "C",
+  answer text collate "C",
+  expires_at timestamptz not null,
+  constraint transaction_marker_pkey primary key (id, node)
+);
+create unique index transaction_marker_request on pgquorum.transaction_marker (request, node) where request is not null;
+create index transaction_marker_expires_at on pgquorum.transaction_marker (expires_at);
+comment on table pgquorum.transaction_marker is
+  'Each transaction writes a row here with its other rows. So the row shows that this database has the part of that'
+  ' node. Not replicated.';
+comment on column pgquorum.transaction_marker.is_committed is
+  'False: somebody has asked for the outcome first. The row then keeps the transaction from committing here.';
+comment on column pgquorum.transaction_marker.answer is 'What a repeated commit needs, as JSON. Null after a redo.';
+
+create table pgquorum.key_lock (
+  collection text collate "C" not null,
+  key text collate "C" not null,
+  constraint key_lock_pkey primary key (collection, key)
+);
+comment on table pgquorum.key_lock is
+  'Always empty. A transaction that inserts and deletes a row makes others wait that insert the same row.';
+
+-- Not advisory locks: the server has room for a limited number of those.
+create function pgquorum.lock_keys(of_collection text, keys text[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  if cardinality(keys) = 0 then return; end if;
+  insert into pgquorum.key_lock (collection, key)
+    select of_collection, k.key from unnest(keys) k(key) order by k.key collate "C";
+  delete from pgquorum.key_lock l where l.collection = of_collection and l.key = any (keys);
+end
+$$;
+comment on function pgquorum.lock_keys(text, text[]) is 'Locks keys that have no row, until the transaction ends.';
+revoke execute on function pgquorum.lock_keys(text, text[]) from public;
+
+create function pgquorum.check_settled(of_collection text, wanted integer[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
+declare
+  own record;
+begin
+  -- After a failover the node has a new number. When the log knows that number, it aborts what was prepared under the
+  -- old one. Only then does this node have all decisions about the parts that it may have lost.
+  select n.name, n.number, n.started = pg_postmaster_start_time() and (p.value ->> 'number')::smallint = n.number
+      and (p.value ->> 'index')::bigint <= t.lease_index as is_known
+    into own from pgquorum.node n, pgquorum.topology t, pgquorum.topology_part p
+    where p.kind = 'nodes' and p.name = t.member::text;
+  if own.is_known is not true then
+    raise exception 'node % has not yet confirmed that it has lost no transaction', own.name using errcode = 'PQ060';
+  end if;
+  if exists (
+    select from (
+      select p.id, p.node, p.shards from pgquorum.transaction_part p
+      where not p.is_finished and p.collection = of_collection and p.node <> own.name
+      union all
+      select p.id, p.node, p.shards from pgquorum.transaction_part p
+      where p.node = own.name and p.origin < own.number and p.collection = of_collection
+    ) p where p.shards && wanted
+      and not exists (select from pgquorum.transaction_marker m where m.id = p.id and m.node = p.node offset 0)
+  ) then
+    raise exception 'node % may still lack a committed transaction on these shards of %', own.name, of_collection
+      using errcode = 'PQ060';
+  end if;
+end
+$$;
+comment on function pgquorum.check_settled(text, integer[]) is
+  'For a transaction, before it uses shards of a collection that is leased or held in parts. Raises an error if an'
+  ' earlier transaction is committed, but neither its rows nor its locks may be here.';
+revoke execute on function pgquorum.check_settled(text, integer[]) from public;
+
+create function pgquorum.mark_transaction(
+  id uuid, request uuid, body_hash text, answer text, kept_ms float8, confirmed_as smallint
+) returns bigint language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
+declare
+  own record;
+begin
+  select n.name, n.number, n.started = pg_postmaster_start_time() as is_confirmed, t.transaction_index
+    into strict own from pgquorum.node n, pgquorum.topology t;
+  if confirmed_as is not null and (own.is_confirmed and own.number = confirmed_as) is not true then
+    raise exception 'the other nodes have not yet confirmed node % since its server started', own.name
+      using errcode = 'PQ060';
+  end if;
+  insert into pgquorum.transaction_marker (id, node, is_committed, request, body_hash, answer, expires_at)
+    values (id, own.name, true, request, body_hash, answer, clock_timestamp() + kept_ms * interval '1 ms')
+    on conflict do nothing;
+  if not found then
+    raise exception 'another request has ended this transaction' using errcode = 'PQ060';
+  end if;
+  return own.transaction_index;
+end
+$$;
+comment on function pgquorum.mark_transaction(uuid, uuid, text, text, float8, smallint) is
+  'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
+revoke execute on function pgquorum.mark_transaction(uuid, uuid, text, text, float8, smallint) from public;
+
+-- The gateway may be far from the node, so the node polls.
+create function pgquorum.await_decision(of_id uuid, within_ms float8) returns setof pgquorum.transaction_decision
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  began timestamptz := clock_timestamp();
+  waited float8;
+begin
+  loop
+    return query select * from pgquorum.transaction_decision d where d.id = of_id;
+    waited := date_part('epoch', clock_timestamp() - began);
+    exit when found or waited * 1000 >= within_ms;
+    perform pg_sleep(greatest(0.001, waited / 20));
+  end loop;
+end
+$$;
+comment on function pgquorum.await_decision(uuid, float8) is 'The decision, as soon as this node has it.';
+revoke execute on function pgquorum.await_decision(uuid, float8) from public;

@@ -1,0 +1,298 @@
+/** Transactions in one process, on three nodes: `docs` is on all of them, and each shard of `parts` is on one. */
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import type { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
+import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
+
+let cluster: ShardedCluster;
+let coordinator: Coordinator;
+const opened: Operations[] = [];
+
+async function open(env: Record<string, string> = {}): Promise<Coordinator> {
+  const settings = settingsFor(cluster.gateway.nodes, cluster.cluster, {
+    PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '60000',
+    ...env,
+  });
+  opened.push(await openOperations(settings, createLogger({ app: 'test', level: 'error' })));
+  return opened.at(-1)!.transactions;
+}
+
+beforeAll(async () => {
+  cluster = await shardedCluster({ count: 3 });
+  await cluster.create('parts', { replicationFactor: 1 });
+  for (const [name, conflicts] of [
+    ['docs'],
+    ['counted', { strategy: 'crdt', crdt: { views: 'pn-counter' } }],
+  ] as const) {
+    const made = await cluster.gateway.send('PUT', `/v1/collections/${name}`, {
+      body: { dimension: 3, conflicts },
+    });
+    expect(made.status).toBe(201);
+  }
+  coordinator = await open();
+});
+afterAll(async () => {
+  for (const one of opened) await one.close();
+  await cluster?.[Symbol.asyncDispose]();
+});
+
+const me = { principal: 'me', timeoutMs: 120_000 };
+const all = { ...me, consistency: 'all' } as const;
+let keys = 0;
+const newKey = (): string => `k${keys++}`;
+/** A new key of `parts` that the node holds. */
+function keyOn(place: number): string {
+  for (;;) {
+    const key = newKey();
+    if (shardOf(key, testDefinition) % 3 === place) return key;
+  }
+}
+const upsert = (collection: string, ids: readonly string[], metadata: object = {}) => ({
+  op: 'upsert',
+  collection,
+  vectors: ids.map((id) => ({ id, embedding: [1, 2, 3], metadata })),
+});
+const lock = (collection: string, ...ids: string[]) => ({ op: 'get', collection, ids, forUpdate: true });
+const sql = async (place: number, text: string, values: unknown[] = []) =>
+  (await cluster.clients[place]!.query<Record<string, unknown>>(text, values)).rows;
+/** The metadata of the rows on each node. */
+const stored = (table: string, ...ids: string[]) =>
+  Promise.all(
+    [0, 1, 2].map(async (place) =>
+      (await sql(place, `select metadata from ${table} where id = any($1) order by id`, [ids])).map(
+        (row) => row['metadata'],
+      ),
+    ),
+  );
+const waitsForLock = (place: number) =>
+  eventually('a transaction waits for a lock', async () => {
+    const waiting = `select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'
+      and application_name like 'pgquorum transaction%'`;
+    return (await sql(place, waiting)).length > 0;
+  });
+const abortedFor = (reason: string) => ({ code: 'transaction_aborted', extra: { reason } });
+
+describe('on one node', () => {
+  test('a transaction sees its own writes, and nobody else does before it commits', async () => {
+    const [a, b, c] = [newKey(), newKey(), newKey()];
+    await coordinator.run([upsert('docs', [b, c], { doc: a })], all);
+    const { id } = coordinator.begin(all);
+    const run = (operation: object) => coordinator.execute(id, operation, me);
+    expect(await run({ op: 'delete', collection: 'docs', filter: { doc: a } })).toMatchObject({ count: 2 });
+    await run(upsert('docs', [a], { n: 1 }));
+    await run({ op: 'patch', collection: 'docs', id: a, metadata: { m: 2 } });
+    await run(upsert('counted', [a]));
+    expect((await run({ op: 'get', collection: 'docs', ids: [a, b] })).vectors).toMatchObject([
+      { id: a, embedding: [1, 2, 3], metadata: { n: 1, m: 2 } },
+    ]);
+    expect(await stored('docs', a, b)).toEqual(Array(3).fill([{ doc: a }]));
+    const answer = await coordinator.commit(id, me);
+    expect(answer).toMatchObject({ id, consistency: 'all', nodes: ['n1'] });
+    expect(Object.keys(answer.tokens)).toEqual(['docs', 'counted']);
+    expect(await stored('docs', a, b, c)).toEqual(Array(3).fill([{ n: 1, m: 2 }]));
+    expect(await stored('counted', a)).toEqual(Array(3).fill([{}]));
+  });
+
+  test('a failed operation rolls back the earlier ones, and the commit says so', async () => {
+    const a = newKey();
+    const { id } = coordinator.begin(me);
+    await coordinator.execute(id, upsert('docs', [a]), me);
+    const wrong = { op: 'upsert', collection: 'docs', vectors: [{ id: a, embedding: [1] }] };
+    await expect(coordinator.execute(id, wrong, me)).rejects.toMatchObject({ code: 'dimension_mismatch' });
+    await expect(coordinator.commit(id, me)).rejects.toMatchObject(abortedFor('ended'));
+    expect(await stored('docs', a)).toEqual([[], [], []]);
+  });
+
+  test('conditions refuse the whole transaction', async () => {
+    const [a, b] = [newKey(), newKey()];
+    const { results } = await coordinator.run([upsert('docs', [a], { n: 5 })], me);
+    const version = results[0]!.written![0]!.version.text;
+    const guarded = (condition: object) =>
+      coordinator.run([upsert('docs', [b]), { op: 'check', collection: 'docs', id: a, ...condition }], me);
+    const failed = { code: 'condition_failed', extra: { operation: 1 } };
+    await expect(guarded({ exists: false })).rejects.toMatchObject(failed);
+    await expect(guarded({ filter: { n: { $gte: 6 } } })).rejects.toMatchObject(failed);
+    await expect(guarded({ id: newKey(), exists: true })).rejects.toMatchObject(failed);
+    await expect(guarded({ ifMatch: '1.999999' })).rejects.toMatchObject({ code: 'version_mismatch' });
+    expect((await stored('docs', b))[0]).toEqual([]);
+    await guarded({ ifMatch: version, filter: { n: { $gte: 5 } } });
+    expect((await stored('docs', b))[0]).toEqual([{}]);
+  });
+
+  test('a key without a row can be locked', async () => {
+    const a = newKey();
+    const [first, second] = [coordinator.begin(me).id, coordinator.begin(me).id];
+    expect(await coordinator.execute(first, lock('docs', a), me)).toEqual({ count: 0, vectors: [] });
+    const waiting = coordinator.execute(second, lock('docs', a), me);
+    await waitsForLock(0);
+    await coordinator.execute(first, upsert('docs', [a], { by: 1 }), me);
+    await coordinator.commit(first, me);
+    expect((await waiting).vectors).toMatchObject([{ metadata: { by: 1 } }]);
+    await coordinator.rollback(second, me);
+  });
+
+  test('a row that SQL has inserted under such a lock is not replaced', async () => {
+    const a = newKey();
+    const { id } = coordinator.begin(me);
+    await coordinator.execute(id, { op: 'check', collection: 'docs', id: a, exists: false }, me);
+    await sql(0, `insert into docs (id, metadata) values ($1, '{"by": "sql"}')`, [a]);
+    await expect(coordinator.execute(id, upsert('docs', [a]), me)).rejects.toMatchObject(
+      abortedFor('conflict'),
+    );
+    expect((await stored('docs', a))[0]).toEqual([{ by: 'sql' }]);
+  });
+
+  test('a delete by filter that has waited also deletes the rows that were added meanwhile', async () => {
+    const [doc, a, b] = [newKey(), newKey(), newKey()];
+    await coordinator.run([upsert('docs', [a], { doc })], me);
+    const clear = { op: 'delete', collection: 'docs', filter: { doc } };
+    const { id } = coordinator.begin(me);
+    await coordinator.execute(id, clear, me);
+    const second = coordinator.run([clear], me);
+    await waitsForLock(0);
+    await coordinator.execute(id, upsert('docs', [b], { doc }), me);
+    await coordinator.commit(id, me);
+    expect((await second).results).toMatchObject([{ written: [{ id: b }] }]);
+  });
+
+  test('a whole transaction with an idempotency key is done once, also by requests at the same time', async () => {
+    const a = newKey();
+    await coordinator.run([upsert('counted', [a])], me);
+    const add = { op: 'patch', collection: 'counted', id: a, crdt: { views: { increment: 1 } } };
+    const keyed = { ...all, idempotencyKey: a };
+    const answers = await Promise.all([1, 2, 3].map(() => coordinator.run([add, add], keyed)));
+    expect(answers).toEqual(Array(3).fill(answers[0]));
+    const { results } = await coordinator.run([{ op: 'get', collection: 'counted', ids: [a] }], me);
+    expect(results[0]!.vectors![0]!.crdt).toEqual({ views: 2 });
+    await expect(coordinator.run([add], keyed)).rejects.toMatchObject({ code: 'idempotency_key_reused' });
+  });
+
+  test('a second transaction that commits with the same idempotency key is rolled back', async () => {
+    const a = newKey();
+    const ids = [1, 2].map(() => coordinator.begin(me).id);
+    for (const [n, id] of ids.entries()) {
+      await coordinator.execute(id, upsert('docs', [a], { n }), me);
+      expect(await coordinator.commit(id, { ...me, idempotencyKey: a })).toMatchObject({ id: ids[0] });
+    }
+    expect((await stored('docs', a))[0]).toEqual([{ n: 0 }]);
+  });
+});
+
+describe('with two phases', () => {
+  test('all parts commit, the log has the decision, and another process repeats the commit', async () => {
+    const [a, b] = [keyOn(1), keyOn(2)];
+    const { id } = coordinator.begin(all);
+    await coordinator.execute(id, upsert('parts', [a, b]), me);
+    await coordinator.execute(id, upsert('docs', [a]), me);
+    const answer = await coordinator.commit(id, me);
+    expect(answer).toMatchObject({ consistency: 'all', nodes: ['n1', 'n2', 'n3'] });
+    expect(await stored('parts', a, b)).toEqual([[], [{}], [{}]]);
+    expect(await stored('docs', a)).toEqual([[{}], [{}], [{}]]);
+    const parts = `select from pgquorum.transaction_part where id = $1`;
+    await eventually(
+      'a node has the write set',
+      async () => (await sql(0, parts, [id.split('.')[0]])).length === 3,
+    );
+    const other = await open();
+    expect(await other.commit(id, me)).toEqual(answer);
+    await expect(other.rollback(id, me)).rejects.toMatchObject({ code: 'transaction_committed' });
+  });
+
+  test('a node that is only read needs no second phase', async () => {
+    const operations = [lock('parts', keyOn(0)), upsert('parts', [keyOn(1)])];
+    expect(await coordinator.run(operations, me)).toMatchObject({ nodes: ['n2'] });
+  });
+
+  test('a whole transaction without locks runs on a node that holds all of it', async () => {
+    const a = keyOn(2);
+    expect(await coordinator.run([upsert('docs', [a]), upsert('parts', [a])], me)).toMatchObject({
+      nodes: ['n3'],
+    });
+  });
+
+  test('if one node cannot prepare, the others roll back', async () => {
+    const [a, b] = [keyOn(0), keyOn(1)];
+    await sql(
+      1,
+      `create function refuse() returns trigger language plpgsql as $$ begin raise exception 'no'; end $$;
+       create constraint trigger refuse after insert on parts deferrable initially deferred
+         for each row when (new.id = '${b}') execute function refuse()`,
+    );
+    await expect(coordinator.run([upsert('parts', [a, b])], me)).rejects.toMatchObject({
+      code: 'constraint_violated',
+    });
+    await sql(1, 'drop function refuse cascade');
+    expect(await stored('parts', a, b)).toEqual([[], [], []]);
+  });
+
+  test('a process that was told that the transaction has not committed can rely on that', async () => {
+    const [a, b] = [keyOn(0), keyOn(1)];
+    const { id } = coordinator.begin(me);
+    await coordinator.execute(id, upsert('parts', [a, b]), me);
+    await expect((await open()).commit(id, me)).rejects.toMatchObject(abortedFor('ended'));
+    await expect(coordinator.commit(id, me)).rejects.toMatchObject({ code: 'transaction_aborted' });
+    expect(await stored('parts', a, b)).toEqual([[], [], []]);
+  });
+
+  test('a deadlock between nodes ends with an error that says retry', async () => {
+    const impatient = await open({ PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '300' });
+    const [a, b] = [keyOn(0), keyOn(1)];
+    const [first, second] = [coordinator.begin(me).id, impatient.begin(me).id];
+    await coordinator.execute(first, upsert('parts', [a]), me);
+    await impatient.execute(second, upsert('parts', [b]), me);
+    const waiting = coordinator.execute(first, upsert('parts', [b]), me);
+    await waitsForLock(1);
+    await expect(impatient.execute(second, upsert('parts', [a]), me)).rejects.toMatchObject({
+      ...abortedFor('lock_timeout'),
+      detail: expect.stringContaining('retry'),
+    });
+    await waiting;
+    expect(await coordinator.commit(first, me)).toMatchObject({ nodes: ['n1', 'n2'] });
+  });
+});
+
+describe('limits', () => {
+  test('a transaction that stays open too long is rolled back, even while it waits', async () => {
+    const a = newKey();
+    const holder = coordinator.begin(me).id;
+    await coordinator.execute(holder, lock('docs', a), me);
+    const { id } = coordinator.begin({ ...me, timeoutMs: 300 });
+    await expect(coordinator.execute(id, lock('docs', a), me)).rejects.toMatchObject(abortedFor('timeout'));
+    await expect(coordinator.commit(id, me)).rejects.toMatchObject(abortedFor('timeout'));
+    await coordinator.rollback(holder, me);
+    await coordinator.rollback(holder, me);
+  });
+
+  test('callers have a limited number of transactions, and cannot use those of others', async () => {
+    const limited = await open({
+      PGQUORUM_OPEN_TRANSACTIONS_MAX: '2',
+      PGQUORUM_OPEN_TRANSACTIONS_PER_CALLER_MAX: '1',
+      PGQUORUM_WHOLE_TRANSACTION_BYTES_MAX: '65536',
+    });
+    const { id } = limited.begin(me);
+    const tooMany = expect.objectContaining({ code: 'too_many_transactions' });
+    expect(() => limited.begin(me)).toThrow(tooMany);
+    limited.begin({ principal: 'you' });
+    expect(() => limited.begin({ principal: 'third' })).toThrow(tooMany);
+    await expect(limited.commit(id, { principal: 'you' })).rejects.toMatchObject({
+      code: 'transaction_not_found',
+    });
+    const many = upsert('docs', Array.from({ length: 400 }, newKey));
+    await expect(limited.execute(id, many, me)).rejects.toMatchObject({ code: 'transaction_too_large' });
+    limited.begin(me);
+  });
+});
+
+test('no prepared transaction, open transaction or lock is left', async () => {
+  const left = `select gid as what from pg_prepared_xacts where database = current_database()
+    union all select query from pg_stat_activity where datname = current_database()
+      and application_name like 'pgquorum transaction%' and state <> 'idle'
+    union all select key from pgquorum.key_lock`;
+  for (const place of [0, 1, 2])
+    await eventually('all has ended', async () => (await sql(place, left)).length === 0);
+});
