@@ -52,6 +52,8 @@ create table pgquorum.raft_entry (
   data bytea not null,
   constraint raft_entry_pkey primary key (index)
 );
+-- Large entries have vectors in base64. To compress them takes longer than to write them.
+alter table pgquorum.raft_entry alter column data set storage external;
 comment on table pgquorum.raft_entry is 'The Raft log, from the entry after raft.base_index on.';
 
 -- Old rows stay until the receiver deletes them. It reads only above the last number that it knows, so an old
@@ -62,5 +64,6 @@ create unlogged table pgquorum.raft_message (
   body text collate "C" not null,
   constraint raft_message_pkey primary key (sender, number)
 );
+alter table pgquorum.raft_message alter column body set storage external;
 comment on table pgquorum.raft_message is
   'Raft messages to this node. Their senders write them here. They may get lost: Raft sends again what matters.';

@@ -112,6 +112,7 @@ create unlogged table pgquorum.proposal (
   expires_at timestamptz not null,
   constraint proposal_pkey primary key (id)
 );
+alter table pgquorum.proposal alter column body set storage external;
 comment on table pgquorum.proposal is
   'Commands that processes want decided. The Raft member of this node takes them. They may get lost: the proposer'
   ' asks again.';

@@ -3993,6 +3993,7 @@ CREATE UNLOGGED TABLE pgquorum.proposal (
     body jsonb NOT NULL,
     expires_at timestamp with time zone NOT NULL
 );
+ALTER TABLE ONLY pgquorum.proposal ALTER COLUMN body SET STORAGE EXTERNAL;
 
 --
 -- Name: TABLE proposal; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -4152,6 +4153,7 @@ CREATE TABLE pgquorum.raft_entry (
     kind text NOT NULL COLLATE pg_catalog."C",
     data bytea NOT NULL
 );
+ALTER TABLE ONLY pgquorum.raft_entry ALTER COLUMN data SET STORAGE EXTERNAL;
 
 --
 -- Name: TABLE raft_entry; Type: COMMENT; Schema: pgquorum; Owner: -
@@ -4168,6 +4170,7 @@ CREATE UNLOGGED TABLE pgquorum.raft_message (
     number bigint NOT NULL,
     body text NOT NULL COLLATE pg_catalog."C"
 );
+ALTER TABLE ONLY pgquorum.raft_message ALTER COLUMN body SET STORAGE EXTERNAL;
 
 --
 -- Name: TABLE raft_message; Type: COMMENT; Schema: pgquorum; Owner: -

@@ -154,11 +154,13 @@ const banned: readonly Banned[] = [
   },
   {
     what: 'synchronous_commit = off',
-    pattern: /synchronous_commit\s*=\s*'?off/i,
+    pattern: /synchronous_commit(\s*=|',)\s*'?off/i,
     instead: 'nothing: what we acknowledge or read on must not vanish',
     where: product,
     // A change that an edge applies stays in its log until it is on disk. See replication/apply/lanes/early-commits.ts.
-    except: /^libs\/(testing\/|core\/src\/replication\/apply\/transaction\/statements\.ts$)|\.test\.ts$/,
+    // The same holds for the decisions about transactions and the Raft log.
+    except:
+      /^libs\/testing\/|\/(apply\/transaction\/statements|control\/transaction-tables\.pg)\.ts$|\.test\.ts$/,
     broken: inProduct(`set synchronous_commit = off`),
   },
   {

@@ -8,9 +8,13 @@ import type { DecisionChanges, StoredDecisions } from '../topology/transaction-s
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
-/** $1 the new index, $2 the decisions to write, $3 the finished ones. `isGone` may use $4. */
+/**
+ * $1 the new index, $2 the decisions to write, $3 the finished ones. `isGone` may use $4. It does not wait for the
+ * disk: a majority has the command there, and after a crash the member applies it again.
+ */
 const storeSql = (isGone: string): string => `with moved as (
-    update pgquorum.topology set transaction_index = $1 where transaction_index < $1 returning 1
+    update pgquorum.topology set transaction_index = $1 where transaction_index < $1
+    returning set_config('synchronous_commit', 'off', true)
   ), given as (
     select * from jsonb_to_recordset($2) g(id uuid, index bigint, "isCommitted" boolean, reason text, key jsonb,
       parts jsonb, "isFinished" boolean)
