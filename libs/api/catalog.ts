@@ -16,6 +16,7 @@ import { rowOperations } from './features/rows.ts';
 import { shardOperations } from './features/shards.ts';
 import { gatewayOperations, statusOperations } from './features/status.ts';
 import { streamOperations } from './features/streams.ts';
+import { transactionOperations } from './features/transactions.ts';
 import { searchOperations, vectorOperations } from './features/vectors.ts';
 import type { InputOf, Operation, ResultOf } from './operation.ts';
 
@@ -25,6 +26,7 @@ export const api = {
   ...rowOperations,
   ...searchOperations,
   ...lineOperations,
+  ...transactionOperations,
   ...conflictOperations,
   ...deadLetterOperations,
   ...replicationOperations,

@@ -65,9 +65,23 @@ const unchecked = new WeakSet<z.ZodType>();
  * Marks a field that is passed on as it was sent, because only the collection can tell whether it is valid. Embeddings
  * and metadata have errors of their own, and are checked by the parsers of the hot path.
  */
-export function checkedByCollection<T extends z.ZodOptional>(field: T): T {
+export function checkedByCollection<T extends z.ZodType>(field: T): T {
   unchecked.add(field);
   return field;
+}
+
+const checkedParts = new WeakMap<z.ZodObject, z.ZodObject>();
+
+/** The schema without the required fields that are passed on. Their parser says if they are missing. */
+function checkedPart(schema: z.ZodObject): z.ZodObject {
+  if (!checkedParts.has(schema)) {
+    const passed = Object.entries(schema.shape).filter(
+      ([, one]) => unchecked.has(one) && !formOf(one).isOptional,
+    );
+    const mask = Object.fromEntries(passed.map(([name]) => [name, true as const]));
+    checkedParts.set(schema, passed.length === 0 ? schema : schema.omit(mask as never));
+  }
+  return checkedParts.get(schema)!;
 }
 
 function parsed(schema: z.ZodObject | undefined, value: unknown): Fields {
@@ -81,5 +95,5 @@ function parsed(schema: z.ZodObject | undefined, value: unknown): Fields {
   for (const [name, one] of checked)
     if (isRawNumber(one) && formOf(schema.shape[name]).core instanceof z.ZodRecord)
       throw invalid(`${name}: must be an object`);
-  return { ...parseWith(schema, Object.fromEntries(checked)), ...Object.fromEntries(passed) };
+  return { ...parseWith(checkedPart(schema), Object.fromEntries(checked)), ...Object.fromEntries(passed) };
 }

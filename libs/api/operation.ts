@@ -54,6 +54,8 @@ export interface Declaration {
     readonly fields: readonly string[];
     /** Only calls that have one of these fields are logged. */
     readonly onlyWith?: readonly string[];
+    /** Picks the parts of a body or a message that get a line each. The call itself then gets none. */
+    readonly each?: (request: Readonly<Record<string, unknown>>) => readonly object[];
   };
   /**
    * The call lasts as long as the caller wants. It takes no slot of the running requests, so its method must limit it.
@@ -61,6 +63,12 @@ export interface Declaration {
   readonly stream?: true;
   /** This administrative call checks the lease that the request names, as writes of vectors do. */
   readonly fenced?: true;
+  /**
+   * The call belongs to the open transaction that its parameter `transaction` names. Other requests may wait for the
+   * locks of that transaction, so the call does not wait for their slots. If a call that continues it is refused for any
+   * reason, the transaction is rolled back.
+   */
+  readonly inTransaction?: 'continues' | 'ends';
 
   readonly params?: z.ZodObject;
   readonly query?: z.ZodObject;
@@ -102,7 +110,8 @@ export function operations<const T extends Record<string, Declaration>>(
 }
 
 /** A write that cannot check a lease refuses one, so that the caller does not think it was checked. */
-export const refusesLease = ({ audit, fenced }: Operation): boolean => audit !== undefined && fenced !== true;
+export const refusesLease = ({ audit, fenced, tag }: Operation): boolean =>
+  (audit !== undefined || tag === 'transactions') && fenced !== true;
 
 /** The name of a header in the input of a method, and in messages: `If-Match` becomes `ifMatch`. */
 export const fieldOfHeader = (header: string): string =>

@@ -3,6 +3,7 @@ import { fenceText } from '#core/cluster/topology/lease-names.ts';
 import type { EmbeddingView } from '#core/data/writes/embedding.ts';
 import type { VersionView } from '#core/model/versioning/version-view.ts';
 import { invalid } from '#core/platform/requests/fields.ts';
+import { readJson } from './wire.ts';
 
 export interface EmbeddingMessage {
   readonly f32le?: Buffer;
@@ -55,3 +56,115 @@ export const showVersion = (version: VersionView | null): object | undefined =>
         ...(version.hlc === null ? {} : { hlc: version.hlc }),
         ...(version.clock === null ? {} : { clock: { counters: version.clock } }),
       };
+
+/** Removes empty texts, which proto3 sends for "not given". */
+export const given = (fields: Readonly<Record<string, unknown>>): Record<string, unknown> =>
+  Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined && value !== ''));
+
+export interface ItemMessage {
+  readonly id?: string;
+  readonly embedding?: EmbeddingMessage | null;
+  readonly metadataJson?: string;
+  readonly model?: string;
+  readonly crdtJson?: string;
+}
+
+/** Converts to the form of HTTP. `path`: text before the names of fields in errors. */
+export const readItem = (
+  { id = '', embedding, metadataJson, model, crdtJson }: ItemMessage,
+  path = '',
+): object =>
+  given({
+    id: id === '' ? null : id,
+    embedding: readEmbedding(embedding),
+    metadata: readJson(`${path}metadata_json`, metadataJson),
+    crdt: readJson(`${path}crdt_json`, crdtJson),
+    model,
+  });
+
+interface CrdtOperationMessage {
+  readonly increment?: string;
+  readonly decrement?: string;
+  readonly addJson?: string;
+  readonly removeJson?: string;
+  readonly setJson?: string;
+}
+
+export interface PatchMessage {
+  readonly collection?: string;
+  readonly id?: string;
+  readonly metadataJson?: string;
+  readonly embedding?: EmbeddingMessage | null;
+  readonly clearEmbedding?: boolean;
+  readonly model?: string;
+  readonly crdt?: Readonly<Record<string, CrdtOperationMessage>> | null;
+  readonly ifMatch?: string;
+}
+
+export function readPatch(message: PatchMessage): object {
+  const { metadataJson, embedding, clearEmbedding = false, model = '', crdt } = message;
+  const isGiven = embedding !== undefined && embedding !== null;
+  if (isGiven && clearEmbedding) throw invalid('clear_embedding: cannot be set together with an embedding');
+  const metadata = readJson('metadata_json', metadataJson);
+  // The entries of a map may come in another order when the same request is sent again.
+  const operations = Object.entries(crdt ?? {}).toSorted(([a], [b]) => (a < b ? -1 : 1));
+  return {
+    ...(metadata === undefined ? {} : { metadata }),
+    ...(isGiven ? { embedding: readEmbedding(embedding) } : {}),
+    ...(clearEmbedding ? { embedding: null } : {}),
+    ...(model === '' ? {} : { model }),
+    ...(operations.length === 0
+      ? {}
+      : {
+          crdt: Object.fromEntries(operations.map(([field, one]) => [field, readOperation(field, one)])),
+        }),
+  };
+}
+
+function readOperation(field: string, message: CrdtOperationMessage): object {
+  const { increment, decrement, addJson, removeJson, setJson } = message;
+  return {
+    ...(increment === undefined ? {} : { increment: amount(increment) }),
+    ...(decrement === undefined ? {} : { decrement: amount(decrement) }),
+    ...(addJson === undefined ? {} : { add: readJson(`crdt.${field}.add_json`, addJson) }),
+    ...(removeJson === undefined ? {} : { remove: readJson(`crdt.${field}.remove_json`, removeJson) }),
+    ...(setJson === undefined ? {} : { set: readJson(`crdt.${field}.set_json`, setJson) }),
+  };
+}
+
+/** A value that a JavaScript number cannot represent stays a text, which is refused later. */
+const amount = (text: string): number | string => (Number.isSafeInteger(Number(text)) ? Number(text) : text);
+
+interface OperationMessage extends PatchMessage {
+  readonly op?: string;
+  readonly vectors?: readonly ItemMessage[];
+  readonly ids?: readonly string[];
+  readonly filterJson?: string;
+  readonly all?: boolean;
+  readonly forUpdate?: boolean;
+  readonly exists?: boolean;
+}
+
+/** Converts to the form of HTTP. The result is plain JSON, so that it can be hashed, and passed to another gateway. */
+export function readTransactionOperation(message: OperationMessage): object {
+  const { op, collection, id, ifMatch, exists, vectors = [], ids = [] } = message;
+  const chosen = given({
+    filter: readJson('filter_json', message.filterJson),
+    all: message.all || undefined,
+  });
+  const hasIds = ids.length > 0 || op === 'get' || (op === 'delete' && Object.keys(chosen).length === 0);
+  const items = vectors.map((item, at) => withBase64(readItem(item, `vectors.${at}.`)));
+  return {
+    ...given({ op, collection, id, ifMatch, exists, forUpdate: message.forUpdate || undefined }),
+    ...(items.length > 0 || op === 'upsert' ? { vectors: items } : {}),
+    ...(hasIds ? { ids } : {}),
+    ...withBase64(readPatch(message)),
+    ...chosen,
+  };
+}
+
+function withBase64(fields: { readonly embedding?: unknown }): object {
+  if (!ArrayBuffer.isView(fields.embedding)) return fields;
+  const { buffer, byteOffset, byteLength } = fields.embedding;
+  return { ...fields, embedding: { base64: Buffer.from(buffer, byteOffset, byteLength).toString('base64') } };
+}

@@ -4,6 +4,8 @@ import { localError, PgquorumError } from './error.ts';
 import { Leases } from './leases.ts';
 import { Cluster, Conflicts, DeadLetters, Jobs, Replication } from './admin.ts';
 import { serverEvents, type StreamOptions } from './server-events.ts';
+import type { Transaction } from './transaction.ts';
+import { Transactions, transactionWith, type TransactionOptions } from './transactions.ts';
 import { requestTo, Transport, type CallOptions, type TransportOptions } from './transport.ts';
 import type { ChangeData, EventData, EventType, Ready, TransactionPlace } from './types.ts';
 import { Collections, Vectors } from './vectors.ts';
@@ -45,6 +47,7 @@ const partChanges = 1000;
 export class PgquorumClient extends Groups {
   override readonly collections: Collections;
   readonly vectors: Vectors;
+  readonly transactions: Transactions;
   override readonly conflicts: Conflicts;
   override readonly deadLetters: DeadLetters;
   override readonly replication: Replication;
@@ -59,12 +62,24 @@ export class PgquorumClient extends Groups {
     this.#transport = transport;
     this.collections = new Collections(transport);
     this.vectors = new Vectors(transport, options.float32 === true);
+    this.transactions = new Transactions(transport, options.float32 === true);
     this.conflicts = new Conflicts(transport);
     this.deadLetters = new DeadLetters(transport);
     this.replication = new Replication(transport);
     this.cluster = new Cluster(transport);
     this.jobs = new Jobs(transport);
     this.leases = new Leases(transport);
+  }
+
+  /**
+   * Runs the function in a transaction, commits, and returns its result. If the function throws, the transaction is
+   * rolled back. After a deadlock or the failure of a node the function runs again, so it should have no other effects.
+   */
+  transaction<T>(
+    work: (transaction: Transaction) => T | Promise<T>,
+    options: TransactionOptions = {},
+  ): Promise<T> {
+    return transactionWith(this.transactions, work, this.#transport.withDefaults(options));
   }
 
   /**
@@ -100,7 +115,7 @@ export class PgquorumClient extends Groups {
    * Like `changes`, but returns the changes of each transaction together, when its last one has arrived. A transaction
    * that is too large for memory comes in parts.
    */
-  async *transactions(
+  async *changedTransactions(
     collection: string,
     options: { readonly from?: string; readonly signal?: AbortSignal } = {},
   ): AsyncGenerator<ChangedTransaction, void> {

@@ -15,6 +15,8 @@ export { PgquorumError, type LocalCode, type Problem } from './error.ts';
 export type { AcquireOptions, Held, Lease, Lost, NotGranted, Released } from './leases.ts';
 export type { IfMatch, SettleOptions, WaitOptions } from './admin.ts';
 export type { StreamOptions } from './server-events.ts';
+export type { Condition, Transaction, TransactionOperation } from './transaction.ts';
+export type { CommitOptions, RunOptions, TransactionOptions } from './transactions.ts';
 export type { CallOptions } from './transport.ts';
 export type * from './types.ts';
 export type {

@@ -128,6 +128,13 @@ export class Transport {
     return this.parse(await this.#send(request, options)) as T;
   }
 
+  /** For methods that retry by themselves: adds the client's own limit of retries, and its signal. */
+  withDefaults<T extends CallOptions>(options: T): T {
+    const { retries, signal } = this.#options;
+    const signals = [signal, options.signal].filter((one) => one !== undefined);
+    return { retries, ...options, ...(signal === undefined ? {} : { signal: AbortSignal.any(signals) }) };
+  }
+
   parse(text: string): unknown {
     if (text === '') return undefined;
     try {

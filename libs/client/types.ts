@@ -521,6 +521,82 @@ export interface ExportEnd {
   };
 }
 
+export interface BeginQuery {
+  readonly consistency?: Consistency;
+  /** The transaction is rolled back if it is still open after this time. */
+  readonly timeoutMs?: number;
+}
+
+export interface BegunTransaction {
+  readonly id: string;
+  readonly expiresAt: string;
+}
+
+/** One operation of a transaction. `op` decides which fields it has. */
+export interface OperationFields {
+  readonly op: 'upsert' | 'patch' | 'delete' | 'get' | 'check';
+  readonly collection: string;
+  /** For upsert. */
+  readonly vectors?: readonly VectorItem[];
+  /** For patch and check. */
+  readonly id?: string;
+  /** For delete and get. */
+  readonly ids?: readonly string[];
+  /** A JSON merge patch. */
+  readonly metadata?: Metadata;
+  readonly embedding?: EmbeddingInput | null;
+  readonly model?: string;
+  readonly crdt?: Readonly<Record<string, CrdtOperation>>;
+  /** For patch and check: the version that the row must have. */
+  readonly ifMatch?: string;
+  readonly filter?: Readonly<Record<string, unknown>> | null;
+  /** Allows a filter that is missing or empty, and so means all rows. */
+  readonly all?: boolean;
+  /** For get: locks the ids, also those without a row. */
+  readonly forUpdate?: boolean;
+  /** For check: whether the id must have a row, or must have none. */
+  readonly exists?: boolean;
+}
+
+export interface OperationResult {
+  /** The number of rows that were written, deleted or found. */
+  readonly count: number;
+  /** For upsert, patch and delete. For a delete by filter, only if the caller may read the collection. */
+  readonly written?: readonly { readonly id: string; readonly version: Version }[];
+  /** For get. Ids without a row are left out. */
+  readonly vectors?: readonly TransactionVector[];
+}
+
+export interface TransactionVector {
+  readonly id: string;
+  readonly embedding: Embedding | null;
+  readonly metadata: unknown;
+  readonly version: Version | null;
+  readonly node: string;
+  readonly crdt?: unknown;
+  readonly model?: string | null;
+}
+
+export interface CommittedTransaction {
+  readonly id: string;
+  readonly consistency: Consistency;
+  /** The nodes that have written. With several, the commit had two phases. */
+  readonly nodes: readonly string[];
+  /** By collection. A read or search with the token sees the rows of the transaction. */
+  readonly tokens: Readonly<Record<string, string>>;
+}
+
+export interface TransactionResults {
+  readonly id: string;
+  readonly consistency: Consistency;
+  /** The nodes that have written. With several, the commit had two phases. */
+  readonly nodes: readonly string[];
+  /** By collection. A read or search with the token sees the rows of the transaction. */
+  readonly tokens: Readonly<Record<string, string>>;
+  /** One for each operation. Empty if the request is repeated while its first node is down. */
+  readonly results: readonly OperationResult[];
+}
+
 export interface ConflictQuery {
   readonly collection?: string;
   readonly key?: string;

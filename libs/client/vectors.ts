@@ -79,7 +79,7 @@ export interface ExportOptions extends Pick<ListRequest, 'filter'> {
   readonly signal?: AbortSignal;
 }
 
-const withEmbedding = <T extends { readonly embedding?: EmbeddingInput | null }>(item: T): object =>
+export const withEmbedding = <T extends { readonly embedding?: EmbeddingInput | null }>(item: T): object =>
   item.embedding === undefined ? item : { ...item, embedding: sentEmbedding(item.embedding) };
 
 const detachDeadlineMs = 120_000;
@@ -132,7 +132,7 @@ export class Collections extends CollectionsCalls {
  * `JSON.stringify` leaves out `undefined`, and writes NaN as null and a set as `{}`. A filter would then match more
  * rows than the caller means, and a patch would remove a field. In a patch, `undefined` changes nothing.
  */
-function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown): void {
+export function checkSentUnchanged(field: 'filter' | 'metadata', given: unknown): void {
   JSON.stringify(given ?? null, (name, value: unknown) => {
     if (typeof value === 'bigint') return null; // the transport sends its digits
     const kind = Object.prototype.toString.call(value).slice(8, -1);

@@ -54,6 +54,7 @@ const parameters: Record<string, string> = {
   key: 'a',
   shard: '0',
   resource: 'a',
+  transaction: 'a',
 };
 /** Some operations check fields only if the object exists, or if there is a body. */
 const special: Record<string, Record<string, string>> = { changeCollection: { name: 'docs' } };

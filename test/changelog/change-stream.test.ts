@@ -132,7 +132,7 @@ test('a transaction ends at its last change of the collection, also if it goes o
   await both('large', 1100, 2100);
   await both('next', 1, 0);
   const found = [];
-  for await (const transaction of client.transactions('docs', { from })) {
+  for await (const transaction of client.changedTransactions('docs', { from })) {
     const { changes, position, rowByRow } = transaction;
     found.push([changes.length, changes.at(-1)!.transaction.last, position !== null, rowByRow]);
     if (changes[0]!.key === 'next1') break;

@@ -17,12 +17,14 @@ import { ReplicationModule } from './features/replication.ts';
 import { ShardsModule } from './features/shards.ts';
 import { StatusModule } from './features/status.ts';
 import { StreamsModule } from './features/streams/streams.module.ts';
+import { TransactionsModule } from './features/transactions.ts';
 import { VectorsModule } from './features/vectors/vectors.module.ts';
 
 export const features = [
   CollectionsModule,
   VectorsModule,
   LinesModule,
+  TransactionsModule,
   ConflictsModule,
   DeadLettersModule,
   ReplicationModule,

@@ -16,7 +16,7 @@ import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
 import { resolverCheck } from '#core/data/conflicts/resolvers.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
-import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { Coordinator, type TransactionEnd } from '#core/data/transactions/coordinator.pg.ts';
 import { Fencing } from '#core/data/writes/fencing.ts';
 import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
@@ -92,8 +92,11 @@ const shared = [
   ),
   provide(
     Coordinator,
-    [settingsToken, ReplicaRouter, QuorumReplicator, ReplicaStates],
-    (settings, router, replicator, states) => new Coordinator({ settings, router, replicator, states }),
+    [settingsToken, ReplicaRouter, QuorumReplicator, ReplicaStates, GatewayMetrics],
+    (settings, router, replicator, states, metrics) => {
+      const onEnd = (end: TransactionEnd): void => metrics.countTransaction(end);
+      return metrics.watchTransactions(new Coordinator({ settings, router, replicator, states, onEnd }));
+    },
   ),
   provide(ConflictStore, [Nodes], (nodes) => new ConflictStore(nodes)),
   provide(JobBoard, [Nodes, settingsToken], (nodes, settings) => new JobBoard(nodes, settings)),

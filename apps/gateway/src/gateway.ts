@@ -23,6 +23,7 @@ import { Limits } from './access/limits.ts';
 import { TopologyGate } from './access/topology-gate.ts';
 import { readCertificates, type Certificates } from './access/transport.ts';
 import { AppModule } from './app.module.ts';
+import { TransactionsController } from './features/transactions.ts';
 import { GrpcServer } from './grpc/server.ts';
 import { createHttpAdapter, type ServedRoute } from './http/server.ts';
 import { GatewayMetrics } from './metrics.ts';
@@ -84,6 +85,13 @@ async function listen({
     audit: new AuditLog(logger),
     limits: new Limits(settings),
     certificates,
+    abandon: (transaction, principal) =>
+      app
+        .get(TransactionsController)
+        .abandon(transaction, principal)
+        .catch((err: unknown) =>
+          logger.debug({ err }, 'a refused operation has no transaction to roll back'),
+        ),
   };
   const metrics = new GatewayMetrics(settings.cluster);
   const { adapter, sendError, routes } = createHttpAdapter({ settings, access, rights, metrics, logger });

@@ -1,6 +1,7 @@
 /** The gateway's metrics. Values from the databases are read when somebody asks for the metrics. */
 import type { SecondRead } from '#core/cluster/nodes/first-answer.ts';
 import type { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import type { TransactionEnd } from '#core/data/transactions/coordinator.pg.ts';
 import { HealthMetrics } from '#core/health/problems/metrics.ts';
 import type { ClusterStatus, StatusBoard } from '#core/health/status.pg.ts';
 import { replicaStatuses } from '#core/health/status/replica-status.ts';
@@ -23,6 +24,8 @@ export class GatewayMetrics {
   readonly #writes: Counter<'collection' | 'outcome'>;
   readonly #secondReads: Counter<'node' | 'outcome'>;
   readonly #leaseCalls: Counter<'call' | 'outcome'>;
+  readonly #transactions: Counter<'outcome' | 'reason'>;
+  readonly #commits: Histogram<'phases'>;
 
   constructor(cluster: string) {
     this.registry = createRegistry({ app: 'gateway', cluster });
@@ -62,6 +65,36 @@ export class GatewayMetrics {
       labelNames: ['call', 'outcome'],
       registers,
     });
+    this.#transactions = new Counter({
+      name: 'pgquorum_transactions_total',
+      help: 'Ended transactions by outcome: committed, rolled-back, aborted with a reason, failed or unknown.',
+      labelNames: ['outcome', 'reason'],
+      registers,
+    });
+    this.#commits = new Histogram({
+      name: 'pgquorum_transaction_commit_seconds',
+      help: 'Commits by their number of phases, without the wait for replicas. For run, with its operations.',
+      labelNames: ['phases'],
+      buckets: latencyBuckets,
+      registers,
+    });
+  }
+
+  countTransaction(end: TransactionEnd): void {
+    this.#transactions.inc({ outcome: end.kind, reason: end.kind === 'aborted' ? end.reason : '' });
+    if (end.kind !== 'committed') return;
+    this.#commits.observe({ phases: Math.min(2, end.nodes) }, end.tookMs / 1000);
+    for (const { collection, keys } of end.rows) this.countWrite(collection, 'ok', keys.length);
+  }
+
+  watchTransactions<T extends { readonly openCount: number }>(coordinator: T): T {
+    const open = new Gauge({
+      name: 'pgquorum_open_transactions',
+      help: 'Transactions that this gateway has begun, and that have not ended.',
+      registers: [this.registry],
+      collect: (): void => open.set(coordinator.openCount),
+    });
+    return coordinator;
   }
 
   countLeaseCall(call: string, outcome: string): void {

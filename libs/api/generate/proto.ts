@@ -28,6 +28,9 @@ const ownLine = '// The messages below are written by hand.';
 const serviceComments: Readonly<Record<string, string>> = {
   Vectors:
     'Writes and reads vectors. If the client cancels a call or its deadline passes, the gateway stops its work.',
+  Transactions:
+    'Transactions across collections and shards. The ErrorInfo of an error has its fields reason, operation, ' +
+    'transaction and committed in the metadata.',
   Leases:
     'The gateway holds a lease for its client, as long as the client renews it. The ErrorInfo of lease_held and ' +
     'lease_lost has the present holder and its epoch in the metadata, if there is one.',

@@ -12,4 +12,6 @@ export interface Access {
   readonly limits: Limits;
   /** Null without TLS. */
   readonly certificates: Certificates | null;
+  /** Rolls back the caller's transaction, if it is open. Never rejects. */
+  readonly abandon: (transaction: string, principal: string) => Promise<void>;
 }

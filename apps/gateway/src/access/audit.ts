@@ -4,6 +4,7 @@
  */
 import type { Operation } from '#api/operation.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
+import { isObject } from '#core/platform/requests/fields.ts';
 
 export interface AuditedCall {
   readonly operation: Operation;
@@ -26,21 +27,14 @@ export class AuditLog {
     this.#logger = logger.level === 'silent' ? logger : logger.child({ audit: true }, { level: 'info' });
   }
 
-  write({ operation, principal, requestId, transport, fields, outcome }: AuditedCall): void {
-    if (operation.audit === undefined) return;
-    if (operation.audit.onlyWith?.some((name) => fields.some((place) => valueIn(place, name))) === false)
-      return;
-    this.#logger.info(
-      {
-        principal,
-        action: operation.audit.action,
-        target: targetOf(operation.audit.fields, fields),
-        outcome,
-        transport,
-        requestId,
-      },
-      'administrative call',
-    );
+  write({ operation: { audit }, principal, requestId, transport, fields, outcome }: AuditedCall): void {
+    if (audit === undefined) return;
+    const { action, onlyWith, each } = audit;
+    if (onlyWith?.some((name) => fields.some((place) => valueIn(place, name))) === false) return;
+    for (const part of each === undefined ? [{}] : fields.filter(isObject).flatMap(each)) {
+      const target = targetOf(audit.fields, [part, ...fields]);
+      this.#logger.info({ principal, action, target, outcome, transport, requestId }, 'administrative call');
+    }
   }
 }
 

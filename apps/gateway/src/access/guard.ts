@@ -133,7 +133,7 @@ export function allows(
   return rights.hasAny(needs, on === undefined && anywhere !== true ? null : collection);
 }
 
-const denied = (needs: readonly string[], collection: string | null): PgquorumError =>
+export const denied = (needs: readonly string[], collection: string | null): PgquorumError =>
   new PgquorumError(
     'permission_denied',
     `needs ${needs.join(' or ')}${collection === null ? '' : ` on ${collection.slice(0, 48)}`}`,

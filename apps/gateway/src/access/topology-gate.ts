@@ -16,6 +16,7 @@ const containers: ReadonlySet<string> = new Set([
   'items',
   'matches',
   'vectors',
+  'written',
   'errors',
   'siblings',
   'version',

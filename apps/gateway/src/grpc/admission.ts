@@ -85,11 +85,15 @@ export class Admission {
     const [authorization] = metadata.get('authorization');
     const [apiKey] = metadata.get('x-api-key');
     const identity = await guard.identify({ authorization, apiKey });
-    limits.count(identity);
+    const operation = operationOfMethod(path);
+    // A refusal must roll the transaction back, and only the message names it. So that call is counted later.
+    if (operation?.inTransaction !== 'continues') limits.count(identity);
     // The library serves reflection, so no handler of ours would release the slot.
     if (path.startsWith('grpc.reflection.')) return;
-    const isStream = operationOfMethod(path)?.stream === true;
-    const release = isStream ? () => undefined : await limits.room.enter(gone, callerOf(identity));
+    const isStream = operation?.stream === true;
+    const release = isStream
+      ? () => undefined
+      : await limits.roomOf(operation).enter(gone, callerOf(identity));
     const timer = setTimeout(
       () => refuse(new PgquorumError('timeout', `no message arrived within ${messageWithinMs} ms`)),
       messageWithinMs,

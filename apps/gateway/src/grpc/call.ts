@@ -8,7 +8,7 @@ import {
   type ServerWritableStream,
   type ServiceError,
 } from '@grpc/grpc-js';
-import { EMPTY, of, throwError, type Observable } from 'rxjs';
+import { EMPTY, from, of, throwError, type Observable } from 'rxjs';
 import { operationOfMethod } from '#api/catalog.ts';
 import type { Operation } from '#api/operation.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -97,6 +97,7 @@ export class RpcCall {
   async admitted(): Promise<Identity> {
     this.#admitted = this.#parts.admission.take(this.metadata);
     const { identity } = this.#admitted;
+    if (this.operation.inTransaction === 'continues') this.#parts.access.limits.count(identity);
     if (this.others !== null)
       this.request = { ...(await within(deadlineIn(silenceMaxMs, this.#signal), this.others.next())) };
     if (this.#isStream) this.#signal = whileKnown(identity, this.#signal);
@@ -151,6 +152,10 @@ export class RpcCall {
       this.#parts.logger,
     );
     this.#end(grpcStatus[failure.code], error.code);
+    if (this.operation.inTransaction === 'continues' && identity !== undefined) {
+      const abandoned = this.#parts.access.abandon(String(this.request['transaction']), identity.principal);
+      return from(abandoned.then(() => Promise.reject(failure)));
+    }
     if (!this.#isStream) return throwError(() => failure);
     this.#call.emit('error', failure);
     return this.#ended();

@@ -2,41 +2,13 @@
  * Converts the messages about vectors, which are written by hand. In a message as the loader returns it, names
  * are camelCase, 64-bit integers are texts, and absent fields are missing.
  */
-import {
-  readEmbedding,
-  showEmbedding,
-  showVersion,
-  type EmbeddingMessage,
-  type FenceMessage,
-} from '#api/own-messages.ts';
-import { readJson } from '#api/wire.ts';
+import { showEmbedding, showVersion, type FenceMessage } from '#api/own-messages.ts';
 import type { Sibling } from '#core/data/conflicts/siblings.ts';
 import type { StoredVector } from '#core/data/reads/stored-vector.ts';
 import type { Receipt } from '#core/data/writes/acknowledgement.ts';
 import { type PgquorumError } from '#core/platform/errors/error.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
 import { problemOf } from '../http/problem.ts';
-
-export interface ItemMessage {
-  readonly id?: string;
-  readonly embedding?: EmbeddingMessage | null;
-  readonly metadataJson?: string;
-  readonly model?: string;
-  readonly crdtJson?: string;
-}
-
-/** Converts to the form of HTTP. `path`: text before the names of fields in errors. */
-export const readItem = (
-  { id = '', embedding, metadataJson, model, crdtJson }: ItemMessage,
-  path = '',
-): object =>
-  given({
-    id: id === '' ? null : id,
-    embedding: readEmbedding(embedding),
-    metadata: readJson(`${path}metadata_json`, metadataJson),
-    crdt: readJson(`${path}crdt_json`, crdtJson),
-    model,
-  });
 
 export interface WriteOptionsMessage {
   readonly consistency?: string;
@@ -45,10 +17,6 @@ export interface WriteOptionsMessage {
   readonly onTimeout?: string;
   readonly lease?: FenceMessage | null;
 }
-
-/** Removes empty texts, which proto3 sends for "not given". */
-export const given = (fields: Readonly<Record<string, unknown>>): Record<string, unknown> =>
-  Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined && value !== ''));
 
 export const showItemError = (error: PgquorumError): object => {
   const { code, detail, hint } = problemOf(error);

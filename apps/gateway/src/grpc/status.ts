@@ -46,7 +46,11 @@ export function toServiceError(error: PgquorumError, requestId: string): Service
   const retryAfterMs = retryAfterMsOf(error);
   const message = `${title}: ${error.detail}`;
   const info = errorInfoType
-    .encode({ reason: error.code, domain: errorDomain, metadata: { hint, requestId, ...holderOf(error) } })
+    .encode({
+      reason: error.code,
+      domain: errorDomain,
+      metadata: { hint, requestId, ...holderOf(error), ...transactionOf(error) },
+    })
     .finish();
   const details = statusType
     .encode({
@@ -68,6 +72,16 @@ export function toServiceError(error: PgquorumError, requestId: string): Service
 /** Errors about a lease name its present holder. */
 const holderOf = ({ extra: { holder, epoch } }: PgquorumError): object =>
   typeof holder === 'string' && typeof epoch === 'string' ? { holder, epoch } : {};
+
+const transactionFields = ['reason', 'operation', 'transaction', 'committed'];
+
+/** The fields with which errors of transactions tell the caller what to repeat. */
+const transactionOf = ({ extra }: PgquorumError): object =>
+  Object.fromEntries(
+    transactionFields
+      .filter((name) => ['string', 'number', 'boolean'].includes(typeof extra[name]))
+      .map((name) => [name, String(extra[name]).slice(0, 200)]),
+  );
 
 /** Returns as many receipts of a batch as fit. */
 function receiptsOf(error: PgquorumError): object[] {

@@ -33,7 +33,7 @@ declare module 'fastify' {
 
 export function installAccess(
   instance: FastifyInstance,
-  { guard, gate, audit, limits, certificates }: Access,
+  { guard, gate, audit, limits, certificates, abandon }: Access,
   rights: RightsGuard,
 ): void {
   const needsCertificate = certificates !== null && certificates.clientCa !== null;
@@ -53,14 +53,18 @@ export function installAccess(
       throw new PgquorumError('permission_denied', 'the route is not declared');
     await rights.checkHttp(request, request.operation);
     if (request.operation.needs !== 'no key' && request.operation.stream !== true)
-      await acquireSlot(request, reply, limits.room);
+      await acquireSlot(request, reply, limits.roomOf(request.operation));
   });
   // When an answer is sent, the handler has finished.
   instance.addHook('onSend', (request, _reply, payload, done) => {
     const { answered } = request;
     request.answered = undefined; // an error while the answer is written sends another one
     answered?.();
-    done(null, payload);
+    const { operation, identity, refusal, params } = request;
+    if (refusal === undefined || identity === undefined || operation?.inTransaction !== 'continues')
+      return done(null, payload);
+    const { transaction } = params as { readonly transaction: string };
+    void abandon(transaction, identity.principal).then(() => done(null, payload));
   });
   instance.addHook('preSerialization', (request, _reply, payload, done) =>
     done(null, request.identity === undefined ? payload : gate.show(payload, request.identity)),

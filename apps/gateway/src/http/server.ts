@@ -132,13 +132,15 @@ function installParser(instance: FastifyInstance): void {
     if (bytes.length === 0) return done(null, undefined);
     if (isTooDeep(bytes))
       return done(new PgquorumError('malformed_json', 'the body has too many levels of lists and objects'));
+    let text: string;
     let parsed: unknown;
     try {
-      parsed = parseLossless(decode(bytes));
+      text = decode(bytes);
+      parsed = parseLossless(text);
     } catch (cause) {
       return done(new PgquorumError('malformed_json', 'the body is not valid JSON', { cause }));
     }
-    const repetition = request.operation?.writesByFilter ? repetitionIn(decode(bytes)) : null;
+    const repetition = request.operation?.writesByFilter ? repetitionIn(text) : null;
     if (repetition !== null) return done(new PgquorumError('invalid_request', `the body: ${repetition}`));
     done(null, parsed);
   });

@@ -13,6 +13,8 @@ export interface Call extends Caller {
   readonly rights: Rights;
   /** Derived from the deadline of a gRPC call. */
   readonly timeoutMs?: number | undefined;
+  /** For a write over HTTP, the bytes of the body. */
+  readonly body?: Uint8Array | undefined;
 }
 
 /** If the request names no time, the waiting ends before the deadline, so that the answer still arrives. */

@@ -16,7 +16,7 @@ import {
   type NestInterceptor,
 } from '@nestjs/common';
 import { GrpcMethod, GrpcStreamCall } from '@nestjs/microservices';
-import type { FastifyReply } from 'fastify';
+import type { FastifyReply, FastifyRequest } from 'fastify';
 import { map } from 'rxjs';
 import { patternOf } from '#api/catalog.ts';
 import { inputOfHttp, parseInput, type HttpParts } from '#api/input.ts';
@@ -105,7 +105,7 @@ const CallOf = createParamDecorator((operation: Operation, context: ExecutionCon
   }
   const http = context.switchToHttp();
   const identity = identityOf(http.getRequest());
-  if (isWrite) return identity;
+  if (isWrite) return { ...identity, body: http.getRequest<FastifyRequest>().rawBody };
   const { raw } = http.getResponse<FastifyReply>();
   const gone = new AbortController();
   if (raw.closed) gone.abort();

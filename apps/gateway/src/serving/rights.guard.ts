@@ -31,8 +31,10 @@ export class RightsGuard implements CanActivate {
     if (request.headers['lease'] !== undefined && refusesLease(operation))
       throw notSupported(
         'Lease',
-        'only writes of vectors, imports and calls about one conflict can check a lease',
+        'only writes of vectors, imports, commits and calls about one conflict can check a lease',
       );
+    if (operation.tag === 'transactions' && request.headers['if-match'] !== undefined)
+      throw notSupported('If-Match', 'name the version in the field ifMatch of a patch or a check');
     request.isAllowed = true;
   }
 

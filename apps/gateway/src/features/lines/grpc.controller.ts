@@ -1,7 +1,14 @@
 /** Import and export as streams of messages. For the import, each vector is a line: the bytes of its message. */
 import { Controller, Inject } from '@nestjs/common';
 import { api } from '#api/catalog.ts';
-import { readFence, showEmbedding, showVersion } from '#api/own-messages.ts';
+import {
+  given,
+  readFence,
+  readItem,
+  showEmbedding,
+  showVersion,
+  type ItemMessage,
+} from '#api/own-messages.ts';
 import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
 import { floatBytes } from '#core/data/exports/line.ts';
 import type { PageRow } from '#core/data/rows/page.pg.ts';
@@ -13,13 +20,7 @@ import { versionView, type NameOfNode } from '#core/model/versioning/version-vie
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import type { CallContext } from '../../grpc/call.ts';
 import { messageType } from '../../grpc/message-types.ts';
-import {
-  given,
-  readItem,
-  showItemError,
-  type ItemMessage,
-  type WriteOptionsMessage,
-} from '../../grpc/messages.ts';
+import { showItemError, type WriteOptionsMessage } from '../../grpc/messages.ts';
 import { type RequestStream } from '../../grpc/request-stream.ts';
 import { Rpc } from '../../serving/decorators.ts';
 import { ExportOperations, type OpenExport } from './exports.ts';

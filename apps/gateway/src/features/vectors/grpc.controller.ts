@@ -2,11 +2,16 @@
 import { Controller, Inject } from '@nestjs/common';
 import { api } from '#api/catalog.ts';
 import {
+  given,
   readEmbedding,
   readFence,
+  readItem,
+  readPatch,
   showEmbedding,
   showVersion,
   type EmbeddingMessage,
+  type ItemMessage,
+  type PatchMessage,
 } from '#api/own-messages.ts';
 import { job } from '#api/schemas.ts';
 import { readJson, writeValue } from '#api/wire.ts';
@@ -16,13 +21,10 @@ import { invalid } from '#core/platform/requests/fields.ts';
 import { writeJson } from '#core/platform/requests/json-text.ts';
 import type { CallContext } from '../../grpc/call.ts';
 import {
-  given,
-  readItem,
   receiptOf,
   showItemError,
   showReceipt,
   showStored,
-  type ItemMessage,
   type WriteOptionsMessage,
 } from '../../grpc/messages.ts';
 import type { WriteCall } from '../../serving/caller.ts';
@@ -193,58 +195,6 @@ interface DeleteMessage extends IdsMessage {
   readonly filterJson?: string;
   readonly all?: boolean;
 }
-
-interface CrdtOperationMessage {
-  readonly increment?: string;
-  readonly decrement?: string;
-  readonly addJson?: string;
-  readonly removeJson?: string;
-  readonly setJson?: string;
-}
-
-interface PatchMessage {
-  readonly collection?: string;
-  readonly id?: string;
-  readonly metadataJson?: string;
-  readonly embedding?: EmbeddingMessage | null;
-  readonly clearEmbedding?: boolean;
-  readonly model?: string;
-  readonly crdt?: Readonly<Record<string, CrdtOperationMessage>> | null;
-  readonly ifMatch?: string;
-}
-
-function readPatch(message: PatchMessage): object {
-  const { metadataJson, embedding, clearEmbedding = false, model = '', crdt } = message;
-  const isGiven = embedding !== undefined && embedding !== null;
-  if (isGiven && clearEmbedding) throw invalid('clear_embedding: cannot be set together with an embedding');
-  const metadata = readJson('metadata_json', metadataJson);
-  const operations = Object.entries(crdt ?? {});
-  return {
-    ...(metadata === undefined ? {} : { metadata }),
-    ...(isGiven ? { embedding: readEmbedding(embedding) } : {}),
-    ...(clearEmbedding ? { embedding: null } : {}),
-    ...(model === '' ? {} : { model }),
-    ...(operations.length === 0
-      ? {}
-      : {
-          crdt: Object.fromEntries(operations.map(([field, one]) => [field, readOperation(field, one)])),
-        }),
-  };
-}
-
-function readOperation(field: string, message: CrdtOperationMessage): object {
-  const { increment, decrement, addJson, removeJson, setJson } = message;
-  return {
-    ...(increment === undefined ? {} : { increment: amount(increment) }),
-    ...(decrement === undefined ? {} : { decrement: amount(decrement) }),
-    ...(addJson === undefined ? {} : { add: readJson(`crdt.${field}.add_json`, addJson) }),
-    ...(removeJson === undefined ? {} : { remove: readJson(`crdt.${field}.remove_json`, removeJson) }),
-    ...(setJson === undefined ? {} : { set: readJson(`crdt.${field}.set_json`, setJson) }),
-  };
-}
-
-/** A value that a JavaScript number cannot represent stays a text, which is refused later. */
-const amount = (text: string): number | string => (Number.isSafeInteger(Number(text)) ? Number(text) : text);
 
 interface SearchMessage {
   readonly collection?: string;

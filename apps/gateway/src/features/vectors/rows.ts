@@ -1,6 +1,7 @@
 /** Serves the operations on rows by filter. */
 import { Controller, Inject } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
+import { given } from '#api/own-messages.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { listRows } from '#core/data/rows/list.ts';
 import { RowScanner, type Scan } from '#core/data/rows/scanner.pg.ts';
@@ -9,7 +10,6 @@ import { defaultTimeoutMs, parseToken } from '#core/data/writes/options.ts';
 import { checkTokenOf } from '#core/data/writes/token.ts';
 import { limitDefault } from '#core/platform/requests/list-query.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
-import { given } from '../../grpc/messages.ts';
 import type { Call } from '../../serving/caller.ts';
 import { Serves } from '../../serving/decorators.ts';
 import { VectorOperations } from './vectors.ts';

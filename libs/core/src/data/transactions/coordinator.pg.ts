@@ -53,6 +53,21 @@ export interface CommitCall extends BeginCall {
   readonly lease?: string | undefined;
 }
 
+export interface RunCall extends CommitCall {
+  /** The bytes of the request, if there are any. They are cheaper to hash than the operations. */
+  readonly body?: Uint8Array | undefined;
+}
+
+export interface ExecuteCall extends TransactionCall {
+  /** Refuses keys of other shards, and limits a delete by filter to this one. */
+  readonly shard?: number | undefined;
+}
+
+export interface RollbackCall extends TransactionCall {
+  /** Does nothing if the transaction is not open, and so asks no node for its outcome. */
+  readonly onlyOpen?: boolean | undefined;
+}
+
 export interface Begun {
   readonly id: string;
   readonly expiresAt: string;
@@ -65,7 +80,12 @@ export interface RunAnswer extends CommitAnswer {
 
 /** For metrics. Each attempt of a whole transaction counts. */
 export type TransactionEnd =
-  | { readonly kind: 'committed'; readonly nodes: number; readonly tookMs: number }
+  | {
+      readonly kind: 'committed';
+      readonly nodes: number;
+      readonly tookMs: number;
+      readonly rows: Committed['rows'];
+    }
   | { readonly kind: 'aborted'; readonly reason: AbortReason }
   | { readonly kind: 'rolled-back' | 'failed' | 'unknown' };
 
@@ -107,6 +127,11 @@ export function parseTransactionId(id: string): { uuid: string; owner: string; b
   if (uuid === undefined || owner === undefined)
     throw new PgquorumError('transaction_not_found', 'this is not the id of a transaction');
   return { uuid, owner, beganMs: Number.parseInt(uuid.replace('-', '').slice(0, 12), 16) };
+}
+
+export function checkOperations(operations: unknown): void {
+  if (!Array.isArray(operations) || operations.length === 0 || operations.length > operationsMax)
+    throw invalid(`operations: must be a list of 1 to ${operationsMax} items`);
 }
 
 function newUuid(): string {
@@ -161,7 +186,7 @@ export class Coordinator {
   }
 
   /** Any failure rolls the transaction back, so that no commit can write a half of it. */
-  execute(id: string, operation: unknown, call: TransactionCall): Promise<OperationResult> {
+  execute(id: string, operation: unknown, call: ExecuteCall): Promise<OperationResult> {
     return this.#inTurn(id, call, async (open) => {
       if (open === undefined) throw await this.#whyEnded(id, call);
       const signal = AbortSignal.any([open.ending.signal, ...(call.signal ? [call.signal] : [])]);
@@ -171,13 +196,15 @@ export class Coordinator {
       );
       const first = async (): Promise<OperationResult[]> => {
         const transaction = new Transaction(this.#parts, open);
-        const results = await transaction.execute([operation], deadline);
+        const results = await transaction.execute([operation], deadline, call.shard);
         open.transaction = transaction;
         return results;
       };
       try {
         // The caller has seen nothing yet, so the first operation can simply run again.
-        return (await (open.transaction?.execute([operation], deadline) ?? retrying(deadline, first)))[0]!;
+        return (
+          await (open.transaction?.execute([operation], deadline, call.shard) ?? retrying(deadline, first))
+        )[0]!;
       } catch (cause) {
         const failure = open.ending.signal.aborted ? (open.ending.signal.reason as unknown) : cause;
         this.#forget(open, failure);
@@ -198,20 +225,20 @@ export class Coordinator {
   }
 
   /** May be repeated. Throws `transaction_committed` if it comes too late. */
-  async rollback(id: string, call: TransactionCall): Promise<void> {
+  async rollback(id: string, call: RollbackCall): Promise<void> {
     const open = this.#find(id, call);
     if (open !== undefined) await this.#abort(open, rolledBack());
+    if (call.onlyOpen === true) return;
     const reason = await this.#whyEnded(id, call);
     if (abortReasonOf(reason) === undefined) throw reason;
   }
 
   /** Runs the operations and commits. It is retried here after a deadlock, or if a node or a shard changes. */
-  async run(operations: readonly unknown[], call: CommitCall): Promise<RunAnswer> {
-    if (operations.length === 0 || operations.length > operationsMax)
-      throw invalid(`operations: must have 1 to ${operationsMax} items`);
+  async run(operations: readonly unknown[], call: RunCall): Promise<RunAnswer> {
+    checkOperations(operations);
     const options = commitOptions(call);
     const deadline = { ...options.deadline, ...(call.signal && { signal: call.signal }) };
-    const key = keyOf(call, () => JSON.stringify(operations));
+    const key = keyOf(call, () => call.body ?? JSON.stringify(operations));
     await this.#checkFence(options);
     const leave = await this.#runs.enter(call.signal);
     const committed = await retrying(deadline, () => {
@@ -386,7 +413,7 @@ export class Coordinator {
     try {
       const committed = await work();
       const nodes = new Set(committed.rows.map(({ node }) => node)).size;
-      this.#onEnd({ kind: 'committed', nodes, tookMs: performance.now() - beganMs });
+      this.#onEnd({ kind: 'committed', nodes, rows: committed.rows, tookMs: performance.now() - beganMs });
       return committed;
     } catch (cause) {
       this.#onEnd(endOf(cause));
@@ -441,9 +468,12 @@ function commitOptions({
   return { level: consistency, deadline: deadlineIn(timeoutMs), onTimeout, fence };
 }
 
-function keyOf({ principal, idempotencyKey }: CommitCall, body: () => string): TransactionKey | null {
+function keyOf(
+  { principal, idempotencyKey }: CommitCall,
+  body: () => string | Uint8Array,
+): TransactionKey | null {
   if (idempotencyKey === undefined) return null;
-  const hash = (text: string): Buffer => createHash('sha256').update(text).digest();
+  const hash = (text: string | Uint8Array): Buffer => createHash('sha256').update(text).digest();
   // No collection has an empty name, so this differs from the keys of other writes.
   const request = keyedRequestId(hash([principal, '', idempotencyKey].join('\0')));
   return { request, bodyHash: hash(body()).toString('hex') };

@@ -2,6 +2,7 @@
 import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardOf } from '../../model/placement/partitioning.ts';
 import type { VersionView } from '../../model/versioning/version-view.ts';
+import type { ShardNumber } from '../../model/versioning/version.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { checkFields, invalid, isObject, oneOf } from '../../platform/requests/fields.ts';
 import type { StoredVector } from '../reads/stored-vector.ts';
@@ -44,7 +45,12 @@ export type Operation = { readonly collection: CollectionRow } & (
   | { readonly kind: 'patch'; readonly items: readonly PatchItem[] }
   | { readonly kind: 'delete'; readonly items: readonly KeyItem[] }
   /** A null filter stands for all rows. */
-  | { readonly kind: 'delete-where'; readonly items: readonly KeyItem[]; readonly filter: Filter | null }
+  | {
+      readonly kind: 'delete-where';
+      readonly items: readonly KeyItem[];
+      readonly filter: Filter | null;
+      readonly shards?: readonly ShardNumber[];
+    }
   | { readonly kind: 'get'; readonly items: readonly KeyItem[]; readonly forUpdate: boolean }
   | { readonly kind: 'check'; readonly items: readonly KeyItem[]; readonly condition: Condition }
 );
@@ -127,6 +133,20 @@ export function parseOperation(given: unknown, collection: CollectionRow): Opera
         condition: conditionOf(fields, collection),
       };
   }
+}
+
+/** Limits the operation to one shard of its collection, if the caller has named one. */
+export function onShard(operation: Operation, shard: number | undefined): Operation {
+  if (shard === undefined) return operation;
+  const { name, definition } = operation.collection;
+  if (!Number.isInteger(shard) || shard < 0 || shard >= definition.shards)
+    throw invalid(`shard: ${name} has the shards 0 to ${definition.shards - 1}`);
+  const other = operation.items.find((item) => item.shard !== shard);
+  if (other !== undefined)
+    throw invalid(
+      `vector ${JSON.stringify(other.id)} is in shard ${other.shard} of ${name}, not in shard ${shard}`,
+    );
+  return operation.kind === 'delete-where' ? { ...operation, shards: [shard as ShardNumber] } : operation;
 }
 
 function allOf<T>(field: string, parsed: readonly ParsedItem<T>[]): T[] {

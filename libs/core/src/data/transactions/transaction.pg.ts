@@ -36,6 +36,7 @@ import {
   inOperation,
   isWrite,
   needsLock,
+  onShard,
   parseOperation,
   type Operation,
   type OperationResult,
@@ -119,14 +120,14 @@ export class Transaction {
   }
 
   /** Runs the operations in their order on each node. If one fails, the transaction is rolled back. */
-  async execute(given: readonly unknown[], deadline: Deadline): Promise<OperationResult[]> {
+  async execute(given: readonly unknown[], deadline: Deadline, shard?: number): Promise<OperationResult[]> {
     const where: { at?: number | undefined; node?: string; collection?: string } = {};
     try {
       return await this.until(deadline, async () => {
         const operations: Operation[] = [];
         for (const [at, one] of given.entries()) {
           where.at = at;
-          operations.push(await this.#parse(one, deadline));
+          operations.push(onShard(await this.#parse(one, deadline), shard));
         }
         where.at = undefined;
         const steps = await this.#assign(operations, deadline);
@@ -243,8 +244,10 @@ export class Transaction {
   /** Divides the operations among the nodes, and checks before the first write that they can commit together. */
   async #assign(operations: readonly Operation[], deadline: Deadline): Promise<Map<Node, Step[]>> {
     const { chooser, replicator } = this.#parts;
-    const shardsOf = ({ kind, collection, items }: Operation): ShardNumber[] =>
-      kind === 'delete-where' ? shardsFrom(collection, 0) : [...new Set(items.map(({ shard }) => shard))];
+    const shardsOf = (one: Operation): readonly ShardNumber[] =>
+      one.kind === 'delete-where'
+        ? (one.shards ?? shardsFrom(one.collection, 0))
+        : [...new Set(one.items.map(({ shard }) => shard))];
     const wanted = operations.map((operation) =>
       shardsOf(operation).map((shard) => ({ collection: operation.collection, shard })),
     );

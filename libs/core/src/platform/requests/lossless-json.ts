@@ -100,14 +100,15 @@ function digitsOf(number: string): { readonly digits: string; readonly exponent:
 export function repetitionIn(text: string): string | null {
   const open: Set<string>[] = [];
   let last = '';
-  for (let at = 0; at < text.length; at += 1) {
+  // The search skips the numbers of embeddings much faster than a loop would.
+  for (const marks = /[{}":]/g; marks.test(text);) {
+    const at = marks.lastIndex - 1;
     if (text[at] === '{') open.push(new Set());
     else if (text[at] === '}') open.pop();
     else if (text[at] === '"') {
-      const start = at;
-      for (at += 1; at < text.length && text[at] !== '"'; at += 1) if (text[at] === '\\') at += 1;
-      last = text.slice(start, at + 1);
-    } else if (text[at] === ':') {
+      marks.lastIndex = endOfString(text, at);
+      last = text.slice(at, marks.lastIndex);
+    } else {
       const name = JSON.parse(last) as string;
       if (open.at(-1)!.has(name))
         return `an object has ${JSON.stringify(name.slice(0, 100))} twice; write it once, or use $and`;
@@ -115,6 +116,16 @@ export function repetitionIn(text: string): string | null {
     }
   }
   return null;
+}
+
+/** The position behind the string that begins at `start`. */
+function endOfString(text: string, start: number): number {
+  for (let at = text.indexOf('"', start + 1); at >= 0; at = text.indexOf('"', at + 1)) {
+    let backslashes = 0;
+    while (text[at - 1 - backslashes] === '\\') backslashes += 1;
+    if (backslashes % 2 === 0) return at + 1;
+  }
+  return text.length;
 }
 
 /** Whether the value is a number that was kept as its text. */
