@@ -172,6 +172,15 @@ describe('on one node', () => {
     await expect(coordinator.run([add], keyed)).rejects.toMatchObject({ code: 'idempotency_key_reused' });
   });
 
+  test('a repeated delete by filter that found nothing at first leaves later rows alone', async () => {
+    const a = newKey();
+    const clear = () =>
+      coordinator.run([{ op: 'delete', collection: 'docs', filter: { a } }], { ...me, idempotencyKey: a });
+    await clear();
+    await coordinator.run([upsert('docs', [a], { a })], me);
+    expect((await clear()).results).toEqual([{ count: 0, written: [] }]);
+  });
+
   test('a second transaction that commits with the same idempotency key is rolled back', async () => {
     const a = newKey();
     const ids = [1, 2].map(() => coordinator.begin(me).id);

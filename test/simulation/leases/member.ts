@@ -8,13 +8,8 @@ import { Raft } from '#core/raft/core/raft.ts';
 import { Recovery, type Envelope } from '#core/raft/core/recovery.ts';
 import { raftDefaults } from '#core/raft/core/settings.ts';
 import { inNewGeneration, nextMachineState, type Proposal } from '#core/cluster/topology/machine-state.ts';
-import {
-  fromSnapshot,
-  isKnownWidely,
-  leaseVoters,
-  noTopology,
-  snapshotOf,
-} from '#core/cluster/topology/topology.ts';
+import { fromSnapshot, snapshotOf } from '#core/cluster/topology/snapshot.ts';
+import { isKnownWidely, leaseVoters, noTopology } from '#core/cluster/topology/topology.ts';
 import { nextVoteNote, nextVoterStep } from '#core/cluster/topology/voters.ts';
 import { noLeases } from '#core/cluster/topology/lease-state.ts';
 import { LeaseStore } from '#core/cluster/leases/store.ts';

@@ -15,7 +15,8 @@ import {
   TransactionDecisions,
   type TransactionCommand,
 } from '../topology/transaction-state.ts';
-import { fromSnapshot, noTopology, snapshotOf } from '../topology/topology.ts';
+import { fromSnapshot, snapshotOf } from '../topology/snapshot.ts';
+import { noTopology } from '../topology/topology.ts';
 
 /** The indexes that the tables have. */
 export interface Stored {

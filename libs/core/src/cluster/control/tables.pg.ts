@@ -13,6 +13,7 @@ import { noLeases } from '../topology/lease-state.ts';
 import { storeLeases } from './lease-tables.pg.ts';
 import { PostgresRaftStorage } from '../../raft/storage.pg.ts';
 import { noMembers } from '../../raft/core/membership.ts';
+import { snapshotOf } from '../topology/snapshot.ts';
 import {
   type Topology,
   type TopologyPart,
@@ -21,7 +22,6 @@ import {
   topologyOf,
   changedParts,
   allParts,
-  snapshotOf,
 } from '../topology/topology.ts';
 import type { MemberStatus } from '../topology/member-status.ts';
 import { unwritableSql } from '../../postgres/unwritable.pg.ts';

@@ -2,6 +2,7 @@ import { describe, expect, test } from '@jest/globals';
 import fc from 'fast-check';
 import { ownTable } from '../../collections/definition.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
+import { fromSnapshot, snapshotOf } from './snapshot.ts';
 import {
   type Topology,
   noTopology,
@@ -9,8 +10,6 @@ import {
   presentNodes,
   nodeNamed,
   allParts,
-  fromSnapshot,
-  snapshotOf,
   changedParts,
   numbersOf,
   topologyOf,

@@ -7,8 +7,6 @@ import type { ShardMap } from '../../model/shards/entry.ts';
 import type { Clock } from '../../model/clocks/clock.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import type { ErrorCode } from '../../platform/errors/codes.ts';
-import { noLeases, restoredLeases, storedLeases, type LeaseState, type StoredLeases } from './lease-state.ts';
-import type { StoredDecisions } from './transaction-state.ts';
 import { openAddress } from './sealed-address.ts';
 
 export interface TopologyNode {
@@ -289,25 +287,4 @@ export function topologyOf(index: number, parts: readonly TopologyPart[]): Topol
   const of = (kind: TopologyPart['kind']) =>
     new Map(parts.filter((part) => part.kind === kind).map(({ name, value }) => [name, value]));
   return { index, ...Object.fromEntries(kinds.map((kind) => [kind, of(kind)])) } as Topology;
-}
-
-export const snapshotOf = (
-  topology: Topology,
-  leases: LeaseState = { ...noLeases, index: topology.index },
-  transactions: StoredDecisions = { index: 0, forgotten: 0, decisions: [] },
-): Buffer =>
-  Buffer.from(JSON.stringify([topology.index, allParts(topology), storedLeases(leases), transactions]));
-
-export function fromSnapshot(data: Uint8Array): {
-  topology: Topology;
-  leases: LeaseState;
-  transactions: StoredDecisions;
-} {
-  const [index, parts, leases, transactions] = JSON.parse(Buffer.from(data).toString()) as [
-    number,
-    TopologyPart[],
-    StoredLeases,
-    StoredDecisions,
-  ];
-  return { topology: topologyOf(index, parts), leases: restoredLeases(leases), transactions };
 }

@@ -88,7 +88,7 @@ export interface StoredDecisions {
   readonly decisions: readonly TransactionDecision[];
 }
 
-const noDecisions: StoredDecisions = { index: 0, forgotten: 0, decisions: [] };
+export const noDecisions: StoredDecisions = { index: 0, forgotten: 0, decisions: [] };
 
 export class TransactionDecisions {
   #index: number;

@@ -32,7 +32,8 @@ import { everyReplica, isMet, requiredOf, type ReplicaSets } from '../../model/c
 import { expectHolders, readExpecting, replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { keyOf } from '../writes/item.ts';
-import type { QuorumReplicator, PendingKey } from '../writes/quorum-replicator.pg.ts';
+import type { PendingKey } from '../writes/acknowledgement.ts';
+import type { QuorumReplicator } from '../writes/quorum-replicator.pg.ts';
 import type { ReplicaStates } from '../writes/replica-states.pg.ts';
 import { notYetVisible, writesOf, type Token } from '../writes/token.ts';
 import { statement } from '../../collections/write-statements.ts';

@@ -17,7 +17,7 @@ export interface ShardOf {
   readonly shard: ShardNumber;
 }
 
-/** Without a majority no leader decides anything. Then a gateway gives up on a node after this many failure timeouts. */
+/** Without a majority no leader decides. Then a gateway gives up on a node after this many failure timeouts. */
 const lostTimes = 3;
 
 export class NodeChooser {

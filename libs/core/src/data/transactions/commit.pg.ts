@@ -81,8 +81,10 @@ class Commit {
   constructor(parts: TransactionParts, { participants }: Transaction, plan: CommitPlan) {
     this.#parts = parts;
     this.#plan = plan;
-    this.#writers = participants.filter(({ hasWritten }) => hasWritten);
-    this.#readers = participants.filter(({ hasWritten }) => !hasWritten);
+    const writers = participants.filter(({ hasWritten }) => hasWritten);
+    // An idempotency key needs a marker even if no row was written: a repeated delete must not find new rows.
+    this.#writers = writers.length === 0 && plan.key !== null ? participants.slice(0, 1) : writers;
+    this.#readers = participants.filter((one) => !this.#writers.includes(one));
     const { id, results, level = null } = plan;
     this.#committed = { id, level, rows: this.#writers.flatMap(rowsOf), ...(results && { results }) };
   }
@@ -119,7 +121,7 @@ class Commit {
     const isShown =
       this.#writers.length > 1 ||
       written.some(({ collection }) => levelOf(collection, level, settings) !== 'one');
-    const [first] = written[0]!.written.values();
+    const [first] = written[0]?.written.values() ?? [];
     // The caller of a whole transaction can repeat it only with a key.
     const answer =
       results !== undefined && key === null ? { ...this.#committed, results: undefined } : this.#committed;

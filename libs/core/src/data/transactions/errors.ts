@@ -1,4 +1,4 @@
-/** The errors of transactions. `transaction_aborted` promises that nothing was written, and that a retry may succeed. */
+/** The errors of transactions. After `transaction_aborted` nothing was written, and a retry may succeed. */
 import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
 import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';

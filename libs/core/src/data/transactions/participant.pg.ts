@@ -256,7 +256,8 @@ export class Participant {
       isIndexed: false,
     });
     const { rowCount } = await this.client.query(
-      `select from ${quoteTable(tableNameOf(table))} t where ${hasIdSql(table, 't', '$1::text')} and (${passes}) is true`,
+      `select from ${quoteTable(tableNameOf(table))} t
+        where ${hasIdSql(table, 't', '$1::text')} and (${passes}) is true`,
       values,
     );
     if (rowCount === 0) throw failed('does not pass the filter');

@@ -44,8 +44,9 @@ export class TransactionSessions {
     const ended: Promise<unknown> = withSession(options, (client) => {
       const released = Promise.withResolvers<void>();
       const release = (failure?: unknown): Promise<unknown> => {
+        // The connection may have been lost to another node. The pool drops one that is broken by itself.
         if (failure === undefined) released.resolve();
-        else released.reject(failure);
+        else released.reject(isConnectionError(failure) ? new Error('a connection was lost') : failure);
         return ended;
       };
       held.resolve({ client, release });

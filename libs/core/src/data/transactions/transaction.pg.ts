@@ -17,6 +17,7 @@ import { timeOver, type Deadline } from '../../postgres/deadline.ts';
 import { isStaleDefinition } from '../../postgres/request-error.ts';
 import { deadlineIn, isOver, remainingMs } from '../../postgres/session.pg.ts';
 import { settled } from '../../postgres/settled.ts';
+import { isConnectionError } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { resultOf, type StoredRow } from '../reads/stored-vector.ts';
 import { expectWriting } from '../routing/expected-topology.pg.ts';
@@ -186,6 +187,7 @@ export class Transaction {
         `the request did not finish within ${Math.round(deadline.timeoutMs)} ms`,
         cause,
       );
+    if (isConnectionError(cause)) this.#parts.router.nodes.byName(where.node ?? '')?.noticeLoss();
     const failure = failureOf(cause, where);
     if (
       abortReasonOf(failure) === 'topology' ||

@@ -115,6 +115,21 @@ export interface CommittedWrite {
   readonly line?: number | undefined;
 }
 
+/** A key on its way to its replicas. */
+export interface PendingKey {
+  readonly id: string;
+  readonly shard: ShardNumber;
+  /** The writes that a replica must have seen. Empty: whatever the source has. */
+  readonly dots: readonly Dot[];
+  /** Names of the nodes that have them. */
+  readonly holders: Set<string>;
+  sets: ReplicaSets;
+  /** A node that has the state, or should get it, was unreachable. */
+  isLost?: boolean;
+  /** Node name -> the lock that kept the node from sending or receiving the state. */
+  locks?: Map<string, PgquorumError>;
+}
+
 export interface LevelContext extends LevelOptions {
   readonly collection: CollectionRow;
   readonly deadline: Deadline;

@@ -29,7 +29,7 @@ export interface AwaitedWrite {
   readonly dots: readonly Dot[];
 }
 
-/** For a write that cannot be sent instead. It waits however slow the log is, until the caller calls these functions. */
+/** For writes that cannot be sent instead. They wait until they arrive, or the caller calls these functions. */
 export type Patient = Set<() => void>;
 
 interface Waiting extends AwaitedWrite {

@@ -11,10 +11,9 @@ import { isOver, remainingMs } from '../../postgres/session.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
-import type { CommittedWrite, LevelContext } from './acknowledgement.ts';
+import type { CommittedWrite, LevelContext, PendingKey } from './acknowledgement.ts';
 import type { Patient } from './arrivals.pg.ts';
 import { keyOf } from './item.ts';
-import type { PendingKey } from './quorum-replicator.pg.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 
 interface Parts {

@@ -15,7 +15,7 @@ import type { CollectionRow } from '../../collections/catalog.pg.ts';
 import { shardLease } from '../../collections/writers.ts';
 import { keyText, type WriteChange } from '../../model/changes/change.ts';
 import { covers } from '../../model/clocks/clock.ts';
-import { dotText, type Dot } from '../../model/clocks/dot.ts';
+import { dotText } from '../../model/clocks/dot.ts';
 import { isMet, everyReplica, requiredOf, type ReplicaSets } from '../../model/consistency.ts';
 import { dotOf } from '../../model/versioning/version-view.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
@@ -33,6 +33,7 @@ import {
   type Acknowledgement,
   type CommittedWrite,
   type LevelContext,
+  type PendingKey,
 } from './acknowledgement.ts';
 import { awaitLog } from './await-log.pg.ts';
 import type { Fencing } from './fencing.ts';
@@ -40,21 +41,6 @@ import { keyOf, type KeyItem } from './item.ts';
 import type { Unchanged } from './patch-delta.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 import type { CommitChecks, ReadWritten } from './transaction.pg.ts';
-
-/** A key whose state is sent to its replicas. */
-export interface PendingKey {
-  readonly id: string;
-  readonly shard: ShardNumber;
-  /** The writes that a replica must have seen. Empty: whatever the source has. */
-  readonly dots: readonly Dot[];
-  /** Names of the nodes that have them. */
-  readonly holders: Set<string>;
-  sets: ReplicaSets;
-  /** A node that has the state, or should get it, was unreachable. */
-  isLost?: boolean;
-  /** Node name -> the lock that kept the node from sending or receiving the state. */
-  locks?: Map<string, PgquorumError>;
-}
 
 /**
  * States of the keys that a request wrote, by the name of the node that committed them. They are read together with the
