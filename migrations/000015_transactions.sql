@@ -12,13 +12,15 @@ create table pgquorum.transaction_decision (
   body_hash text collate "C",
   is_finished boolean not null,
   stored_at timestamptz not null default clock_timestamp(),
+  finished_at timestamptz,
   constraint transaction_decision_pkey primary key (id)
 );
 comment on table pgquorum.transaction_decision is
   'Whether a transaction with two phases commits. The first decision in the Raft log stands.';
 comment on column pgquorum.transaction_decision.reason is 'Why it was aborted.';
 comment on column pgquorum.transaction_decision.request is 'Made from its idempotency key, if it has one.';
-comment on column pgquorum.transaction_decision.is_finished is 'The second phase is done on all nodes that are up.';
+comment on column pgquorum.transaction_decision.is_finished is
+  'Each part is committed on its node and has reached the replicas that were up, or is redone on all replicas.';
 
 create table pgquorum.transaction_part (
   id uuid not null,
@@ -56,6 +58,41 @@ comment on table pgquorum.transaction_marker is
 comment on column pgquorum.transaction_marker.is_committed is
   'False: somebody has asked for the outcome first. The row then keeps the transaction from committing here.';
 comment on column pgquorum.transaction_marker.answer is 'What a repeated commit needs, as JSON. Null after a redo.';
+
+-- The locks of a prepared transaction have no process. They share the virtual transaction with the lock on its id.
+create view pgquorum.transaction_in_doubt as
+  select x.id, x.node,
+    case d.is_committed when true then 'committing' when false then 'aborting' else 'undecided' end as state,
+    x.prepared as since,
+    array(
+      select distinct c.name from pg_locks own
+        join pg_locks l on l.pid is null and l.virtualtransaction = own.virtualtransaction
+        join pgquorum.collection c on c.relation = l.relation
+      where own.pid is null and own.transactionid = x.transaction order by c.name
+    ) as collections
+  from (
+    select split_part(x.gid, ':', 2)::uuid as id, split_part(x.gid, ':', 3) collate "C" as node, x.prepared,
+      x.transaction
+    from pg_prepared_xacts x join pg_namespace s on s.nspname = 'pgquorum'
+    where x.database = current_database() and pg_has_role(x.owner, s.nspowner, 'member')
+      and x.gid ~ '^pgquorum:[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}:' offset 0
+  ) x left join pgquorum.transaction_decision d on d.id = x.id
+  union all
+  select p.id, p.node, case when n.liveness = 'down' then 'committing' else 'redoing' end, d.stored_at,
+    array_agg(p.collection order by p.collection)
+  from pgquorum.node own, pgquorum.transaction_part p join pgquorum.transaction_decision d on d.id = p.id
+    left join pgquorum.topology_node n on n.name = p.node and n.state not in ('removed', 'lost')
+  where case when p.node = own.name then p.origin < own.number
+      else not p.is_finished and (n.name is null or n.number > p.origin or n.liveness = 'down') end
+    and not exists (select from pgquorum.transaction_marker m where m.id = p.id and m.node = p.node and m.is_committed)
+    and not exists (select from pg_prepared_xacts x where x.gid = 'pgquorum:' || p.id || ':' || own.name
+      and p.node = own.name)
+  group by p.id, p.node, n.liveness, d.stored_at;
+comment on view pgquorum.transaction_in_doubt is
+  'The parts that are prepared here, and the committed parts whose node is down or may have lost them. Each'
+  ' transaction with two phases is here for a moment.';
+comment on column pgquorum.transaction_in_doubt.node is 'The node that has written the part.';
+comment on column pgquorum.transaction_in_doubt.state is 'One of undecided, committing, aborting and redoing.';
 
 create table pgquorum.key_lock (
   collection text collate "C" not null,
@@ -100,7 +137,9 @@ begin
       select p.id, p.node, p.shards from pgquorum.transaction_part p
       where p.node = own.name and p.origin < own.number and p.collection = of_collection
     ) p where p.shards && wanted
-      and not exists (select from pgquorum.transaction_marker m where m.id = p.id and m.node = p.node offset 0)
+      and not exists (
+        select from pgquorum.transaction_marker m where m.id = p.id and m.node = p.node and m.is_committed offset 0
+      )
   ) then
     raise exception 'node % may still lack a committed transaction on these shards of %', own.name, of_collection
       using errcode = 'PQ060';

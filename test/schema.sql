@@ -107,7 +107,8 @@ CREATE TABLE pgquorum.transaction_decision (
     request uuid,
     body_hash text COLLATE pg_catalog."C",
     is_finished boolean NOT NULL,
-    stored_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+    stored_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    finished_at timestamp with time zone
 );
 
 --
@@ -132,7 +133,7 @@ COMMENT ON COLUMN pgquorum.transaction_decision.request IS 'Made from its idempo
 -- Name: COLUMN transaction_decision.is_finished; Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON COLUMN pgquorum.transaction_decision.is_finished IS 'The second phase is done on all nodes that are up.';
+COMMENT ON COLUMN pgquorum.transaction_decision.is_finished IS 'Each part is committed on its node and has reached the replicas that were up, or is redone on all replicas.';
 
 --
 -- Name: await_decision(uuid, double precision); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -299,7 +300,9 @@ begin
       select p.id, p.node, p.shards from pgquorum.transaction_part p
       where p.node = own.name and p.origin < own.number and p.collection = of_collection
     ) p where p.shards && wanted
-      and not exists (select from pgquorum.transaction_marker m where m.id = p.id and m.node = p.node offset 0)
+      and not exists (
+        select from pgquorum.transaction_marker m where m.id = p.id and m.node = p.node and m.is_committed offset 0
+      )
   ) then
     raise exception 'node % may still lack a committed transaction on these shards of %', own.name, of_collection
       using errcode = 'PQ060';
@@ -4727,6 +4730,76 @@ COMMENT ON COLUMN pgquorum.transaction_part.origin IS 'The number under which th
 --
 
 COMMENT ON COLUMN pgquorum.transaction_part.states IS 'Each written key as a pgquorum.v1.Change, in base64.';
+
+--
+-- Name: transaction_in_doubt; Type: VIEW; Schema: pgquorum; Owner: -
+--
+
+CREATE VIEW pgquorum.transaction_in_doubt AS
+ SELECT x.id,
+    x.node,
+        CASE d.is_committed
+            WHEN true THEN 'committing'::text
+            WHEN false THEN 'aborting'::text
+            ELSE 'undecided'::text
+        END AS state,
+    x.prepared AS since,
+    ARRAY( SELECT DISTINCT c.name
+           FROM ((pg_locks own
+             JOIN pg_locks l ON (((l.pid IS NULL) AND (l.virtualtransaction = own.virtualtransaction))))
+             JOIN pgquorum.collection c ON (((c.relation)::oid = l.relation)))
+          WHERE ((own.pid IS NULL) AND (own.transactionid = x.transaction))
+          ORDER BY c.name) AS collections
+   FROM (( SELECT (split_part(x_1.gid, ':'::text, 2))::uuid AS id,
+            (split_part(x_1.gid, ':'::text, 3) COLLATE "C") AS node,
+            x_1.prepared,
+            x_1.transaction
+           FROM (pg_prepared_xacts x_1
+             JOIN pg_namespace s ON ((s.nspname = 'pgquorum'::name)))
+          WHERE ((x_1.database = current_database()) AND pg_has_role(x_1.owner, s.nspowner, 'member'::text) AND (x_1.gid ~ '^pgquorum:[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}:'::text))
+         OFFSET 0) x
+     LEFT JOIN pgquorum.transaction_decision d ON ((d.id = x.id)))
+UNION ALL
+ SELECT p.id,
+    p.node,
+        CASE
+            WHEN (n.liveness = 'down'::text) THEN 'committing'::text
+            ELSE 'redoing'::text
+        END AS state,
+    d.stored_at AS since,
+    array_agg(p.collection ORDER BY p.collection) AS collections
+   FROM pgquorum.node own,
+    ((pgquorum.transaction_part p
+     JOIN pgquorum.transaction_decision d ON ((d.id = p.id)))
+     LEFT JOIN pgquorum.topology_node n ON (((n.name = p.node) AND (n.state <> ALL (ARRAY['removed'::text, 'lost'::text])))))
+  WHERE (
+        CASE
+            WHEN (p.node = own.name) THEN (p.origin < own.number)
+            ELSE ((NOT p.is_finished) AND ((n.name IS NULL) OR (n.number > p.origin) OR (n.liveness = 'down'::text)))
+        END AND (NOT (EXISTS ( SELECT
+           FROM pgquorum.transaction_marker m
+          WHERE ((m.id = p.id) AND (m.node = p.node) AND m.is_committed)))) AND (NOT (EXISTS ( SELECT
+           FROM pg_prepared_xacts x
+          WHERE ((x.gid = ((('pgquorum:'::text || p.id) || ':'::text) || own.name)) AND (p.node = own.name))))))
+  GROUP BY p.id, p.node, n.liveness, d.stored_at;
+
+--
+-- Name: VIEW transaction_in_doubt; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON VIEW pgquorum.transaction_in_doubt IS 'The parts that are prepared here, and the committed parts whose node is down or may have lost them. Each transaction with two phases is here for a moment.';
+
+--
+-- Name: COLUMN transaction_in_doubt.node; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_in_doubt.node IS 'The node that has written the part.';
+
+--
+-- Name: COLUMN transaction_in_doubt.state; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_in_doubt.state IS 'One of undecided, committing, aborting and redoing.';
 
 --
 -- Name: unconfirmed_dot; Type: SEQUENCE; Schema: pgquorum; Owner: -

@@ -5,6 +5,7 @@
 import type pg from 'pg';
 import { limitAnchor } from '#core/changelog/streams/anchor.pg.ts';
 import { reconcilePublication } from '#core/changelog/wal/publication.pg.ts';
+import { pruneMarkers } from '#core/cluster/transactions/markers.pg.ts';
 import { reconcileDumpRights } from '#core/collections/dump-rights.pg.ts';
 import { correctSequences } from '#core/schema/tables/correct-sequences.pg.ts';
 import { completeRecords } from '#core/data/conflicts/complete-records.pg.ts';
@@ -56,10 +57,11 @@ async function forget({ settings }: Replication, client: pg.Client, logger: Logg
   });
   const events = await pruneEvents(client, settings.eventsKeptMs);
   const jobs = await pruneJobs(client, jobsKept);
-  if (requests + conflicts + events + jobs > 0)
+  const markers = await pruneMarkers(client);
+  if (requests + conflicts + events + jobs + markers > 0)
     logger.debug(
-      { requests, conflicts, events, jobs },
-      'deleted expired requests, conflicts, events and jobs',
+      { requests, conflicts, events, jobs, markers },
+      'deleted expired requests, conflicts, events, jobs and markers of transactions',
     );
 }
 

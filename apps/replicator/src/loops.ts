@@ -7,6 +7,7 @@ import { until, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/nodes/clock-drift.pg.ts';
+import { runRecovery } from '#core/cluster/transactions/recovery.pg.ts';
 import { samplePeriodMs } from '#core/health/traffic/samples.ts';
 import { watchReplication } from '#core/health/watch/watch.pg.ts';
 import { witnessesOf, type TopologyNode } from '#core/cluster/topology/topology.ts';
@@ -73,6 +74,12 @@ const ofProcess: readonly Kind<[]>[] = [
     everyMs: 5000,
     does: 'tells a returned node that it was declared lost and removed',
     run: fenceReturned,
+  },
+  {
+    name: 'transactions',
+    everyMs: 1000,
+    does: 'commits, rolls back or redoes the transactions in doubt of all nodes, and forgets old decisions',
+    run: recoverTransactions,
   },
   {
     name: 'waiting nodes',
@@ -335,6 +342,12 @@ const loopsOf = <On extends readonly Numbered[]>(
       },
     ]);
   });
+
+function recoverTransactions({ view, members, settings, logger }: Replication) {
+  const isFirst = (): boolean => [...members].some(({ raft }) => raft.isLeader);
+  return (schedule: Schedule): Promise<void> =>
+    runRecovery({ nodes: view.nodes, isFirst, keysKeptMs: settings.requestRetentionMs, logger }, schedule);
+}
 
 /** Runs the custom resolvers of collections for the shards whose primary is the node. */
 function resolveConflicts({ nodes, view, settings, logger, metrics }: Replication) {

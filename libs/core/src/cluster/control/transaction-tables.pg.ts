@@ -24,17 +24,20 @@ const storeSql = (isGone: string): string => `with moved as (
   ), gone_parts as (
     delete from pgquorum.transaction_part p where p.id ${isGone} and exists (select from moved)
   ), finished as (
-    update pgquorum.transaction_decision d set is_finished = true
-    where d.id = any ($3::uuid[]) and exists (select from moved)
+    update pgquorum.transaction_decision d set is_finished = true, finished_at = clock_timestamp()
+    where d.id = any ($3::uuid[]) and not d.is_finished and exists (select from moved)
   ), finished_parts as (
     update pgquorum.transaction_part p set is_finished = true
     where p.id = any ($3::uuid[]) and exists (select from moved)
   ), put as (
-    insert into pgquorum.transaction_decision (id, index, is_committed, reason, request, body_hash, is_finished)
-    select g.id, g.index, g."isCommitted", g.reason, (g.key ->> 'request')::uuid, g.key ->> 'bodyHash', g."isFinished"
+    insert into pgquorum.transaction_decision as d
+      (id, index, is_committed, reason, request, body_hash, is_finished, finished_at)
+    select g.id, g.index, g."isCommitted", g.reason, (g.key ->> 'request')::uuid, g.key ->> 'bodyHash', g."isFinished",
+      case when g."isFinished" then clock_timestamp() end
     from given g
     on conflict (id) do update set index = excluded.index, is_committed = excluded.is_committed,
-      reason = excluded.reason, is_finished = excluded.is_finished
+      reason = excluded.reason, is_finished = excluded.is_finished,
+      finished_at = case when excluded.is_finished then coalesce(d.finished_at, excluded.finished_at) end
   )
   insert into pgquorum.transaction_part (id, node, collection, origin, shards, states, is_finished)
   select g.id, p.node, p.collection, p.origin, p.shards, p.states, g."isFinished"

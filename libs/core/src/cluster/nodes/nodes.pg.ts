@@ -214,6 +214,11 @@ export class Nodes {
     return (this.#answers.get(name)?.topology.index ?? Infinity) < this.#topology.index;
   }
 
+  /** Whether the recovery of transactions may have something to do. */
+  get haveTransactions(): boolean {
+    return [...this.#answers].some(([name, { hasTransactions }]) => hasTransactions && this.#isUp(name));
+  }
+
   /** The node was away, and still lacks writes that the others accepted in the meantime. */
   isBehind(node: Node): boolean {
     return this.#catchingUp.isBehind(node.name, this.#isUp);

@@ -62,6 +62,8 @@ export interface ProbeAnswer extends NodeState, Followed {
   readonly revisions: Readonly<Record<string, number>>;
   /** Collections that have changes which the node could not apply yet. */
   readonly parked: readonly string[];
+  /** The node has a decision about a transaction, or something that looks like a prepared part. */
+  readonly hasTransactions: boolean;
 }
 
 const probeSql = `select json_build_object(${nodeStateSql},
@@ -71,6 +73,8 @@ const probeSql = `select json_build_object(${nodeStateSql},
   'revisions', (select coalesce(json_object_agg(o.collection, o.revision), '{}') from pgquorum.reconciled o),
   'parked', array(select c.name from pgquorum.collection c,
     lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin limit 1) p),
+  'hasTransactions', exists (select from pgquorum.transaction_decision)
+    or exists (select from pg_prepared_xact() x where x.gid ^@ 'pgquorum:'),
   'position', (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end
     - '0/0'::pg_lsn)::float8,
   'before', (select coalesce(max(b.position), 0)::float8 from pgquorum.pulse b

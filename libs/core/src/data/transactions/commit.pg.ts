@@ -6,6 +6,7 @@
  * Only this code proposes commits. The replicators finish whatever it leaves undone (cluster/transactions).
  */
 import { decideTransaction } from '../../cluster/transactions/decide.pg.ts';
+import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
 import { endPrepared, prepare } from '../../cluster/transactions/prepared.pg.ts';
 import { encodeState } from '../../cluster/transactions/write-set.ts';
 import type { Fence } from '../../cluster/topology/lease-names.ts';
@@ -29,7 +30,7 @@ import { keyOf } from '../writes/item.ts';
 import { run } from '../writes/transaction.pg.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
 import type { OperationResult } from './operations.ts';
-import { findCommitted, markersKeptMs, type Committed, type CommittedRows } from './outcome.pg.ts';
+import { findCommitted, type Committed, type CommittedRows } from './outcome.pg.ts';
 import type { Participant } from './participant.pg.ts';
 import { levelOf, type Transaction, type TransactionParts } from './transaction.pg.ts';
 

@@ -6,6 +6,7 @@
  * the nodes, so any process can answer a repeated commit (outcome.pg.ts).
  */
 import { createHash, randomBytes } from 'node:crypto';
+import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
 import { parseFence } from '../../cluster/topology/lease-names.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
 import { keyedRequestId } from '../../model/versioning/request-id.ts';
@@ -23,14 +24,7 @@ import { NodeChooser } from './choose-nodes.ts';
 import { commit, type CommitPlan } from './commit.pg.ts';
 import { aborted, abortReasonOf, type AbortReason } from './errors.ts';
 import { headOf, parseOperation, type Operation, type OperationResult } from './operations.ts';
-import {
-  acknowledge,
-  findByKey,
-  markersKeptMs,
-  settleOutcome,
-  type CommitAnswer,
-  type Committed,
-} from './outcome.pg.ts';
+import { acknowledge, findByKey, settleOutcome, type CommitAnswer, type Committed } from './outcome.pg.ts';
 import { TransactionSessions } from './session.pg.ts';
 import { Transaction, type TransactionParts } from './transaction.pg.ts';
 

@@ -7,6 +7,7 @@ import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { Fence } from '../../cluster/topology/lease-names.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
+import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
 import { preparedSql } from '../../cluster/transactions/prepared.pg.ts';
 import { requestStatement, statement } from '../../collections/write-statements.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
@@ -29,9 +30,6 @@ import { tokenOfWrites } from '../writes/write-token.pg.ts';
 import { outcomeUnknown } from './errors.ts';
 import type { Operation, OperationResult } from './operations.ts';
 import { levelOf, type TransactionParts } from './transaction.pg.ts';
-
-/** How long a commit can be repeated without an idempotency key. It must be longer than any transaction. */
-export const markersKeptMs = 15 * 60_000;
 
 /** The rows that one node has written in one collection. */
 export interface CommittedRows {

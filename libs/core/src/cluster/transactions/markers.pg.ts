@@ -1,0 +1,27 @@
+/** The lifetime of the rows of pgquorum.transaction_marker. */
+import type pg from 'pg';
+
+/** How long a commit can be repeated without an idempotency key. It must be longer than any transaction. */
+export const markersKeptMs = 15 * 60_000;
+
+const rowsPerStep = 5000;
+
+/**
+ * Without its marker, the part of a decision would look lost. A node that has not caught up with the log since its
+ * server started may lack decisions, so it keeps all markers.
+ */
+const pruneSql = `delete from pgquorum.transaction_marker where ctid = any (array(
+    select m.ctid from pgquorum.transaction_marker m
+    where m.expires_at < statement_timestamp()
+      and not exists (select from pgquorum.transaction_decision d where d.id = m.id)
+      and exists (select from pgquorum.topology t where t.current_since = pg_postmaster_start_time())
+    order by m.expires_at limit ${rowsPerStep}))`;
+
+/** Returns the number of deleted markers. */
+export async function pruneMarkers(client: Pick<pg.ClientBase, 'query'>): Promise<number> {
+  for (let gone = 0; ;) {
+    const step = (await client.query(pruneSql)).rowCount ?? 0;
+    gone += step;
+    if (step < rowsPerStep) return gone;
+  }
+}

@@ -1,0 +1,92 @@
+/**
+ * The loop `transactions` of a replicator. It runs rounds of recovery for all nodes (round.pg.ts), and tells the log
+ * which decisions are finished and which can be forgotten. It asks nothing while the probes show no transaction.
+ *
+ * A decision is forgotten only while each of its parts is seen to be there. While a node is down, the decisions with a
+ * part of that node stay. They do not grow in number, because the node gets no new parts.
+ */
+import { every, type Schedule } from '../../platform/loops.ts';
+import { Round, type Page, type RoundOptions } from './round.pg.ts';
+import { sharesOf, type DecidedPart } from './standing.ts';
+
+export interface RecoveryOptions extends Omit<RoundOptions, 'gone' | 'signal'> {
+  /** One process works all the time. The others only step in now and then, in case it cannot. */
+  readonly isFirst: () => boolean;
+}
+
+/** A standby that is promoted and lags by less than this gets its finished parts redone. */
+const keptMs = 60_000;
+/** This takes the place of `keptMs` while the write sets are larger than `crowdedBytes`. */
+const crowdedKeptMs = 5000;
+const crowdedBytes = 32 << 20;
+/** A replica that lags by more does not keep write sets in the log. It gets the rows from its change log later. */
+const laggingMs = 60_000;
+const othersEveryMs = 3000;
+
+export function runRecovery(options: RecoveryOptions, schedule: Schedule): Promise<void> {
+  const { nodes, isFirst, logger } = options;
+  const closer = new Closer();
+  let ranAtMs = -Infinity;
+  let logged = '';
+  return every(schedule, async () => {
+    if (!nodes.haveTransactions || (!isFirst() && performance.now() < ranAtMs + othersEveryMs)) return;
+    const round = await Round.begin({ ...options, signal: schedule.signal });
+    await round.endPrepared();
+    await closer.close(round);
+    ranAtMs = performance.now();
+    const [failure] = round.failures;
+    const text = failure === undefined ? '' : `${failure.node} ${String(failure.cause)}`;
+    if (failure !== undefined && text !== logged)
+      logger?.warn({ err: failure.cause, node: failure.node }, 'cannot settle a transaction, and will retry');
+    logged = text;
+  });
+}
+
+class Closer {
+  /** By part: where the WAL of its node ended when the part was first seen committed there. */
+  #positions = new Map<string, number>();
+
+  async close(round: Round): Promise<void> {
+    const forgetAfterMs = (await round.writeSetBytes()) > crowdedBytes ? crowdedKeptMs : keptMs;
+    const prepared = new Set(
+      [...round.overviews.values()].flatMap((one) => one.prepared.map(({ id }) => id)),
+    );
+    const positions = new Map<string, number>();
+    for await (const page of round.pages(forgetAfterMs)) {
+      const finished: string[] = [];
+      const forgotten: string[] = [];
+      for (const { id, parts, ageMs, finishedForMs } of page.decisions) {
+        // An abort does not wait for nodes that are down: if one has a part, the log aborts the transaction again.
+        if (prepared.has(id) || !parts.every((part) => isThere(page, part))) continue;
+        if (finishedForMs !== null) {
+          if (finishedForMs >= forgetAfterMs) forgotten.push(id);
+          continue;
+        }
+        const awaited = parts.filter((part) => !this.#hasArrived(page, part, positions));
+        if (awaited.length === 0 || ageMs >= laggingMs) finished.push(id);
+      }
+      await round.propose({ kind: 'settle-transactions', finished, forgotten });
+    }
+    this.#positions = positions;
+  }
+
+  /** Whether the replicas that answer have the rows of the part. */
+  #hasArrived(page: Page, part: DecidedPart, positions: Map<string, number>): boolean {
+    if (page.standings.get(part)!.kind !== 'committed') return true;
+    const { number, position: end } = page.holdings.get(part.node)!;
+    const key = `${part.id} ${number}`;
+    const position = this.#positions.get(key) ?? end;
+    positions.set(key, position);
+    return [...sharesOf(page.topology, part)].every(([name, shares]) => {
+      const replica = page.holdings.get(name);
+      if (replica === undefined || replica.traceOf(part) !== 'none') return true;
+      const isParked = shares.some(({ collection }) => replica.parked.includes(collection));
+      return !isParked && (replica.applied[number] ?? 0) >= position;
+    });
+  }
+}
+
+function isThere({ standings }: Page, part: DecidedPart): boolean {
+  const { kind, lacking } = standings.get(part)!;
+  return kind !== 'pending' && lacking.length === 0;
+}

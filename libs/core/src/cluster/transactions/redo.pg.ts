@@ -1,0 +1,111 @@
+/**
+ * Redoes a part of a committed transaction on one node: merges the node's share of the write set and writes the marker,
+ * in one transaction. It may be repeated, also by several processes at once.
+ *
+ * The states are merged like any others. So those of a dropped collection are skipped, and a state whose key was
+ * deleted and purged since becomes a conflict record.
+ */
+import type pg from 'pg';
+import type { WriteChange } from '../../model/changes/change.ts';
+import type { NodeNumber } from '../../model/clocks/dot.ts';
+import { destroySocket } from '../../postgres/driver/fields.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { classifyFailure } from '../../replication/apply/parking/failure.ts';
+import { park } from '../../replication/apply/parking/parking.pg.ts';
+import { ApplySession } from '../../replication/apply/target/session.pg.ts';
+import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
+import type { Node } from '../nodes/node.pg.ts';
+import { markersKeptMs } from './markers.pg.ts';
+import type { DecidedPart, Share } from './standing.ts';
+import { statesOf } from './write-set.ts';
+
+export interface WriteSet {
+  readonly part: DecidedPart;
+  readonly request: string | null;
+  readonly bodyHash: string | null;
+  readonly states: readonly WriteChange[];
+}
+
+const writeSetSql = `select d.request, d.body_hash as "bodyHash", to_json(p.states) as states
+  from pgquorum.transaction_part p join pgquorum.transaction_decision d on d.id = p.id where p.id = $1 and p.node = $2`;
+
+/** Returns null if the decision was forgotten in the meantime. */
+export async function readWriteSet(client: pg.ClientBase, part: DecidedPart): Promise<WriteSet | null> {
+  const { rows } = await client.query<Pick<WriteSet, 'request' | 'bodyHash'> & { states: string[] }>(
+    writeSetSql,
+    [part.id, part.node],
+  );
+  return rows[0] === undefined ? null : { ...rows[0], part, states: rows.flatMap(statesOf) };
+}
+
+/**
+ * Somebody who asked for the outcome may have left a marker that is not committed. If another transaction has the same
+ * idempotency key, that one keeps it.
+ */
+const markSql = `insert into pgquorum.transaction_marker as m (id, node, is_committed, request, body_hash, expires_at)
+  select $1, $2, true, (select $3::uuid where not exists (
+      select from pgquorum.transaction_marker o where o.request = $3 and o.node = $2 and o.id <> $1)),
+    $4, clock_timestamp() + $5::float8 * interval '1 ms'
+  on conflict (id, node) do update set is_committed = true, request = excluded.request,
+    body_hash = excluded.body_hash, expires_at = excluded.expires_at where not m.is_committed`;
+
+const lockTimeoutMs = 500;
+
+/** Opens one session to each node that needs a redo. */
+export class Redoer implements AsyncDisposable {
+  readonly #sessions = new Map<Node, ApplySession>();
+  readonly #keysKeptMs: number;
+
+  constructor(keysKeptMs = 0) {
+    this.#keysKeptMs = keysKeptMs;
+  }
+
+  async redo(node: Node, writeSet: WriteSet, shares: readonly Share[]): Promise<void> {
+    const { part, states } = writeSet;
+    const session = await this.#sessionOn(node);
+    const changes = states.filter((state) =>
+      shares.some(
+        ({ collection, shards }) => collection === state.collection && shards.includes(state.shard),
+      ),
+    );
+    const request = { progress: null, whole: true, lockTimeoutMs };
+    const mark = () => this.#mark(session, writeSet, shares);
+    const unregister = node.whenLost(() => destroySocket(session.client));
+    try {
+      await applyTransaction(session, { ...request, changes, also: mark });
+    } catch (cause) {
+      const { kind } = classifyFailure(cause);
+      if (kind !== 'wait-for-other' && kind !== 'poison') throw cause;
+      // A constraint refuses the rows. Like changes of the log they are parked, and become dead letters at worst.
+      const commit = { origin: part.origin as NodeNumber, commitLsn: 0n, commitTimeMs: Date.now() };
+      const items = changes.map((change) => ({ change, commit }));
+      const also = () => settled([park(session, part.origin, items), mark()]);
+      await applyTransaction(session, { ...request, changes: [], also });
+    } finally {
+      unregister();
+    }
+  }
+
+  /** A node that does not know yet that it holds a shard would skip its states. It must not get the marker then. */
+  #mark({ client }: ApplySession, { part, request, bodyHash }: WriteSet, shares: readonly Share[]) {
+    const keptMs = Math.max(markersKeptMs, request === null ? 0 : this.#keysKeptMs);
+    return settled([
+      ...shares.flatMap(({ collection, shards, epochs }) =>
+        epochs === null
+          ? []
+          : client.query('select pgquorum.check_holders($1, $2, $3)', [collection, shards, epochs]),
+      ),
+      client.query(markSql, [part.id, part.node, request, bodyHash, keptMs]),
+    ]);
+  }
+
+  async #sessionOn(node: Node): Promise<ApplySession> {
+    const options = { node: node.address, application: 'pgquorum redo', originName: null };
+    if (!this.#sessions.has(node)) this.#sessions.set(node, await ApplySession.open(options));
+    return this.#sessions.get(node)!;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([...this.#sessions.values()].map((session) => session.close()));
+  }
+}

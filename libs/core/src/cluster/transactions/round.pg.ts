@@ -1,0 +1,217 @@
+/**
+ * One round of recovery: ends the prepared transactions that their coordinators have left, and redoes lost parts.
+ *
+ * Every step may be repeated, and any number of processes may run rounds at once. A round needs only the databases, and
+ * for an abort a majority of the Raft group. It ends prepared transactions also on a node that is not confirmed,
+ * because such a node cannot take its new number before they have ended.
+ */
+import { randomUUID } from 'node:crypto';
+import { failpoint } from '../../platform/faults/failpoint.ts';
+import type { Logger } from '../../platform/observability/logger.ts';
+import { deadlineIn } from '../../postgres/session.pg.ts';
+import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
+import { classifyFailure } from '../../replication/apply/parking/failure.ts';
+import { sendProposal } from '../control/tables.pg.ts';
+import type { Node } from '../nodes/node.pg.ts';
+import type { Nodes } from '../nodes/nodes.pg.ts';
+import type { Topology } from '../topology/topology.ts';
+import type { SettleCommand } from '../topology/transaction-state.ts';
+import { decideTransaction } from './decide.pg.ts';
+import { endPrepared } from './prepared.pg.ts';
+import { readWriteSet, Redoer } from './redo.pg.ts';
+import { sharesOf, standingOf, type DecidedPart, type Standing } from './standing.ts';
+import {
+  askMs,
+  askUp,
+  decisionsPerPage,
+  readDecisions,
+  readEvidence,
+  readHoldings,
+  readOverview,
+  readPlacement,
+  readWriteSetBytes,
+  type Decided,
+  type Holdings,
+  type Overview,
+} from './survey.pg.ts';
+
+export interface RoundOptions {
+  readonly nodes: Nodes;
+  /** This node counts as removed. */
+  readonly gone?: string | undefined;
+  /** How long idempotency keys are remembered. */
+  readonly keysKeptMs?: number | undefined;
+  readonly signal?: AbortSignal | undefined;
+  readonly logger?: Logger | undefined;
+}
+
+/** Some decisions, and what the nodes had of them before this round has redone anything. */
+export interface Page {
+  readonly topology: Topology;
+  readonly decisions: readonly Decided[];
+  /** By the names of the nodes that have answered. */
+  readonly holdings: ReadonlyMap<string, Holdings>;
+  readonly standings: ReadonlyMap<DecidedPart, Standing>;
+}
+
+/** Beyond its round trips, a coordinator has this long from its prepare to the decision. */
+const undecidedMs = 5000;
+/** A coordinator has this long for the second phase. */
+const decidedMs = 1000;
+const reason = 'its coordinator has not asked for the commit in time';
+
+export class Round {
+  /** Why something could not be done. The next round tries it again. */
+  readonly failures: { readonly node: string; readonly cause: unknown }[] = [];
+  /** The nodes that have answered. */
+  readonly overviews: ReadonlyMap<Node, Overview>;
+  readonly #options: RoundOptions;
+  /** The node with the newest decisions, if it has any. */
+  readonly #source: Node | undefined;
+  /** A redo has waited in vain on these nodes. More of them would make the round long. */
+  readonly #busy = new Set<Node>();
+
+  private constructor(options: RoundOptions, overviews: ReadonlyMap<Node, Overview>) {
+    this.#options = options;
+    this.overviews = overviews;
+    const [newest] = [...overviews].toSorted(([, a], [, b]) => b.index - a.index);
+    this.#source = newest?.[1].hasDecisions === true ? newest[0] : undefined;
+  }
+
+  static async begin(options: RoundOptions): Promise<Round> {
+    const asked = options.nodes.all.filter(({ name }) => name !== options.gone);
+    return new Round(options, await askUp(asked, readOverview));
+  }
+
+  /** Carries out what is decided, and has the log abort what has been undecided for too long. */
+  async endPrepared(): Promise<void> {
+    const { nodes, signal } = this.#options;
+    const prepared = [...this.overviews.values()].flatMap((overview) => overview.prepared);
+    const undecided = await this.#carryOut([...new Set(prepared.map(({ id }) => id))], decidedMs);
+    const limitMs = Math.max(
+      ...[...this.overviews.keys()].map(({ address }) => sessionTimeoutMs(address, undecidedMs)),
+    );
+    for (const id of undecided) {
+      if (!prepared.some((one) => one.id === id && one.ageMs >= limitMs)) continue;
+      const command = { kind: 'abort-transaction', id, reason } as const;
+      // Without a majority the other transactions would wait in vain too.
+      if ((await decideTransaction(nodes, command, deadlineIn(limitMs, signal))) === null) return;
+      failpoint('recovery-decided');
+      await this.#carryOut([id], 0);
+    }
+  }
+
+  /** Returns those that are undecided. */
+  async #carryOut(ids: readonly string[], afterMs: number): Promise<string[]> {
+    if (ids.length === 0) return [];
+    const answers = await askUp(this.overviews.keys(), (client) => readEvidence(client, ids));
+    const undecided: string[] = [];
+    for (const [id, all] of Map.groupBy([...answers.values()].flat(), (one) => one.id)) {
+      const ages = all.flatMap(({ decidedForMs }) => decidedForMs ?? []);
+      if (all.every(({ isCommitted }) => isCommitted === null)) undecided.push(id);
+      else if (ages.length === 0 || afterMs === 0 || Math.max(...ages) >= afterMs)
+        await this.#end(id, all.some(({ isCommitted }) => isCommitted) ? 'commit' : 'rollback');
+    }
+    return undecided;
+  }
+
+  async #end(id: string, how: 'commit' | 'rollback'): Promise<void> {
+    for (const [node, { prepared }] of this.overviews)
+      for (const part of prepared.filter((one) => one.id === id))
+        await this.#attempt(node, async () => {
+          if (!(await node.run(this.#deadlineFor(node), (client) => endPrepared(client, part, how)))) return;
+          this.#options.logger?.info(
+            { transaction: id, node: node.name, how },
+            'ended a prepared transaction',
+          );
+          failpoint('recovery-part-ended');
+        });
+  }
+
+  /** The size of all write sets in the log. */
+  async writeSetBytes(): Promise<number> {
+    return this.#source?.run(this.#deadlineFor(this.#source), readWriteSetBytes) ?? 0;
+  }
+
+  /** Yields the decisions that may need something, oldest first. It redoes their lost parts before that. */
+  async *pages(finishedForMs: number): AsyncGenerator<Page> {
+    const source = this.#source;
+    if (source === undefined) return;
+    const { gone, keysKeptMs, signal } = this.#options;
+    const reached = [...this.overviews.keys()].map(({ name }) => name);
+    const wanted = { afterIndex: 0, finishedForMs, reached, gone: gone === undefined ? [] : [gone] };
+    await using redoer = new Redoer(keysKeptMs);
+    for (let isMore = true; isMore && signal?.aborted !== true;) {
+      const decisions = await source.run(this.#deadlineFor(source), (client) =>
+        readDecisions(client, wanted),
+      );
+      if (decisions.length === 0) return;
+      const page = await this.#survey(source, decisions);
+      for (const [part, standing] of page.standings)
+        if (standing.needsRedo) await this.#redo(redoer, page, part);
+      yield page;
+      wanted.afterIndex = decisions.at(-1)!.index;
+      isMore = decisions.length === decisionsPerPage;
+    }
+  }
+
+  async #survey(source: Node, decisions: readonly Decided[]): Promise<Page> {
+    const topology = await source.run(this.#deadlineFor(source), readPlacement);
+    const ids = decisions.map(({ id }) => id);
+    const answers = await askUp(this.overviews.keys(), (client) => readHoldings(client, ids));
+    const holdings = new Map([...answers].map(([{ name }, answer]) => [name, answer]));
+    const standings = new Map<DecidedPart, Standing>();
+    for (const part of decisions.flatMap(({ parts }) => parts)) {
+      const traceOn = (name: string) => holdings.get(name)?.traceOf(part);
+      standings.set(part, standingOf(topology, part, traceOn, this.#options.gone));
+    }
+    return { topology, decisions, holdings, standings };
+  }
+
+  async #redo(redoer: Redoer, { topology, holdings, standings }: Page, part: DecidedPart): Promise<void> {
+    const { nodes, signal, logger } = this.#options;
+    const source = this.#source!;
+    // A node that is not confirmed may have given the dots of this part to other writes. These get new dots first.
+    const targets = standings
+      .get(part)!
+      .lacking.flatMap((name) => (holdings.get(name)?.isConfirmed === true && nodes.byName(name)) || [])
+      .filter((node) => !this.#busy.has(node));
+    if (targets.length === 0 || signal?.aborted === true) return;
+    const writeSet = await source.run(this.#deadlineFor(source), (client) => readWriteSet(client, part));
+    if (writeSet === null) return;
+    const shares = sharesOf(topology, part);
+    for (const node of targets)
+      await this.#attempt(node, async () => {
+        await redoer.redo(node, writeSet, shares.get(node.name) ?? []);
+        logger?.info(
+          { transaction: part.id, of: part.node, node: node.name },
+          'redid a part of a transaction',
+        );
+        failpoint('recovery-part-redone');
+      });
+  }
+
+  /** Does not wait for the log. If the command gets lost, a later round finds the same to do. */
+  async propose(command: SettleCommand): Promise<void> {
+    const running = [...this.overviews].filter(([node, one]) => one.takesProposals && node.takesWrites);
+    const [node] = running[Math.floor(Math.random() * running.length)] ?? [];
+    if (node === undefined || command.finished.length + command.forgotten.length === 0) return;
+    await this.#attempt(node, () =>
+      node.run(this.#deadlineFor(node), (client) => sendProposal(client, randomUUID(), command)),
+    );
+  }
+
+  /** A failure on one node must not keep the others from being settled. */
+  async #attempt(node: Node, work: () => Promise<void>): Promise<void> {
+    try {
+      await work();
+    } catch (cause) {
+      this.failures.push({ node: node.name, cause });
+      if (['connection', 'retry', 'too-slow'].includes(classifyFailure(cause).kind)) this.#busy.add(node);
+    }
+  }
+
+  #deadlineFor({ address }: Node) {
+    return deadlineIn(sessionTimeoutMs(address, askMs), this.#options.signal);
+  }
+}

@@ -1,0 +1,119 @@
+/** For work that must not overtake a transaction in doubt: moves, removals, changes of tables, backups. */
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/loops.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { isNodeFailure } from '../nodes/node.pg.ts';
+import { Nodes } from '../nodes/nodes.pg.ts';
+import { Round, type RoundOptions } from './round.pg.ts';
+import { askUp } from './survey.pg.ts';
+
+export interface SettleOptions extends Omit<RoundOptions, 'nodes'> {
+  /** The names of the nodes on which nothing may be in doubt. They must answer. Default: all nodes that answer. */
+  readonly on?: readonly string[] | undefined;
+  /** Only waits for transactions that use this collection. */
+  readonly collection?: string | undefined;
+  /** Default: one minute. */
+  readonly withinMs?: number | undefined;
+}
+
+const everyMs = 100;
+
+/**
+ * Resolves when no transaction that was prepared or decided before the call is in doubt on the nodes. Then none of them
+ * is prepared there, and each committed part of their shards was either committed on its own node, or redone on them.
+ * The parts of the node `gone` are redone, and that node is not asked. This does not wait for the change log.
+ *
+ * It does the work itself, so it needs no replicator. Only an abort needs a majority of the Raft group. Throws
+ * `timeout`. Any node of the cluster is enough to find the others.
+ */
+export async function settleTransactions(
+  given: Nodes | readonly ClusterNode[],
+  options: SettleOptions = {},
+): Promise<void> {
+  if (given instanceof Nodes) return new Settling(given, options).run();
+  const nodes = new Nodes(given, { poolMax: 1, application: 'pgquorum recovery' });
+  try {
+    await nodes.probeBriefly();
+    await new Settling(nodes, options).run();
+  } finally {
+    await nodes.close();
+  }
+}
+
+class Settling {
+  readonly #nodes: Nodes;
+  readonly #options: SettleOptions;
+  /** By node: the transactions that were prepared there when it first answered. */
+  readonly #prepared = new Map<string, readonly string[]>();
+  /** The newest decision at the first round. */
+  #index: number | undefined;
+
+  constructor(nodes: Nodes, options: SettleOptions) {
+    this.#nodes = nodes;
+    this.#options = options;
+  }
+
+  async run(): Promise<void> {
+    const { withinMs = 60_000, signal } = this.#options;
+    let obstacle: string | undefined;
+    const isSettled = async (): Promise<boolean> => {
+      obstacle = await this.#round().catch((cause: unknown) => {
+        if (!isNodeFailure(cause) && !(isPgquorumError(cause) && cause.entry.retry)) throw cause;
+        return (cause as Error).message;
+      });
+      signal?.throwIfAborted();
+      return obstacle === undefined;
+    };
+    if (!(await until(isSettled, { everyMs, withinMs, signal })))
+      throw new PgquorumError('timeout', `transactions in doubt must be settled first, but ${obstacle}`);
+  }
+
+  /** Returns what was still in doubt when the round began. */
+  async #round(): Promise<string | undefined> {
+    const { collection, gone } = this.#options;
+    const round = await Round.begin({ ...this.#options, nodes: this.#nodes });
+    const reached = [...round.overviews.keys()].map(({ name }) => name);
+    if (reached.length === 0) return 'no node answers';
+    const on = (this.#options.on ?? reached).filter((name) => name !== gone);
+    const obstacles = on.flatMap((name) => (reached.includes(name) ? [] : `node ${name} does not answer`));
+    this.#index ??= Math.max(...[...round.overviews.values()].map(({ index }) => index));
+    obstacles.push(...(await this.#stillPrepared(round, on)));
+    const early = new Set([...this.#prepared.values()].flat());
+    for await (const { decisions, standings } of round.pages(Infinity))
+      for (const { id, index, parts } of decisions) {
+        if (index > this.#index && !early.has(id)) continue;
+        for (const part of parts) {
+          if (collection !== undefined && !part.collections.some((one) => one.collection === collection))
+            continue;
+          const name = standings.get(part)!.lacking.find((one) => on.includes(one));
+          if (name !== undefined) obstacles.push(`node ${name} lacks a part of transaction ${id}`);
+        }
+      }
+    if (obstacles.length === 0) return undefined;
+    await round.endPrepared();
+    const [failure] = round.failures;
+    return (
+      obstacles[0] +
+      (failure === undefined ? '' : ` (node ${failure.node}: ${(failure.cause as Error).message})`)
+    );
+  }
+
+  async #stillPrepared({ overviews }: Round, on: readonly string[]): Promise<string[]> {
+    const { collection } = this.#options;
+    const obstacles: string[] = [];
+    for (const [node, { prepared }] of overviews) {
+      const ids = prepared.map(({ id }) => id);
+      if (!this.#prepared.has(node.name)) this.#prepared.set(node.name, ids);
+      let left = ids.filter((id) => on.includes(node.name) && this.#prepared.get(node.name)!.includes(id));
+      if (left.length > 0 && collection !== undefined) {
+        const others = await askUp([node], (client) => client.query<{ id: string }>(othersSql, [collection]));
+        left = left.filter((id) => others.get(node)?.rows.some((row) => row.id === id) !== true);
+      }
+      obstacles.push(...left.map((id) => `transaction ${id} is still prepared on node ${node.name}`));
+    }
+    return obstacles;
+  }
+}
+
+const othersSql = `select d.id from pgquorum.transaction_in_doubt d group by d.id
+  having not bool_or($1 = any (d.collections))`;

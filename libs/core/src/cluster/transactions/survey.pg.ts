@@ -1,0 +1,167 @@
+/**
+ * Reads what the nodes know about transactions with two phases.
+ *
+ * The order of the reads matters. A part is prepared before its decision, and leaves pg_prepared_xacts only after its
+ * marker is visible. So a reader takes the decision first, then the prepared transactions, then the markers. If it
+ * finds neither of the two, the node has lost the part.
+ */
+import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
+import { nodeLockKeySql } from '../../postgres/node-lock.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { holdsLockSql } from '../../postgres/silent-holder.pg.ts';
+import { reachedSql } from '../../replication/apply/reached.ts';
+import { askEach, type Node } from '../nodes/node.pg.ts';
+import { topologyOf, type Topology, type TopologyPart } from '../topology/topology.ts';
+import { preparedSql, type PreparedPart } from './prepared.pg.ts';
+import type { DecidedPart, Trace } from './standing.ts';
+
+type Client = Pick<pg.ClientBase, 'query'>;
+
+export const askMs = 5000;
+
+/** The answers of those nodes that answer. */
+export async function askUp<T>(
+  nodes: Iterable<Node>,
+  ask: (client: pg.PoolClient) => Promise<T>,
+): Promise<Map<Node, T>> {
+  const up = [...nodes].filter(({ isUp }) => isUp);
+  const asked = await askEach(up, askMs, ask);
+  return new Map(asked.flatMap((one) => ('answer' in one ? [[one.node, one.answer] as const] : [])));
+}
+
+const ageSql = (since: string): string => `date_part('epoch', clock_timestamp() - ${since}) * 1000`;
+
+export interface Overview {
+  /** How far the node has the decisions. */
+  readonly index: number;
+  readonly hasDecisions: boolean;
+  /** Whether a process runs its Raft member. */
+  readonly takesProposals: boolean;
+  readonly prepared: readonly (PreparedPart & { readonly ageMs: number })[];
+}
+
+const overviewSql = `select t.transaction_index::float8 as index,
+    exists (select from pgquorum.transaction_decision) as "hasDecisions",
+    exists (select from pg_locks l where ${holdsLockSql(nodeLockKeySql(`'control'`))}) as "takesProposals",
+    (select coalesce(json_agg(json_build_object('id', p.id, 'node', p.node, 'ageMs', ${ageSql('p.prepared')})), '[]')
+      from ${preparedSql} p) as prepared
+  from pgquorum.topology t`;
+
+const nothing: Overview = { index: 0, hasDecisions: false, takesProposals: false, prepared: [] };
+
+export const readOverview = async (client: Client): Promise<Overview> =>
+  (await client.query<Overview>({ name: 'transactions overview', text: overviewSql })).rows[0] ?? nothing;
+
+export interface Evidence {
+  readonly id: string;
+  /** Null if this node knows no decision, and has committed no part. */
+  readonly isCommitted: boolean | null;
+  readonly decidedForMs: number | null;
+}
+
+/** A marker counts more than an abort: the log may have lost or forgotten the commit, and then decided again. */
+const evidenceSql = `select u.id, ${ageSql('d.stored_at')} as "decidedForMs",
+    exists (select from pgquorum.transaction_marker m where m.id = u.id and m.is_committed)
+      or d.is_committed as "isCommitted"
+  from unnest($1::uuid[]) u(id) left join pgquorum.transaction_decision d on d.id = u.id`;
+
+export const readEvidence = async (client: Client, ids: readonly string[]): Promise<Evidence[]> =>
+  (await client.query<Evidence>(evidenceSql, [ids])).rows;
+
+/** Only the nodes and the collections. */
+export async function readPlacement(client: Client): Promise<Topology> {
+  const { rows } = await client.query<TopologyPart>(
+    `select p.kind, p.name, p.value from pgquorum.topology_part p
+     where p.kind in ('nodes', 'liveness', 'collections')`,
+  );
+  return topologyOf(0, rows);
+}
+
+export interface Decided {
+  readonly id: string;
+  readonly index: number;
+  readonly ageMs: number;
+  /** Null until it is finished. */
+  readonly finishedForMs: number | null;
+  /** None if it was aborted. */
+  readonly parts: readonly DecidedPart[];
+}
+
+export interface WantedDecisions {
+  readonly afterIndex: number;
+  /** A finished decision is only read after this time, or if one of its nodes may have lost its part. */
+  readonly finishedForMs: number;
+  /** The nodes that answer. Nothing can be done about a finished part of another node, until that is removed. */
+  readonly reached: readonly string[];
+  /** These nodes count as removed. */
+  readonly gone: readonly string[];
+}
+
+export const decisionsPerPage = 500;
+
+const decisionsSql = `with present as materialized (
+    select n.name, n.number from pgquorum.topology_node n where n.state not in ('removed', 'lost') and n.name <> all ($4)
+  )
+  select d.id, d.index::float8 as index, ${ageSql('d.stored_at')} as "ageMs",
+    ${ageSql('d.finished_at')} as "finishedForMs",
+    (select coalesce(json_agg(p), '[]') from (
+      select d.id, p.node, min(p.origin) as origin, d.is_finished as "isFinished",
+        json_agg(json_build_object('collection', p.collection, 'shards', p.shards)) as collections
+      from pgquorum.transaction_part p where p.id = d.id and d.is_committed group by p.node) p) as parts
+  from (
+    select * from pgquorum.transaction_decision d where d.index > $1 and (not d.is_finished
+      or d.id in (select p.id from pgquorum.transaction_part p
+        where not exists (select from present n where n.name = p.node and n.number <= p.origin))
+      or ${ageSql('d.finished_at')} >= $2 and d.id not in (
+        select p.id from pgquorum.transaction_part p join present n on n.name = p.node where n.name <> all ($3)))
+    order by d.index limit ${decisionsPerPage}
+  ) d order by d.index`;
+
+export async function readDecisions(client: Client, wanted: WantedDecisions): Promise<Decided[]> {
+  const { afterIndex, finishedForMs, reached, gone } = wanted;
+  return (await client.query<Decided>(decisionsSql, [afterIndex, finishedForMs, reached, gone])).rows;
+}
+
+export async function readWriteSetBytes(client: Client): Promise<number> {
+  const { rows } = await client.query<{ bytes: number }>(
+    'select coalesce(sum(pg_column_size(p.states)), 0)::float8 as bytes from pgquorum.transaction_part p',
+  );
+  return rows[0]!.bytes;
+}
+
+/** The parts that a node has of some transactions, and how far the change logs are there. */
+export interface Holdings {
+  readonly number: number;
+  readonly isConfirmed: boolean;
+  /** The end of its WAL, which is after the commits of these parts. */
+  readonly position: number;
+  /** Origin -> how far this node has applied its WAL. An origin is missing during a resync. */
+  readonly applied: Readonly<Record<number, number>>;
+  /** The collections that have changes which the node could not apply yet. */
+  readonly parked: readonly string[];
+  readonly traceOf: (part: PreparedPart) => Trace;
+}
+
+const holdingsSql = `select n.number, ${confirmedSql} as "isConfirmed",
+    (case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_lsn() end
+      - '0/0'::pg_lsn)::float8 as position,
+    (select coalesce(json_object_agg(p.origin, p.reached), '{}') from (
+      select g.origin, min(${reachedSql('g')})::float8 as reached
+      from pgquorum.progress g join pgquorum.source s on s.origin = g.origin and s.log = g.log
+      where s.log <> 'capture' and s.state = 'ready' group by g.origin) p) as applied,
+    array(select c.name from pgquorum.collection c,
+      lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin limit 1) p) as parked,
+    (select coalesce(json_object_agg(m.id || m.node, case when m.answer is null then 'redone' else 'committed' end), '{}')
+      from pgquorum.transaction_marker m where m.id = any ($1::uuid[]) and m.is_committed) as markers
+  from pgquorum.node n`;
+
+export async function readHoldings(client: Client, ids: readonly string[]): Promise<Holdings> {
+  const [prepared, { rows }] = await settled([
+    client.query<PreparedPart>(`select p.id, p.node from ${preparedSql} p`),
+    client.query<Omit<Holdings, 'traceOf'> & { markers: Record<string, Trace> }>(holdingsSql, [ids]),
+  ]);
+  const { markers, ...rest } = rows[0]!;
+  for (const { id, node } of prepared.rows) markers[id + node] ??= 'prepared';
+  return { ...rest, traceOf: ({ id, node }) => markers[id + node] ?? 'none' };
+}
