@@ -193,3 +193,15 @@ end
 $$;
 comment on function pgquorum.await_decision(uuid, float8) is 'The decision, as soon as this node has it.';
 revoke execute on function pgquorum.await_decision(uuid, float8) from public;
+
+create unlogged table pgquorum.gateway_message (
+  receiver text collate "C" not null,
+  id uuid not null default gen_random_uuid(),
+  body text collate "C" not null,
+  expires_at timestamptz not null,
+  constraint gateway_message_pkey primary key (receiver, id)
+);
+alter table pgquorum.gateway_message alter column body set storage external;
+comment on table pgquorum.gateway_message is
+  'Requests that a gateway passes on to the gateway that has begun their transaction, and the answers. The receiver'
+  ' deletes them. They may get lost.';

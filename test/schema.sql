@@ -3472,6 +3472,24 @@ CREATE TABLE pgquorum.gap (
 COMMENT ON TABLE pgquorum.gap IS 'Collections of which this node did not publish all changes. The rows are published: nodes that read one copy the collection from here.';
 
 --
+-- Name: gateway_message; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE UNLOGGED TABLE pgquorum.gateway_message (
+    receiver text NOT NULL COLLATE pg_catalog."C",
+    id uuid DEFAULT gen_random_uuid() NOT NULL,
+    body text NOT NULL COLLATE pg_catalog."C",
+    expires_at timestamp with time zone NOT NULL
+);
+ALTER TABLE ONLY pgquorum.gateway_message ALTER COLUMN body SET STORAGE EXTERNAL;
+
+--
+-- Name: TABLE gateway_message; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.gateway_message IS 'Requests that a gateway passes on to the gateway that has begun their transaction, and the answers. The receiver deletes them. They may get lost.';
+
+--
 -- Name: gateway_request; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -5006,6 +5024,13 @@ ALTER TABLE ONLY pgquorum.event
 
 ALTER TABLE ONLY pgquorum.gap
     ADD CONSTRAINT gap_pkey PRIMARY KEY (collection);
+
+--
+-- Name: gateway_message gateway_message_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.gateway_message
+    ADD CONSTRAINT gateway_message_pkey PRIMARY KEY (receiver, id);
 
 --
 -- Name: gateway_request gateway_request_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -

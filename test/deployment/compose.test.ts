@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { describe, expect, test } from '@jest/globals';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 import { loadSettings, settingsTable } from '#core/platform/config/settings.ts';
+import { transactionsAtOnce } from '#core/postgres/connection-shares.ts';
 import { embeddedServerSettings } from '#embedded/server-settings.ts';
 import { officialImages } from '#testing/docker-images.ts';
 import {
@@ -159,6 +160,14 @@ describe('docker-compose.yml', () => {
         expect.arrayContaining(wanted.map((name) => `${name}=${embeddedServerSettings[name]}`)),
       );
     }
+  });
+
+  test('has room for all transactions that its gateway may prepare at once, like the embedded cluster', () => {
+    expect(applications.filter(([, { command }]) => command?.[0] === 'gateway')).toHaveLength(1);
+    for (const settings of [settingsOf(service('gateway')), loadSettings({})])
+      expect(Number(embeddedServerSettings['max_prepared_transactions'])).toBeGreaterThanOrEqual(
+        transactionsAtOnce(settings),
+      );
   });
 
   test('runs the commands gateway and replicator', () => {

@@ -18,6 +18,7 @@ const look = (url: string, cluster: string) =>
     log: 'wal',
     clockDriftMaxMs: 10_000,
     connectionsPerNode: 16,
+    openTransactionsMax: 24,
   });
 
 /**

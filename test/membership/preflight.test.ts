@@ -32,6 +32,7 @@ const look = (
     log,
     clockDriftMaxMs: 10_000,
     connectionsPerNode: 16,
+    openTransactionsMax: 24,
   });
 
 const checks = ({ findings }: PreflightReport): string[] =>

@@ -45,6 +45,7 @@ async function found(check: string): Promise<Finding | undefined> {
     log: 'wal',
     clockDriftMaxMs: 10_000,
     connectionsPerNode: 16,
+    openTransactionsMax: 24,
   });
   return report.findings.find((finding) => finding.check === check);
 }

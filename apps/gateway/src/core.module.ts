@@ -17,6 +17,7 @@ import { resolverCheck } from '#core/data/conflicts/resolvers.pg.ts';
 import { JobBoard } from '#core/data/jobs/board.pg.ts';
 import { ReplicaRouter } from '#core/data/routing/replica-router.pg.ts';
 import { Coordinator, type TransactionEnd } from '#core/data/transactions/coordinator.pg.ts';
+import { Relay } from '#core/data/transactions/relay.ts';
 import { Fencing } from '#core/data/writes/fencing.ts';
 import { QuorumReplicator } from '#core/data/writes/quorum-replicator.pg.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
@@ -98,6 +99,10 @@ const shared = [
       return metrics.watchTransactions(new Coordinator({ settings, router, replicator, states, onEnd }));
     },
   ),
+  provide(Relay, [Coordinator, Nodes, loggerToken], (coordinator, nodes, logger) => {
+    const onError = (err: unknown) => logger.error({ err }, 'a request from another gateway has failed');
+    return new Relay({ coordinator, nodes, onError });
+  }),
   provide(ConflictStore, [Nodes], (nodes) => new ConflictStore(nodes)),
   provide(JobBoard, [Nodes, settingsToken], (nodes, settings) => new JobBoard(nodes, settings)),
   provide(ReadRates, [], () => new ReadRates()),

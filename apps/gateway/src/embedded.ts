@@ -5,6 +5,7 @@ import { api, type Input } from '#api/catalog.ts';
 import { parseInput } from '#api/input.ts';
 import { RenewedLeases } from '#core/cluster/leases/renewals.ts';
 import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { Relay } from '#core/data/transactions/relay.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -57,7 +58,7 @@ export async function openOperations(settings: Settings, logger: Logger): Promis
       input: (id, fields) => parseInput(api[id], fields),
       close: async () => {
         await app.close();
-        await app.get(Coordinator).close();
+        await app.get(Relay).close();
         await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);
         await opened.close();
       },

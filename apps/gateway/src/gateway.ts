@@ -11,6 +11,7 @@ import { StatusBoard } from '#core/health/status.pg.ts';
 import { ConflictStore } from '#core/data/conflicts/conflict-store.pg.ts';
 import { defaultTimeoutMs } from '#core/data/writes/options.ts';
 import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { Relay } from '#core/data/transactions/relay.ts';
 import { ReplicaStates } from '#core/data/writes/replica-states.pg.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import type { Logger } from '#core/platform/observability/logger.ts';
@@ -36,8 +37,11 @@ export interface Gateway {
   readonly httpPort: number;
   readonly grpcPort: number;
   readonly routes: readonly ServedRoute[];
-  /** Finishes running requests, then closes the connections to the nodes. */
-  close(): Promise<void>;
+  /**
+   * Goes on serving while transactions are open, for at most `graceMs`, and rolls back the rest. Then finishes running
+   * requests, and closes the connections to the nodes.
+   */
+  close(options?: { readonly graceMs: number }): Promise<void>;
 }
 
 export async function createGateway(
@@ -116,7 +120,7 @@ async function listen({
       httpPort,
       grpcPort: grpc.port,
       routes,
-      close: () => closeAll(app, opened),
+      close: (options) => closeAll(app, opened, options?.graceMs ?? 0),
     };
   } catch (cause) {
     await app.close();
@@ -124,9 +128,10 @@ async function listen({
   }
 }
 
-async function closeAll(app: NestFastifyApplication, opened: OpenNodes): Promise<void> {
+async function closeAll(app: NestFastifyApplication, opened: OpenNodes, graceMs: number): Promise<void> {
+  await app.get(Coordinator).drain(graceMs);
   await app.close();
-  await app.get(Coordinator).close();
+  await app.get(Relay).close();
   await Promise.all([app.get(ReplicaStates).close(), app.get(RenewedLeases).close()]);
   await opened.close();
 }

@@ -10,6 +10,8 @@ import { createGateway } from './gateway.ts';
 const settingsFile = 'pgquorum.yaml';
 /** The process ends requests that still run after this time. */
 const closeTimeoutMs = 10_000;
+/** Open transactions get this part of that time. */
+const graceMs = 5000;
 
 function readSettings(): Settings {
   return loadSettings(process.env, existsSync(settingsFile) ? readFileSync(settingsFile, 'utf8') : undefined);
@@ -30,7 +32,7 @@ async function run(): Promise<void> {
     closing = true;
     logger.info({ signal }, 'stopping');
     setTimeout(() => process.exit(1), closeTimeoutMs).unref();
-    gateway.close().then(
+    gateway.close({ graceMs }).then(
       () => process.exit(0),
       (cause: unknown) => {
         logger.error({ err: cause }, 'the gateway did not stop cleanly');

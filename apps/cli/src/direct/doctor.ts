@@ -10,6 +10,7 @@ export const needsOf = (settings: Settings): PreflightNeeds => ({
   log: settings.kafkaBrokers === undefined ? 'wal' : 'kafka',
   clockDriftMaxMs: settings.clockDriftMaxMs,
   connectionsPerNode: settings.connectionsPerNode,
+  openTransactionsMax: settings.openTransactionsMax,
 });
 
 export const serverText = ({ version, pgvector }: PreflightNode): string =>

@@ -2,8 +2,9 @@
 import { Controller, Inject, Module } from '@nestjs/common';
 import { api, type Input, type Result } from '#api/catalog.ts';
 import { deletesByFilter } from '#api/features/transactions.ts';
-import { checkOperations, Coordinator, type CommitCall } from '#core/data/transactions/coordinator.pg.ts';
+import { checkOperations, type CommitCall } from '#core/data/transactions/coordinator.pg.ts';
 import { headOf, inOperation, type OperationResult } from '#core/data/transactions/operations.ts';
+import { Relay } from '#core/data/transactions/relay.ts';
 import type { Capability, Rights } from '#core/platform/access/rights.ts';
 import type { Settings } from '#core/platform/config/settings.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
@@ -17,13 +18,13 @@ type Fields = Readonly<Record<string, unknown>>;
 @Controller()
 export class TransactionsController {
   constructor(
-    @Inject(Coordinator) private readonly transactions: Coordinator,
+    @Inject(Relay) private readonly transactions: Relay,
     @Inject(settingsToken) private readonly settings: Settings,
   ) {}
 
   /** The deadline of a gRPC call limits this call, and not the transaction. */
   @Serves(api.beginTransaction)
-  async begin(input: Input<'beginTransaction'>, { principal }: Call): Promise<Result<'beginTransaction'>> {
+  begin(input: Input<'beginTransaction'>, { principal }: Call): Promise<Result<'beginTransaction'>> {
     return this.transactions.begin({ ...input, principal });
   }
 

@@ -152,7 +152,8 @@ export class RpcCall {
       this.#parts.logger,
     );
     this.#end(grpcStatus[failure.code], error.code);
-    if (this.operation.inTransaction === 'continues' && identity !== undefined) {
+    const mayBeOpen = error.code !== 'transaction_aborted';
+    if (mayBeOpen && this.operation.inTransaction === 'continues' && identity !== undefined) {
       const abandoned = this.#parts.access.abandon(String(this.request['transaction']), identity.principal);
       return from(abandoned.then(() => Promise.reject(failure)));
     }

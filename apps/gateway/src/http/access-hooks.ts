@@ -61,7 +61,8 @@ export function installAccess(
     request.answered = undefined; // an error while the answer is written sends another one
     answered?.();
     const { operation, identity, refusal, params } = request;
-    if (refusal === undefined || identity === undefined || operation?.inTransaction !== 'continues')
+    const mayBeOpen = refusal !== undefined && refusal !== 'transaction_aborted';
+    if (!mayBeOpen || identity === undefined || operation?.inTransaction !== 'continues')
       return done(null, payload);
     const { transaction } = params as { readonly transaction: string };
     void abandon(transaction, identity.principal).then(() => done(null, payload));

@@ -274,12 +274,15 @@ const verifyExpected = ({ expected }: Server): Pick<pg.PoolConfig, 'verify'> =>
     ? {}
     : { verify: callbackify((client: pg.PoolClient) => checkExpected(client, expected)) };
 
-export function createPool(node: Server, options: ConnectOptions & { readonly max: number }): pg.Pool {
+export function createPool(
+  node: Server,
+  options: ConnectOptions & { readonly max: number; readonly idleMs?: number },
+): pg.Pool {
   const pool = new pg.Pool({
     ...clientConfig(node, options),
     ...verifyExpected(node),
     max: options.max,
-    idleTimeoutMillis: 30_000,
+    idleTimeoutMillis: options.idleMs ?? 30_000,
     maxLifetimeSeconds: sessionSecondsMax,
     // Without this, the server would continue with a statement that the client has given up.
     statement_timeout: options.answerWithinMs ?? false,

@@ -27,3 +27,13 @@ export function connectionShares({
     fanOutMax: Math.min(fanOutSessions, Math.floor(connectionsPerNode / 4)),
   };
 }
+
+/** Further whole transactions wait. They are short, and more at once would only wait for each other's locks. */
+export const runsAtOnce = 8;
+
+/**
+ * Each of these may have one connection and one prepared transaction on a node. The connections are not part of
+ * `connectionsPerNode`.
+ */
+export const transactionsAtOnce = ({ openTransactionsMax }: Pick<Settings, 'openTransactionsMax'>): number =>
+  openTransactionsMax + runsAtOnce;

@@ -165,6 +165,10 @@ export const isStalePlan = (error: unknown): boolean =>
   hasCondition(error, 'feature_not_supported') &&
   (error as { routine?: string }).routine === 'RevalidateCachedQuery';
 
+/** "maximum number of prepared transactions reached" */
+export const lacksPreparedSlot = (error: unknown): boolean =>
+  hasCondition(error, 'out_of_memory') && (error as { routine?: string }).routine === 'MarkAsPreparing';
+
 const networkCodes: ReadonlySet<string> = new Set([
   'ECONNREFUSED',
   'ECONNRESET',

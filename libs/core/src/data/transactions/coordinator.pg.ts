@@ -13,9 +13,10 @@ import { keyedRequestId } from '../../model/versioning/request-id.ts';
 import { backoffMs } from '../../platform/backoff.ts';
 import type { Consistency } from '../../platform/config/levels.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
-import { jittered, pause } from '../../platform/loops.ts';
+import { jittered, pause, until } from '../../platform/loops.ts';
 import { invalid } from '../../platform/requests/fields.ts';
 import { WaitingRoom } from '../../platform/requests/waiting-room.ts';
+import { runsAtOnce, transactionsAtOnce } from '../../postgres/connection-shares.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
 import { deadlineIn, remainingMs } from '../../postgres/session.pg.ts';
 import { checkIdempotencyKey, defaultTimeoutMs } from '../writes/options.ts';
@@ -106,8 +107,6 @@ interface Open {
 
 export const operationsMax = 1000;
 export const transactionMsMax = 300_000;
-/** Further whole transactions wait. They are short, and more at once would only wait for each other's locks. */
-export const runsAtOnce = 8;
 const runsWaiting = { waitingMax: 1024, waitMs: defaultTimeoutMs };
 const retryBackoff = { firstMs: 10, maxMs: 250 };
 /** This many errors of aborted transactions are kept for their later requests. */
@@ -141,6 +140,7 @@ export class Coordinator {
   readonly #open = new Map<string, Open>();
   readonly #aborted = new Map<string, PgquorumError>();
   readonly #runs = new WaitingRoom({ runningMax: runsAtOnce, ...runsWaiting });
+  #isDraining = false;
   #isClosed = false;
 
   constructor({ onEnd = () => undefined, ...given }: CoordinatorOptions) {
@@ -150,12 +150,16 @@ export class Coordinator {
       ...given,
       chooser: new NodeChooser(router, settings.failureTimeoutMs),
       catchUp: new CatchUp(router, replicator),
-      sessions: new TransactionSessions(router.nodes, settings.openTransactionsMax + runsAtOnce),
+      sessions: new TransactionSessions(router.nodes, transactionsAtOnce(settings)),
     };
   }
 
   get openCount(): number {
     return this.#open.size;
+  }
+
+  isOpen(id: string): boolean {
+    return this.#open.has(id);
   }
 
   /** Asks no node: a transaction takes its connections when it needs them. */
@@ -236,7 +240,7 @@ export class Coordinator {
     await this.#checkFence(options);
     const leave = await this.#runs.enter(call.signal);
     const committed = await retrying(deadline, () => {
-      this.#requireRunning();
+      if (this.#isClosed) throw shuttingDown();
       const id = this.#newId();
       const plan = { ...options, id, uuid: parseTransactionId(id).uuid, key };
       const attempt = async (): Promise<Committed> => {
@@ -254,11 +258,18 @@ export class Coordinator {
     return { ...(await acknowledge(this.#parts, committed, options)), results: committed.results ?? [] };
   }
 
+  /** Refuses `begin`, and gives the open transactions this time to end. Then rolls back those that do not commit. */
+  async drain(graceMs: number): Promise<void> {
+    this.#isDraining = true;
+    if (graceMs > 0) await until(() => this.#open.size === 0, { everyMs: 20, withinMs: graceMs });
+    const reason = aborted('ended', 'the process that began the transaction has stopped');
+    await Promise.all([...this.#open.values()].map((open) => this.#abort(open, reason)));
+  }
+
   /** Rolls back all open transactions, and waits for the commits that are running. */
   async close(): Promise<void> {
     this.#isClosed = true;
-    const reason = aborted('ended', 'the process that began the transaction has stopped');
-    await Promise.all([...this.#open.values()].map((open) => this.#abort(open, reason)));
+    await this.drain(0);
     await this.#parts.sessions.close();
   }
 
@@ -266,12 +277,8 @@ export class Coordinator {
     return `${newUuid()}.${this.owner}`;
   }
 
-  #requireRunning(): void {
-    if (this.#isClosed) throw new PgquorumError('shutting_down', 'this process begins no more transactions');
-  }
-
   #admit(principal: string): void {
-    this.#requireRunning();
+    if (this.#isDraining) throw shuttingDown();
     const { openTransactionsMax: max, openTransactionsPerCallerMax: ownMax } = this.#parts.settings;
     const own = [...this.#open.values()].filter((open) => open.principal === principal).length;
     if (own >= ownMax || this.#open.size >= max)
@@ -472,6 +479,8 @@ function keyOf(
   const request = keyedRequestId(hash([principal, '', idempotencyKey].join('\0')));
   return { request, bodyHash: hash(body()).toString('hex') };
 }
+
+const shuttingDown = () => new PgquorumError('shutting_down', 'this process begins no more transactions');
 
 const rolledBackText = 'a request has rolled the transaction back';
 const rolledBack = (): PgquorumError => aborted('ended', rolledBackText);

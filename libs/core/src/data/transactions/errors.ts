@@ -3,7 +3,7 @@ import { isNodeFailure } from '../../cluster/nodes/node.pg.ts';
 import { isTableBusy } from '../../cluster/nodes/table-locks.pg.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { isLaterModel, isStaleMap, lacksLeases, requestError } from '../../postgres/request-error.ts';
-import { hasCondition, isStalePlan, isTransient } from '../../postgres/sqlstate.ts';
+import { hasCondition, isStalePlan, isTransient, lacksPreparedSlot } from '../../postgres/sqlstate.ts';
 
 export type AbortReason =
   | 'deadlock'
@@ -56,6 +56,10 @@ export function failureOf(
   if (isStaleMap(cause) || isStalePlan(cause))
     return because('topology', `the shards or the table have changed on ${on}`);
   if (lacksLeases(cause)) return because('node', `${on} does not know the lease`);
+  if (hasCondition(cause, 'too_many_connections'))
+    return because('node', `${on} has no free connection (max_connections, or the limit of the role)`);
+  if (lacksPreparedSlot(cause))
+    return because('node', `${on} has no room for another prepared transaction (max_prepared_transactions)`);
   if (isNodeFailure(cause))
     return because(
       'node',

@@ -66,6 +66,9 @@ export type Versioned = VersionColumns & { readonly id: string };
 
 const settledStatement = statement('select pgquorum.check_settled($1, $2)');
 const findPageRows = 1000;
+const idleLimitStatement = statement(`select set_config('idle_in_transaction_session_timeout', $1, true)`);
+/** The server ends an idle transaction at most twice this long after its time is over. */
+const idleSlackMs = 1000;
 
 /** The setting needs a restart of the server, so it is read once for each connection. */
 const mayPrepare = new WeakMap<pg.PoolClient, boolean>();
@@ -77,6 +80,9 @@ export class Participant {
   readonly #session: HeldSession;
   readonly #limits: ParticipantLimits;
   #state: 'new' | 'open' | 'closed' = 'new';
+  readonly #joinedMs = performance.now();
+  /** How old the transaction was when the server last got its idle limit. */
+  #limitedAtMs = 0;
 
   constructor(node: Node, session: HeldSession, limits: ParticipantLimits) {
     this.node = node;
@@ -119,7 +125,7 @@ export class Participant {
     const begun =
       this.#state === 'new'
         ? beginWrite({ ...this.#options(collection), ...this.#limits }, this.#limits.request ?? '')
-        : undefined;
+        : this.#shortenIdleLimit();
     this.#state = 'open';
     if (!this.uses.has(name))
       this.uses.set(name, { collection, shards: new Set(), locked: new Map(), written: new Map() });
@@ -274,6 +280,15 @@ export class Participant {
     if (this.#state === 'open') await rollBack(this.client);
     this.#state = 'closed';
     return this.#session.release(failure);
+  }
+
+  /** The server counts the idle time anew after each statement. A frozen gateway must not keep its locks that long. */
+  #shortenIdleLimit(): Promise<unknown> | undefined {
+    const ageMs = performance.now() - this.#joinedMs;
+    if (ageMs - this.#limitedAtMs < idleSlackMs) return undefined;
+    this.#limitedAtMs = ageMs;
+    const leftMs = Math.ceil(Math.max(0, this.#limits.timeoutMs - ageMs));
+    return run(this.client, idleLimitStatement, [String(leftMs + idleSlackMs)]);
   }
 
   #useOf({ name }: CollectionRow): Use {

@@ -19,6 +19,8 @@ export interface HeldSession {
 
 /** Transactions end their sessions much earlier, by their signals. */
 const heldMsMax = 3_600_000;
+/** After a burst, the server soon has its connections back for others. */
+const idleMs = 5000;
 
 export class TransactionSessions {
   readonly #pools = new Map<Node, pg.Pool>();
@@ -67,6 +69,7 @@ export class TransactionSessions {
         {
           application: 'pgquorum transaction',
           max: this.#max,
+          idleMs,
           pipeline: true,
           byKey: true,
           patience: 'brief',

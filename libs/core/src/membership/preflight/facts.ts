@@ -51,6 +51,16 @@ export interface CollectionFact {
   readonly metadata: string | null;
   readonly isAttached: boolean;
   readonly isMetadataIndexed: boolean;
+  /** The collection is leased or held in parts, so one transaction may write it on several nodes. */
+  readonly isDivided: boolean;
+}
+
+/** A row of pgquorum.transaction_in_doubt. */
+export interface DoubtFact {
+  readonly id: string;
+  readonly node: string;
+  readonly state: 'undecided' | 'committing' | 'aborting' | 'redoing';
+  readonly seconds: number;
 }
 
 export interface ServerFacts {
@@ -98,6 +108,8 @@ export interface ServerFacts {
   readonly connections: number;
   readonly founded: { readonly cluster: string; readonly name: string; readonly log: string } | null;
   readonly collections: readonly CollectionFact[];
+  /** Oldest first. */
+  readonly inDoubt: readonly DoubtFact[];
   /** Rights and locks of other roles. */
   readonly others: OthersFacts;
   /** Null if the data folder is not on this machine, or if the role may not see its path. */
@@ -129,6 +141,8 @@ export interface PreflightNeeds {
   readonly clockDriftMaxMs: number;
   /** The number of connections that one gateway may open to each node. */
   readonly connectionsPerNode: number;
+  /** The number of transactions that may be open in one gateway. */
+  readonly openTransactionsMax: number;
 }
 
 /** The settings that preflight reads. */

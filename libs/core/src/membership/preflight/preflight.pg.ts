@@ -14,6 +14,7 @@ import { libpqVariables, loginOf, withConnection, type ConnectOptions } from '..
 import {
   inspectedSettings,
   type CollectionFact,
+  type DoubtFact,
   type Inspection,
   type PreflightNeeds,
   type ServerFacts,
@@ -174,7 +175,9 @@ const collectionsSql = `
         join pg_opclass o on o.oid = any(i.indclass::oid[])
       where i.indrelid = t.oid and i.indisvalid and a.attname = m.name
         and o.opcname in ('jsonb_ops', 'jsonb_path_ops')
-    ) as "isMetadataIndexed"
+    ) as "isMetadataIndexed",
+    s.definition ->> 'writes' is not distinct from 'leased'
+      or exists (select from pgquorum.shard_map p where p.collection = s.name) as "isDivided"
   from pgquorum.collection s join pg_namespace n on n.nspname = s.table_schema
     join pg_class t on t.relnamespace = n.oid and t.relname = s.table_name
     cross join lateral (
@@ -182,7 +185,13 @@ const collectionsSql = `
     ) m
   order by 1`;
 
-type Tried = Pick<ServerFacts, 'may' | 'foreignObjects' | 'foreignTables' | 'founded' | 'collections'>;
+const inDoubtSql = `select d.id, d.node, d.state, date_part('epoch', now() - d.since) as seconds
+  from pgquorum.transaction_in_doubt d order by d.since`;
+
+type Tried = Pick<
+  ServerFacts,
+  'may' | 'foreignObjects' | 'foreignTables' | 'founded' | 'collections' | 'inDoubt'
+>;
 type Catalog = Omit<ServerFacts, keyof Tried | 'others' | 'disk'> & { readonly hasSchema: boolean };
 
 const tableOf = ({ schema, table }: CollectionFact): string => quoteTable({ schema, name: table });
@@ -223,7 +232,8 @@ async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<O
   const rowsOf = async <R extends pg.QueryResultRow>(sql: string, ...values: unknown[]): Promise<R[]> =>
     (await client.query<R>(sql, values)).rows;
   const isReadable =
-    hasSchema && (await mayRun(client, 'select from pgquorum.node, pgquorum.collection limit 0'));
+    hasSchema &&
+    (await mayRun(client, 'select from pgquorum.node, pgquorum.collection, pgquorum.shard_map limit 0'));
   const [founded = null] = isReadable
     ? await rowsOf<NonNullable<ServerFacts['founded']>>('select cluster, name, log from pgquorum.node')
     : [];
@@ -235,8 +245,12 @@ async function readObjects(client: pg.Client, { hasSchema }: Catalog): Promise<O
     foreignTablesSql,
     collections.map(tableOf),
   );
+  // The schema may be older than this program.
+  const hasView = `select where to_regclass('pgquorum.transaction_in_doubt') is not null`;
+  const showsDoubts = isReadable && (await rowsOf(hasView)).length > 0 && (await mayRun(client, inDoubtSql));
   return {
     founded,
+    inDoubt: showsDoubts ? await rowsOf<DoubtFact>(inDoubtSql) : [],
     collections: collections.map((one) => ({ ...one, owned: !notOwned.includes(one) })),
     foreignObjects: await refused(client, objects, ({ kind, name }) =>
       ['table', 'view', 'sequence'].includes(kind)

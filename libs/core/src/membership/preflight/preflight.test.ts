@@ -1,6 +1,7 @@
 import { expect, test } from '@jest/globals';
 import type { Inspection, ServerFacts } from './facts.ts';
 import { compareVersions, preflightReport } from './preflight.ts';
+import { setupOf } from './setup-script.ts';
 
 type Reached = Extract<Inspection, { reached: true }>;
 
@@ -40,6 +41,7 @@ const facts: ServerFacts = {
   connections: 5,
   founded: null,
   collections: [],
+  inDoubt: [],
   disk: null,
 };
 
@@ -58,7 +60,13 @@ const node = (
 });
 
 const report = (inspections: readonly Inspection[], log: 'wal' | 'kafka' = 'wal') =>
-  preflightReport(inspections, { cluster: 'c', log, clockDriftMaxMs: 500, connectionsPerNode: 16 });
+  preflightReport(inspections, {
+    cluster: 'c',
+    log,
+    clockDriftMaxMs: 500,
+    connectionsPerNode: 16,
+    openTransactionsMax: 24,
+  });
 const said = (inspections: readonly Inspection[], log: 'wal' | 'kafka' = 'wal') =>
   report(inspections, log).findings.map(({ node: name, check, severity }) => `${severity} ${name} ${check}`);
 
@@ -150,6 +158,7 @@ test('a large table that is read as a whole again and again gets advice to index
     metadata: 'metadata',
     isAttached: false,
     isMetadataIndexed: false,
+    isDivided: false,
   };
   const findings = (changed: Partial<typeof docs>) =>
     report([node(1, { collections: [{ ...docs, ...changed }] })]).findings;
@@ -165,8 +174,28 @@ test('a large table that is read as a whole again and again gets advice to index
 
 test('connections have to be enough for the replicators and a gateway', () => {
   const taken = (connections: number) => said([node(1, { connections }), node(2), node(3)]);
-  expect(taken(200 - 41 - 16)).toEqual([]);
+  expect(taken(200 - 41 - 16 - 33)).toEqual([]);
+  expect(taken(200 - 41 - 16 - 33 + 1)).toEqual(['advice n1 max_connections']);
+  expect(taken(200 - 41 - 16)).toEqual(['advice n1 max_connections']);
   expect(taken(200 - 41 - 16 + 1)).toEqual(['warning n1 max_connections']);
+});
+
+test('the setup script allows prepared transactions only if the server must be restarted anyway', () => {
+  const setup = (walLevel: string) => {
+    const settings = {
+      ...facts.settings,
+      wal_level: { value: walLevel, source: 'default' },
+      max_prepared_transactions: { value: '0', source: 'default' },
+    };
+    const one = node(1, { settings });
+    return setupOf(
+      { name: 'n1', url: 'postgres://a@b/c', zone: 'z', weight: 1 },
+      one,
+      report([one]).findings,
+    );
+  };
+  expect(setup('logical')).toMatchObject({ script: null, restart: 'no' });
+  expect(setup('replica').script).toMatch(/standbys.*\nalter system set max_prepared_transactions = '64'/);
 });
 
 test('a disk that can not hold what slots may keep is found', () => {

@@ -3,9 +3,10 @@
  * findings. Each finding has a reason, and the statements that fix the problem. Pure.
  */
 import { drifts, offsetsAgainstMedian, type ClockSample } from '../../model/clock-drift.ts';
+import { transactionsAtOnce } from '../../postgres/connection-shares.ts';
 import { quoteName, quoteTable, quoteText } from '../../postgres/identifier.ts';
 import { byCondition, isCondition } from '../../postgres/sqlstate.ts';
-import type { Finding, Fix, Inspection, PreflightNeeds, ServerFacts, Severity } from './facts.ts';
+import type { DoubtFact, Finding, Fix, Inspection, PreflightNeeds, ServerFacts, Severity } from './facts.ts';
 
 export interface PreflightNode {
   readonly name: string;
@@ -39,6 +40,7 @@ export function preflightReport(inspections: readonly Inspection[], needs: Prefl
       ...othersRule(inspection),
       ...collections(inspection),
       ...filters(inspection),
+      ...inDoubt(inspection),
       ...identity(inspection, needs),
     ]),
     ...vectors(reached),
@@ -299,6 +301,34 @@ const filters = (inspection: Reached): Finding[] =>
       ];
     },
   );
+
+/** The replicators end a transaction whose gateway has died much sooner. */
+const inDoubtSecondsMin = 30;
+const inDoubtShownMax = 10;
+
+const waitsFor: Readonly<Record<DoubtFact['state'], string>> = {
+  undecided:
+    'the cluster has not decided it. Start the replicator of this node, and bring back a majority of the voters: it ' +
+    'is then committed or rolled back everywhere',
+  committing: 'the cluster has committed it. Start the node of this part and its replicator, which commits the part',
+  aborting: 'the cluster has aborted it. Start the replicator of this node, which rolls this part back',
+  redoing:
+    'the cluster has committed it, but a node has lost its part. Start the replicator of this node, which writes the ' +
+    'part again; if it runs, its log says what prevents that',
+};
+
+const inDoubt = (inspection: Reached): Finding[] =>
+  inspection.facts.inDoubt
+    .filter(({ seconds }) => seconds >= inDoubtSecondsMin)
+    .slice(0, inDoubtShownMax)
+    .map(({ id, node, state, seconds }) =>
+      finding(inspection, 'transaction_in_doubt', 'warning', {
+        seen: `the part of node ${node} in transaction ${id} has been in doubt for ${Math.round(seconds)} s (${state})`,
+        why:
+          `${waitsFor[state]}. Until then other transactions wait for its rows. Do not run COMMIT PREPARED or ` +
+          'ROLLBACK PREPARED yourself: the other nodes may do the opposite',
+      }),
+    );
 
 function identity(inspection: Reached, { cluster, log }: PreflightNeeds): Finding[] {
   const { founded } = inspection.facts;
@@ -571,13 +601,6 @@ const settingRules: readonly Rule[] = [
     to: '0',
     why: 'a node that is down for longer loses its slot, and must be resynced',
   }),
-  wanted('max_prepared_transactions', {
-    severity: 'advice',
-    bad: (value) => value === '0',
-    to: '64',
-    why: 'applications with two-phase commit need prepared transactions; pgquorum does not',
-    restart: true,
-  }),
   wanted('max_parallel_maintenance_workers', {
     severity: 'advice',
     bad: (value) => value === '0',
@@ -642,21 +665,25 @@ const room =
  */
 const ofReplicators = { itself: 17, eachOther: 12 };
 
-const connections: Rule = (inspection, { connectionsPerNode }, nodes) => {
+const connections: Rule = (inspection, needs, nodes) => {
   const { facts } = inspection;
   const left =
     numberOf(inspection, 'max_connections') -
     numberOf(inspection, 'superuser_reserved_connections') -
     facts.connections;
   const forReplicators = ofReplicators.itself + (nodes - 1) * ofReplicators.eachOther;
-  const want = connectionsPerNode + forReplicators;
+  // One more passes requests on between gateways.
+  const forTransactions = transactionsAtOnce(needs) + 1;
+  const want = needs.connectionsPerNode + forReplicators + forTransactions;
+  // Many users run no transactions.
+  const severityOf = (free: number): Severity => (free < want - forTransactions ? 'warning' : 'advice');
   const why =
-    `replicators use up to ${forReplicators}, and each gateway up to ${connectionsPerNode} ` +
-    '(PGQUORUM_CONNECTIONS_PER_NODE)';
+    `replicators use up to ${forReplicators}, and each gateway up to ${needs.connectionsPerNode} ` +
+    `(PGQUORUM_CONNECTIONS_PER_NODE), and ${forTransactions} more for transactions (PGQUORUM_OPEN_TRANSACTIONS_MAX)`;
   const found: Finding[] = [];
   if (left < want)
     found.push(
-      finding(inspection, 'max_connections', 'warning', {
+      finding(inspection, 'max_connections', severityOf(left), {
         seen: `${left} connections left`,
         why: `${why}; without a free connection, pgquorum waits or fails`,
         fix: afterRestart(
@@ -666,13 +693,39 @@ const connections: Rule = (inspection, { connectionsPerNode }, nodes) => {
     );
   if (facts.role.connectionLimit >= 0 && facts.role.connectionLimit < want)
     found.push(
-      finding(inspection, 'connection_limit', 'warning', {
+      finding(inspection, 'connection_limit', severityOf(facts.role.connectionLimit), {
         seen: `role ${facts.role.name} is limited to ${facts.role.connectionLimit} connections`,
         why,
         fix: bySuperuser(`alter role ${quoteName(facts.role.name)} connection limit -1`),
       }),
     );
   return found;
+};
+
+/** Each allowed prepared transaction takes a little shared memory. This is enough for two gateways. */
+export const preparedTransactionsAdvised = 64;
+
+const prepared: Rule = (inspection, needs) => {
+  const name = 'max_prepared_transactions';
+  const [max, want] = [numberOf(inspection, name), transactionsAtOnce(needs)];
+  if (valueOf(inspection, name) === undefined || max >= want) return [];
+  const divided = inspection.facts.collections.find(({ isDivided }) => isDivided);
+  if (max > 0 && divided === undefined) return [];
+  const effect =
+    max === 0
+      ? 'a transaction that writes on several nodes is refused'
+      : `each gateway may prepare ${want} transactions at once, and those that find no room must be retried`;
+  const when =
+    divided === undefined
+      ? 'This matters only with collections that are leased or held in parts'
+      : `This matters because collection ${divided.name} is leased or held in parts`;
+  return [
+    finding(inspection, name, max === 0 && divided !== undefined ? 'warning' : 'advice', {
+      seen: `${name} is ${max}`,
+      why: `${effect}. ${when}. Set the same value on the standbys of this server first, or they stop replaying`,
+      fix: afterRestart(`alter system set ${name} = '${Math.max(preparedTransactionsAdvised, want)}'`),
+    }),
+  ];
 };
 
 const gib = (bytes: number): string => `${(bytes / 2 ** 30).toFixed(1)} GiB`;
@@ -738,6 +791,7 @@ const serverRules: readonly Rule[] = [
   room('max_replication_slots', 'slots', 'replication slots'),
   room('max_wal_senders', 'walSenders', 'WAL senders'),
   connections,
+  prepared,
   disk,
 ];
 

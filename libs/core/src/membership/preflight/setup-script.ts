@@ -10,6 +10,7 @@ import { quoteName, quoteText } from '../../postgres/identifier.ts';
 import { originTrials } from '../../postgres/rights.pg.ts';
 import { isCondition } from '../../postgres/sqlstate.ts';
 import type { Finding, Inspection } from './facts.ts';
+import { preparedTransactionsAdvised } from './preflight.ts';
 
 export interface Setup {
   /** Null if SQL cannot help, or if there is nothing to do. */
@@ -29,6 +30,7 @@ const alsoFixed = new Set([
   'max_replication_slots',
   'max_wal_senders',
   'max_connections',
+  'max_prepared_transactions',
   'connection_limit',
   'create_temporary',
   'session_replication_role',
@@ -51,9 +53,12 @@ export function setupOf(node: NodeAddress, inspection: Inspection, findings: rea
     return refusedLogins.some((name) => isCondition(inspection.sqlstate, name))
       ? { script: forPlainServer(node), restart: 'unless-logical', others: findings }
       : { script: null, restart: 'no', others: findings };
-  const fixed = findings.filter(
+  const fixable = findings.filter(
     ({ fix, severity, check }) => fix !== null && (severity === 'error' || alsoFixed.has(check)),
   );
+  // Advice alone is no reason for a restart.
+  const restarts = fixable.some(({ fix, severity }) => fix!.restart && severity !== 'advice');
+  const fixed = fixable.filter(({ fix }) => restarts || !fix!.restart);
   const lines = fixed.flatMap(({ severity, seen, why, fix }) => [
     // Names in the database may have line breaks, which would end the comment.
     `-- ${severity === 'error' ? 'Needed' : 'Recommended'}, because ${seen}: ${why}.`.replaceAll(
@@ -65,7 +70,7 @@ export function setupOf(node: NodeAddress, inspection: Inspection, findings: rea
   const connect = `\\connect ${quoteName(inspection.facts.database)}`;
   return {
     script: fixed.length === 0 ? null : [stopOnError, connect, ...lines].join('\n'),
-    restart: fixed.some(({ fix }) => fix!.restart) ? 'yes' : 'no',
+    restart: restarts ? 'yes' : 'no',
     others: findings.filter((one) => !fixed.includes(one) && one.severity !== 'advice'),
   };
 }
@@ -78,7 +83,8 @@ function forPlainServer(node: NodeAddress): string {
   return `${stopOnError}
 select not exists (select from pg_roles where rolname = ${quoteText(PGUSER)}) as new_role,
   not exists (select from pg_database where datname = ${quoteText(PGDATABASE)}) as new_database,
-  current_setting('max_slot_wal_keep_size') = '-1' as unlimited_wal \\gset
+  current_setting('max_slot_wal_keep_size') = '-1' as unlimited_wal,
+  current_setting('wal_level') <> 'logical' and current_setting('max_prepared_transactions') = '0' as no_prepared \\gset
 \\if :new_role
   create role ${role} login${password};
   alter role ${role} set search_path = public;
@@ -99,6 +105,10 @@ grant set on parameter session_replication_role to ${role};
 grant execute on function ${Object.keys(originTrials).join(',\n  ')} to ${role};
 grant select on pg_catalog.pg_replication_origin_status to ${role};
 alter system set wal_level = 'logical';
+\\if :no_prepared
+  -- For transactions that write on several nodes. Set the same value on the standbys of this server first.
+  alter system set max_prepared_transactions = '${preparedTransactionsAdvised}';
+\\endif
 \\if :unlimited_wal
   alter system set max_slot_wal_keep_size = '16GB';
 \\endif

@@ -785,7 +785,8 @@ export const settingsTable = {
     'PGQUORUM_CONNECTIONS_PER_NODE',
     integer(8, 1000),
     12,
-    'Largest number of connections from one gateway to one node, without those for leases and decisions.',
+    'Largest number of connections from one gateway to one node, without those for transactions, leases and ' +
+      'decisions.',
   ),
   fanOutSessions: setting(
     'PGQUORUM_FAN_OUT_SESSIONS',

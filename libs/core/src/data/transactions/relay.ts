@@ -1,0 +1,285 @@
+/**
+ * Lets any gateway serve the requests of any transaction. It has the methods of the Coordinator, and passes a request
+ * on (mailbox.pg.ts) if another process owns the transaction. The gateway that has received a request checks the
+ * rights. The owner only compares the principal.
+ *
+ * The sender repeats a request until it hears of it. The owner remembers the operations of its open transactions, so it
+ * runs each of them once. If the owner is gone or silent, the local Coordinator answers from the nodes. That keeps the
+ * transaction from ever committing, so it is the last resort.
+ */
+import { randomUUID } from 'node:crypto';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
+import type { ErrorCode } from '../../platform/errors/codes.ts';
+import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
+import { pause } from '../../platform/loops.ts';
+import { invalid } from '../../platform/requests/fields.ts';
+import { parseLossless } from '../../platform/requests/lossless-json.ts';
+import { troubleError } from '../../postgres/request-error.ts';
+import {
+  parseTransactionId,
+  type BeginCall,
+  type Begun,
+  type CommitCall,
+  type Coordinator,
+  type ExecuteCall,
+  type RollbackCall,
+  type RunAnswer,
+  type RunCall,
+} from './coordinator.pg.ts';
+import { aborted } from './errors.ts';
+import { Mailbox } from './mailbox.pg.ts';
+import type { OperationResult } from './operations.ts';
+import type { CommitAnswer } from './outcome.pg.ts';
+
+export interface RelayOptions {
+  readonly coordinator: Coordinator;
+  readonly nodes: Nodes;
+  /** Gets the errors of which another gateway only learns that they are internal. */
+  readonly onError: (cause: unknown) => void;
+  /** The unit of all times here. An owner reports this often that it still works on a request. */
+  readonly tickMs?: number;
+}
+
+interface Work {
+  readonly method: 'execute' | 'commit' | 'rollback';
+  readonly transaction: string;
+  readonly operation?: unknown;
+  readonly call: CommitCall & ExecuteCall & RollbackCall;
+}
+
+type Answer =
+  | { readonly value?: unknown; readonly error?: undefined }
+  | { readonly error: { code: ErrorCode; detail: string; extra: Record<string, unknown> } };
+
+type Request = { readonly kind: 'request'; readonly id: string; readonly from: string } & Work;
+type Message =
+  | Request
+  | { readonly kind: 'working'; readonly id: string }
+  | { readonly kind: 'answer'; readonly id: string; readonly answer: Answer };
+
+/** A request that this process has passed on. */
+interface Awaited {
+  /** How often it was sent since the owner was last heard. */
+  sent: number;
+  heardMs: number;
+  answer: Answer | null;
+  readonly answered: AbortController;
+}
+
+/** A request that another process has passed to this one. */
+interface Served {
+  readonly from: string;
+  readonly transaction: string;
+  /** The node that has brought it last. */
+  via: Node;
+  /** Null while it runs. */
+  answer: string | null;
+}
+
+/** A request is repeated after this many ticks without news. */
+const repeatTicks = 2;
+/** An owner counts as frozen when it has ignored a request this often. Counted, because the sender may freeze too. */
+const sentMax = 5;
+/** The connections stay for this many ticks after their last use. Messages that nobody takes expire meanwhile. */
+const idleTicks = 30;
+
+export class Relay {
+  readonly #coordinator: Coordinator;
+  readonly #mailbox: Mailbox;
+  readonly #onError: RelayOptions['onError'];
+  readonly #tickMs: number;
+  readonly #awaited = new Map<string, Awaited>();
+  readonly #served = new Map<string, Served>();
+  readonly #serving = new Set<Promise<unknown>>();
+  #timer: NodeJS.Timeout | undefined;
+  #idleTicks = 0;
+  #isClosed = false;
+
+  constructor({ coordinator, nodes, onError, tickMs = 1000 }: RelayOptions) {
+    this.#coordinator = coordinator;
+    this.#onError = onError;
+    this.#tickMs = tickMs;
+    this.#mailbox = new Mailbox(nodes, {
+      name: coordinator.owner,
+      keptMs: sentMax * repeatTicks * tickMs,
+      onMessage: (body, via) => this.#receive(parseLossless(body) as Message, via),
+    });
+  }
+
+  /** If this process cannot listen on any node, the transaction can only be used here. */
+  async begin(call: BeginCall): Promise<Begun> {
+    const begun = this.#coordinator.begin(call);
+    await this.#listen();
+    return begun;
+  }
+
+  async execute(id: string, operation: unknown, call: ExecuteCall): Promise<OperationResult> {
+    if (this.#isOwn(id)) return this.#coordinator.execute(id, operation, call);
+    const { signal, ...rest } = call;
+    let failure: PgquorumError;
+    try {
+      const answer = await this.#ask({ method: 'execute', transaction: id, operation, call: rest }, signal);
+      if (answer !== null) return valueOf(answer) as OperationResult;
+      if (signal?.aborted !== true) return await this.#coordinator.execute(id, operation, call);
+      failure = aborted('timeout', 'the caller has closed the request');
+    } catch (cause) {
+      if (!(cause instanceof RangeError)) throw cause;
+      failure = invalid('the operation is nested too deeply');
+    }
+    // As in the owner, an operation that fails ends its transaction.
+    await this.rollback(id, rest);
+    throw failure;
+  }
+
+  async commit(id: string, { signal: _signal, ...call }: CommitCall): Promise<CommitAnswer> {
+    const answer = this.#isOwn(id) ? null : await this.#ask({ method: 'commit', transaction: id, call });
+    return answer === null ? this.#coordinator.commit(id, call) : (valueOf(answer) as CommitAnswer);
+  }
+
+  async rollback(id: string, { signal: _signal, ...call }: RollbackCall): Promise<void> {
+    if (this.#isOwn(id)) return this.#coordinator.rollback(id, call);
+    const answer = await this.#ask({ method: 'rollback', transaction: id, call }).catch((cause: unknown) => {
+      if (!isPgquorumError(cause)) throw cause;
+      return null; // a rollback does not need the owner
+    });
+    if (answer !== null) valueOf(answer);
+    // The transaction may still be open in an owner that does not answer.
+    else await this.#coordinator.rollback(id, { ...call, onlyOpen: false });
+  }
+
+  run(operations: readonly unknown[], call: RunCall): Promise<RunAnswer> {
+    return this.#coordinator.run(operations, call);
+  }
+
+  /** Closes the Coordinator too. Other gateways get the answers to the requests that are running. */
+  async close(): Promise<void> {
+    await this.#coordinator.close();
+    this.#isClosed = true;
+    await Promise.all(this.#serving);
+    await this.#stopListening();
+  }
+
+  #isOwn(id: string): boolean {
+    return parseTransactionId(id).owner === this.#coordinator.owner;
+  }
+
+  async #listen(): Promise<void> {
+    if (this.#isClosed) throw new PgquorumError('shutting_down', 'this process passes no more requests on');
+    this.#idleTicks = 0;
+    this.#timer ??= setInterval(() => this.#tick(), this.#tickMs).unref();
+    await this.#mailbox.open();
+  }
+
+  #stopListening(): Promise<void> {
+    clearInterval(this.#timer);
+    this.#timer = undefined;
+    return this.#mailbox.close();
+  }
+
+  #tick(): void {
+    for (const [id, { from, via, answer, transaction }] of this.#served)
+      if (answer === null) void this.#mailbox.send(from, encode({ kind: 'working', id }), via);
+      else if (!this.#coordinator.isOpen(transaction)) this.#served.delete(id);
+    const isBusy = this.#coordinator.openCount + this.#awaited.size + this.#served.size > 0;
+    this.#idleTicks = isBusy ? 0 : this.#idleTicks + 1;
+    if (this.#idleTicks > idleTicks) void this.#stopListening();
+    else this.#mailbox.maintain();
+  }
+
+  /** Returns null if the owner is gone or silent, or if the signal has aborted. The owner watches the request's time. */
+  async #ask(work: Work, signal?: AbortSignal): Promise<Answer | null> {
+    const id = randomUUID();
+    const body = encode({ kind: 'request', id, from: this.#coordinator.owner, ...work });
+    await this.#listen();
+    const { problem } = this.#mailbox;
+    if (problem !== null)
+      throw new PgquorumError(
+        'replicas_unavailable',
+        `another gateway has begun this transaction, and the request cannot be passed on to it (${problem})`,
+      );
+    const awaited: Awaited = { sent: 0, heardMs: 0, answer: null, answered: new AbortController() };
+    const over = AbortSignal.any([awaited.answered.signal, ...(signal ? [signal] : [])]);
+    const { owner } = parseTransactionId(work.transaction);
+    const repeatMs = repeatTicks * this.#tickMs;
+    this.#awaited.set(id, awaited);
+    try {
+      for (let round = 0, wasAbsent = false; !over.aborted && awaited.sent < sentMax; round++) {
+        // Each repeat takes another node: the owner may have lost one without its server noticing.
+        const { carriers } = this.#mailbox;
+        awaited.sent += 1;
+        const isAbsent =
+          (await this.#mailbox.send(owner, body, carriers[round % carriers.length])) === 'absent';
+        // An owner that has lost its connections needs a moment to open new ones.
+        if (isAbsent && wasAbsent) break;
+        wasAbsent = isAbsent;
+        do await pause(isAbsent ? this.#tickMs : repeatMs, over);
+        while (!over.aborted && performance.now() - awaited.heardMs < repeatMs);
+      }
+      return awaited.answer;
+    } finally {
+      this.#awaited.delete(id);
+    }
+  }
+
+  #receive(message: Message, via: Node): void {
+    if (message.kind === 'request') {
+      const serving = this.#serve(message, via)
+        .catch(this.#onError)
+        .finally(() => this.#serving.delete(serving));
+      this.#serving.add(serving);
+      return;
+    }
+    const awaited = this.#awaited.get(message.id);
+    if (awaited === undefined) return;
+    awaited.sent = 0;
+    awaited.heardMs = performance.now();
+    if (message.kind === 'working') return;
+    awaited.answer ??= message.answer;
+    awaited.answered.abort();
+  }
+
+  async #serve(request: Request, via: Node): Promise<void> {
+    const { id, from, transaction } = request;
+    const known = this.#served.get(id);
+    const served = known ?? { from, transaction, via, answer: null };
+    served.via = via;
+    if (known === undefined) {
+      this.#idleTicks = 0;
+      this.#served.set(id, served);
+      served.answer = await this.#work(request)
+        .then((value) => encode({ kind: 'answer', id, answer: { value } }))
+        .catch((cause: unknown) => encode({ kind: 'answer', id, answer: this.#failure(cause) }));
+    }
+    await this.#mailbox.send(from, served.answer ?? encode({ kind: 'working', id }), served.via);
+  }
+
+  #work({ method, transaction, operation, call }: Work): Promise<unknown> {
+    return method === 'execute'
+      ? this.#coordinator.execute(transaction, operation, call)
+      : this.#coordinator[method](transaction, call);
+  }
+
+  #failure(cause: unknown): Answer {
+    const known = isPgquorumError(cause) ? cause : troubleError(cause);
+    if (known === null) this.#onError(cause);
+    const { code, detail, extra } =
+      known ?? new PgquorumError('internal', 'see the log of the gateway that has begun the transaction');
+    return { error: { code, detail, extra } };
+  }
+}
+
+function valueOf(answer: Answer): unknown {
+  if (answer.error === undefined) return answer.value;
+  const { code, detail, extra } = answer.error;
+  throw new PgquorumError(code, detail, { extra });
+}
+
+/** gRPC and the library pass embeddings as bytes. They are sent in the form that HTTP has for them. */
+function encode(message: Message): string {
+  return JSON.stringify(message, function (this: Record<string, unknown>, key, value: unknown) {
+    const given = this[key];
+    if (!ArrayBuffer.isView(given)) return value;
+    return { base64: Buffer.from(given.buffer, given.byteOffset, given.byteLength).toString('base64') };
+  });
+}

@@ -1,0 +1,336 @@
+/**
+ * Transactions on three servers that lack something, or fail: prepared transactions, connections, the network. Each
+ * shard of `parts` is on one node. The tests build on each other.
+ */
+import { randomUUID } from 'node:crypto';
+import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { inspectNodes, preflight } from '#core/membership/preflight/preflight.pg.ts';
+import { preflightReport } from '#core/membership/preflight/preflight.ts';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import { withClient } from '#embedded/database.pg.ts';
+import { FaultProxy } from '#embedded/fault-proxy.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { needsOf } from '../../apps/cli/src/direct/doctor.ts';
+import { startReplicator } from '../../apps/replicator/src/embedded.ts';
+import { PoolingProxy } from '../membership/preflight/pooling-proxy.ts';
+import { settingsFor, startGateway, type TestGateway } from '../support/gateway-fixture.ts';
+import { abortedFor, lock, me, openRelayed, sessionsSql, upsert, type Relayed } from './relayed.ts';
+
+const cluster = 'lacking';
+let servers: Servers;
+let replicator: Awaited<ReturnType<typeof startReplicator>> | undefined;
+let gateway: TestGateway;
+let other: Relayed;
+
+const settings = () => settingsFor(servers.nodes, cluster);
+const sql = (place: number, text: string, values?: unknown[]) =>
+  query<Record<string, unknown>>(servers.nodes[place]!, text, values);
+const asSuper = (place: number, text: string) =>
+  withClient(servers.nodes[place]!.superUrl, (client) => client.query(text));
+const doctor = async (check: string) =>
+  (await preflight({ nodes: settings().nodes!, ...needsOf(settings()) })).findings.filter(
+    (one) => one.check === check,
+  );
+
+let keys = 0;
+function keyOn(place: number): string {
+  for (;;) if (shardOf(`k${++keys}`, testDefinition) % 3 === place) return `k${keys}`;
+}
+
+beforeAll(async () => {
+  servers = await startServers({ count: 3, settings: { max_prepared_transactions: '0' } });
+  await foundCluster({ nodes: settings().nodes!, cluster, log: 'wal' });
+  replicator = await startReplicator(
+    settings(),
+    createLogger({ app: 'test', write: () => undefined, level: 'warn' }),
+  );
+  gateway = await startGateway({ nodes: servers.nodes, cluster });
+  const body = { dimension: 3, conflicts: { strategy: 'crdt', crdt: { views: 'pn-counter' } } };
+  expect((await gateway.send('PUT', '/v1/collections/docs', { body })).status).toBe(201);
+  other = await openRelayed(servers.nodes, cluster);
+});
+afterAll(async () => {
+  for (const one of [other, gateway]) await one?.[Symbol.asyncDispose]();
+  await replicator?.close();
+  await servers?.[Symbol.asyncDispose]();
+});
+
+/** A gateway that reaches the nodes through proxies. The servers do not notice if it gives up a silent connection. */
+async function behindProxies() {
+  const proxies = await Promise.all(servers.nodes.map(({ url }) => FaultProxy.beforeUrl(url)));
+  for (const proxy of proxies) proxy.hidesClose = true;
+  const urls = servers.nodes.map(({ name, zone, url }, at) => ({
+    name,
+    zone,
+    url: proxies[at]!.through(url),
+  }));
+  const opened = await openRelayed(urls, cluster);
+  return {
+    ...opened,
+    proxies,
+    [Symbol.asyncDispose]: async () => {
+      for (const proxy of proxies) await proxy[Symbol.asyncDispose]();
+      await opened[Symbol.asyncDispose]();
+    },
+  };
+}
+
+const listensEverywhere = ({ coordinator }: Relayed) =>
+  eventually('the gateway listens on all nodes', async () => {
+    const sessions = await Promise.all([0, 1, 2].map((place) => sql(place, sessionsSql)));
+    return sessions.every((some) => some.some(({ name }) => name === `pgquorum relay ${coordinator.owner}`));
+  });
+
+describe('without prepared transactions', () => {
+  test('doctor advises them, and warns when a collection is held in parts', async () => {
+    const severities = async () =>
+      (await doctor('max_prepared_transactions')).map(({ severity }) => severity);
+    expect(await severities()).toEqual(['advice', 'advice', 'advice']);
+    await createCollection({
+      nodes: settings().nodes!,
+      name: 'parts',
+      definition: { ...testDefinition, replicationFactor: 1 },
+      replicas: Array.from({ length: testDefinition.shards }, (_, shard) => [`n${(shard % 3) + 1}`]),
+    });
+    expect(await severities()).toEqual(['warning', 'warning', 'warning']);
+  });
+
+  test('one phase works, and two phases are refused before anything is written', async () => {
+    const [a, b] = [keyOn(1), keyOn(2)];
+    const committed = await other.relay.run([lock('parts', b), upsert('parts', [keyOn(1), keyOn(1)])], me);
+    expect(committed.nodes).toEqual(['n2']);
+    // A sequence keeps its value after a rollback.
+    await sql(
+      2,
+      `create sequence tried; create function count_try() returns trigger language plpgsql as
+         $$ begin perform nextval('public.tried'); return new; end $$;
+       create trigger count_try before insert on parts for each row execute function count_try()`,
+    );
+    const refused = {
+      code: 'prepared_transactions_disabled',
+      detail: expect.stringContaining('0 on n2, n3'),
+    };
+    await expect(other.relay.run([upsert('parts', [a, b])], me)).rejects.toMatchObject(refused);
+    const { id } = await other.relay.begin(me);
+    await other.relay.execute(id, upsert('parts', [a]), me);
+    await expect(other.relay.execute(id, upsert('parts', [b]), me)).rejects.toMatchObject(refused);
+    await expect(other.relay.commit(id, me)).rejects.toMatchObject(abortedFor('ended'));
+    expect(await sql(1, 'select from parts where id = $1', [a])).toEqual([]);
+    expect(await sql(2, 'select is_called from tried')).toEqual([{ is_called: false }]);
+  });
+
+  test('the statement of doctor allows them', async () => {
+    const findings = await doctor('max_prepared_transactions');
+    for (const [place, server] of servers.nodes.entries()) {
+      await asSuper(place, findings.find(({ node }) => node === server.name)!.fix!.statements[0]!);
+      await server.restart();
+    }
+    expect(await doctor('max_prepared_transactions')).toEqual([]);
+    const all = [upsert('parts', [keyOn(0), keyOn(1), keyOn(2)])];
+    expect(await other.relay.run(all, me)).toMatchObject({ nodes: ['n1', 'n2', 'n3'] });
+  });
+});
+
+describe('a server that is full', () => {
+  const lacking = (what: string) => ({ ...abortedFor('node'), detail: expect.stringContaining(what) });
+
+  test('has no room to prepare: the other parts are rolled back, and one phase works', async () => {
+    const names = Array.from({ length: 64 }, (_, at) => `'user ${at}'`);
+    const both = upsert('parts', [keyOn(0), keyOn(1)]);
+    for (const name of names) await sql(1, `begin; prepare transaction ${name}`);
+    try {
+      const { id } = await other.relay.begin(me);
+      await other.relay.execute(id, both, me);
+      await expect(other.relay.commit(id, me)).rejects.toMatchObject(lacking('(max_prepared_transactions)'));
+      expect(await sql(0, 'select from pg_prepared_xacts')).toEqual([]);
+      await other.relay.run([upsert('parts', [keyOn(1)])], me);
+    } finally {
+      for (const name of names) await sql(1, `rollback prepared ${name}`);
+    }
+    await other.relay.run([both], me);
+  });
+
+  test('has no free connection: transactions that have one go on, and the node counts as up', async () => {
+    await using fresh = await openRelayed(servers.nodes, cluster);
+    const [first, second] = [await fresh.relay.begin(me), await fresh.relay.begin(me)];
+    await fresh.relay.execute(first.id, upsert('parts', [keyOn(1)]), me);
+    await fresh.relay.execute(second.id, upsert('parts', [keyOn(0)]), me);
+    await asSuper(1, 'alter role pgquorum connection limit 1');
+    try {
+      await expect(fresh.relay.execute(second.id, upsert('parts', [keyOn(1)]), me)).rejects.toMatchObject(
+        lacking('no free connection'),
+      );
+      expect(fresh.nodes.byName('n2')!.isUp).toBe(true);
+      await fresh.relay.execute(first.id, upsert('parts', [keyOn(1)]), me);
+    } finally {
+      await asSuper(1, 'alter role pgquorum connection limit -1');
+    }
+    await fresh.relay.commit(first.id, me);
+  });
+});
+
+describe('requests that are passed on', () => {
+  test('an operation whose answer is lost runs once', async () => {
+    await using owner = await behindProxies();
+    const key = keyOn(0);
+    await other.relay.run([upsert('docs', [key])], me);
+    const { id } = await owner.relay.begin(me);
+    await listensEverywhere(owner);
+    await listensEverywhere(other);
+    let answers = 0;
+    for (const { toServer } of owner.proxies)
+      toServer.swallowFrom = (piece) => piece.includes('"kind":"answer"') && ++answers === 1;
+    await other.relay.execute(
+      id,
+      { op: 'patch', collection: 'docs', id: key, crdt: { views: { increment: 1 } } },
+      me,
+    );
+    expect(answers).toBeGreaterThan(1);
+    expect((await owner.relay.execute(id, lock('docs', key), me)).vectors).toMatchObject([
+      { crdt: { views: 1 } },
+    ]);
+    await owner.relay.commit(id, me);
+  });
+
+  test('the transaction of a frozen owner is aborted for good', async () => {
+    await using owner = await behindProxies();
+    await using hasty = await openRelayed(servers.nodes, cluster, 50);
+    const key = keyOn(0);
+    const { id } = await owner.relay.begin(me);
+    await owner.relay.execute(id, upsert('parts', [key]), me);
+    // The owner gets no request any more, but its sessions stay, and it keeps the transaction.
+    for (const { toClient } of owner.proxies)
+      toClient.swallowFrom = (piece) => piece.includes('"kind":"request"');
+    await expect(hasty.relay.commit(id, me)).rejects.toMatchObject(abortedFor('ended'));
+    expect(owner.coordinator.isOpen(id)).toBe(true);
+    await expect(owner.relay.commit(id, me)).rejects.toMatchObject({ code: 'transaction_aborted' });
+    expect(await sql(0, 'select from parts where id = $1', [key])).toEqual([]);
+  });
+
+  test('behind a pooler in transaction mode, a gateway begins transactions, but says why it cannot pass requests on', async () => {
+    await using behind = await openRelayed(servers.nodes, cluster);
+    const poolers = await Promise.all(servers.nodes.map(({ url }) => PoolingProxy.start(url)));
+    try {
+      // The pools keep the addresses that they have. This pooler could not serve their prepared statements.
+      for (const [at, node] of behind.nodes.all.entries())
+        Object.assign(node.address, { url: poolers[at]!.url });
+      const { id } = await other.relay.begin(me);
+      await expect(behind.relay.commit(id, me)).rejects.toMatchObject({
+        code: 'replicas_unavailable',
+        detail: expect.stringContaining('pooler in transaction mode'),
+      });
+      await other.relay.commit(id, me);
+      await behind.relay.commit((await behind.relay.begin(me)).id, me);
+    } finally {
+      for (const one of poolers) await one[Symbol.asyncDispose]();
+    }
+  });
+
+  test('a request that waits outlives the nodes that carry it', async () => {
+    await using owner = await openRelayed(servers.nodes, cluster, 200);
+    const key = keyOn(2);
+    const [holder, waiter] = [await owner.relay.begin(me), await owner.relay.begin(me)];
+    await listensEverywhere(owner);
+    await owner.relay.execute(holder.id, upsert('parts', [key]), me);
+    const waiting = other.relay.execute(waiter.id, upsert('parts', [key]), me);
+    await eventually('it waits', async () =>
+      (await sql(2, sessionsSql)).some(({ waits }) => waits === 'Lock'),
+    );
+    await asSuper(
+      2,
+      `select pg_terminate_backend(pid) from pg_stat_activity where application_name ~ '^pgquorum relay'`,
+    );
+    for (const server of servers.nodes.slice(0, 2)) await server.kill9();
+    try {
+      await owner.relay.rollback(holder.id, { ...me, onlyOpen: true });
+      expect(await waiting).toMatchObject({ count: 1 });
+      expect(await other.relay.commit(waiter.id, me)).toMatchObject({ nodes: ['n3'] });
+    } finally {
+      for (const server of servers.nodes.slice(0, 2)) await server.start();
+    }
+  });
+});
+
+test('a server ends the transaction of a frozen gateway when its time is over', async () => {
+  await using owner = await behindProxies();
+  // Only the session itself can see its setting. A sequence shows a value before the commit.
+  await sql(
+    2,
+    `create or replace function count_try() returns trigger language plpgsql as $$ begin
+       perform setval('public.tried', greatest(1, s.setting::bigint)) from pg_settings s
+         where s.name = 'idle_in_transaction_session_timeout';
+       return new; end $$`,
+  );
+  const write = async (id: string): Promise<number> => {
+    await owner.relay.execute(id, upsert('parts', [keyOn(2)]), me);
+    return Number((await sql(2, 'select last_value from tried'))[0]!['last_value']);
+  };
+  const { id } = await owner.relay.begin(me);
+  const firstMs = await write(id);
+  expect(firstMs).toBeLessThanOrEqual(me.timeoutMs + 1000);
+  await eventually('a later statement has a shorter limit', async () => (await write(id)) < firstMs, {
+    everyMs: 300,
+  });
+  await owner.relay.rollback(id, me);
+
+  const key = keyOn(2);
+  await eventually('a short transaction has a lock', async () => {
+    const short = await owner.relay.begin({ ...me, timeoutMs: 1000 });
+    await owner.relay.execute(short.id, upsert('parts', [key]), me).catch(() => undefined); // its time was over
+    return owner.coordinator.isOpen(short.id);
+  });
+  for (const proxy of owner.proxies) proxy.blackHole();
+  await sql(2, `set lock_timeout = '50s'; insert into parts (id) values ('${key}')`);
+});
+
+test('an idle gateway gives its connections back, and no message stays', async () => {
+  await using idle = await openRelayed(servers.nodes, cluster, 20);
+  await other[Symbol.asyncDispose]();
+  other = undefined as never;
+  const { id } = await idle.relay.begin(me);
+  await idle.relay.execute(id, upsert('parts', [keyOn(0)]), me);
+  for (const place of [0, 1, 2]) {
+    // Stands for the messages of gateways that have died.
+    await sql(
+      place,
+      `insert into pgquorum.gateway_message (receiver, body, expires_at) values ('dead', '', now())`,
+    );
+    await sql(place, 'update pgquorum.gateway_message set expires_at = now()');
+  }
+  for (const place of [0, 1, 2])
+    await eventually(
+      'no message',
+      async () => (await sql(place, 'select from pgquorum.gateway_message')).length === 0,
+    );
+  await idle.relay.commit(id, me);
+  for (const place of [0, 1, 2])
+    await eventually('no session', async () => (await sql(place, sessionsSql)).length === 0);
+});
+
+test('doctor names a transaction in doubt', async () => {
+  await replicator!.close();
+  replicator = undefined;
+  const id = randomUUID();
+  await sql(1, `begin; prepare transaction 'pgquorum:${id}:n2'`);
+  const needs = needsOf(settings());
+  const inspections = await inspectNodes({ nodes: settings().nodes!, ...needs });
+  const aged = inspections.map((one) => {
+    if (!one.reached) return one;
+    const inDoubt = one.facts.inDoubt.map((fact) => ({ ...fact, seconds: fact.seconds + 60 }));
+    return { ...one, facts: { ...one.facts, inDoubt } };
+  });
+  expect(preflightReport(aged, needs).findings).toContainEqual(
+    expect.objectContaining({
+      node: 'n2',
+      check: 'transaction_in_doubt',
+      seen: expect.stringMatching(new RegExp(`${id}.*undecided`)),
+      why: expect.stringContaining('Start the replicator'),
+    }),
+  );
+});
