@@ -115,11 +115,48 @@ $$;
 comment on function pgquorum.lock_keys(text, text[]) is 'Locks keys that have no row, until the transaction ends.';
 revoke execute on function pgquorum.lock_keys(text, text[]) from public;
 
+create table pgquorum.transaction_gate (
+  collection text collate "C" not null,
+  shard integer not null,
+  closed_until timestamptz,
+  sealed_epoch bigint,
+  constraint transaction_gate_pkey primary key (collection, shard),
+  constraint transaction_gate_collection foreign key (collection) references pgquorum.collection (name)
+    on delete cascade
+);
+comment on table pgquorum.transaction_gate is
+  'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the others,'
+  ' while plain writes go on.';
+comment on column pgquorum.transaction_gate.sealed_epoch is
+  'Other nodes may take over the shard at any moment. The gate is closed until this node has a newer entry.';
+
+create function pgquorum.pass_gates(of_collection text, wanted integer[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
+declare
+  closed integer;
+begin
+  -- This lock does not wait for an update that closes the gate. The next statement sees such an update.
+  perform from pgquorum.transaction_gate g where g.collection = of_collection and g.shard = any (wanted)
+    order by g.shard for key share;
+  select g.shard into closed from pgquorum.transaction_gate g
+    where g.collection = of_collection and g.shard = any (wanted)
+      and (g.closed_until > clock_timestamp() or g.sealed_epoch is not null);
+  if found then
+    raise exception 'the transactions on shard % of % are moving to another node', closed, of_collection
+      using errcode = 'PQ060';
+  end if;
+end
+$$;
+comment on function pgquorum.pass_gates(text, integer[]) is
+  'For a transaction: raises an error if one of these shards is closed to it. Otherwise a move waits for its end.';
+revoke execute on function pgquorum.pass_gates(text, integer[]) from public;
+
 create function pgquorum.check_settled(of_collection text, wanted integer[]) returns void
   language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
 declare
   own record;
 begin
+  perform pgquorum.pass_gates(of_collection, wanted);
   -- After a failover the node has a new number. When the log knows that number, it aborts what was prepared under the
   -- old one. Only then does this node have all decisions about the parts that it may have lost.
   select n.name, n.number, n.started = pg_postmaster_start_time() and (p.value ->> 'number')::smallint = n.number

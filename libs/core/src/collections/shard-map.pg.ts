@@ -71,7 +71,7 @@ export async function lockEntry(
 
 /**
  * Writes an entry and this node's role for it, in the caller's transaction. If the replicas changed, subscribers get an
- * event.
+ * event. A newer entry opens the shard to transactions again (cluster/transactions/gate.pg.ts).
  */
 export async function putEntry(client: Client, entry: ShardEntry, role: ShardRole): Promise<void> {
   const { collection, shard, epoch, replicas, next } = entry;
@@ -89,7 +89,11 @@ export async function putEntry(client: Client, entry: ShardEntry, role: ShardRol
     [collection, shard, epoch, replicas, next],
   );
   await client.query(
-    'update pgquorum.shard_role set role = $3, epoch = $4 where collection = $1 and shard = $2',
+    `with opened as (
+       update pgquorum.transaction_gate set closed_until = null, sealed_epoch = null
+       where collection = $1 and shard = $2 and sealed_epoch < $4
+     )
+     update pgquorum.shard_role set role = $3, epoch = $4 where collection = $1 and shard = $2`,
     [collection, shard, role, epoch],
   );
 }

@@ -77,12 +77,19 @@ export const fenceText = ({ resource, epoch }: Pick<LeaseInfo, 'resource' | 'epo
 
 /** Says who holds a lease in place of the caller. `by` is null or undefined if the resource is free. */
 export function notHeldText(
-  { resource, epoch }: { readonly resource: string; readonly epoch: string | number },
+  lease: NamedLease,
   by: { readonly holder: string; readonly epoch: string | number } | null | undefined,
 ): string {
   const now = by == null ? 'nobody holds it' : `${by.holder} holds it with epoch ${by.epoch}`;
-  return `the lease of ${resource} is not held with epoch ${epoch}: ${now}`;
+  return notHeld(lease) + now;
 }
+
+type NamedLease = { readonly resource: string; readonly epoch: string | number };
+
+const notHeld = ({ resource, epoch }: NamedLease): string =>
+  `the lease of ${resource} is not held with epoch ${epoch}: `;
+
+export const isNotHeldText = (text: string, lease: NamedLease): boolean => text.startsWith(notHeld(lease));
 
 export const twoNodes = (): PgquorumError =>
   new PgquorumError(

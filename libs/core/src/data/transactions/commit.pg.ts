@@ -9,7 +9,7 @@ import { decideTransaction } from '../../cluster/transactions/decide.pg.ts';
 import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
 import { endPrepared, prepare } from '../../cluster/transactions/prepared.pg.ts';
 import { encodeState } from '../../cluster/transactions/write-set.ts';
-import type { Fence } from '../../cluster/topology/lease-names.ts';
+import { isNotHeldText, type Fence } from '../../cluster/topology/lease-names.ts';
 import { leaseVoters } from '../../cluster/topology/topology.ts';
 import type {
   NeededLease,
@@ -249,6 +249,10 @@ class Commit {
     if (earlier !== null) return this.#committed;
     this.inDoubt = null;
     await this.#endAll('rollback');
+    const { fence } = this.#plan;
+    // A retry could not succeed.
+    if (fence !== undefined && isNotHeldText(reason, fence))
+      throw new PgquorumError('fenced', `${reason}; nothing was written`);
     throw aborted('node', `the cluster has aborted the transaction: ${reason}`);
   }
 

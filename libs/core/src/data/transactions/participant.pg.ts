@@ -65,6 +65,7 @@ export interface Use {
 export type Versioned = VersionColumns & { readonly id: string };
 
 const settledStatement = statement('select pgquorum.check_settled($1, $2)');
+const gatesStatement = statement('select pgquorum.pass_gates($1, $2)');
 const findPageRows = 1000;
 const idleLimitStatement = statement(`select set_config('idle_in_transaction_session_timeout', $1, true)`);
 /** The server ends an idle transaction at most twice this long after its time is over. */
@@ -138,6 +139,14 @@ export class Participant {
       ...expect(added.map((shard) => ({ shard }))).map((one) => assertTopology(client, one)),
       map === undefined && writers === undefined ? undefined : run(client, settledStatement, [name, added]),
     ]);
+  }
+
+  /**
+   * For an operation that locks, after `enter`. In a collection that every node holds, only such transactions have to
+   * end before this node leaves the cluster.
+   */
+  async passGates({ name, map, writers }: CollectionRow, shards: readonly ShardNumber[]): Promise<void> {
+    if (map === undefined && writers === undefined) await run(this.client, gatesStatement, [name, shards]);
   }
 
   async upsert(collection: CollectionRow, items: readonly WriteItem[]): Promise<Versioned[]> {

@@ -348,7 +348,9 @@ export class Transaction {
           return unreachable(operation);
       }
     };
-    return (await settled([entered, work()]))[1];
+    return (
+      await settled([entered, needsLock(operation) && participant.passGates(collection, shards), work()])
+    )[2];
   }
 
   /** The copy may wait for a lock of another transaction, so it has the same time limit as such a wait. */

@@ -5,6 +5,7 @@
  * A node leaves. Invariant: its numbers are retired only when every other node has applied everything that was ever
  * written there, and the replicas of each shard have all that the node had of it. The steps are:
  * - Its shards move to other nodes.
+ * - The transactions that hold locks there end, and the others apply them (cluster/transactions/gate.pg.ts).
  * - Its removal is decided. Gateways stop using it, and it gives up its vote.
  * - The others apply its log while it still accepts writes.
  * - It is closed to writes, and every other node applies its log to the end.
@@ -75,6 +76,9 @@ import {
   type RemoveReplicaJob,
 } from '../../cluster/topology/replica-request.ts';
 import { copyAnew, forgetNode } from '../../cluster/control/retire.pg.ts';
+import { catchUpWith, whileClosed } from '../../cluster/transactions/gate.pg.ts';
+import { listCollections } from '../../collections/catalog.pg.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
 
 export interface RemoveWorkOptions extends MoverSettings {
@@ -240,7 +244,8 @@ class Removal implements AsyncDisposable {
       // A node may have finished joining a moment ago.
       for (const one of survivors)
         await on(one, async (client) => proposeOwnState(store, client, await store.read()));
-      await store.decide(command, this.#given.by);
+      const decide = () => store.decide(command, this.#given.by);
+      await (lost ? decide() : this.#withoutTransactions(leaver, survivors, decide));
     } catch (cause) {
       if (!lost || !isUndecided(cause)) throw cause;
       await decideOrRegroup(addressesOf(survivors), command, {
@@ -251,6 +256,27 @@ class Removal implements AsyncDisposable {
     }
     failpoint('removal-marked');
     await this.#mover.release();
+  }
+
+  /** In collections that every node holds, another node runs the transactions as soon as this one is marked. */
+  async #withoutTransactions(
+    leaver: ClusterNode,
+    survivors: readonly ClusterNode[],
+    mark: () => Promise<unknown>,
+  ): Promise<unknown> {
+    await using sessions = new Sessions([leaver, ...survivors], connection);
+    const [own, ...others] = await sessions.onAll();
+    const collections = (await listCollections(own!.client))
+      .filter(({ map, definition }) => map === undefined && definition.writes !== 'leased')
+      .map(({ name }) => name);
+    const gates = { nodes: [own!], collections, signal: this.#job.signal };
+    const joining = (await this.#staying()).flatMap(({ node, joins }) => (joins ? node.name : []));
+    const targets = others.filter(({ name }) => !joining.includes(name));
+    await catchUpWith(gates, targets);
+    return await whileClosed(gates, async (closed) => {
+      await closed.seal(targets);
+      return mark();
+    });
   }
 
   /** The node may not be marked yet, neither by this job nor by another one. */
@@ -376,15 +402,12 @@ async function lockOwnEntry(client: pg.Client, name: string): Promise<TopologyNo
 
 const addressesOf = (nodes: readonly ClusterNode[]): NodeAddress[] => nodes.map(({ address }) => address);
 
+const connection = { application: 'pgquorum membership', answerWithinMs: 120_000 };
+
 const on = <T>(
   node: { readonly name: string; readonly address: Server },
   work: (client: pg.Client) => Promise<T>,
-): Promise<T> =>
-  withConnection(
-    { ...node.address, name: node.name },
-    { application: 'pgquorum membership', answerWithinMs: 120_000 },
-    work,
-  );
+): Promise<T> => withConnection({ ...node.address, name: node.name }, connection, work);
 
 interface Seen {
   readonly kind: 'seen';

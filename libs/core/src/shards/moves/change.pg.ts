@@ -3,13 +3,16 @@
  *
  * A node refuses writes of a newer epoch until it has adopted the entry, and it cannot do that while a transaction
  * holds the shard. So a change is proposed only after the nodes of the shard have shown that none does for long.
+ *
+ * The transactions of gateways are stopped first, which does not delay plain writes. If the shard gets other replicas,
+ * these have applied all such transactions before the change is proposed. So locks and conditions stay strict.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { type ShardEntry, holdersOf, type ShardMap } from '../../model/shards/entry.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
-import { Sessions } from '../../postgres/sessions.pg.ts';
+import { Sessions, type Session } from '../../postgres/sessions.pg.ts';
 import { peerConnection, lockEntry, readMap } from '../../collections/shard-map.pg.ts';
 import { transactionWith } from '../../postgres/transaction.pg.ts';
 import { hasCondition } from '../../postgres/sqlstate.ts';
@@ -17,6 +20,7 @@ import { settled } from '../../postgres/settled.ts';
 import { entryOf } from '../../cluster/topology/collection-commands.ts';
 import { decideOn, newestTopology } from '../../cluster/control/store.pg.ts';
 import { shardMaps } from '../../cluster/topology/topology.ts';
+import { catchUpWith, whileClosed } from '../../cluster/transactions/gate.pg.ts';
 
 export interface ShardPlace {
   readonly collection: string;
@@ -35,6 +39,7 @@ export interface ChangeEntryOptions {
   readonly newReplica?: string;
   /** Who asked for it, for the history. */
   readonly by?: string | undefined;
+  readonly signal?: AbortSignal | undefined;
 }
 
 /** How long to wait for writers. Short, because new writers wait behind this. */
@@ -46,23 +51,23 @@ const triesMax = 8;
  * if too few nodes can be reached.
  */
 export async function changeEntry(options: ChangeEntryOptions): Promise<ShardEntry> {
-  const { nodes, from, to, newReplica } = options;
-  const { collection, shard, epoch } = from;
-  for (let tries = 1; !(await isFree(options)); tries += 1) {
-    if (tries === triesMax)
-      throw new PgquorumError(
-        'overloaded',
-        `other transactions have written to or changed shard ${shard} of ${collection} for too long`,
-      );
-    await sleep(tries * 200);
+  const { collection, shard } = options.from;
+  for (let tries = 1; tries <= triesMax; tries += 1) {
+    const entry = await tryChange(options);
+    if (entry !== null) return entry;
+    if (tries < triesMax) await sleep(tries * 200);
   }
-  const copied = newReplica === undefined ? {} : { copied: { node: newReplica, epoch } };
-  const { replicas, next } = to;
-  const command = { kind: 'change-shard', collection, shard, epoch, replicas, next, ...copied } as const;
-  return entryOf(await decideOn(nodes, command, options.by), from);
+  throw new PgquorumError(
+    'overloaded',
+    `other transactions have written to or changed shard ${shard} of ${collection} for too long`,
+  );
 }
 
-async function isFree({ nodes, from, to, needed = [], newReplica }: ChangeEntryOptions): Promise<boolean> {
+/** Returns null if a writer holds the shard for too long. */
+async function tryChange(options: ChangeEntryOptions): Promise<ShardEntry | null> {
+  const { nodes, from, to, needed = [], newReplica, signal } = options;
+  const { collection, shard, epoch } = from;
+  const { replicas, next } = to;
   const names = [...holdersOf(from), ...holdersOf(to)];
   await using sessions = new Sessions(
     nodes.filter(({ name }) => names.includes(name)),
@@ -75,6 +80,20 @@ async function isFree({ nodes, from, to, needed = [], newReplica }: ChangeEntryO
       'replicas_unavailable',
       `${missing.join(', ')} cannot be reached, but must take part in this change of the shard map`,
     );
+  const [before, after] = [from, to].map((entry) => open.filter(({ name }) => entry.replicas.includes(name)));
+  const gates = { nodes: before!, collections: [collection], shard, signal };
+  const isSwitch = replicas.toSorted().join() !== from.replicas.toSorted().join();
+  if (isSwitch) await catchUpWith(gates, after!);
+  return await whileClosed(gates, async (closed) => {
+    if (!(await isFree(open, options))) return null;
+    if (isSwitch) await closed.seal(after!, epoch);
+    const copied = newReplica === undefined ? {} : { copied: { node: newReplica, epoch } };
+    const command = { kind: 'change-shard', collection, shard, epoch, replicas, next, ...copied } as const;
+    return entryOf(await decideOn(nodes, command, options.by), from);
+  });
+}
+
+async function isFree(open: readonly Session[], { from, newReplica }: ChangeEntryOptions): Promise<boolean> {
   try {
     await settled(
       open.map(async ({ name, client }) => {

@@ -142,7 +142,7 @@ export class Mover implements AsyncDisposable {
   async update(updates: readonly EntryUpdate[]): Promise<void> {
     for (const update of updates) {
       await this.#checkLease();
-      await this.#updateEntry(update);
+      await this.#updateEntry(update, this.#held!.signal);
     }
   }
 
@@ -177,8 +177,8 @@ export class Mover implements AsyncDisposable {
     signal.throwIfAborted();
   }
 
-  async #updateEntry({ entry, replicas }: EntryUpdate): Promise<void> {
-    await changeEntry({ nodes: this.#options.nodes, from: entry, to: { replicas, next: null } });
+  async #updateEntry({ entry, replicas }: EntryUpdate, signal?: AbortSignal): Promise<void> {
+    await changeEntry({ nodes: this.#options.nodes, from: entry, to: { replicas, next: null }, signal });
   }
 
   async #moveAll(goal: Goal, moves: readonly ShardChange[], tracker: MoveTracker): Promise<void> {

@@ -5,8 +5,11 @@
  *   interrupted, or because the node was restored to an earlier state. The node then gives up its place at once.
  *   Otherwise others would ask it for data that it does not have. The other replicas serve the shard, until the leader
  *   has added another one (rebalance/automatic.pg.ts).
+ * - A mover may have died after it has sealed a shard against transactions. Its switch could still be decided. So the
+ *   entry gets a new epoch, which rules that out and opens the shard.
  */
 import type pg from 'pg';
+import { sealedShards } from '../../cluster/transactions/gate.pg.ts';
 import { listCollections, type CollectionRow } from '../../collections/catalog.pg.ts';
 import { peerConnection, shardConnection } from '../../collections/shard-map.pg.ts';
 import { shardText, type ShardEntry } from '../../model/shards/entry.ts';
@@ -60,6 +63,7 @@ async function keepUp(
     signal,
     trouble: 'could not copy the rest of a shard without replicas',
   });
+  const opening = new Background({ logger, signal, trouble: 'could not open a shard to transactions again' });
   try {
     await every(schedule, async () => {
       // Usually no collection has a map.
@@ -70,11 +74,18 @@ async function keepUp(
       const { shared, sole } = await uncopiedShards(client, options.node.name, mapped);
       resigning.begin(shared.map((entry) => ({ entry, work: () => resign(options, entry) })));
       recovering.begin(sole.map((entry) => ({ entry, work: (stop) => recover(options, entry, stop) })));
+      const sealed = new Set((await sealedShards(client)).map(shardText));
+      const entries = mapped.flatMap(({ map = [] }) => map).filter((entry) => sealed.has(shardText(entry)));
+      opening.begin(entries.map((entry) => ({ entry, work: (stop) => renew(options, entry, stop) })));
       return schedule.everyMs;
     });
   } finally {
-    await Promise.all([resigning.end(), recovering.end(), cleaning.end()]);
+    await Promise.all([resigning.end(), recovering.end(), opening.end(), cleaning.end()]);
   }
+}
+
+async function renew({ nodes }: ShardUpkeepOptions, entry: ShardEntry, signal: AbortSignal): Promise<void> {
+  await changeEntry({ nodes, from: entry, to: entry, signal });
 }
 
 // Shards that the node should have, but has not copied

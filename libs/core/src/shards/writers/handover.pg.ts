@@ -25,6 +25,7 @@ import { emptyReport } from '../../replication/verify/report.ts';
 import type { Topology } from '../../cluster/topology/topology.ts';
 import type { Lease } from '../../cluster/topology/lease-state.ts';
 import type { WriterLease } from '../../cluster/leases/store.ts';
+import { whileClosed } from '../../cluster/transactions/gate.pg.ts';
 import { replicasOf, type LeasedCollection } from './wishes.ts';
 
 export interface HeldShard {
@@ -42,6 +43,8 @@ export interface WriterContext {
   readonly collection: LeasedCollection;
   readonly logger: Logger;
   readonly signal: AbortSignal;
+  /** Also aborts when other shards wait to be opened. A hand-over then stops waiting for transactions. */
+  readonly yields: AbortSignal;
 }
 
 /** New writers wait while the running ones end, so this must be short. */
@@ -138,7 +141,9 @@ export async function handOver(
     onNode(context, target, async (there) => {
       const edge = { from: { node, client: own }, to: { node: target, client: there } };
       await catchUp(context, edge, catchUpMs.open);
-      await closeShards(own, collection.name, shards);
+      // The turn of the writers is that of the whole collection, so transactions on all shards are in the way.
+      const gates = { nodes: [edge.from], collections: [collection.name], signal: context.yields };
+      await whileClosed(gates, () => closeShards(own, collection.name, shards));
       await catchUp(context, edge, catchUpMs.closed);
     }),
   );
@@ -188,22 +193,24 @@ async function closeShards(client: pg.Client, collection: string, shards: readon
   });
 }
 
-/** The sessions that hold the writers' advisory lock, and have asked whether they may write. */
+/** The transactions that hold the writers' advisory lock, and have asked whether they may write. */
 const writingSql = `select l.pid from pg_locks l
   where l.locktype = 'advisory' and l.objsubid = 1 and l.granted
     and ((l.classid::bigint << 32) | l.objid::bigint) = ${locks.writers('$1')}
-    and l.pid in (select r.pid from pg_locks r where r.relation = 'pgquorum.shard_writer'::regclass)`;
+    and l.virtualtransaction in (
+      select r.virtualtransaction from pg_locks r where r.relation = 'pgquorum.shard_writer'::regclass)`;
 
 /**
  * Any role can hold the writers' advisory lock without writing. Then a lock on the table replaces it. That is not the
  * usual way, because it also makes the writers of other collections wait.
  */
 async function lockWriterTable(client: pg.Client, collection: string): Promise<void> {
-  const { rows } = await client.query<{ pid: number }>(writingSql, [collection]);
+  const { rows } = await client.query<{ pid: number | null }>(writingSql, [collection]);
   if (rows.length > 0)
     throw new PgquorumError(
       'table_busy',
-      `a transaction that has written to ${collection} is still open, in process ${rows[0]!.pid}`,
+      `a transaction that has written to ${collection} is ` +
+        (rows[0]!.pid === null ? 'prepared' : `still open, in process ${rows[0]!.pid}`),
     );
   await client.query(`set local lock_timeout = ${drainWithinMs}; lock table pgquorum.shard_writer`);
 }

@@ -105,6 +105,7 @@ interface Claim {
 /** The opening or handing over of shards. A collection has one task at a time. */
 interface Task {
   readonly stop: AbortController;
+  readonly yields: AbortController;
   readonly needs: readonly string[];
   readonly done: Promise<void>;
 }
@@ -264,10 +265,11 @@ class NodeWriter implements AsyncDisposable {
     const { node, nodes, placement, canServe } = this.#options;
     const { name } = collection;
     const task = this.#tasks.get(name);
+    const held = this.#heldShards(collection);
+    if (held.some(({ claim }) => claim.isOpen === undefined)) task?.yields.abort();
     // A statement on a node that has fallen silent would wait for long.
     if (task !== undefined)
       return void (task.needs.every((peer) => canServe(peer, name)) || task.stop.abort());
-    const held = this.#heldShards(collection);
     // Only a node that has the shard can gather its writes.
     for (const { shard, claim } of held) if (claim.isOpen !== true && !able.has(shard)) claim.giveUp.abort();
     const peers = nodes.filter((peer) => peer.name !== node.name && canServe(peer.name, name));
@@ -316,10 +318,11 @@ class NodeWriter implements AsyncDisposable {
     const { name } = collection;
     const key = `${kind} ${name}`;
     if (performance.now() < (this.#retryAt.get(key) ?? 0)) return;
-    const stop = new AbortController();
+    const [stop, yields] = [new AbortController(), new AbortController()];
+    const signals = { signal: stop.signal, yields: AbortSignal.any([stop.signal, yields.signal]) };
     const logger = this.#options.logger.child({ collection: name });
     const topology = this.#topology;
-    const done = work({ ...this.#options, topology, collection, logger, signal: stop.signal })
+    const done = work({ ...this.#options, topology, collection, logger, ...signals })
       .then(
         () => void this.#retryAt.delete(key),
         (cause: unknown) => {
@@ -336,6 +339,6 @@ class NodeWriter implements AsyncDisposable {
         this.#tasks.delete(name);
         this.#hurry();
       });
-    this.#tasks.set(name, { stop, needs: peers.map((peer) => peer.name), done });
+    this.#tasks.set(name, { stop, yields, needs: peers.map((peer) => peer.name), done });
   }
 }

@@ -1,0 +1,212 @@
+/**
+ * Keeps transactions off some shards while another node takes them over (pgquorum.transaction_gate). Plain writes go
+ * on meanwhile. The mover, the hand-over of a leased shard and the removal of a node use this.
+ *
+ * Invariant: while `whileClosed` runs its work, no transaction that has passed these gates is open or prepared. A gate
+ * opens by itself after a time, so a process that dies leaves nothing closed. Only a sealed gate needs a newer entry of
+ * the shard map to open (shards/moves/upkeep.pg.ts).
+ */
+import type pg from 'pg';
+import { PgquorumError } from '../../platform/errors/error.ts';
+import { until } from '../../platform/loops.ts';
+import { settled } from '../../postgres/settled.ts';
+import { transactionWith } from '../../postgres/transaction.pg.ts';
+import { expediteProgress } from '../../replication/apply/lanes/edge.pg.ts';
+import { markNow, waitForCatchUp, type Reached } from '../../replication/verify/catch-up.pg.ts';
+
+export interface Gates {
+  /** The nodes that may run transactions on the shards until now. */
+  readonly nodes: readonly (Reached & { readonly client: pg.ClientBase })[];
+  readonly collections: readonly string[];
+  /** If omitted, all shards. */
+  readonly shard?: number;
+  /** Ends the waits for transactions. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface ClosedGates {
+  /**
+   * Resolves when the targets have applied the transactions that the nodes have committed. Throws `not_ready` if that
+   * takes too long, or if a gate has opened meanwhile. With `epoch`, the gates then stay closed until their node has a
+   * newer entry of the shard map. Without it, they stay closed for some seconds after work that succeeds, so that all
+   * gateways hear of the change.
+   */
+  seal(targets: readonly Reached[], epoch?: number): Promise<void>;
+}
+
+/**
+ * How long the gates are closed in each attempt, at most. A longer attempt is made only if the transactions that were in
+ * the way have ended, and others have taken their place. So one long transaction delays the others only once.
+ */
+const attemptsMs = [1000, 2000, 4000, 8000, 16_000, 32_000];
+const openWaitMs = 30_000;
+const catchUpMs = { open: 30_000, closed: 3000 };
+/** The time for the work, and again for the decision after a seal. */
+const workMs = 10_000;
+const everyMs = 20;
+
+const ofGates = 'g.collection = any ($1) and g.shard = coalesce($2, g.shard)';
+
+const closeSql = `update pgquorum.transaction_gate g set closed_until = now() + $3 * interval '1 ms' where ${ofGates}
+  returning g.closed_until::text as until`;
+
+/** Another process that has closed the gate since then has written another time. */
+const openSql = `update pgquorum.transaction_gate g set closed_until = clock_timestamp()
+  where ${ofGates} and g.closed_until = $3`;
+
+const sealSql = `update pgquorum.transaction_gate g
+  set closed_until = now() + interval '${workMs} ms', sealed_epoch = greatest(g.sealed_epoch, $4)
+  where ${ofGates} and g.closed_until = $3 and g.closed_until > clock_timestamp()
+  returning g.closed_until::text as until`;
+
+const heldSql = `select where (select count(*) from pgquorum.transaction_gate g where ${ofGates})
+  > (select count(*) from (select from pgquorum.transaction_gate g where ${ofGates} for update skip locked) free)`;
+
+/** Prepared transactions are among these, too. The list does not say which gates they hold. */
+const passedSql = `select l.virtualtransaction as id from pg_locks l
+  where l.relation = 'pgquorum.transaction_gate'::regclass and l.mode = 'RowShareLock'
+    and l.database = (select d.oid from pg_database d where d.datname = current_database())
+    and ($1::text[] is null or l.virtualtransaction = any ($1))`;
+
+/** Throws `overloaded` if transactions hold the shards for too long. */
+export async function whileClosed<T>(gates: Gates, work: (closed: ClosedGates) => Promise<T>): Promise<T> {
+  const ofNodes = gates.nodes.map((node) => new NodeGates(gates, node));
+  const { collections, shard, signal } = gates;
+  let isSealed = false;
+  const seal: ClosedGates['seal'] = async (targets, epoch) => {
+    await catchUpWith(gates, targets, catchUpMs.closed);
+    await settled(ofNodes.map((one) => one.seal(epoch)));
+    isSealed = true;
+  };
+  for (const withinMs of attemptsMs) {
+    let staysClosed = false;
+    try {
+      await settled(ofNodes.map((one) => one.close(withinMs + workMs)));
+      const isFree = await settled(
+        ofNodes.map((one) => until(() => one.isFree(), { everyMs, withinMs, signal })),
+      );
+      if (!isFree.includes(false)) {
+        const result = await work({ seal });
+        staysClosed = isSealed;
+        return result;
+      }
+      await settled(ofNodes.map((one) => one.notePassed()));
+    } finally {
+      // A gate on a node that fails now opens when its time is over.
+      if (!staysClosed) await Promise.allSettled(ofNodes.map((one) => one.open()));
+    }
+    const patience = { everyMs: 5 * everyMs, withinMs: openWaitMs, signal };
+    const haveEnded = await settled(
+      ofNodes.map((one) => until(async () => (await one.notePassed(true)) === 0, patience)),
+    );
+    if (haveEnded.includes(false)) break;
+  }
+  throw new PgquorumError(
+    'overloaded',
+    `open or prepared transactions have held ${shard === undefined ? '' : `shard ${shard} of `}` +
+      `${collections.join(', ')} for too long`,
+  );
+}
+
+/**
+ * Resolves when the targets have applied the transactions that the nodes have committed until now. Call it before
+ * `whileClosed`, so that little is left for the time in which transactions wait.
+ */
+export async function catchUpWith(
+  { nodes, collections, signal = new AbortController().signal }: Gates,
+  targets: readonly Reached[],
+  withinMs = catchUpMs.open,
+): Promise<void> {
+  // A node keeps markers for many minutes. Without any, it has run no transactions, and its log is not waited for.
+  const found = await settled(
+    nodes.map(({ client }) => client.query('select from pgquorum.transaction_marker limit 1')),
+  );
+  const origins = nodes.filter((_, at) => found[at]!.rows.length > 0);
+  if (origins.length === 0) return;
+  const marks = await markNow(origins);
+  for (const { node } of origins) await settled(targets.map(({ client }) => expediteProgress(client, node)));
+  const { rows } = await origins[0]!.client.query<{ number: number }>(
+    'select m.number from pgquorum.member m where m.number <> all ($1)',
+    [origins.map(({ node }) => node.number)],
+  );
+  const away = rows.map(({ number }) => number);
+  for (const collection of collections) {
+    const [pair] = await waitForCatchUp(marks, targets, { collection, away, withinMs, signal });
+    if (pair !== undefined)
+      throw new PgquorumError(
+        'not_ready',
+        `node ${pair[1]} has not yet applied the last transactions on ${collection}`,
+      );
+  }
+}
+
+/** The gates of one node. */
+class NodeGates {
+  readonly #name: string;
+  readonly #client: pg.ClientBase;
+  readonly #which: readonly unknown[];
+  /** The time that this process has written, and the number of gates. */
+  #closed: { readonly until: string; readonly count: number } | null = null;
+  #passed: readonly string[] = [];
+
+  constructor({ collections, shard }: Gates, { node, client }: Gates['nodes'][number]) {
+    this.#name = node.name;
+    this.#client = client;
+    this.#which = [collections, shard ?? null];
+  }
+
+  async close(forMs: number): Promise<void> {
+    const { rows } = await this.#client.query<{ until: string }>(closeSql, [...this.#which, forMs]);
+    this.#closed = rows[0] === undefined ? null : { until: rows[0].until, count: rows.length };
+  }
+
+  async isFree(): Promise<boolean> {
+    return (await this.#client.query(heldSql, [...this.#which])).rows.length === 0;
+  }
+
+  /** Remembers the transactions that hold a gate, with `again` only those of the last call. Returns their number. */
+  async notePassed(again = false): Promise<number> {
+    const { rows } = await this.#client.query<{ id: string }>(passedSql, [again ? this.#passed : null]);
+    this.#passed = rows.map(({ id }) => id);
+    return rows.length;
+  }
+
+  async seal(epoch: number | undefined): Promise<void> {
+    const [client, closed] = [this.#client, this.#closed];
+    if (closed === null) return;
+    const which = [...this.#which];
+    this.#closed = await transactionWith(client, { settings: { lock_timeout: workMs } }, async () => {
+      // With these locks no newer entry comes, and no transaction passes, between the checks and the commit.
+      const roles = await client.query<{ epoch: number }>(
+        `select g.epoch::float8 from pgquorum.shard_role g where ${ofGates} for share`,
+        which,
+      );
+      if (roles.rows.some((role) => role.epoch > (epoch ?? Infinity)))
+        throw new PgquorumError('stale_shard_map', 'another process changed the shard at the same time');
+      await client.query(`select from pgquorum.transaction_gate g where ${ofGates} for update`, which);
+      const { rows } = await client.query<{ until: string }>(sealSql, [
+        ...which,
+        closed.until,
+        epoch ?? null,
+      ]);
+      if (rows.length !== closed.count)
+        throw new PgquorumError('not_ready', `node ${this.#name} has admitted transactions again`);
+      return { ...closed, until: rows[0]!.until };
+    });
+  }
+
+  /** A seal with an epoch stays, because its change may still be decided. */
+  async open(): Promise<void> {
+    if (this.#closed !== null) await this.#client.query(openSql, [...this.#which, this.#closed.until]);
+    this.#closed = null;
+  }
+}
+
+/** The shards whose gates are sealed for a change that has not come in time. */
+export async function sealedShards(client: pg.ClientBase): Promise<{ collection: string; shard: number }[]> {
+  const { rows } = await client.query<{ collection: string; shard: number }>(
+    `select g.collection, g.shard from pgquorum.transaction_gate g
+     where g.sealed_epoch is not null and g.closed_until < now()`,
+  );
+  return rows;
+}

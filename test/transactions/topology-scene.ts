@@ -1,0 +1,126 @@
+/** Accounts on three nodes, and ways to hold a transaction at a chosen step while the topology changes. */
+import pg from 'pg';
+import type { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
+import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
+
+export const me = { principal: 'me', timeoutMs: 120_000 };
+
+let keys = 0;
+export function keyIn(shard: number): string {
+  for (;;) {
+    const key = `k${keys++}`;
+    if (shardOf(key, testDefinition) === shard) return key;
+  }
+}
+
+export const put = (collection: string, id: string, cents: number) => ({
+  op: 'upsert',
+  collection,
+  vectors: [{ id, embedding: [1, 2, 3], metadata: { cents } }],
+});
+export const lock = (collection: string, id: string) => ({
+  op: 'get',
+  collection,
+  ids: [id],
+  forUpdate: true,
+});
+
+export class Scene implements AsyncDisposable {
+  readonly cluster: ShardedCluster;
+  readonly coordinator: Coordinator;
+  readonly #operations: Operations;
+  readonly #undo: (() => Promise<unknown>)[] = [];
+
+  private constructor(cluster: ShardedCluster, operations: Operations) {
+    this.cluster = cluster;
+    this.#operations = operations;
+    this.coordinator = operations.transactions;
+  }
+
+  static async start(): Promise<Scene> {
+    const cluster = await shardedCluster({ count: 3 });
+    const settings = settingsFor(cluster.gateway.nodes, cluster.cluster, {
+      PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS: '60000',
+    });
+    return new Scene(cluster, await openOperations(settings, createLogger({ app: 'test', level: 'error' })));
+  }
+
+  async sql<T = Record<string, unknown>>(place: number, text: string, values: unknown[] = []): Promise<T[]> {
+    return (await this.cluster.clients[place]!.query(text, values)).rows as T[];
+  }
+
+  finds(what: string, place: number, text: string, values: unknown[] = []): Promise<unknown> {
+    return eventually(what, async () => (await this.sql(place, text, values)).length > 0);
+  }
+
+  /** The balance that a transaction reads under lock. */
+  async locked(collection: string, id: string): Promise<unknown> {
+    const { results } = await this.coordinator.run([lock(collection, id)], me);
+    return (results[0]!.vectors![0]?.metadata as { cents: number } | undefined)?.cents;
+  }
+
+  /** Begins a transaction, and leaves it open after the operations. */
+  async open(...operations: object[]): Promise<string> {
+    const { id } = this.coordinator.begin(me);
+    this.#undo.push(() => this.coordinator.rollback(id, me).catch(() => undefined)); // it may have committed
+    for (const one of operations) await this.coordinator.execute(id, one, me);
+    return id;
+  }
+
+  /** Runs a statement in a transaction of a user, and returns a function that ends it. */
+  async hold(place: number, text: string): Promise<() => Promise<void>> {
+    const client = new pg.Client({ connectionString: this.cluster.gateway.nodes[place]!.url });
+    await client.connect();
+    const release = () => client.end();
+    this.#undo.push(release);
+    await client.query(`begin; ${text}`);
+    return release;
+  }
+
+  /** The node does not finish preparing, so the other parts stay prepared, until the returned function is called. */
+  async holdPreparing(place: number): Promise<() => Promise<void>> {
+    await this.sql(
+      place,
+      `create function public.held() returns trigger language plpgsql
+         as $$ begin perform pg_advisory_xact_lock_shared(37); return null; end $$;
+       create constraint trigger held after insert on pgquorum.transaction_marker deferrable initially deferred
+         for each row execute function public.held()`,
+    );
+    this.#undo.push(() => this.sql(place, 'drop function public.held cascade'));
+    return this.hold(place, 'select pg_advisory_xact_lock(37)');
+  }
+
+  isPrepared(place: number): Promise<unknown> {
+    return this.finds(
+      'a part is prepared',
+      place,
+      'select from pg_prepared_xacts where database = current_database()',
+    );
+  }
+
+  /** Resolves when somebody has closed the shards, has opened them again, and waits for the transactions there. */
+  isAwaited(place: number): Promise<unknown> {
+    return this.finds(
+      'transactions are waited for',
+      place,
+      `select from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()
+        and query like 'select l.virtualtransaction as id%'`,
+    );
+  }
+
+  /** Ends what a test holds. */
+  async release(): Promise<void> {
+    for (const undo of this.#undo.splice(0).toReversed()) await undo();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#operations.close();
+    await this.cluster[Symbol.asyncDispose]();
+  }
+}

@@ -1,0 +1,252 @@
+/** Transactions while shards move, writers change and a node leaves. Shard n of `bank` begins on the node n % 3. */
+import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
+import { readCommittedCounter } from '#core/replication/purging/horizon.pg.ts';
+import { cancelMove, switchShard, type MoveOptions } from '#core/shards/moves/move.pg.ts';
+import { withConnection } from '#core/postgres/connect.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { movingOptions } from '../shards/moving.ts';
+import { keyIn, lock, me, put, Scene } from './topology-scene.ts';
+
+let scene: Scene;
+beforeAll(async () => {
+  scene = await Scene.start();
+  await scene.cluster.create('bank', { replicationFactor: 1 });
+});
+afterEach(() => scene.release());
+afterAll(() => scene?.[Symbol.asyncDispose]());
+
+const isTemporary = (cause: unknown): boolean => isPgquorumError(cause) && cause.entry.retry;
+const send: Scene['cluster']['gateway']['send'] = (...given) => scene.cluster.gateway.send(...given);
+const entryOf = async (shard: number) => (await scene.cluster.map('bank'))[shard]!;
+const placeOf = (name: string): number => Number(name.slice(1)) - 1;
+
+/** A move of the shard to the next node. */
+async function moveOf(shard: number) {
+  const from = (await entryOf(shard)).replicas[0]!;
+  const to = `n${((placeOf(from) + 1) % 3) + 1}`;
+  const options = movingOptions(scene.cluster, { collection: 'bank', shard, from, to });
+  return { options, from: placeOf(from), to: placeOf(to) };
+}
+
+/** Repeats a move as its job would. */
+const finish = (options: MoveOptions) =>
+  eventually('the shard is switched', () =>
+    switchShard(options).catch((cause: unknown) => (isTemporary(cause) ? null : Promise.reject(cause))),
+  );
+
+const beforeSwitch = (options: MoveOptions, work: () => Promise<unknown>): MoveOptions => ({
+  ...options,
+  onPhase: async (phase) => void (phase === 'switching' && (await work())),
+});
+
+const closedSql = `select from pgquorum.transaction_gate where closed_until > clock_timestamp() or sealed_epoch > 0`;
+
+describe('a move', () => {
+  test('does not switch before the new replica has applied the last transaction', async () => {
+    const a = keyIn(0);
+    await scene.coordinator.run([put('bank', a, 1)], me);
+    const { options, from, to } = await moveOf(0);
+    const begun = Promise.withResolvers<string>();
+    const moving = switchShard(
+      beforeSwitch(options, async () => begun.resolve(await scene.open(lock('bank', a), put('bank', a, 2)))),
+    );
+    const id = await Promise.race([begun.promise, moving.then(() => '')]);
+    await scene.isAwaited(from);
+    const release = await scene.hold(to, `select from bank where id = '${a}' for update`);
+    await scene.coordinator.commit(id, me);
+    await expect(moving).rejects.toMatchObject({ code: 'not_ready' });
+    expect(await scene.sql(from, closedSql)).toEqual([]);
+    await release();
+    await finish(options);
+    expect(await scene.locked('bank', a)).toBe(2);
+  });
+
+  test('waits for a long transaction without stopping others, and can be cancelled meanwhile', async () => {
+    const [a, b] = [keyIn(1), keyIn(1)];
+    const { options, from } = await moveOf(1);
+    const cancel = new AbortController();
+    const begun = Promise.withResolvers<string>();
+    const moving = switchShard({
+      ...beforeSwitch(options, async () => begun.resolve(await scene.open(put('bank', a, 1)))),
+      signal: cancel.signal,
+    }).catch((cause: unknown) => cause);
+    const id = await begun.promise;
+    await scene.isAwaited(from);
+    const gate = () =>
+      scene.sql(from, `select closed_until::text from pgquorum.transaction_gate where shard = 1`);
+    const before = await gate();
+    await scene.coordinator.run([lock('bank', b), put('bank', b, 1)], me);
+    await scene.sql(from, `update bank set metadata = '{"cents": 2}' where id = $1`, [b]);
+    expect(await gate()).toEqual(before);
+    cancel.abort();
+    expect(await moving).toMatchObject({ name: 'AbortError' });
+    expect(await scene.sql(from, closedSql)).toEqual([]);
+    await scene.coordinator.commit(id, me);
+    await cancelMove(options);
+    expect([await scene.locked('bank', a), await scene.locked('bank', b)]).toEqual([1, 2]);
+  });
+
+  test('waits for a prepared part', async () => {
+    const { options, from } = await moveOf(2);
+    const [a, b] = [keyIn(2), keyIn(3)];
+    const held = Promise.withResolvers<{ release: () => Promise<void>; running: Promise<unknown> }>();
+    const moving = switchShard(
+      beforeSwitch(options, async () => {
+        const release = await scene.holdPreparing(0);
+        const running = scene.coordinator.run([put('bank', a, 1), put('bank', b, -1)], me);
+        await scene.isPrepared(from);
+        held.resolve({ release, running });
+      }),
+    ).catch((cause: unknown) => (isTemporary(cause) ? null : Promise.reject(cause)));
+    const { release, running } = await held.promise;
+    await scene.isAwaited(from);
+    await release();
+    await Promise.all([running, moving]);
+    await finish(options);
+    expect([await scene.locked('bank', a), await scene.locked('bank', b)]).toEqual([1, -1]);
+  });
+
+  test('whose mover has died after the seal gets a new epoch, and only that opens the shard', async () => {
+    const { epoch, replicas } = await entryOf(3);
+    const place = placeOf(replicas[0]!);
+    const seal = `update pgquorum.transaction_gate set sealed_epoch = $1, closed_until = now() where shard = 3`;
+    await scene.sql(place, seal, [epoch]);
+    await scene.locked('bank', keyIn(3));
+    const [role] = await scene.sql(place, `select epoch::float8 from pgquorum.shard_role where shard = 3`);
+    expect(role!['epoch']).toBeGreaterThan(epoch);
+  });
+
+  test('ends under a stream of transactions, and loses none of their updates', async () => {
+    const accounts = [keyIn(0), keyIn(0), keyIn(0)];
+    for (const a of accounts) await scene.coordinator.run([put('bank', a, 0)], me);
+    const stop = new AbortController();
+    const adding = accounts.map(async (a) => {
+      let added = 0;
+      while (!stop.signal.aborted) added += Number(await addCent('bank', a));
+      return added;
+    });
+    try {
+      for (let moves = 0; moves < 2; moves++) await finish((await moveOf(0)).options);
+    } finally {
+      stop.abort();
+    }
+    const added = await Promise.all(adding);
+    expect(await Promise.all(accounts.map((a) => scene.locked('bank', a)))).toEqual(added);
+  });
+});
+
+/** Returns whether it has committed. */
+async function addCent(collection: string, key: string): Promise<boolean> {
+  const { coordinator } = scene;
+  const { id } = coordinator.begin(me);
+  try {
+    const { vectors } = await coordinator.execute(id, lock(collection, key), me);
+    const { cents } = vectors![0]!.metadata as { cents: number };
+    await coordinator.execute(id, put(collection, key, cents + 1), me);
+    await coordinator.commit(id, me);
+    return true;
+  } catch (cause) {
+    if (isPgquorumError(cause) && cause.code === 'transaction_aborted') return false;
+    throw cause;
+  }
+}
+
+/** Keys of `bank` on two different nodes, with the places of these. */
+async function twoParts() {
+  const map = await scene.cluster.map('bank');
+  const other = map.find(({ replicas }) => replicas[0] !== map[0]!.replicas[0])!;
+  return [map[0]!, other].map(({ shard, replicas }) => ({ id: keyIn(shard), place: placeOf(replicas[0]!) }));
+}
+
+test('a purge waits for a transaction that is prepared while it waits', async () => {
+  const [a, b] = await twoParts();
+  const release = await scene.holdPreparing(b!.place);
+  const id = await scene.open(put('bank', a!.id, 1), put('bank', b!.id, -1));
+  await withConnection(scene.cluster.nodes[a!.place]!.address, { application: 'a purge' }, async (client) => {
+    let isDone = false;
+    const reading = readCommittedCounter(client, new AbortController().signal).then(() => (isDone = true));
+    const polls = `select from pg_stat_activity where datname = current_database() and application_name = 'a purge'
+      and query like '%virtualtransaction%' and query_start > $1`;
+    const pollsAgain = async () => {
+      const [now] = await scene.sql(a!.place, 'select clock_timestamp()::text as at');
+      await eventually(
+        'it polls',
+        async () => isDone || (await scene.sql(a!.place, polls, [now!['at']])).length > 0,
+      );
+    };
+    await pollsAgain();
+    // On a busy machine, a replicator may abort the transaction in the meantime.
+    const committing = scene.coordinator.commit(id, me).catch(() => undefined);
+    await scene.isPrepared(a!.place);
+    for (let times = 0; times < 2; times++) await pollsAgain();
+    const wasDone = isDone;
+    const prepared = await scene.sql(
+      a!.place,
+      'select from pg_prepared_xacts where database = current_database()',
+    );
+    expect(wasDone && prepared.length > 0).toBe(false);
+    await release();
+    await Promise.all([committing, reading]);
+  });
+});
+
+test('a lease that ends between the prepare and the decision aborts the transaction with fenced', async () => {
+  const [a, b] = await twoParts();
+  // A replicator aborts a transaction that stays undecided for seconds. Then the test begins again.
+  const failure = await eventually('the log has the commit first', async () => {
+    await scene.release();
+    const granted = await send('POST', '/v1/leases/audit', { body: { holder: 'me', ttlMs: 60_000 } });
+    const { epoch } = granted.body as { epoch: string };
+    const release = await scene.holdPreparing(b!.place);
+    const id = await scene.open(put('bank', a!.id, 1), put('bank', b!.id, -1));
+    const lease = `audit;${epoch}`;
+    const committing = scene.coordinator.commit(id, { ...me, lease }).catch((cause: unknown) => cause);
+    await scene.isPrepared(a!.place);
+    await scene.finds('the other part has checked its lease', b!.place, waitsSql);
+    await send('DELETE', `/v1/leases/audit?epoch=${epoch}`);
+    await release();
+    const outcome = await committing;
+    return isPgquorumError(outcome) && outcome.detail.includes('in time') ? null : outcome;
+  });
+  expect(failure).toMatchObject({ code: 'fenced' });
+  expect([await scene.locked('bank', a!.id), await scene.locked('bank', b!.id)]).toEqual([
+    undefined,
+    undefined,
+  ]);
+});
+
+const waitsSql = `select from pg_stat_activity where datname = current_database() and wait_event = 'advisory'`;
+
+test('a leased shard is handed over after its open transaction, which does not stop plain writes', async () => {
+  const body = { dimension: 3, shards: 1, writes: 'leased', index: { type: 'none' } };
+  expect(await send('PUT', '/v1/collections/led', { body })).toMatchObject({ status: 201 });
+  const handTo = (to: string) =>
+    send('POST', '/v1/cluster/writers/led/transfer', { body: { to, timeoutMs: 120_000 } });
+  expect(await handTo('n1')).toMatchObject({ status: 200 });
+  const id = await scene.open(lock('led', 'a'), put('led', 'a', 1));
+  const handing = handTo('n2');
+  await scene.isAwaited(0);
+  await scene.sql(0, `insert into led (id) values ('plain')`);
+  await scene.coordinator.commit(id, me);
+  expect(await handing).toMatchObject({ status: 200 });
+  expect(await scene.sql(1, 'select id from led order by id')).toEqual([{ id: 'a' }, { id: 'plain' }]);
+  expect(await send('DELETE', '/v1/collections/led')).toMatchObject({ status: 204 });
+});
+
+test('the oldest node is marked as leaving only after its transactions with locks', async () => {
+  const body = { dimension: 3, shards: 1, index: { type: 'none' } };
+  expect(await send('DELETE', '/v1/collections/bank')).toMatchObject({ status: 204 });
+  expect(await send('PUT', '/v1/collections/docs', { body })).toMatchObject({ status: 201 });
+  await scene.coordinator.run([put('docs', 'a', 0)], { ...me, consistency: 'all' });
+  const id = await scene.open(lock('docs', 'a'), put('docs', 'a', 1));
+  expect(await send('DELETE', '/v1/replication/replicas/n1')).toMatchObject({ status: 202 });
+  const markedSql = `select from pgquorum.member where name = 'n1' and change is not null`;
+  await Promise.race([scene.isAwaited(0), scene.finds('the node is marked', 1, markedSql)]);
+  expect(await scene.sql(1, markedSql)).toEqual([]);
+  const second = eventually('the second transaction commits', () => addCent('docs', 'a'));
+  await scene.coordinator.commit(id, me);
+  await second;
+  await scene.finds('the node is removed', 1, `select from pgquorum.member where name = 'n1' and retired`);
+  expect(await scene.locked('docs', 'a')).toBe(2);
+});
