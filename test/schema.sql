@@ -283,6 +283,7 @@ CREATE FUNCTION pgquorum.check_settled(of_collection text, wanted integer[]) RET
 declare
   own record;
 begin
+  perform pgquorum.pass_gates(of_collection, wanted);
   -- After a failover the node has a new number. When the log knows that number, it aborts what was prepared under the
   -- old one. Only then does this node have all decisions about the parts that it may have lost.
   select n.name, n.number, n.started = pg_postmaster_start_time() and (p.value ->> 'number')::smallint = n.number
@@ -1966,6 +1967,37 @@ END;
 --
 
 COMMENT ON FUNCTION pgquorum.own_lease_requests() IS 'The rows of pgquorum.lease_request that this session has made.';
+
+--
+-- Name: pass_gates(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.pass_gates(of_collection text, wanted integer[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    AS $$
+declare
+  closed integer;
+begin
+  -- This lock does not wait for an update that closes the gate. The next statement sees such an update.
+  perform from pgquorum.transaction_gate g where g.collection = of_collection and g.shard = any (wanted)
+    order by g.shard for key share;
+  select g.shard into closed from pgquorum.transaction_gate g
+    where g.collection = of_collection and g.shard = any (wanted)
+      and (g.closed_until > clock_timestamp() or g.sealed_epoch is not null);
+  if found then
+    raise exception 'the transactions on shard % of % are moving to another node', closed, of_collection
+      using errcode = 'PQ060';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION pass_gates(of_collection text, wanted integer[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.pass_gates(of_collection text, wanted integer[]) IS 'For a transaction: raises an error if one of these shards is closed to it. Otherwise a move waits for its end.';
 
 --
 -- Name: pause_event(); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -4685,6 +4717,29 @@ CREATE VIEW pgquorum.topology_shard AS
 COMMENT ON VIEW pgquorum.topology_shard IS 'Which nodes should hold each shard, and where it is moving.';
 
 --
+-- Name: transaction_gate; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.transaction_gate (
+    collection text NOT NULL COLLATE pg_catalog."C",
+    shard integer NOT NULL,
+    closed_until timestamp with time zone,
+    sealed_epoch bigint
+);
+
+--
+-- Name: TABLE transaction_gate; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.transaction_gate IS 'A transaction locks the row of each shard that it uses. So a move can stop new transactions and wait for the others, while plain writes go on.';
+
+--
+-- Name: COLUMN transaction_gate.sealed_epoch; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.transaction_gate.sealed_epoch IS 'Other nodes may take over the shard at any moment. The gate is closed until this node has a newer entry.';
+
+--
 -- Name: transaction_marker; Type: TABLE; Schema: pgquorum; Owner: -
 --
 
@@ -5306,6 +5361,13 @@ ALTER TABLE ONLY pgquorum.transaction_decision
     ADD CONSTRAINT transaction_decision_pkey PRIMARY KEY (id);
 
 --
+-- Name: transaction_gate transaction_gate_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.transaction_gate
+    ADD CONSTRAINT transaction_gate_pkey PRIMARY KEY (collection, shard);
+
+--
 -- Name: transaction_marker transaction_marker_pkey; Type: CONSTRAINT; Schema: pgquorum; Owner: -
 --
 
@@ -5607,6 +5669,13 @@ ALTER TABLE ONLY pgquorum.shard_map
 
 ALTER TABLE ONLY pgquorum.shard_role
     ADD CONSTRAINT shard_role_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
+
+--
+-- Name: transaction_gate transaction_gate_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -
+--
+
+ALTER TABLE ONLY pgquorum.transaction_gate
+    ADD CONSTRAINT transaction_gate_collection FOREIGN KEY (collection) REFERENCES pgquorum.collection(name) ON DELETE CASCADE;
 
 --
 -- Name: verified verified_collection; Type: FK CONSTRAINT; Schema: pgquorum; Owner: -

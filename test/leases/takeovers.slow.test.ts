@@ -12,7 +12,7 @@ import type { TestNode, TestServer } from '#testing/servers.pg.ts';
 import { eventually } from '#testing/wait.ts';
 import { convergedServers } from '../guarantees/convergence/compare.ts';
 import { startGateway, type TestGateway } from '../support/gateway-fixture.ts';
-import { clusterName, FaultyCluster, partition } from './holders/cluster.ts';
+import { clusterName, FaultyCluster, partition, stopLog } from './holders/cluster.ts';
 import { Load, losersOn } from './holders/load.ts';
 import { Registers } from './holders/registers.ts';
 import { nowMs, Times } from './holders/times.ts';
@@ -79,24 +79,6 @@ const openSql = `select o.shard from pgquorum.shard_writer o join pgquorum.lease
   where o.collection = $1`;
 const openOn = async (node: TestNode, name: string): Promise<number[]> =>
   (await query<{ shard: number }>(node, openSql, [name])).map(({ shard }) => shard);
-
-/** Freezes the process that sends the change log of one node to another one. It ends with its server. */
-async function stopLog(from: TestServer, to: TestServer): Promise<void> {
-  const edge = [from, to].map((node) => cluster.nodes.indexOf(node) + 1).join('_');
-  const { pid } = await eventually('the change log is read', async () => {
-    const sql = `select active_pid as pid from pg_replication_slots where active and slot_name ~ '_${edge}$'`;
-    return (await query<{ pid: number }>(from, sql))[0];
-  });
-  // A process that waits for WAL holds no lock that others need.
-  await eventually('it is frozen while it waits', async () => {
-    process.kill(pid, 'SIGSTOP');
-    const sql = `select from pg_stat_activity where pid = $1 and wait_event ~* '^WalSenderWaitForWal$'`;
-    const waiting = query({ url: from.superUrl }, sql, [pid]).then(({ length }) => length === 1);
-    if (await Promise.race([waiting, sleep(5000, false, { ref: false })])) return true;
-    process.kill(pid, 'SIGCONT');
-    return false;
-  });
-}
 
 type Mend = () => unknown;
 const replicatorOf = ({ name }: TestNode) => cluster.replicators.get(name)!;
@@ -206,11 +188,11 @@ describe('on three nodes', () => {
     const ids = Array.from({ length: 3 * shards }, (_, at) => `k${at}`);
     const [toBehind] = cluster.proxies((from, to) => from === 'gateway' && to === behind.name);
     try {
-      await stopLog(old, behind);
+      await stopLog(cluster, old, behind);
       toBehind!.refuse = true;
       toBehind!.reset();
       expect(await upsert('merged', ids, 1)).toMatchObject({ status: 200 });
-      await stopLog(old, third);
+      await stopLog(cluster, old, third);
       for (const id of ['alone', 'contested']) await upsertBySql(old, 'merged', id, 2);
       expect(await countsOn(behind, 'merged')).toEqual({});
     } finally {

@@ -1,5 +1,6 @@
 /** Real servers, one replicator process for each, and a gateway. Connections between them go through proxies. */
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from '@jest/globals';
 import { readMemberStatus } from '#core/cluster/control/tables.pg.ts';
 import { foundCluster } from '#core/membership/founding/found.pg.ts';
@@ -121,4 +122,22 @@ export function partition(proxies: readonly FaultProxy[]): () => void {
       proxy.reset();
     }
   };
+}
+
+/** Freezes the process that sends the change log of one node to another one. It ends with its server. */
+export async function stopLog(cluster: FaultyCluster, from: TestServer, to: TestServer): Promise<void> {
+  const edge = [from, to].map((node) => cluster.nodes.indexOf(node) + 1).join('_');
+  const { pid } = await eventually('the change log is read', async () => {
+    const sql = `select active_pid as pid from pg_replication_slots where active and slot_name ~ '_${edge}$'`;
+    return (await query<{ pid: number }>(from, sql))[0];
+  });
+  // A process that waits for WAL holds no lock that others need.
+  await eventually('it is frozen while it waits', async () => {
+    process.kill(pid, 'SIGSTOP');
+    const sql = `select from pg_stat_activity where pid = $1 and wait_event ~* '^WalSenderWaitForWal$'`;
+    const waiting = query({ url: from.superUrl }, sql, [pid]).then(({ length }) => length === 1);
+    if (await Promise.race([waiting, sleep(5000, false, { ref: false })])) return true;
+    process.kill(pid, 'SIGCONT');
+    return false;
+  });
 }

@@ -1,0 +1,54 @@
+/** The writer of a leased collection fails with a committed part that no other node has received. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { FaultyCluster, stopLog } from '../leases/holders/cluster.ts';
+import { Writers } from '../leases/holders/writers.ts';
+
+let cluster: FaultyCluster;
+beforeAll(async () => {
+  cluster = await FaultyCluster.start();
+});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
+
+const put = (collection: string) => ({ op: 'upsert', collection, vectors: [{ id: 'a', embedding: [1, 2] }] });
+
+test('the next writer has the part before it opens the shard, and the node can then be declared lost', async () => {
+  const { gateway } = cluster;
+  const [old, ...others] = cluster.nodes;
+  await using writers = new Writers(cluster);
+  for (const [name, writer] of Object.entries({ led: 'n1', other: 'n2' })) {
+    await cluster.create(name, { shards: 1, writes: 'leased' });
+    await writers.handTo(name, writer);
+  }
+  for (const node of others) {
+    // Records what the node has at the moment when it opens the shard.
+    await query(
+      { url: node.superUrl },
+      `create table public.opened (rows bigint);
+       create function public.note() returns trigger language plpgsql security definer
+         as $$ begin insert into public.opened select count(*) from public.led; return null; end $$;
+       create trigger note after insert on pgquorum.shard_writer
+         for each row when (new.collection = 'led') execute function public.note()`,
+    );
+    await stopLog(cluster, old!, node);
+  }
+  const body = { operations: [{ op: 'get', collection: 'led', ids: ['a'], forUpdate: true }, put('led'), put('other')] };
+  const answer = await gateway.send('POST', '/v1/transactions/run?consistency=one&timeoutMs=60000', { body });
+  expect(answer).toMatchObject({ status: 200, body: { nodes: ['n1', 'n2'] } });
+  await old!.kill9();
+  const opened = await eventually('another node opens the shard', async () => {
+    const found = others.map(({ superUrl }) => query({ url: superUrl }, 'select rows::integer from public.opened'));
+    return (await Promise.all(found)).flat()[0];
+  });
+  expect(opened).toEqual({ rows: 1 });
+
+  const remove = () => gateway.send('DELETE', '/v1/replication/replicas/n1?lost=true');
+  await eventually('the removal begins', async () => (await remove()).status === 202);
+  for (const node of others) {
+    const retiredSql = `select (select count(*)::integer from led) as rows from pgquorum.member
+      where name = 'n1' and retired`;
+    const retired = await eventually('n1 is retired', async () => (await query(node, retiredSql))[0]);
+    expect(retired).toEqual({ rows: 1 });
+  }
+});
