@@ -1,5 +1,7 @@
 /** Transactions while shards move, writers change and a node leaves. Shard n of `bank` begins on the node n % 3. */
+import { randomUUID } from 'node:crypto';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from '@jest/globals';
+import { uninstall } from '#core/membership/uninstall/uninstall.pg.ts';
 import { isPgquorumError } from '#core/platform/errors/error.ts';
 import { readCommittedCounter } from '#core/replication/purging/horizon.pg.ts';
 import { cancelMove, switchShard, type MoveOptions } from '#core/shards/moves/move.pg.ts';
@@ -40,6 +42,7 @@ const beforeSwitch = (options: MoveOptions, work: () => Promise<unknown>): MoveO
   onPhase: async (phase) => void (phase === 'switching' && (await work())),
 });
 
+const preparedSql = 'select from pg_prepared_xacts where database = current_database()';
 const closedSql = `select from pgquorum.transaction_gate where closed_until > clock_timestamp() or sealed_epoch > 0`;
 
 describe('a move', () => {
@@ -87,24 +90,26 @@ describe('a move', () => {
     expect([await scene.locked('bank', a), await scene.locked('bank', b)]).toEqual([1, 2]);
   });
 
-  test('waits for a prepared part', async () => {
+  test('waits for a transaction with two phases, whose part is then on the new replica', async () => {
     const { options, from } = await moveOf(2);
     const [a, b] = [keyIn(2), keyIn(3)];
-    const held = Promise.withResolvers<{ release: () => Promise<void>; running: Promise<unknown> }>();
+    const release = await scene.holdPreparing(0);
+    const begun = Promise.withResolvers<string>();
     const moving = switchShard(
-      beforeSwitch(options, async () => {
-        const release = await scene.holdPreparing(0);
-        const running = scene.coordinator.run([put('bank', a, 1), put('bank', b, -1)], me);
-        await scene.isPrepared(from);
-        held.resolve({ release, running });
-      }),
+      beforeSwitch(options, async () =>
+        begun.resolve(await scene.open(put('bank', a, 1), put('bank', b, -1))),
+      ),
     ).catch((cause: unknown) => (isTemporary(cause) ? null : Promise.reject(cause)));
-    const { release, running } = await held.promise;
+    const id = await begun.promise;
     await scene.isAwaited(from);
+    const committing = isCommitted(id);
+    await scene.isPrepared(from);
     await release();
-    await Promise.all([running, moving]);
+    await moving;
     await finish(options);
-    expect([await scene.locked('bank', a), await scene.locked('bank', b)]).toEqual([1, -1]);
+    expect([await scene.locked('bank', a), await scene.locked('bank', b)]).toEqual(
+      (await committing) ? [1, -1] : [undefined, undefined],
+    );
   });
 
   test('whose mover has died after the seal gets a new epoch, and only that opens the shard', async () => {
@@ -136,6 +141,15 @@ describe('a move', () => {
   });
 });
 
+const isAborted = (cause: unknown): boolean => isPgquorumError(cause) && cause.code === 'transaction_aborted';
+
+/** On a busy machine, a replicator may abort a transaction that a test keeps prepared. */
+const isCommitted = (id: string): Promise<boolean> =>
+  scene.coordinator.commit(id, me).then(
+    () => true,
+    (cause: unknown) => (isAborted(cause) ? false : Promise.reject(cause)),
+  );
+
 /** Returns whether it has committed. */
 async function addCent(collection: string, key: string): Promise<boolean> {
   const { coordinator } = scene;
@@ -147,7 +161,7 @@ async function addCent(collection: string, key: string): Promise<boolean> {
     await coordinator.commit(id, me);
     return true;
   } catch (cause) {
-    if (isPgquorumError(cause) && cause.code === 'transaction_aborted') return false;
+    if (isAborted(cause)) return false;
     throw cause;
   }
 }
@@ -176,15 +190,11 @@ test('a purge waits for a transaction that is prepared while it waits', async ()
       );
     };
     await pollsAgain();
-    // On a busy machine, a replicator may abort the transaction in the meantime.
-    const committing = scene.coordinator.commit(id, me).catch(() => undefined);
+    const committing = isCommitted(id);
     await scene.isPrepared(a!.place);
     for (let times = 0; times < 2; times++) await pollsAgain();
     const wasDone = isDone;
-    const prepared = await scene.sql(
-      a!.place,
-      'select from pg_prepared_xacts where database = current_database()',
-    );
+    const prepared = await scene.sql(a!.place, preparedSql);
     expect(wasDone && prepared.length > 0).toBe(false);
     await release();
     await Promise.all([committing, reading]);
@@ -234,9 +244,27 @@ test('a leased shard is handed over after its open transaction, which does not s
   expect(await send('DELETE', '/v1/collections/led')).toMatchObject({ status: 204 });
 });
 
+test('a drop leaves no prepared part, and the rows of the transaction in other collections stay', async () => {
+  await scene.cluster.create('kept', { replicationFactor: 1, shards: 1 });
+  const { shard, replicas } = (await scene.cluster.map('bank')).find((one) => one.replicas[0] !== 'n1')!;
+  const place = placeOf(replicas[0]!);
+  const release = await scene.holdPreparing(0);
+  const committing = isCommitted(await scene.open(put('bank', keyIn(shard), 1), put('kept', 'a', 1)));
+  await scene.isPrepared(place);
+  const dropping = send('DELETE', '/v1/collections/bank');
+  const isDropped = `select where to_regclass('bank') is null`;
+  const blocked = `select from pg_stat_activity where datname = current_database() and wait_event = 'relation'`;
+  await scene.finds('the drop waits', place, `${blocked} union all ${isDropped}`);
+  await release();
+  expect(await dropping).toMatchObject({ status: 204 });
+  expect(await scene.locked('kept', 'a')).toBe((await committing) ? 1 : undefined);
+  await scene.finds('the table is gone', place, isDropped);
+  expect(await scene.sql(place, preparedSql)).toEqual([]);
+  expect(await send('DELETE', '/v1/collections/kept')).toMatchObject({ status: 204 });
+});
+
 test('the oldest node is marked as leaving only after its transactions with locks', async () => {
   const body = { dimension: 3, shards: 1, index: { type: 'none' } };
-  expect(await send('DELETE', '/v1/collections/bank')).toMatchObject({ status: 204 });
   expect(await send('PUT', '/v1/collections/docs', { body })).toMatchObject({ status: 201 });
   await scene.coordinator.run([put('docs', 'a', 0)], { ...me, consistency: 'all' });
   const id = await scene.open(lock('docs', 'a'), put('docs', 'a', 1));
@@ -249,4 +277,20 @@ test('the oldest node is marked as leaving only after its transactions with lock
   await second;
   await scene.finds('the node is removed', 1, `select from pgquorum.member where name = 'n1' and retired`);
   expect(await scene.locked('docs', 'a')).toBe(2);
+});
+
+test('an uninstall settles a transaction that its coordinator has left prepared', async () => {
+  const { cluster, nodes } = scene.cluster;
+  for (const place of [1, 2])
+    await eventually('the removal has ended', async () => {
+      const running = `select from pgquorum.job where state in ('waiting', 'running')`;
+      return (await scene.sql(place, running)).length === 0;
+    });
+  const left = `begin; insert into docs (id) values ('left'); prepare transaction 'pgquorum:${randomUUID()}:n2'`;
+  await scene.sql(1, left);
+  await uninstall({ cluster, nodes: nodes.slice(1).map(({ address }) => address), waitMs: 120_000 });
+  for (const place of [1, 2]) {
+    expect(await scene.sql(place, preparedSql)).toEqual([]);
+    expect(await scene.sql(place, 'select id from docs')).toEqual([{ id: 'a' }]);
+  }
 });

@@ -8,6 +8,7 @@
 import type pg from 'pg';
 import type { WriteChange } from '../../model/changes/change.ts';
 import type { NodeNumber } from '../../model/clocks/dot.ts';
+import type { ClusterNode } from '../../postgres/cluster-node.ts';
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
 import { settled } from '../../postgres/settled.ts';
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';
@@ -16,7 +17,8 @@ import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
 import type { Node } from '../nodes/node.pg.ts';
 import { markersKeptMs } from './markers.pg.ts';
-import type { DecidedPart, Share } from './standing.ts';
+import type { Topology } from '../topology/topology.ts';
+import { sharesOf, type DecidedPart, type Share } from './standing.ts';
 import { statesOf } from './write-set.ts';
 
 export interface WriteSet {
@@ -51,16 +53,18 @@ const markSql = `insert into pgquorum.transaction_marker as m (id, node, is_comm
 
 const lockTimeoutMs = 500;
 
+type RedoTarget = Pick<Node, 'address' | 'whenLost'>;
+
 /** Opens one session to each node that needs a redo. */
 export class Redoer implements AsyncDisposable {
-  readonly #sessions = new Map<Node, ApplySession>();
+  readonly #sessions = new Map<RedoTarget, ApplySession>();
   readonly #keysKeptMs: number;
 
   constructor(keysKeptMs = 0) {
     this.#keysKeptMs = keysKeptMs;
   }
 
-  async redo(node: Node, writeSet: WriteSet, shares: readonly Share[]): Promise<void> {
+  async redo(node: RedoTarget, writeSet: WriteSet, shares: readonly Share[]): Promise<void> {
     const { part, states } = writeSet;
     const session = await this.#sessionOn(node);
     const changes = states.filter((state) =>
@@ -99,7 +103,7 @@ export class Redoer implements AsyncDisposable {
     ]);
   }
 
-  async #sessionOn(node: Node): Promise<ApplySession> {
+  async #sessionOn(node: RedoTarget): Promise<ApplySession> {
     const options = { node: node.address, application: 'pgquorum redo', originName: null };
     if (!this.#sessions.has(node)) this.#sessions.set(node, await ApplySession.open(options));
     return this.#sessions.get(node)!;
@@ -107,5 +111,42 @@ export class Redoer implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await Promise.all([...this.#sessions.values()].map((session) => session.close()));
+  }
+}
+
+/** The same parts as those for which pgquorum.check_settled refuses transactions. */
+const lackingSql = `select p.id, p.node, min(p.origin) as origin, bool_and(p.is_finished) as "isFinished",
+    json_agg(json_build_object('collection', p.collection, 'shards', p.shards)) as collections
+  from pgquorum.transaction_part p, pgquorum.node own
+  where case when p.node = own.name then p.origin < own.number else not p.is_finished end
+    and not exists (select from pgquorum.transaction_marker m where m.id = p.id and m.node = p.node and m.is_committed)
+  group by p.id, p.node having bool_or(p.collection = $1 and p.shards && $2::integer[])`;
+
+export interface TakenShards {
+  readonly node: ClusterNode;
+  readonly topology: Topology;
+  readonly collection: string;
+  readonly shards: readonly number[];
+  readonly signal: AbortSignal;
+}
+
+/**
+ * For a node that takes over shards from a writer that may be gone: redoes the committed parts that it may lack, and
+ * asks no other node. A finished part has reached the replicas that were up, so the caller can get it from them.
+ */
+export async function redoLacking(client: pg.ClientBase, taken: TakenShards): Promise<void> {
+  const { node, topology, collection, shards, signal } = taken;
+  const { rows } = await client.query<DecidedPart>(lackingSql, [collection, shards]);
+  const target: RedoTarget = {
+    address: node.address,
+    whenLost: (cut) => {
+      signal.addEventListener('abort', cut, { once: true });
+      return () => signal.removeEventListener('abort', cut);
+    },
+  };
+  await using redoer = new Redoer();
+  for (const part of rows) {
+    const writeSet = await readWriteSet(client, part);
+    if (writeSet !== null) await redoer.redo(target, writeSet, sharesOf(topology, part).get(node.name) ?? []);
   }
 }

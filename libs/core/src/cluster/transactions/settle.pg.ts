@@ -2,6 +2,8 @@
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { until } from '../../platform/loops.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { settled } from '../../postgres/settled.ts';
+import type { Reached } from '../../replication/verify/catch-up.pg.ts';
 import { isNodeFailure } from '../nodes/node.pg.ts';
 import { Nodes } from '../nodes/nodes.pg.ts';
 import { Round, type RoundOptions } from './round.pg.ts';
@@ -38,6 +40,18 @@ export async function settleTransactions(
   } finally {
     await nodes.close();
   }
+}
+
+/** Like `settleTransactions`, for a caller with sessions. It opens no connections unless one of them shows a need. */
+export async function settleIfInDoubt(
+  sessions: readonly Reached[],
+  options: SettleOptions = {},
+): Promise<void> {
+  const found = await settled(
+    sessions.map(({ client }) => client.query('select from pgquorum.transaction_in_doubt limit 1')),
+  );
+  const nodes = sessions.map(({ node }) => node);
+  if (found.some(({ rows }) => rows.length > 0)) await settleTransactions(nodes, options);
 }
 
 class Settling {

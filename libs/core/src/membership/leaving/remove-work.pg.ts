@@ -15,8 +15,9 @@
  *
  * A node is lost. Changes that only some nodes had received from it will never be sent again. So the others compare
  * their data and merge whole states in both directions, as soon as no changes of the lost node are parked any more.
- * With Kafka, they first read its topic to the end. The edges of the lost node end before the comparison, so that it
- * cannot come back halfway. Other nodes get copies of the shards that it held.
+ * They first redo its parts of committed transactions, and with Kafka they read its topic to the end. The edges of
+ * the lost node end before the comparison, so that it cannot come back halfway. Other nodes get copies of the shards
+ * that it held.
  *
  * A node that joins or leaves may wait for the lost node. So a lost node is removed even while another node joins or
  * leaves. Invariant: the members that count for a majority change by one node at a time, and the lost node goes first
@@ -77,6 +78,7 @@ import {
 } from '../../cluster/topology/replica-request.ts';
 import { copyAnew, forgetNode } from '../../cluster/control/retire.pg.ts';
 import { catchUpWith, whileClosed } from '../../cluster/transactions/gate.pg.ts';
+import { settleIfInDoubt, settleTransactions } from '../../cluster/transactions/settle.pg.ts';
 import { listCollections } from '../../collections/catalog.pg.ts';
 import { Sessions } from '../../postgres/sessions.pg.ts';
 import { openAddress } from '../../cluster/topology/sealed-address.ts';
@@ -272,6 +274,7 @@ class Removal implements AsyncDisposable {
     const gates = { nodes: [own!], collections, signal: this.#job.signal };
     const joining = (await this.#staying()).flatMap(({ node, joins }) => (joins ? node.name : []));
     const targets = others.filter(({ name }) => !joining.includes(name));
+    await settleIfInDoubt([own!, ...targets], { signal: gates.signal });
     await catchUpWith(gates, targets);
     return await whileClosed(gates, async (closed) => {
       await closed.seal(targets);
@@ -329,7 +332,10 @@ class Removal implements AsyncDisposable {
   /** A joining node is left out, because it copies everything again from the others. */
   async #readToEnd(): Promise<void> {
     const nodes = (await this.#staying()).filter(({ joins }) => !joins).map(({ node }) => node);
-    await this.#options.readToEnd?.(this.#known(), nodes, this.#job.signal);
+    const { signal } = this.#job;
+    await this.#options.readToEnd?.(this.#known(), nodes, signal);
+    // Since the mark, the log commits no more parts of the node.
+    await settleTransactions(nodes, { gone: this.#given.node, on: nodes.map(({ name }) => name), signal });
   }
 
   async #retire(): Promise<void> {

@@ -269,6 +269,10 @@ class Uninstall {
   /** Steps 2 and 3. Opens the nodes again if it fails. Returns the nodes that were being written. */
   async #decide(nodes: readonly Open[]): Promise<string[]> {
     try {
+      // Without force, the comparison has done this.
+      if (this.#options.force === true && nodes.length > 0)
+        for (const table of this.#tables)
+          await (await Drain.on(nodes, table, ofUninstall)).trySettling(this.#waitMs);
       await this.#requireNoLongReaders(nodes);
       await this.#options.onStep?.('closing all nodes to writes');
       return await withWatchdog(nodes, () => this.#closeAndMark(nodes));

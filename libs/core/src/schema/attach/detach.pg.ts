@@ -55,6 +55,7 @@ export async function detachCollection(options: DetachOptions): Promise<void> {
     const open = await sessions.onAll(needsAll);
     const drain = await Drain.on(open, table);
     if (force) {
+      await drain.trySettling(waitMs);
       await drain.wait(waitMs, { parked: true });
       return void (await detachIf(options, epoch, () => Promise.resolve(true)));
     }

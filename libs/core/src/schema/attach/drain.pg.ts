@@ -16,6 +16,7 @@ import type { CollectionTable } from '../../collections/definition.ts';
 import { waitForCatchUp, markNow, parkedPair, type Reached } from '../../replication/verify/catch-up.pg.ts';
 import { CollectionPass } from '../../replication/verify/collection-pass.pg.ts';
 import { emptyReport, kindsText } from '../../replication/verify/report.ts';
+import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
 
 export type DrainReason = 'behind' | 'parked' | 'dead_letters' | 'rows' | 'writes';
 
@@ -113,8 +114,26 @@ export class Drain {
     });
   }
 
+  /** For a caller that does not refuse. A transaction that stays prepared still keeps it from locking the table. */
+  async trySettling(withinMs: number): Promise<void> {
+    await this.requireSettled(withinMs).catch((cause: unknown) => {
+      if (!isPgquorumError(cause) || cause.code !== this.#code) throw cause;
+    });
+  }
+
+  /** A transaction in doubt may be committed although no node has its rows yet. */
+  async requireSettled(withinMs: number): Promise<void> {
+    try {
+      await settleIfInDoubt(this.#nodes, { collection: this.#table.collection, withinMs });
+    } catch (cause) {
+      if (!isPgquorumError(cause) || cause.code !== 'timeout') throw cause;
+      throw this.#refused('behind', `${cause.detail}: pgquorum status says why; repeat the request`);
+    }
+  }
+
   /** Everything that is committed now must be applied on all nodes within this time. */
   async requireApplied(withinMs: number): Promise<void> {
+    await this.requireSettled(withinMs);
     const [pair] = await this.wait(withinMs, { parked: true });
     if (pair === undefined) return this.requireNoDeadLetters();
     const [origin, target] = pair;

@@ -25,6 +25,7 @@ import { changedCollection } from '../../cluster/topology/collection-commands.ts
 import { reconcileCollection } from '../create/reconcile-collection.pg.ts';
 import { readTopology } from '../../cluster/control/tables.pg.ts';
 import { failedOn, type OpenNode, type Place } from './nodes.pg.ts';
+import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
 
 /** Users have to wait behind a lock request that waits, so it must not wait long. */
 const lockTimeoutMs = 1000;
@@ -54,6 +55,8 @@ export async function alterOnAll(place: Place, options: AlterOptions): Promise<v
   const { open } = place;
   const { job, collection: name, additive } = options;
   await job.report({ done: 0, total: open.length, unit: 'nodes' });
+  // A prepared transaction would keep its lock on the table, and a redo should find the table as it was.
+  await settleIfInDoubt(open, { collection: name, signal: job.signal });
   // Changes that are still on their way in the old form would have to be fetched again, so wait for them.
   if (!additive) {
     const patience = { withinMs: catchUpWithinMs, signal: job.signal };

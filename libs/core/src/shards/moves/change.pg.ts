@@ -21,6 +21,7 @@ import { entryOf } from '../../cluster/topology/collection-commands.ts';
 import { decideOn, newestTopology } from '../../cluster/control/store.pg.ts';
 import { shardMaps } from '../../cluster/topology/topology.ts';
 import { catchUpWith, whileClosed } from '../../cluster/transactions/gate.pg.ts';
+import { settleIfInDoubt } from '../../cluster/transactions/settle.pg.ts';
 
 export interface ShardPlace {
   readonly collection: string;
@@ -83,7 +84,11 @@ async function tryChange(options: ChangeEntryOptions): Promise<ShardEntry | null
   const [before, after] = [from, to].map((entry) => open.filter(({ name }) => entry.replicas.includes(name)));
   const gates = { nodes: before!, collections: [collection], shard, signal };
   const isSwitch = replicas.toSorted().join() !== from.replicas.toSorted().join();
-  if (isSwitch) await catchUpWith(gates, after!);
+  if (isSwitch) {
+    // An old replica may lack a committed part, which the new ones could then not get from its log.
+    await settleIfInDoubt(open, { collection, on: open.map(({ name }) => name), signal });
+    await catchUpWith(gates, after!);
+  }
   return await whileClosed(gates, async (closed) => {
     if (!(await isFree(open, options))) return null;
     if (isSwitch) await closed.seal(after!, epoch);

@@ -6,7 +6,8 @@
  *   the change log had brought its last writes. The lease then stays in its line.
  * - Otherwise the lease begins a new line, and the node first merges what half of the replicas have. A majority of the
  *   nodes knows the new lease by then. So a write of the old line that arrives later is not acknowledged any more
- *   (data/writes/fencing.ts).
+ *   (data/writes/fencing.ts). The node also redoes the old writer's parts of committed transactions. It has all their
+ *   decisions, because the log has them before the new lease.
  */
 import type pg from 'pg';
 import { versionEpoch } from '../../collections/epoch.ts';
@@ -26,6 +27,7 @@ import type { Topology } from '../../cluster/topology/topology.ts';
 import type { Lease } from '../../cluster/topology/lease-state.ts';
 import type { WriterLease } from '../../cluster/leases/store.ts';
 import { whileClosed } from '../../cluster/transactions/gate.pg.ts';
+import { redoLacking } from '../../cluster/transactions/redo.pg.ts';
 import { replicasOf, type LeasedCollection } from './wishes.ts';
 
 export interface HeldShard {
@@ -67,6 +69,10 @@ export async function openShards(
   const { node, collection, topology } = context;
   const taken = held.flatMap(({ shard, lease }) => (lease.line!.epoch === lease.epoch ? shard : []));
   if (taken.length > 0) {
+    // This comes first: a part that is finished meanwhile is then on the other replicas.
+    await onNode(context, node, (client) =>
+      redoLacking(client, { ...context, collection: collection.name, shards: taken }),
+    );
     const holders = await gather(context, { target: node, sources, shards: taken });
     for (const shard of taken) {
       const replicas = replicasOf(topology, collection, shard);
