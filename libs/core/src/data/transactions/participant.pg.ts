@@ -142,8 +142,8 @@ export class Participant {
   }
 
   /**
-   * For an operation that locks, after `enter`. In a collection that every node holds, only such transactions have to
-   * end before this node leaves the cluster.
+   * Call it after `enter`, which does this for the other collections. A whole transaction without locks need not call
+   * it: that is short, and may run on any node.
    */
   async passGates({ name, map, writers }: CollectionRow, shards: readonly ShardNumber[]): Promise<void> {
     if (map === undefined && writers === undefined) await run(this.client, gatesStatement, [name, shards]);

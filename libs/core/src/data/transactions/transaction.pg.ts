@@ -348,9 +348,8 @@ export class Transaction {
           return unreachable(operation);
       }
     };
-    return (
-      await settled([entered, needsLock(operation) && participant.passGates(collection, shards), work()])
-    )[2];
+    const isGated = this.#plan.whole === undefined || needsLock(operation);
+    return (await settled([entered, isGated && participant.passGates(collection, shards), work()]))[2];
   }
 
   /** The copy may wait for a lock of another transaction, so it has the same time limit as such a wait. */

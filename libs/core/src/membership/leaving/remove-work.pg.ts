@@ -5,7 +5,7 @@
  * A node leaves. Invariant: its numbers are retired only when every other node has applied everything that was ever
  * written there, and the replicas of each shard have all that the node had of it. The steps are:
  * - Its shards move to other nodes.
- * - The transactions that hold locks there end, and the others apply them (cluster/transactions/gate.pg.ts).
+ * - The transactions that run there end, and the others apply them (cluster/transactions/gate.pg.ts).
  * - Its removal is decided. Gateways stop using it, and it gives up its vote.
  * - The others apply its log while it still accepts writes.
  * - It is closed to writes, and every other node applies its log to the end.
