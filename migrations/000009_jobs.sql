@@ -81,8 +81,34 @@ create table pgquorum.event (
   constraint event_pkey primary key (xid, arrival)
 );
 create index event_at on pgquorum.event (at);
+create unique index event_transaction on pgquorum.event
+  ((body ->> 'transaction'), (body ->> 'happened'), coalesce(body ->> 'replica', '')) where type = 'transaction';
 comment on table pgquorum.event is
   'What happened, in the order in which this node learned of it. Gateways stream it. Kept for a time; not replicated.';
+
+create function pgquorum.event_horizon() returns xid8
+  language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off as $$
+declare
+  seen pg_snapshot := pg_current_snapshot();
+  silent xid[];
+begin
+  -- Reading pg_locks briefly stops the lock manager, so it is done only if a transaction stays prepared.
+  if not exists (select from pg_prepared_xacts p where p.prepared < clock_timestamp() - interval '1 second') then
+    return pg_snapshot_xmin(seen);
+  end if;
+  with locks as materialized (select l.virtualtransaction, l.transactionid, l.relation, l.pid from pg_locks l)
+  select array_agg(own.transactionid) into silent from locks own
+    where own.pid is null and own.transactionid is not null and not exists (select from locks held
+      where held.virtualtransaction = own.virtualtransaction and held.relation = 'pgquorum.event'::regclass);
+  -- A transaction leaves pg_prepared_xacts before it releases its first lock, so that view is read second.
+  silent := array(select p.transaction from pg_prepared_xacts p where p.transaction = any (silent));
+  return coalesce(
+    (select x from pg_snapshot_xip(seen) x where x::xid <> all (silent) order by x limit 1), pg_snapshot_xmax(seen));
+end
+$$;
+comment on function pgquorum.event_horizon() is
+  'No event can still appear with a lower xid. A prepared transaction that has written no event holds none back.';
+revoke execute on function pgquorum.event_horizon() from public;
 
 create table pgquorum.event_forgotten (
   only_row boolean not null default true,

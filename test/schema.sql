@@ -1280,6 +1280,40 @@ $$;
 COMMENT ON FUNCTION pgquorum.empty_number_cache() IS 'Runs when the node gets another number, or the start of the server is no longer confirmed.';
 
 --
+-- Name: event_horizon(); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.event_horizon() RETURNS xid8
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    AS $$
+declare
+  seen pg_snapshot := pg_current_snapshot();
+  silent xid[];
+begin
+  -- Reading pg_locks briefly stops the lock manager, so it is done only if a transaction stays prepared.
+  if not exists (select from pg_prepared_xacts p where p.prepared < clock_timestamp() - interval '1 second') then
+    return pg_snapshot_xmin(seen);
+  end if;
+  with locks as materialized (select l.virtualtransaction, l.transactionid, l.relation, l.pid from pg_locks l)
+  select array_agg(own.transactionid) into silent from locks own
+    where own.pid is null and own.transactionid is not null and not exists (select from locks held
+      where held.virtualtransaction = own.virtualtransaction and held.relation = 'pgquorum.event'::regclass);
+  -- A transaction leaves pg_prepared_xacts before it releases its first lock, so that view is read second.
+  silent := array(select p.transaction from pg_prepared_xacts p where p.transaction = any (silent));
+  return coalesce(
+    (select x from pg_snapshot_xip(seen) x where x::xid <> all (silent) order by x limit 1), pg_snapshot_xmax(seen));
+end
+$$;
+
+--
+-- Name: FUNCTION event_horizon(); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.event_horizon() IS 'No event can still appear with a lower xid. A prepared transaction that has written no event holds none back.';
+
+--
 -- Name: fence(text, bigint); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -5473,6 +5507,12 @@ CREATE INDEX dead_letter_listing ON pgquorum.dead_letter USING btree (at DESC, i
 --
 
 CREATE INDEX event_at ON pgquorum.event USING btree (at);
+
+--
+-- Name: event_transaction; Type: INDEX; Schema: pgquorum; Owner: -
+--
+
+CREATE UNIQUE INDEX event_transaction ON pgquorum.event USING btree (((body ->> 'transaction'::text)), ((body ->> 'happened'::text)), COALESCE((body ->> 'replica'::text), ''::text)) WHERE (type = 'transaction'::text);
 
 --
 -- Name: gateway_request_at; Type: INDEX; Schema: pgquorum; Owner: -

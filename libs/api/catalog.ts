@@ -7,6 +7,7 @@ import { consoleOperations } from './features/console.ts';
 import { controlOperations } from './features/control.ts';
 import { deadLetterOperations } from './features/dead-letters.ts';
 import { embeddedOperations } from './features/embedded.ts';
+import { inDoubtOperations } from './features/in-doubt.ts';
 import { jobOperations } from './features/jobs.ts';
 import { leaseOperations } from './features/leases.ts';
 import { lineOperations } from './features/lines.ts';
@@ -27,6 +28,7 @@ export const api = {
   ...searchOperations,
   ...lineOperations,
   ...transactionOperations,
+  ...inDoubtOperations,
   ...conflictOperations,
   ...deadLetterOperations,
   ...replicationOperations,

@@ -30,6 +30,8 @@ export const routes = {
   commitTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/commit', repeatable: true },
   rollbackTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/rollback', repeatable: true },
   runTransaction: { method: 'POST', path: '/v1/transactions/run', repeatable: false },
+  listTransactions: { method: 'GET', path: '/v1/transactions', repeatable: true },
+  resolveTransaction: { method: 'POST', path: '/v1/transactions/{transaction}/resolve', repeatable: true },
   listConflicts: { method: 'GET', path: '/v1/conflicts', repeatable: true },
   countConflicts: { method: 'GET', path: '/v1/conflicts/count', repeatable: true },
   restoreConflicts: { method: 'POST', path: '/v1/conflicts/restore', repeatable: false },
@@ -130,6 +132,18 @@ export class CollectionsCalls extends Calls {
   /** Drops a collection with its rows. */
   drop(name: string, options?: CallOptions): Promise<void> {
     return this.transport.json(requestTo(routes.dropCollection, { name }), options);
+  }
+}
+
+export class TransactionsCalls extends Calls {
+  /** The transactions that are in doubt in the cluster, and those that are open in this gateway. */
+  list(options?: CallOptions): Promise<Api.TransactionList> {
+    return this.transport.json(requestTo(routes.listTransactions), options);
+  }
+
+  /** Finishes a transaction in doubt as the cluster has decided. Without a decision, it is aborted. */
+  resolve(transaction: string, options?: CallOptions): Promise<Api.ResolvedTransaction> {
+    return this.transport.json(requestTo(routes.resolveTransaction, { transaction }), options);
   }
 }
 
@@ -406,6 +420,7 @@ export class AccessCalls extends Calls {
 
 export class Groups {
   readonly collections: CollectionsCalls;
+  readonly transactions: TransactionsCalls;
   readonly conflicts: ConflictsCalls;
   readonly deadLetters: DeadLettersCalls;
   readonly replication: ReplicationCalls;
@@ -418,6 +433,7 @@ export class Groups {
 
   constructor(transport: Transport) {
     this.collections = new CollectionsCalls(transport);
+    this.transactions = new TransactionsCalls(transport);
     this.conflicts = new ConflictsCalls(transport);
     this.deadLetters = new DeadLettersCalls(transport);
     this.replication = new ReplicationCalls(transport);

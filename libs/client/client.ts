@@ -47,7 +47,7 @@ const partChanges = 1000;
 export class PgquorumClient extends Groups {
   override readonly collections: Collections;
   readonly vectors: Vectors;
-  readonly transactions: Transactions;
+  override readonly transactions: Transactions;
   override readonly conflicts: Conflicts;
   override readonly deadLetters: DeadLetters;
   override readonly replication: Replication;

@@ -1,5 +1,5 @@
 /** Methods for transactions: one for each route, and one that runs a function. */
-import { routes } from './calls.ts';
+import { routes, TransactionsCalls } from './calls.ts';
 import { givenEmbedding } from './embedding.ts';
 import { PgquorumError } from './error.ts';
 import {
@@ -12,7 +12,7 @@ import {
   type Steps,
   type TransactionOperation,
 } from './transaction.ts';
-import { Calls, randomKey, requestTo, type CallOptions, type Request, type Transport } from './transport.ts';
+import { randomKey, requestTo, type CallOptions, type Request, type Transport } from './transport.ts';
 import type {
   BeginQuery,
   BegunTransaction,
@@ -59,7 +59,7 @@ const commitParts = (options: CommitOptions): Partial<Request> => ({
   headers: { 'idempotency-key': options.idempotencyKey, lease: leaseHeader(options.lease) },
 });
 
-export class Transactions extends Calls {
+export class Transactions extends TransactionsCalls {
   readonly #float32: boolean;
 
   constructor(transport: Transport, float32: boolean) {

@@ -597,6 +597,48 @@ export interface TransactionResults {
   readonly results: readonly OperationResult[];
 }
 
+export interface TransactionList {
+  /** For more than a second. At most the oldest 200 of each node. */
+  readonly inDoubt: readonly TransactionInDoubt[];
+  readonly open: readonly OpenTransaction[];
+  /** Nodes that could not be asked. */
+  readonly unreachable: readonly string[];
+}
+
+export interface TransactionInDoubt {
+  /** The id of the transaction, up to its dot. */
+  readonly id: string;
+  readonly state: 'undecided' | 'aborting' | 'committing' | 'redoing';
+  readonly since: string;
+  readonly ageMs: number;
+  /** The nodes whose parts are not finished. */
+  readonly nodes: readonly string[];
+  readonly collections: readonly string[];
+  /** Why it is not finished, for people. */
+  readonly waitsFor: string;
+  /** Tells the operator the next step. */
+  readonly next: string;
+}
+
+export interface OpenTransaction {
+  /** The id of the transaction, up to its dot. */
+  readonly id: string;
+  readonly caller: string;
+  readonly since: string;
+  readonly ageMs: number;
+  readonly expiresAt: string;
+  /** The nodes on which it has a connection. */
+  readonly nodes: readonly string[];
+}
+
+export interface ResolvedTransaction {
+  /** The id of the transaction, up to its dot. */
+  readonly id: string;
+  readonly outcome: 'committed' | 'aborted';
+  /** If they have a part, they finish it when they are back. */
+  readonly unreachable: readonly string[];
+}
+
 export interface ConflictQuery {
   readonly collection?: string;
   readonly key?: string;
@@ -911,7 +953,8 @@ export type EventType =
   | 'resync'
   | 'shard-moved'
   | 'synced'
-  | 'throttled';
+  | 'throttled'
+  | 'transaction';
 
 /** docs/guides/changes.md describes the other fields. */
 export interface ChangeData {
@@ -1408,6 +1451,8 @@ export interface Health {
   readonly problems: readonly HealthProblem[];
   /** How far the archive of changes reaches. Absent while none is known. */
   readonly archive?: ArchiveStatus;
+  /** Absent if there is none. They are a problem only after PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS. */
+  readonly transactionsInDoubt?: InDoubtSummary;
 }
 
 export interface HealthProblem {
@@ -1440,6 +1485,7 @@ export interface HealthProblem {
     | 'collection_paused'
     | 'collection_behind'
     | 'shards_without_writer'
+    | 'transaction_in_doubt'
     | 'table_changed'
     | 'table_inherited'
     | 'rows_unversioned'
@@ -1496,6 +1542,13 @@ export interface ArchiveStatus {
   readonly reachedAt: string;
   /** The age of that moment. */
   readonly lagMs: number;
+}
+
+export interface InDoubtSummary {
+  /** At least so many. */
+  readonly count: number;
+  /** The age of the oldest. */
+  readonly oldestMs: number;
 }
 
 export interface Overview {

@@ -30,7 +30,6 @@ const withoutCommand: Readonly<Record<string, string>> = {
   executeInTransaction: 'as beginTransaction',
   commitTransaction: 'as beginTransaction',
   rollbackTransaction: 'as beginTransaction',
-  runTransaction: 'as beginTransaction',
   getReadiness: 'for load balancers',
   getMetrics: 'for Prometheus',
   getDocument: 'for generators of clients',

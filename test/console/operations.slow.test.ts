@@ -16,6 +16,7 @@ import { readClusterFile, type ClusterFile } from '../../apps/cli/src/supervisor
 import { PgquorumClient } from '../../libs/client/index.ts';
 import { jsonOfCli, program } from '../cli/run.ts';
 import { cleanEnvironment } from '../guarantees/convergence/processes.ts';
+import { allowRedoSql, lostPartSql, refuseRedoSql } from '../transactions/lost-part.ts';
 import { describeInBrowser } from './browser.ts';
 
 const keys = {
@@ -448,6 +449,29 @@ describeInBrowser('the console of pgquorum up', (open) => {
     await confirm(page, /^Release/, 'Release the lease');
     await page.getByText('No such lease is held').waitFor();
     expect(await client.leases.get('reports/nightly')).toBeNull();
+  });
+
+  test('the overview leads to a transaction in doubt, which is resolved in its list', async () => {
+    const id = '01936f4e-8d0a-7a53-9a0c-5f0d2f6f6a11';
+    const { page, checkLook } = await visit('overview');
+    await sql('n2', refuseRedoSql(id));
+    try {
+      for (const { name } of started.nodes)
+        await sql(name, lostPartSql(id, { node: 'n2', collection: 'sample' }));
+      await page.getByText(/cannot be settled on node n2/).waitFor();
+      await page.getByRole('button', { name: 'Resolve the transaction' }).waitFor();
+      await checkLook('overview-in-doubt');
+      await page.getByRole('link', { name: 'Show the transactions' }).click();
+      await row(page, 'Transactions in doubt', id).getByText('refuses_redo').waitFor();
+      await checkLook('transactions');
+      await press(page, `Resolve ${id}`);
+      await dialog(page, /^Resolve/).waitFor();
+    } finally {
+      await sql('n2', allowRedoSql);
+    }
+    await confirm(page, /^Resolve/, 'Resolve');
+    await page.getByText('The transaction is committed.').waitFor();
+    await page.getByText('No transaction is in doubt').waitFor();
   });
 
   test('events arrive live, are filtered and paused, and only the last ones are kept', async () => {

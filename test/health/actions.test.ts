@@ -12,6 +12,7 @@ import { projectFiles } from '../tidy/tree.ts';
 const names: Partial<Record<string, string[]>> = {
   attach: ['docs', `"my schema"."it's"`],
   job: ['0b0e4c6e-8d0a-4a53-9a0c-5f0d2f6f6a11'],
+  resolveTransaction: ['01936f4e-8d0a-7a53-9a0c-5f0d2f6f6a11'],
   replay: ['n2.17'],
 };
 const all = Object.entries(actions).map(

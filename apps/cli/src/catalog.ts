@@ -15,6 +15,7 @@ import { exportRows, rows } from './commands/rows.ts';
 import { move, rebalance, shards, writers } from './commands/shards.ts';
 import { completion, settings } from './commands/shell.ts';
 import { status } from './commands/status.ts';
+import { transactions } from './commands/transactions.ts';
 import { down, gateway, replicator, up } from './commands/up.ts';
 import { deleteRows, get, patch, put, search, tail } from './commands/vectors.ts';
 import type { Catalog } from './help.ts';
@@ -32,6 +33,7 @@ export const catalog: Catalog = {
     deleteRows,
     search,
     rows,
+    transactions,
     importFiles,
     exportRows,
     tail,

@@ -11,7 +11,8 @@ export interface Status {
 /** A screen has 24 lines. The prompt and a warning take two of them. */
 const linesMax = 22;
 
-function heading({ health: { status, healthyNodes, totalNodes, archive }, nodes, lagMs }: Status): string[] {
+function heading({ health, nodes, lagMs }: Status): string[] {
+  const { status, healthyNodes, totalNodes, archive, transactionsInDoubt: doubted } = health;
   const byStatus = [...Map.groupBy(nodes, (node) => node.status)]
     .toSorted(([a], [b]) => Number(a === 'alive') - Number(b === 'alive'))
     .map(([state, some]) => `${some.map(({ id }) => id).join(', ')} ${stateText(state)}`);
@@ -21,6 +22,10 @@ function heading({ health: { status, healthyNodes, totalNodes, archive }, nodes,
     ...(archive
       ? [`the archive reaches to ${archive.reachedAt}, ${Math.round(archive.lagMs / 1000)} s ago`]
       : []),
+    doubted
+      ? `${counted(doubted.count, 'transaction')} in doubt, the oldest for ${durationText(doubted.oldestMs)}: ` +
+        'pgquorum transactions'
+      : '',
   ].filter((line) => line !== '');
 }
 

@@ -9,6 +9,7 @@ import { ConsoleModule } from './features/console.ts';
 import { ControlModule } from './features/control.ts';
 import { DeadLettersModule } from './features/dead-letters.ts';
 import { EmbeddedNodesModule } from './features/embedded-nodes.ts';
+import { InDoubtModule } from './features/in-doubt.ts';
 import { JobsModule } from './features/jobs.ts';
 import { LeasesModule } from './features/leases.ts';
 import { LinesModule } from './features/lines/lines.module.ts';
@@ -25,6 +26,7 @@ export const features = [
   VectorsModule,
   LinesModule,
   TransactionsModule,
+  InDoubtModule,
   ConflictsModule,
   DeadLettersModule,
   ReplicationModule,

@@ -233,6 +233,17 @@ class StatusMetrics {
       ],
       [
         ofNode(
+          'pgquorum_transactions_in_doubt',
+          'Transactions with two phases that a node has not finished.',
+        ),
+        ({ facts }) => facts.inDoubt?.count ?? 0,
+      ],
+      [
+        ofNode('pgquorum_transaction_in_doubt_seconds', 'The age of the oldest one. 0 if there is none.'),
+        ({ facts }) => (facts.inDoubt?.oldest[0]?.ageMs ?? 0) / 1000,
+      ],
+      [
+        ofNode(
           'pgquorum_clock_offset_ms',
           'Difference between the clock of a node and the median of all nodes. Positive if the clock is ahead.',
         ),

@@ -7,6 +7,7 @@ import { until, type Schedule } from '#core/platform/loops.ts';
 import type { ClusterNode } from '#core/postgres/cluster-node.ts';
 import { runHeartbeat } from '#core/changelog/wal/heartbeat.pg.ts';
 import { watchClocks } from '#core/cluster/nodes/clock-drift.pg.ts';
+import type { TransactionEvent } from '#core/cluster/transactions/events.pg.ts';
 import { runRecovery } from '#core/cluster/transactions/recovery.pg.ts';
 import { samplePeriodMs } from '#core/health/traffic/samples.ts';
 import { watchReplication } from '#core/health/watch/watch.pg.ts';
@@ -159,6 +160,7 @@ const ofNode: readonly Kind<[ClusterNode]>[] = [
           node,
           board: r.view.board,
           lagExceededMs: r.settings.lagExceededMs,
+          inDoubtMaxMs: r.settings.transactionInDoubtMaxMs,
           samplePeriodMs: samplePeriodMs(r.settings.heartbeatIntervalMs),
         },
         schedule,
@@ -343,10 +345,14 @@ const loopsOf = <On extends readonly Numbered[]>(
     ]);
   });
 
-function recoverTransactions({ view, members, settings, logger }: Replication) {
+function recoverTransactions({ view, members, settings, logger, metrics }: Replication) {
   const isFirst = (): boolean => [...members].some(({ raft }) => raft.isLeader);
+  const onEvent = ({ happened }: TransactionEvent): void => metrics.recovered.inc({ outcome: happened });
   return (schedule: Schedule): Promise<void> =>
-    runRecovery({ nodes: view.nodes, isFirst, keysKeptMs: settings.requestRetentionMs, logger }, schedule);
+    runRecovery(
+      { nodes: view.nodes, isFirst, keysKeptMs: settings.requestRetentionMs, logger, onEvent },
+      schedule,
+    );
 }
 
 /** Runs the custom resolvers of collections for the shards whose primary is the node. */

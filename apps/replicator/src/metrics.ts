@@ -17,6 +17,7 @@ export class ReplicationMetrics {
   readonly edge: ReturnType<typeof edgeMetrics>;
   readonly verify: ReturnType<typeof verifyMetrics>;
   readonly backups: ReturnType<typeof backupScheduleMetrics>;
+  readonly recovered: Counter<'outcome'>;
   readonly running: Gauge<'loop'>;
   readonly restarts: Counter<'loop'>;
   readonly registry: Registry;
@@ -50,6 +51,7 @@ export class ReplicationMetrics {
       registers,
     });
     this.archived = archivedCounter(registry);
+    this.recovered = recoveredCounter(registry);
     this.published = publishedCounter(registry);
     this.resolved = new Counter({
       name: 'pgquorum_conflicts_resolved_total',
@@ -161,6 +163,14 @@ const archivedCounter = (registry: Registry): Counter<'node'> =>
     name: 'pgquorum_archive_bytes_total',
     help: 'Compressed bytes of changes that were written to the backup target.',
     labelNames: ['node'],
+    registers: [registry],
+  });
+
+const recoveredCounter = (registry: Registry): Counter<'outcome'> =>
+  new Counter({
+    name: 'pgquorum_transaction_parts_recovered_total',
+    help: 'Parts of transactions in doubt that this process has committed, aborted or redone, and failed attempts.',
+    labelNames: ['outcome'],
     registers: [registry],
   });
 

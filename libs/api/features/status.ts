@@ -77,6 +77,16 @@ export const health = shows<Health>()(
         .meta({ id: 'ArchiveStatus' })
         .optional()
         .describe('How far the archive of changes reaches. Absent while none is known.'),
+      transactionsInDoubt: z
+        .object({
+          count: z.int().describe('At least so many.'),
+          oldestMs: z.number().describe('The age of the oldest.'),
+        })
+        .meta({ id: 'InDoubtSummary' })
+        .optional()
+        .describe(
+          'Absent if there is none. They are a problem only after PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS.',
+        ),
     })
     .meta({ id: 'Health' }),
 );

@@ -5,6 +5,7 @@ import {
   Database,
   GitCompareArrows,
   KeyRound,
+  Layers,
   LayoutDashboard,
   ListChecks,
   MailWarning,
@@ -24,6 +25,7 @@ import { JobsView } from '../views/operations/jobs.tsx';
 import { LeasesView } from '../views/operations/leases.tsx';
 import { NodesView } from '../views/operations/nodes.tsx';
 import { RebalancingView } from '../views/operations/rebalancing.tsx';
+import { TransactionsView } from '../views/operations/transactions.tsx';
 import { VerificationView } from '../views/operations/verification.tsx';
 import { OverviewView } from '../views/overview/overview.tsx';
 
@@ -91,6 +93,14 @@ export const views: readonly View[] = [
     group,
   },
   { path: 'leases', title: 'Leases', icon: KeyRound, component: LeasesView, needs: 'listLeases', group },
+  {
+    path: 'transactions',
+    title: 'Transactions',
+    icon: Layers,
+    component: TransactionsView,
+    needs: 'listTransactions',
+    group,
+  },
   { path: 'events', title: 'Events', icon: Activity, component: EventsView, needs: 'streamEvents', group },
 ];
 

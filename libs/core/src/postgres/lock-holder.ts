@@ -1,17 +1,50 @@
 /** Describes a session that holds a blocking lock, and how to end it. Health and errors use these texts. Pure. */
+import { actions, advise, type Advice } from '../platform/errors/actions.ts';
+import { quoteText } from './identifier.ts';
 
 export interface HoldingSession {
   /** 0 for a prepared transaction. */
   readonly pid: number;
+  /** The name of the prepared transaction that this is, or that it waits for. */
+  readonly prepared?: string | null;
   readonly role: string | null;
   readonly application: string | null;
   /** The start of its transaction. Null if our role may not see it. */
   readonly sinceMs: number | null;
 }
 
+/**
+ * SQL: the name of a prepared transaction of this database. Postgres does not say which one is in the way, so this is
+ * the oldest one with a lock on the relation, or else the oldest one.
+ */
+export const preparedHolderSql = (relation: string): string => `(select x.gid from pg_prepared_xacts x
+  where x.database = current_database()
+  order by exists (select from pg_locks own join pg_locks held using (virtualtransaction)
+    where own.transactionid = x.transaction and own.pid is null and held.relation = ${relation}) desc, x.prepared
+  limit 1)`;
+
+/** See cluster/transactions/prepared.pg.ts. */
+const ownIdOf = (name: string): string | undefined => /^pgquorum:([0-9a-f-]{36}):/.exec(name)?.[1];
+
+export function describePrepared(name: string | null = null): string {
+  if (name === null) return 'a prepared transaction';
+  const id = ownIdOf(name);
+  return id === undefined ? `the prepared transaction ${quoteText(name)}` : `transaction ${id} of pgquorum`;
+}
+
+/** To commit or roll back one of our own parts by hand would tear its transaction. */
+export function howToEndPrepared(name: string | null = null): Advice {
+  if (name === null) return { next: 'try again: the prepared transaction has just ended' };
+  const id = ownIdOf(name);
+  return id === undefined
+    ? { next: `run there: commit prepared ${quoteText(name)}, or rollback prepared ${quoteText(name)}` }
+    : advise`run ${actions.resolveTransaction(id)}; never end it by SQL, because it has parts on other nodes`;
+}
+
 /** `does` is the rest of the sentence, for example "holds a lock". */
-export function describeSession({ pid, role, application, sinceMs }: HoldingSession, does: string): string {
-  if (pid === 0) return `a prepared transaction ${does}`;
+export function describeSession(holder: HoldingSession, does: string): string {
+  const { pid, role, application, sinceMs } = holder;
+  if (pid === 0) return `${describePrepared(holder.prepared)} ${does}`;
   const since =
     sinceMs === null
       ? ' (grant pg_read_all_stats to the role of pgquorum to see since when)'
@@ -19,7 +52,7 @@ export function describeSession({ pid, role, application, sinceMs }: HoldingSess
   return `session ${pid} (role ${role ?? 'unknown'}, application "${application ?? ''}") ${does}${since}`;
 }
 
-export const howToEnd = (pid: number): string =>
+export const howToEnd = ({ pid, prepared }: Pick<HoldingSession, 'pid' | 'prepared'>): Advice =>
   pid === 0
-    ? 'find the transaction in pg_prepared_xacts, and run commit prepared or rollback prepared'
-    : `let that transaction end, or end it there with select pg_terminate_backend(${pid})`;
+    ? howToEndPrepared(prepared)
+    : { next: `let that transaction end, or end it there with select pg_terminate_backend(${pid})` };

@@ -32,6 +32,7 @@ const tones: Readonly<Record<EventType, Tone>> = {
   'shard-moved': 'neutral',
   synced: 'good',
   throttled: 'neutral',
+  transaction: 'warn',
 };
 const types = [
   { value: '', label: 'All types' },

@@ -118,6 +118,7 @@ const places: Partial<Record<OperationId, (input: Input) => string>> = {
   getCollection: ({ name }) => href(['collections', name!]),
   listWriters: () => href(['leases']),
   listDeadLetters: () => href(['dead-letters']),
+  listTransactions: () => href(['transactions']),
 };
 
 const transport = new Transport({ url: gatewayUrl, fetch: fetchWithKey });

@@ -32,6 +32,7 @@ import { type Command, type TopologyProposal, decide } from '../topology/decide.
 import { leaseCounts } from './lease-tables.pg.ts';
 import { reconcileConnection, reconcilePlacement } from './reconcile.pg.ts';
 import { cancelledJoinId } from '../topology/node-commands.ts';
+import type { AbortCommand, CommitCommand } from '../topology/transaction-state.ts';
 import { wantedVoters, withVoters } from '../topology/voters.ts';
 import { latestStatus, type MemberStatus } from '../topology/member-status.ts';
 import { cannotWrite, isWriteRefused } from '../../postgres/unwritable.pg.ts';
@@ -56,6 +57,7 @@ const askResumeSql = `update pgquorum.raft set resume_asked = pg_postmaster_star
   where server_started <> pg_postmaster_start_time()`;
 
 const decidedSql = `select from pgquorum.topology_part p where p.kind = 'history' and p.name = $1`;
+const transactionDecidedSql = 'select from pgquorum.transaction_decision d where d.id = $1';
 
 export class TopologyStore implements AsyncDisposable {
   readonly #connections: ControlConnections;
@@ -87,6 +89,25 @@ export class TopologyStore implements AsyncDisposable {
     const rowId = randomUUID();
     const id = command.kind === 'cancel-join' ? cancelledJoinId(command.attempt) : rowId;
     const proposal: TopologyProposal = { id, by, at: new Date().toISOString(), command };
+    // A join may have been cancelled before, under the same id.
+    if (!this.#known.history.has(id))
+      await this.#send(rowId, proposal, async (one) => {
+        if ((await this.#on(one, (client) => client.query(decidedSql, [proposal.id])))?.rowCount === 1)
+          await this.#readFrom(one);
+        return this.#known.history.has(proposal.id);
+      });
+    throwIfRefused(this.#known, proposal);
+    return this.#known;
+  }
+
+  /** Resolves when a node has a decision about the transaction. That may be an earlier one. */
+  async decideTransaction(command: AbortCommand | CommitCommand): Promise<void> {
+    const read = (client: pg.Client) => client.query(transactionDecidedSql, [command.id]);
+    await this.#send(randomUUID(), command, async (one) => (await this.#on(one, read))?.rowCount === 1);
+  }
+
+  /** Gives the proposal to one member after the other, until one of them has applied it. */
+  async #send(rowId: string, proposal: object, isDecidedOn: (one: ReachedMember) => Promise<boolean>) {
     const asked: ReachedMember[] = [];
     const ask = async (running: readonly ReachedMember[]): Promise<void> => {
       const timesAsked = ({ name }: ReachedMember): number => asked.filter((one) => one.name === name).length;
@@ -99,14 +120,10 @@ export class TopologyStore implements AsyncDisposable {
       await this.#on(next, (client) => sendProposal(client, rowId, proposal));
     };
     const isDecided = async (): Promise<boolean> => {
-      for (const one of asked)
-        if ((await this.#on(one, (client) => client.query(decidedSql, [proposal.id])))?.rowCount === 1)
-          await this.#readFrom(one);
-      return this.#known.history.has(proposal.id);
+      for (const one of asked) if (await isDecidedOn(one)) return true;
+      return false;
     };
     await this.#withLeader(isDecided, ask);
-    throwIfRefused(this.#known, proposal);
-    return this.#known;
   }
 
   /** Like `propose`. Afterwards the nodes that can be reached have the new members and shard maps. */

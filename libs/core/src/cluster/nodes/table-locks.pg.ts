@@ -10,7 +10,13 @@ import type { NodeAddress } from '../../platform/config/settings.ts';
 import { isPgquorumError, PgquorumError } from '../../platform/errors/error.ts';
 import { pause } from '../../platform/loops.ts';
 import type { Deadline } from '../../postgres/deadline.ts';
-import { describeSession, howToEnd, type HoldingSession } from '../../postgres/lock-holder.ts';
+import {
+  describePrepared,
+  describeSession,
+  howToEnd,
+  preparedHolderSql,
+  type HoldingSession,
+} from '../../postgres/lock-holder.ts';
 import { isOver, remainingMs, within } from '../../postgres/session.pg.ts';
 import { msSql } from '../../postgres/time.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
@@ -44,7 +50,9 @@ const locksSql = `select c.name as collection, l.relation::regclass::text as rel
     i.indrelid is not null as "isIndex",
     coalesce(i.indrelid, l.relation) <> c.relation as "isOnVersions", l.mode, coalesce(l.pid, 0) as pid,
     case when not l.granted then (pg_blocking_pids(l.pid))[1] end as "waitsFor", a.usename as role,
-    a.application_name as application, ${msSql('a.xact_start')} as "sinceMs"
+    a.application_name as application, ${msSql('a.xact_start')} as "sinceMs",
+    case when l.pid is null or not l.granted and (pg_blocking_pids(l.pid))[1] = 0
+      then ${preparedHolderSql('l.relation')} end as prepared
   from pg_locks l left join pg_index i on i.indexrelid = l.relation
   join pgquorum.collection c on coalesce(i.indrelid, l.relation)
     in (c.relation::oid, to_regclass('pgquorum.' || quote_ident('version_' || c.name))::oid)
@@ -124,16 +132,16 @@ export class TableLocks {
   errorFor(use: TableUse): PgquorumError | undefined {
     const lock = this.#inTheWay(use);
     if (lock === undefined) return undefined;
-    const { isIndex, relation, mode, waitsFor, pid } = lock;
+    const { isIndex, relation, mode, waitsFor, pid, prepared } = lock;
     const what = `a lock on ${isIndex ? 'index' : 'table'} ${relation} in ${modeNames[mode]} mode`;
     const why =
       waitsFor === null
         ? describeSession(lock, `holds ${what}`)
         : `${describeSession(lock, `waits for ${what}`)}; requests wait behind it, and it waits for ` +
-          (waitsFor === 0 ? 'a prepared transaction' : `session ${waitsFor}`);
+          (waitsFor === 0 ? describePrepared(prepared) : `session ${waitsFor}`);
     return new PgquorumError(
       'table_busy',
-      `on node ${this.#node.name}, ${why}; ${howToEnd(waitsFor ?? pid)}`,
+      `on node ${this.#node.name}, ${why}; ${howToEnd({ pid: waitsFor ?? pid, prepared }).next}`,
     );
   }
 

@@ -8,15 +8,18 @@
 import { randomUUID } from 'node:crypto';
 import { failpoint } from '../../platform/faults/failpoint.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
+import { connectionProblem } from '../../postgres/connect.pg.ts';
 import { deadlineIn } from '../../postgres/session.pg.ts';
+import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { sessionTimeoutMs } from '../../postgres/timeouts.ts';
 import { classifyFailure } from '../../replication/apply/parking/failure.ts';
 import { sendProposal } from '../control/tables.pg.ts';
-import type { Node } from '../nodes/node.pg.ts';
+import { isNodeFailure, type Node } from '../nodes/node.pg.ts';
 import type { Nodes } from '../nodes/nodes.pg.ts';
 import type { Topology } from '../topology/topology.ts';
 import type { SettleCommand } from '../topology/transaction-state.ts';
 import { decideTransaction } from './decide.pg.ts';
+import { emitTransactionEvents, type TransactionEvent } from './events.pg.ts';
 import { endPrepared } from './prepared.pg.ts';
 import { readWriteSet, Redoer } from './redo.pg.ts';
 import { sharesOf, standingOf, type DecidedPart, type Standing } from './standing.ts';
@@ -39,6 +42,10 @@ export interface RoundOptions {
   readonly nodes: Nodes;
   /** This node counts as removed. */
   readonly gone?: string | undefined;
+  /** Settles only this transaction, and does not leave its second phase to the coordinator. */
+  readonly only?: string | undefined;
+  /** For metrics: is called for each part. */
+  readonly onEvent?: ((event: TransactionEvent) => void) | undefined;
   /** How long idempotency keys are remembered. */
   readonly keysKeptMs?: number | undefined;
   readonly signal?: AbortSignal | undefined;
@@ -70,6 +77,8 @@ export class Round {
   readonly #source: Node | undefined;
   /** A redo has waited in vain on these nodes. More of them would make the round long. */
   readonly #busy = new Set<Node>();
+  /** The events that the nodes do not have yet. */
+  readonly #events: TransactionEvent[] = [];
 
   private constructor(options: RoundOptions, overviews: ReadonlyMap<Node, Overview>) {
     this.#options = options;
@@ -80,14 +89,20 @@ export class Round {
 
   static async begin(options: RoundOptions): Promise<Round> {
     const asked = options.nodes.all.filter(({ name }) => name !== options.gone);
-    return new Round(options, await askUp(asked, readOverview));
+    const overviews = await askUp(asked, readOverview);
+    for (const [node, one] of overviews)
+      overviews.set(node, { ...one, prepared: one.prepared.filter(({ id }) => id === (options.only ?? id)) });
+    return new Round(options, overviews);
   }
 
   /** Carries out what is decided, and has the log abort what has been undecided for too long. */
   async endPrepared(): Promise<void> {
-    const { nodes, signal } = this.#options;
+    const { nodes, signal, only } = this.#options;
     const prepared = [...this.overviews.values()].flatMap((overview) => overview.prepared);
-    const undecided = await this.#carryOut([...new Set(prepared.map(({ id }) => id))], decidedMs);
+    const undecided = await this.#carryOut(
+      [...new Set(prepared.map(({ id }) => id))],
+      only === undefined ? decidedMs : 0,
+    );
     const limitMs = Math.max(
       ...[...this.overviews.keys()].map(({ address }) => sessionTimeoutMs(address, undecidedMs)),
     );
@@ -112,18 +127,20 @@ export class Round {
       else if (ages.length === 0 || afterMs === 0 || Math.max(...ages) >= afterMs)
         await this.#end(id, all.some(({ isCommitted }) => isCommitted) ? 'commit' : 'rollback');
     }
+    await this.#emitEvents();
     return undecided;
   }
 
   async #end(id: string, how: 'commit' | 'rollback'): Promise<void> {
     for (const [node, { prepared }] of this.overviews)
       for (const part of prepared.filter((one) => one.id === id))
-        await this.#attempt(node, async () => {
+        await this.#settle(node, id, async () => {
           if (!(await node.run(this.#deadlineFor(node), (client) => endPrepared(client, part, how)))) return;
           this.#options.logger?.info(
             { transaction: id, node: node.name, how },
             'ended a prepared transaction',
           );
+          this.#note({ happened: how === 'commit' ? 'committed' : 'aborted', transaction: id });
           failpoint('recovery-part-ended');
         });
   }
@@ -137,7 +154,7 @@ export class Round {
   async *pages(finishedForMs: number): AsyncGenerator<Page> {
     const source = this.#source;
     if (source === undefined) return;
-    const { gone, keysKeptMs, signal } = this.#options;
+    const { gone, keysKeptMs, signal, only } = this.#options;
     const reached = [...this.overviews.keys()].map(({ name }) => name);
     const wanted = { afterIndex: 0, finishedForMs, reached, gone: gone === undefined ? [] : [gone] };
     await using redoer = new Redoer(keysKeptMs);
@@ -146,9 +163,13 @@ export class Round {
         readDecisions(client, wanted),
       );
       if (decisions.length === 0) return;
-      const page = await this.#survey(source, decisions);
+      const page = await this.#survey(
+        source,
+        decisions.filter(({ id }) => id === (only ?? id)),
+      );
       for (const [part, standing] of page.standings)
         if (standing.needsRedo) await this.#redo(redoer, page, part);
+      await this.#emitEvents();
       yield page;
       wanted.afterIndex = decisions.at(-1)!.index;
       isMore = decisions.length === decisionsPerPage;
@@ -181,12 +202,13 @@ export class Round {
     if (writeSet === null) return;
     const shares = sharesOf(topology, part);
     for (const node of targets)
-      await this.#attempt(node, async () => {
+      await this.#settle(node, part.id, async () => {
         await redoer.redo(node, writeSet, shares.get(node.name) ?? []);
         logger?.info(
           { transaction: part.id, of: part.node, node: node.name },
           'redid a part of a transaction',
         );
+        this.#note({ happened: 'redone', transaction: part.id });
         failpoint('recovery-part-redone');
       });
   }
@@ -199,6 +221,34 @@ export class Round {
     await this.#attempt(node, () =>
       node.run(this.#deadlineFor(node), (client) => sendProposal(client, randomUUID(), command)),
     );
+  }
+
+  /** An attempt on a part. Health reads from the events why it fails. */
+  #settle(node: Node, transaction: string, work: () => Promise<void>): Promise<void> {
+    return this.#attempt(node, () =>
+      work().catch((cause: unknown) => {
+        const problem = sqlStateOf(cause) === null ? (cause as Error).message : connectionProblem(cause);
+        if (!isNodeFailure(cause))
+          this.#note({ happened: 'failed', transaction, replica: node.number, problem });
+        throw cause;
+      }),
+    );
+  }
+
+  #note(event: TransactionEvent): void {
+    this.#events.push(event);
+    this.#options.onEvent?.(event);
+  }
+
+  /** A stream of events reads only one node, so all nodes get them. */
+  async #emitEvents(): Promise<void> {
+    const events = this.#events.splice(0);
+    if (events.length === 0) return;
+    const emitOn = (node: Node) =>
+      this.#attempt(node, () =>
+        node.run(this.#deadlineFor(node), (client) => emitTransactionEvents(client, events)),
+      );
+    await Promise.all([...this.overviews.keys()].filter(({ takesWrites }) => takesWrites).map(emitOn));
   }
 
   /** A failure on one node must not keep the others from being settled. */

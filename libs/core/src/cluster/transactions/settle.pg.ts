@@ -68,7 +68,7 @@ class Settling {
   }
 
   async run(): Promise<void> {
-    const { withinMs = 60_000, signal } = this.#options;
+    const { withinMs = 60_000, signal, only } = this.#options;
     let obstacle: string | undefined;
     const isSettled = async (): Promise<boolean> => {
       obstacle = await this.#round().catch((cause: unknown) => {
@@ -79,7 +79,10 @@ class Settling {
       return obstacle === undefined;
     };
     if (!(await until(isSettled, { everyMs, withinMs, signal })))
-      throw new PgquorumError('timeout', `transactions in doubt must be settled first, but ${obstacle}`);
+      throw new PgquorumError(
+        'timeout',
+        `${only === undefined ? 'transactions in doubt must be settled first' : 'it is decided'}, but ${obstacle}`,
+      );
   }
 
   /** Returns what was still in doubt when the round began. */

@@ -162,6 +162,21 @@ export class Coordinator {
     return this.#open.has(id);
   }
 
+  /** For operators, the oldest first. The ids are not whole, so that nobody can use them in requests. */
+  listOpen() {
+    return [...this.#open.values()].map(({ id, principal, deadline, transaction }) => {
+      const { uuid, beganMs } = parseTransactionId(id);
+      return {
+        id: uuid,
+        caller: principal,
+        since: new Date(beganMs).toISOString(),
+        ageMs: Date.now() - beganMs,
+        expiresAt: new Date(beganMs + deadline.timeoutMs).toISOString(),
+        nodes: transaction?.participants.map(({ node }) => node.name) ?? [],
+      };
+    });
+  }
+
   /** Asks no node: a transaction takes its connections when it needs them. */
   begin({ principal, consistency, timeoutMs = this.#parts.settings.transactionTimeoutMs }: BeginCall): Begun {
     this.#admit(principal);

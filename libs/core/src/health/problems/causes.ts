@@ -3,6 +3,7 @@
  * in a text decides, since the server may write its messages in any language. Pure.
  */
 import { actions, advise, type Advice } from '../../platform/errors/actions.ts';
+import { describePrepared, howToEndPrepared } from '../../postgres/lock-holder.ts';
 import { sqlStateInText } from '../../postgres/sqlstate.ts';
 import type { Explanation } from './problem.ts';
 
@@ -63,6 +64,16 @@ const known: readonly (readonly [RegExp, (node: string, found: RegExpExecArray) 
       cause: 'lock',
       why: `on node ${node}, session ${pid} has an open transaction, and nothing can be copied before it ends`,
       next: `let that transaction end, or end it there with select pg_terminate_backend(${pid})`,
+    }),
+  ],
+  [
+    /the prepared transaction '(pgquorum:[0-9a-f-]{36}:[\w-]+)' in database (.+) is neither committed/,
+    (node, [, name, database]) => ({
+      cause: 'lock',
+      why:
+        `on the server of node ${node}, ${describePrepared(name)} is in doubt in database ${database}, and ` +
+        'nothing can be copied before it ends',
+      ...howToEndPrepared(name),
     }),
   ],
   [

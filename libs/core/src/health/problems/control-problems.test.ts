@@ -12,6 +12,7 @@ const nowMs = 1_000_000_000;
 const limits = {
   failureTimeoutMs: 5000,
   electionTimeoutMaxMs: 2100,
+  transactionInDoubtMaxMs: 30_000,
   lagReadyMaxMs: 1000,
   clockDriftMaxMs: 500,
   walBudgetBytes: 0,

@@ -20,6 +20,7 @@ export interface ExaminedNode extends NodeReport {
 
 export interface HealthLimits extends StatusLimits {
   readonly electionTimeoutMaxMs: number;
+  readonly transactionInDoubtMaxMs: number;
 }
 
 export interface Evidence {

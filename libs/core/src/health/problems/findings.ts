@@ -1,4 +1,5 @@
 /** Finds all problems of the cluster, and its status. Pure. */
+import { inDoubtSummary } from '../status/in-doubt.ts';
 import { nodeStatus } from '../status/status.ts';
 import { archiveFindings, archiveStatus } from './archive-problems.ts';
 import { backupScheduleFindings } from './backup-schedule-problems.ts';
@@ -7,6 +8,7 @@ import { edgeFindings } from './edge-problems.ts';
 import type { Evidence } from './evidence.ts';
 import { dataFindings, nodeFindings } from './node-problems.ts';
 import type { Finding, Health } from './problem.ts';
+import { transactionFindings } from './transaction-problems.ts';
 import { writerFindings } from './writer-problems.ts';
 
 /** Problems that may cause others come first. */
@@ -16,6 +18,7 @@ export function findProblems(evidence: Evidence): Finding[] {
   const all = [
     ...ofNodes,
     ...ofControl,
+    ...transactionFindings(evidence, [...ofNodes, ...ofControl]),
     ...edgeFindings(evidence),
     ...dataFindings(evidence),
     ...writerFindings(evidence, ofControl),
@@ -78,6 +81,7 @@ export function oncePerCause(findings: readonly Finding[]): Finding[] {
 export function healthOf(evidence: Evidence, problems: Health['problems']): Health {
   const { nodes, limits } = evidence;
   const archive = archiveStatus(evidence);
+  const transactionsInDoubt = inDoubtSummary(nodes);
   const isUnavailable = problems.some(({ code }) => code === 'no_writable_node');
   return {
     status: isUnavailable ? 'unavailable' : problems.length > 0 ? 'degraded' : 'healthy',
@@ -85,5 +89,6 @@ export function healthOf(evidence: Evidence, problems: Health['problems']): Heal
     totalNodes: nodes.length,
     problems,
     ...(archive && { archive }),
+    ...(transactionsInDoubt && { transactionsInDoubt }),
   };
 }

@@ -4,6 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
+import { preparedHolderSql } from '../../postgres/lock-holder.ts';
 import { msSql } from '../../postgres/time.ts';
 import type { LockHolder } from './lock-holders.ts';
 
@@ -45,7 +46,8 @@ const holdersSql = `with recursive locks as materialized (
   select array(select distinct l.pid || ' ' || l.virtualtransaction from locks l) as open,
     (select coalesce(json_agg(json_build_object('pid', c.pid, 'role', a.usename, 'application', a.application_name,
         'sinceMs', ${msSql('coalesce(a.xact_start, a.state_change)')}, 'table', c.name, 'collection', c.collection,
-        'waiter', c.waiter, 'stopsWrites', c.stops_writes, 'precedesParked', c.precedes_parked, 'transaction',
+        'waiter', c.waiter, 'stopsWrites', c.stops_writes, 'precedesParked', c.precedes_parked,
+        'prepared', case when c.pid = 0 then ${preparedHolderSql('c.name::regclass')} end, 'transaction',
         (select min(l.pid || ' ' || l.virtualtransaction) from locks l where l.pid = c.pid))), '[]')
       from chain c left join pg_stat_activity a on a.pid = c.pid
       where not exists (select from locks w where w.pid = c.pid and not w.granted)) as holders`;

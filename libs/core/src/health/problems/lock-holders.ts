@@ -21,6 +21,7 @@ const waiters: Readonly<Record<LockedWork, RegExp>> = {
   parked: /^pgquorum parked /,
   topology: /^pgquorum topology/,
   index: /^pgquorum indexes/,
+  redo: /^pgquorum redo/,
 };
 
 /** Our sessions wait only briefly and try again later. So at this moment there may be nobody who waits. */
@@ -31,6 +32,8 @@ function wouldStop(holder: LockHolder, { mayWait, collection }: Finding): boolea
       return false;
     case 'apply':
       return holder.collection === null && holder.stopsWrites;
+    case 'redo':
+      return holder.stopsWrites;
     case 'parked':
       return holder.precedesParked;
     case 'topology':
@@ -59,9 +62,9 @@ export function explainLock(finding: Finding, all: readonly LockHolder[]): Expla
   return {
     cause: 'lock',
     why: `on node ${finding.node}, ${[...holders.slice(0, namedMax).map(describe), ...more].join('; ')}`,
-    next: howToEnd(first.pid),
     // The actions of the explanation that this one replaces would not help.
     actions: [],
+    ...howToEnd(first),
   };
 }
 

@@ -1,5 +1,6 @@
 /** The answer of health: each problem says what is wrong, since when, why, and the next step. Pure. */
 import { offered, type Action, type Advice } from '../../platform/errors/actions.ts';
+import type { InDoubtSummary } from '../status/in-doubt.ts';
 
 /** Each code names a kind of problem. The codes are stable, and docs/operating/health.md explains each one. */
 export const problemCodes = [
@@ -31,6 +32,7 @@ export const problemCodes = [
   'collection_paused',
   'collection_behind',
   'shards_without_writer',
+  'transaction_in_doubt',
   'table_changed',
   'table_inherited',
   'rows_unversioned',
@@ -97,10 +99,12 @@ export interface Health {
   readonly problems: readonly HealthProblem[];
   /** Absent if no node that answers has the archive of a whole backup. */
   readonly archive?: ArchiveStatus | undefined;
+  /** Absent if there is none. They are a problem only after a time. */
+  readonly transactionsInDoubt?: InDoubtSummary | undefined;
 }
 
 /** The work that a lock of another session may hold up. */
-export type LockedWork = 'heartbeat' | 'apply' | 'parked' | 'topology' | 'index';
+export type LockedWork = 'heartbeat' | 'apply' | 'parked' | 'topology' | 'index' | 'redo';
 
 /** A problem whose start time and blocking lock are not filled in yet. */
 export interface Finding extends Omit<HealthProblem, 'since' | 'actions'>, Advice {

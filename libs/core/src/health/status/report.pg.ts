@@ -8,6 +8,7 @@ import { memberStatusSql } from '../../cluster/control/tables.pg.ts';
 import { nodeStateSql, parseState, type StateJson } from '../../cluster/nodes/probe.pg.ts';
 import { limitsSql } from '../../cluster/throttle/throttle-store.pg.ts';
 import { backupRunsSql, backupScheduleSql } from '../../cluster/topology/backup-schedule.ts';
+import { lastFailureSql } from '../../cluster/transactions/events.pg.ts';
 import { brokenIndexesSql } from '../../collections/broken-index.ts';
 import { childTablesSql, unversionedWritesSql } from '../../collections/unversioned-writes.ts';
 import { isShardLeaseSql, shardOfLeaseSql } from '../../collections/writers.ts';
@@ -20,6 +21,20 @@ import { moveJob, rebalanceJob, takeShardsJob } from '../../shards/moves/jobs.pg
 import type { NodeFacts, Report } from './report.ts';
 
 const countedMax = 10_000;
+
+/** Each transaction with two phases is in doubt for a moment. It is reported only after this time. */
+const usualDoubtMs = 1000;
+
+/** SQL: `InDoubtFacts`, or null if there is none. The collections come from the locks of the server. */
+export const inDoubtSql = (partsMax: number, { withCollections = false } = {}): string => `(
+  with doubted as materialized (
+    select d.id, d.node, d.state, ${msSql('d.since')} as "sinceMs",
+      round(${msSql('statement_timestamp() - d.since')}) as "ageMs" ${withCollections ? ', d.collections' : ''}
+    from pgquorum.transaction_in_doubt d where d.since < statement_timestamp() - interval '${usualDoubtMs} ms')
+  select json_build_object('count', count(distinct a.id), 'oldest', (select json_agg(o) from (
+    select f.*, ${lastFailureSql('f.id')} as problem
+    from (select * from doubted order by "sinceMs", id limit ${partsMax}) f) o))
+  from doubted a having count(*) > 0)`;
 
 const factsSql = `select json_build_object(${nodeStateSql},
   'identity', case when n.started is distinct from pg_postmaster_start_time()
@@ -60,6 +75,7 @@ const factsSql = `select json_build_object(${nodeStateSql},
   'shards', (select count(*) from pgquorum.shard_role where role = 'replica'),
   'openConflicts', (select count(*) from (select from pgquorum.conflict where state = 'open' limit ${countedMax}) c),
   'deadLetters', (select count(*) from (select from pgquorum.dead_letter limit ${countedMax}) d),
+  'inDoubt', ${inDoubtSql(5)},
   'limits', (${limitsSql}),
   'clocks', (select json_build_object('atMs', ${msSql('c.at')}, 'found', c.found) from pgquorum.clock_view c)
 ) from pgquorum.node n`;

@@ -9,6 +9,7 @@ import type { BrokenIndex } from '../../collections/broken-index.ts';
 import type { ChildTable } from '../../collections/unversioned-writes.ts';
 import type { BackupRuns, BackupSchedule } from '../../cluster/topology/backup-schedule.ts';
 import type { StoredLimits } from '../../platform/bandwidth/limits.ts';
+import type { InDoubtFacts } from './in-doubt.ts';
 
 /** A witness has only `member`. */
 export interface Report {
@@ -77,6 +78,8 @@ export interface NodeFacts extends NodeState {
   /** Counted up to a limit. */
   readonly openConflicts: number;
   readonly deadLetters: number;
+  /** Null if no transaction is in doubt. */
+  readonly inDoubt?: InDoubtFacts | null;
   /** The limits on what edges read, as this node knows them. Null if they were never set. */
   readonly limits: StoredLimits | null;
   /**

@@ -21,6 +21,7 @@ const limits = {
   clockDriftMaxMs: 500,
   walBudgetBytes: 0,
   electionTimeoutMaxMs: 2100,
+  transactionInDoubtMaxMs: 30_000,
 };
 const nowMs = 1_000_000;
 

@@ -5,6 +5,7 @@
  * reported one. The same readings make the samples of throughput and lag.
  */
 import type pg from 'pg';
+import { emitTransactionEvents } from '../../cluster/transactions/events.pg.ts';
 import { every, type Schedule } from '../../platform/loops.ts';
 import { withConnection } from '../../postgres/connect.pg.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
@@ -12,6 +13,7 @@ import { msSql } from '../../postgres/time.ts';
 import { transaction } from '../../postgres/transaction.pg.ts';
 import { emitEvent } from '../../jobs/events/log.pg.ts';
 import type { ClusterNode } from '../../postgres/cluster-node.ts';
+import { transactionsInDoubt } from '../status/in-doubt.ts';
 import { replicaStatuses } from '../status/replica-status.ts';
 import type { ClusterStatus, StatusBoard } from '../status.pg.ts';
 import { storeSample } from '../traffic/samples.pg.ts';
@@ -23,6 +25,7 @@ export interface WatchOptions {
   readonly node: ClusterNode;
   readonly board: StatusBoard;
   readonly lagExceededMs: number;
+  readonly inDoubtMaxMs: number;
   readonly samplePeriodMs: number;
 }
 
@@ -40,6 +43,7 @@ export async function watchReplication(options: WatchOptions, schedule: Schedule
         const emitted = await readEmitted(client);
         await sample(client, sampler, { status, emitted, node: options.node.name });
         await poll(client, { status, emitted, seen, lagExceededMs: options.lagExceededMs });
+        await emitInDoubt(client, status, options.inDoubtMaxMs);
       });
     }),
   );
@@ -78,6 +82,13 @@ async function poll(
   });
   const changed = debounced(observations, round.seen, emitted);
   if (changed.length > 0) await emit(client, changed);
+}
+
+async function emitInDoubt(client: pg.Client, { reports }: ClusterStatus, maxMs: number): Promise<void> {
+  const events = transactionsInDoubt(reports)
+    .filter(({ ageMs }) => ageMs > maxMs)
+    .map(({ id }) => ({ happened: 'in-doubt', transaction: id }) as const);
+  if (events.length > 0) await emitTransactionEvents(client, events);
 }
 
 async function readEmitted(client: pg.Client): Promise<Emitted> {

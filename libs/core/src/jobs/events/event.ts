@@ -23,6 +23,7 @@ export const eventTypes = [
   'shard-moved',
   'synced',
   'throttled',
+  'transaction',
 ] as const;
 export type EventType = (typeof eventTypes)[number];
 

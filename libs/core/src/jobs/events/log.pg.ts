@@ -1,7 +1,8 @@
 /**
  * Stores, reads and deletes the events of one node. A reader gets them in order, and only those that are older than
  * every running transaction on the server. So no event can become visible behind the position that a reader has
- * reached. A transaction that stays open for a long time delays events, but loses none.
+ * reached. A transaction that stays open for a long time delays events, but loses none. One that is
+ * prepared does not, unless it has written an event: the event about a transaction in doubt must get through.
  */
 import type pg from 'pg';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -31,7 +32,7 @@ export async function emitEvent(client: Client, type: EventType, body: StoredEve
 /** The position for a stream that starts now. Events of transactions that are still running come later. */
 export async function positionNow(client: Client): Promise<EventPosition> {
   const { rows } = await client.query<EventPosition>(
-    `select pg_snapshot_xmin(pg_current_snapshot())::text as xid, '0' as arrival`,
+    `select pgquorum.event_horizon()::text as xid, '0' as arrival`,
   );
   return rows[0]!;
 }
@@ -95,7 +96,7 @@ export async function readEvents(
          from pgquorum.event e where (e.xid, e.arrival) > ($1::xid8, $2::bigint) and e.xid < s.horizon
          and e.type = any($3::text[]) order by e.xid, e.arrival limit $4
        ) e) as events
-     from (select pg_snapshot_xmin(pg_current_snapshot()) as horizon) s`,
+     from (select pgquorum.event_horizon() as horizon offset 0) s`,
     [after.xid, after.arrival, types, limit],
   );
   const { horizon, reached, events } = rows[0]!;

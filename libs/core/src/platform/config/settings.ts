@@ -827,6 +827,13 @@ export const settingsTable = {
     'A transaction is rolled back if it is still open after this time, unless it names another one when it begins.',
     { unit: 'ms' },
   ),
+  transactionInDoubtMaxMs: setting(
+    'PGQUORUM_TRANSACTION_IN_DOUBT_MAX_MS',
+    integer(1000, 3_600_000),
+    30_000,
+    'If a transaction with two phases is in doubt for longer, health reports a problem.',
+    { unit: 'ms' },
+  ),
   transactionLockTimeoutMs: setting(
     'PGQUORUM_TRANSACTION_LOCK_TIMEOUT_MS',
     integer(10, 300_000),

@@ -47,6 +47,11 @@ export const actions = {
   deadLetters: () => harmless('Show the dead letters', ['dead-letters', 'list'], 'listDeadLetters'),
   replay: (id: string) =>
     harmless('Replay the oldest', ['dead-letters', 'replay', id], 'replayDeadLetter', { id }),
+  transactions: () => harmless('Show the transactions', ['transactions'], 'listTransactions'),
+  resolveTransaction: (id: string) =>
+    harmless('Resolve the transaction', ['transactions', 'resolve', id], 'resolveTransaction', {
+      transaction: id,
+    }),
   compare: (collection: string) =>
     harmless('Compare the nodes', ['verify', collection, '--deep'], 'verify', { collection, deep: true }),
   merge: (collection: string) =>

@@ -1,0 +1,36 @@
+/** Serves the operations with which an operator sees and resolves transactions. */
+import { Controller, Inject, Module } from '@nestjs/common';
+import { api, type Input, type Result } from '#api/catalog.ts';
+import { Nodes } from '#core/cluster/nodes/nodes.pg.ts';
+import { resolveTransaction } from '#core/cluster/transactions/resolve.pg.ts';
+import { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { listInDoubt } from '#core/health/in-doubt.pg.ts';
+import { StatusBoard } from '#core/health/status.pg.ts';
+import type { Call } from '../serving/caller.ts';
+import { Serves } from '../serving/decorators.ts';
+import { StatusModule } from './status.ts';
+
+@Controller()
+class InDoubtController {
+  constructor(
+    @Inject(Nodes) private readonly nodes: Nodes,
+    @Inject(StatusBoard) private readonly board: StatusBoard,
+    @Inject(Coordinator) private readonly coordinator: Coordinator,
+  ) {}
+
+  @Serves(api.listTransactions)
+  async list(): Promise<Result<'listTransactions'>> {
+    return { ...(await listInDoubt(this.nodes, this.board)), open: this.coordinator.listOpen() };
+  }
+
+  @Serves(api.resolveTransaction)
+  resolve(
+    { transaction }: Input<'resolveTransaction'>,
+    { principal }: Call,
+  ): Promise<Result<'resolveTransaction'>> {
+    return resolveTransaction(this.nodes, transaction, principal);
+  }
+}
+
+@Module({ imports: [StatusModule], controllers: [InDoubtController] })
+export class InDoubtModule {}

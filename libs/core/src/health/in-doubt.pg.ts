@@ -1,0 +1,23 @@
+/** Lists the transactions in doubt for an operator. It reads more about them than status does. */
+import { askUp } from '../cluster/transactions/survey.pg.ts';
+import type { Nodes } from '../cluster/nodes/nodes.pg.ts';
+import { whyInDoubt } from './problems/transaction-problems.ts';
+import type { StatusBoard } from './status.pg.ts';
+import { transactionsInDoubt, type InDoubtFacts } from './status/in-doubt.ts';
+import { inDoubtSql } from './status/report.pg.ts';
+
+const listedPerNodeMax = 200;
+
+const listSql = `select ${inDoubtSql(listedPerNodeMax, { withCollections: true })} as "inDoubt"`;
+
+export async function listInDoubt(nodes: Nodes, board: StatusBoard) {
+  const answers = await askUp(nodes.all, (client) => client.query<{ inDoubt: InDoubtFacts | null }>(listSql));
+  const all = transactionsInDoubt([...answers].map(([{ name }, { rows }]) => ({ name, facts: rows[0]! })));
+  const problems = all.length === 0 ? [] : (await board.health()).problems;
+  const inDoubt = all.map((one) => {
+    const { sinceMs, parts: _, ...shown } = one;
+    const { why, next } = whyInDoubt(one, problems);
+    return { ...shown, since: new Date(sinceMs).toISOString(), waitsFor: why, next };
+  });
+  return { inDoubt, unreachable: nodes.all.filter((node) => !answers.has(node)).map(({ name }) => name) };
+}
