@@ -47,6 +47,12 @@ test('texts in a query become numbers and booleans, and headers become fields', 
   });
 });
 
+test('the operations of a transaction are passed on as they are, so that no schema walks their embeddings', () => {
+  const operations = [{ op: 'upsert', vectors: [{ embedding: ['no number'] }] }];
+  expect(http(api.runTransaction, { body: { operations } })['operations']).toBe(operations);
+  expect(http(api.executeInTransaction, { body: operations[0] })['vectors']).toBe(operations[0]!.vectors);
+});
+
 test.each<[keyof typeof api, Partial<HttpParts>, string, string]>([
   ['listNodes', { query: { limit: '0' } }, 'invalid_request', 'limit: must be a whole number from 1 to 1000'],
   ['listNodes', { query: { limit: 'x' } }, 'invalid_request', 'limit: must be a whole number from 1 to 1000'],

@@ -65,8 +65,8 @@ export interface Declaration {
   readonly fenced?: true;
   /**
    * The call belongs to the open transaction that its parameter `transaction` names. Other requests may wait for the
-   * locks of that transaction, so the call does not wait for their slots. If a call that continues it is refused for any
-   * reason, the transaction is rolled back.
+   * locks of that transaction, so the call does not wait for their slots. If a call that continues it is refused for
+   * any reason, the transaction is rolled back.
    */
   readonly inTransaction?: 'continues' | 'ends';
 

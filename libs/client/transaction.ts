@@ -59,7 +59,8 @@ interface Explained {
 export interface Steps {
   readonly id: string;
   readonly errors: Errors;
-  execute(operation: TransactionOperation): Promise<OperationResult>;
+  /** Only the library can name a shard. */
+  execute(operation: TransactionOperation, shard?: number): Promise<OperationResult>;
   commit(): Promise<CommittedTransaction>;
   rollback(): Promise<void>;
 }
@@ -237,7 +238,7 @@ const isCommitted = (errors: Errors, error: unknown): boolean =>
   errors.read(error)?.fields['committed'] === true;
 
 /** Repeats the commit until it has an outcome. `retries` does not limit that. */
-async function commit(steps: Steps, options: RetryOptions): Promise<CommittedTransaction> {
+export async function commit(steps: Steps, options: RetryOptions): Promise<CommittedTransaction> {
   const { errors, id } = steps;
   let doubt: unknown;
   const mayRepeat = (error: unknown): boolean => {
@@ -264,8 +265,8 @@ async function commit(steps: Steps, options: RetryOptions): Promise<CommittedTra
   }
 }
 
-/** The caller gets the error that led here. If the rollback fails too, the transaction ends when its time is over. */
-const abandon = (steps: Steps): Promise<void> => steps.rollback().catch(() => undefined);
+/** The caller gets the error that led here, also if the rollback fails. */
+const abandon = (steps: Steps): Promise<void> => steps.rollback().catch(() => undefined); // its time limit ends it
 
 export function runFunction<T>(
   { errors, begin }: { readonly errors: Errors; readonly begin: () => Promise<Steps> },

@@ -38,3 +38,12 @@ export { LeaseStore, type LeaseStoreConfig } from './lease-store.ts';
 export type { LeaseInfo } from '#core/cluster/topology/lease-names.ts';
 export { WriterLease } from '#core/cluster/leases/store.ts';
 export type { AcquireOptions, Fenced, Granted, Held, Lost, Released } from '#core/cluster/leases/store.ts';
+export { TransactionCoordinator } from './transaction-coordinator.ts';
+export type { CommitOptions, ShardTransaction, TransactionOptions } from './transaction-coordinator.ts';
+export type { Condition, TransactionOperation } from '../client/transaction.ts';
+export type {
+  CommittedTransaction,
+  OperationResult,
+  TransactionResults,
+  TransactionVector,
+} from '../client/types.ts';

@@ -1,5 +1,7 @@
 /** The configuration for programs that embed replication. Converts it to the settings that the applications use. */
 import { loadSettings, type Settings } from '#core/platform/config/settings.ts';
+import { PgquorumError } from '#core/platform/errors/error.ts';
+import { createLogger, type Logger } from '#core/platform/observability/logger.ts';
 
 export interface ReplicaAddress {
   readonly name: string;
@@ -71,3 +73,16 @@ const withoutUndefined = (given: Readonly<Record<string, string | undefined>>): 
   Object.fromEntries(
     Object.entries(given).filter((entry): entry is [string, string] => entry[1] !== undefined),
   );
+
+export const loggerOf = (app: string, { onLog }: ReplicationConfig, { logLevel }: Settings): Logger =>
+  createLogger({ app, level: logLevel, ...(onLog === undefined ? {} : { write: onLog }) });
+
+/** The code of the applications needs a newer Node than the algorithms do. */
+export function requireRuntime(className: string): void {
+  const [major = 0, minor = 0] = process.versions.node.split('.').map(Number);
+  if (major < 22 || (major === 22 && minor < 15))
+    throw new PgquorumError(
+      'settings_invalid',
+      `${className} needs Node 22.15 or newer, but this is ${process.versions.node}`,
+    );
+}

@@ -7,14 +7,19 @@ import { errorCodes, type ErrorCode } from '#core/platform/errors/codes.ts';
 import { PgquorumError } from '#core/platform/errors/error.ts';
 import type { JobView } from '#core/jobs/job.ts';
 import type { ClusterEvent, EventType } from '#core/jobs/events/event.ts';
-import { createLogger } from '#core/platform/observability/logger.ts';
 import { anonymous, Rights } from '#core/platform/access/rights.ts';
 import type { ReplicaView } from '#core/health/status/replica-status.ts';
 import type { ItemResult } from '#core/data/writes/writer.pg.ts';
 import type { Operations } from '../../apps/gateway/src/embedded.ts';
 import type { Loops } from '../../apps/replicator/src/embedded.ts';
 import type { LagView } from '../../apps/gateway/src/features/status.ts';
-import { settingsOf, type ReplicaAddress, type ReplicationConfig } from './replication-config.ts';
+import {
+  loggerOf,
+  requireRuntime,
+  settingsOf,
+  type ReplicaAddress,
+  type ReplicationConfig,
+} from './replication-config.ts';
 import { pause } from '#core/platform/loops.ts';
 
 export interface VectorEntry {
@@ -104,22 +109,12 @@ export class Replicator {
   }
 
   async #start(): Promise<Running> {
-    const [major = 0, minor = 0] = process.versions.node.split('.').map(Number);
-    if (major < 22 || (major === 22 && minor < 15))
-      throw new PgquorumError(
-        'settings_invalid',
-        `Replicator needs Node 22.15 or newer, but this is ${process.versions.node}`,
-      );
+    requireRuntime('Replicator');
     const [{ startReplicator }, { openOperations }] = await Promise.all([
       import('../../apps/replicator/src/embedded.ts'),
       import('../../apps/gateway/src/embedded.ts'),
     ]);
-    const { onLog } = this.#config;
-    const logger = createLogger({
-      app: 'replicator',
-      level: this.#settings.logLevel,
-      ...(onLog === undefined ? {} : { write: onLog }),
-    });
+    const logger = loggerOf('replicator', this.#config, this.#settings);
     const loops = await startReplicator(this.#settings, logger);
     try {
       const operations = await openOperations(this.#settings, logger);

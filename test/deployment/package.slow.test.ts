@@ -100,17 +100,20 @@ test('a TypeScript program with the client and the library compiles and runs', a
   writeFileSync(
     join(app, 'app.mts'),
     `import { PgquorumClient } from 'pgquorum/client';
-    import { Replicator, VectorClock } from 'pgquorum';
+    import { Replicator, TransactionCoordinator, VectorClock } from 'pgquorum';
     const client = new PgquorumClient({ url: 'http://localhost:8080' });
     // @ts-${'expect-error'} there is no such level
     export const write = () => client.vectors.upsert('docs', [], { consistency: 'most' });
     // @ts-${'expect-error'} a node is a number
     export const wrong = () => new VectorClock().increment([]);
-    console.log(Replicator.name, new VectorClock().increment(1) instanceof VectorClock);`,
+    // The first call loads the code of the gateway, which then finds no node.
+    const coordinator = new TransactionCoordinator({ nodes: [{ name: 'a', url: 'postgres://a@127.0.0.1:1/a' }] });
+    const refusal = await coordinator.begin().catch((error: Error) => error.name);
+    console.log(Replicator.name, new VectorClock().increment(1) instanceof VectorClock, refusal);`,
   );
   const options = ['--strict', '--module', 'nodenext', '--target', 'es2024', '--types', 'node'];
   await must(process.execPath, [join(projectRoot, 'node_modules/typescript/bin/tsc'), ...options, 'app.mts']);
-  expect(await must(process.execPath, ['app.mjs'])).toBe('Replicator true\n');
+  expect(await must(process.execPath, ['app.mjs'])).toBe('Replicator true PgquorumError\n');
 });
 
 const stateOf = (root: string): string[] =>

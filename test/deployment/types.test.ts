@@ -10,7 +10,7 @@ import { projectRoot } from '#core/platform/config/project-root.ts';
 import { run } from '#embedded/process.ts';
 
 const program = `import { PgquorumClient } from 'pgquorum/client';
-import { Replicator, VectorClock } from 'pgquorum';
+import { Replicator, TransactionCoordinator, VectorClock } from 'pgquorum';
 
 const client = new PgquorumClient({ url: 'http://localhost:8080' });
 const { results } = await client.vectors.upsert('docs', [{ id: 'c', embedding: [0, 1, 0] }], { consistency: 'all' });
@@ -23,6 +23,11 @@ await client.vectors.search('docs', { id: 'c', k: 1 });
 await client.vectors.search('docs', { text: 'apples' });
 // @ts-expect-error near an embedding or near an id, not both
 await client.vectors.search('docs', { id: 'c', embedding: [0, 1, 0] });
+export const found: string | undefined = await client.transaction(async (tx) => (await tx.get('docs', 'c'))?.id);
+const tx = await new TransactionCoordinator({}).begin();
+await tx.executeOnShard(0, { op: 'delete', collection: 'docs', all: true });
+// @ts-expect-error an upsert has no ids
+await tx.execute({ op: 'upsert', collection: 'docs', ids: [] });
 `;
 
 const settings = {

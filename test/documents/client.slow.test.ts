@@ -43,3 +43,13 @@ test.each([
   const env = { GATEWAY_URL: `http://127.0.0.1:${gateway.gateway.httpPort}`, API_KEY: key };
   expect(await print(code, env)).toEqual(expected);
 });
+
+test.each([
+  ['a document and its chunks', 0],
+  ['a transfer', 1],
+])('the example of %s in a transaction prints what its comments say', async (_name, place) => {
+  const { code, expected } = await example('docs/guides/transactions.md', place);
+  expect(expected).toHaveLength(3);
+  const env = { GATEWAY_URL: `http://127.0.0.1:${gateway.gateway.httpPort}`, API_KEY: key };
+  expect(await print(code, env)).toEqual(expected);
+});

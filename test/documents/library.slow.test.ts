@@ -4,6 +4,7 @@
  */
 import { expect, test } from '@jest/globals';
 import { freshNodes } from '#testing/fresh-nodes.pg.ts';
+import { Replicator } from '../../libs/library/replicator.ts';
 import { example, print } from './examples.ts';
 
 const page = 'docs/guides/library.md';
@@ -43,6 +44,19 @@ test('the example of leases prints what its comments say, and the process ends b
   const { code, expected } = await example(page, 4);
   expect(expected).toHaveLength(2);
   const [eu, us, asia] = fresh.nodes.map(({ url }) => url);
+  const env = { CLUSTER: fresh.cluster, EU_URL: eu!, US_URL: us!, ASIA_URL: asia! };
+  expect(await print(code, env)).toEqual(expected);
+});
+
+test('the example of transactions runs in a process without a replicator, which ends by itself', async () => {
+  await using fresh = await freshNodes({ count: 3 });
+  const { code, expected } = await example(page, 5);
+  expect(expected).toHaveLength(3);
+  const nodes = ['eu', 'us', 'asia'].map((name, at) => ({ name, url: fresh.nodes[at]!.url }));
+  await using replicator = new Replicator({ cluster: fresh.cluster, nodes });
+  await replicator.start();
+  await replicator.createCollection('stock', { dimension: 2 });
+  const [eu, us, asia] = nodes.map(({ url }) => url);
   const env = { CLUSTER: fresh.cluster, EU_URL: eu!, US_URL: us!, ASIA_URL: asia! };
   expect(await print(code, env)).toEqual(expected);
 });

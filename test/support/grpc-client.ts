@@ -6,7 +6,9 @@ import protobuf from 'protobufjs';
 import { projectRoot } from '#core/platform/config/project-root.ts';
 
 const definition = loadSync(
-  ['vectors', 'collections', 'replication', 'cluster', 'leases'].map((name) => `pgquorum/v1/${name}.proto`),
+  ['vectors', 'collections', 'replication', 'cluster', 'leases', 'transactions'].map(
+    (name) => `pgquorum/v1/${name}.proto`,
+  ),
   { includeDirs: [join(projectRoot, 'libs/core/proto')], longs: String, defaults: true },
 ) as unknown as Record<string, grpc.ServiceDefinition>;
 

@@ -29,7 +29,7 @@ export interface Seen {
 export class FaultyProxy implements AsyncDisposable {
   readonly seen: Seen[] = [];
   /** One fault for each request, in order. When none is left, requests pass without a fault. */
-  faults: Fault[] = [];
+  faults: (Fault | undefined)[] = [];
   readonly #gateway: string;
   readonly #server = createServer((request, response) => void this.#serve(request, response));
 
