@@ -9,6 +9,8 @@ export interface RaftNodeSettings {
   readonly maxEntriesPerAppend: number;
   /** After so many entries the state machine is stored as a whole, and older entries are deleted. */
   readonly snapshotThreshold: number;
+  /** Commands of this size together have the same effect. The log keeps about twice as much. */
+  readonly snapshotBytes: number;
   /** How long calls wait for a leader and a majority. */
   readonly requestTimeoutMs: number;
 }
@@ -19,6 +21,7 @@ export const raftNodeDefaults: RaftNodeSettings = {
   electionTimeoutMaxMs: 2_000,
   maxEntriesPerAppend: raftDefaults.appendEntriesMax,
   snapshotThreshold: 10_000,
+  snapshotBytes: 32 << 20,
   requestTimeoutMs: 10_000,
 };
 

@@ -67,6 +67,16 @@ const leaderOf = async (nodes: readonly Node[]): Promise<Node> => {
   return nodes.find((node) => node.id === id)!;
 };
 
+test('large commands are compacted by their size, long before their number would do that', async () => {
+  const group = new Group();
+  const node = await group.start(1, { voters: [1], settings: { snapshotBytes: 1000 } });
+  for (let count = 0; count < 30; count++) await say(node, 'x'.repeat(400));
+  await node.stop();
+  const stored = await group.disks.get(1)!.storage().open();
+  expect(stored!.entries.length).toBeLessThanOrEqual(6);
+  expect(stored!.entries.length).toBeGreaterThanOrEqual(3);
+});
+
 test('every node proposes, and reads what was committed before', async () => {
   const nodes = await new Group().startAll(3);
   const results = await Promise.all(nodes.map((node) => say(node, `of ${node.id}`)));

@@ -106,6 +106,8 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
   /** The last applied position, and the membership at it. */
   #applied: LogPosition & { readonly membership: Membership } = { index: 0, term: 0, membership: noMembers };
   #snapshot: Snapshot | undefined;
+  /** The size of the commands that were applied after the snapshot. */
+  #bytesSinceSnapshot = 0;
   #needsSnapshot = false;
   readonly #pending = new Map<string, Pending>();
   #reads: { readonly request: string; readonly index: number }[] = [];
@@ -498,6 +500,7 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
     } else if (entry.kind === 'refused') this.#answer(entry.context, refused);
     else if (entry.data.length > 0 && termOf(entry.data) === term) {
       const command = entry.data.subarray(keyBytes + termBytes);
+      this.#bytesSinceSnapshot += command.length;
       this.#answer(entry.data, await this.stateMachine.apply(command, placeOf(entry)));
     }
     this.#applied = { index, term, membership };
@@ -517,15 +520,18 @@ export class RaftNode<S extends StateMachine> implements AsyncDisposable {
 
   /** Followers that are a little behind still find their entries in the log. */
   async #compactIfDue(raft: Raft): Promise<void> {
-    const { snapshotThreshold } = this.#settings;
+    const { snapshotThreshold, snapshotBytes } = this.#settings;
     const { index } = this.#applied;
     const old = this.#snapshot?.index ?? 0;
     // A node that returns from an earlier generation may need a snapshot of this one.
     const isDue =
       this.#needsSnapshot || generationOf(this.#applied.term) > generationOf(this.#snapshot?.term ?? 0);
-    if (index === old || (index - old < snapshotThreshold && !isDue)) return;
+    const isLarge = this.#bytesSinceSnapshot >= snapshotBytes;
+    if (index === old || (index - old < snapshotThreshold && !isDue && !isLarge)) return;
+    const base = Math.max(index - snapshotThreshold, isLarge ? old : 0);
     const snapshot = { ...this.#applied, data: await this.stateMachine.snapshot() };
-    await this.#options.storage.write({ snapshot, base: raft.compact(index - snapshotThreshold) });
+    await this.#options.storage.write({ snapshot, base: raft.compact(base) });
+    this.#bytesSinceSnapshot = 0;
     this.#snapshot = snapshot;
     this.#needsSnapshot = false;
   }

@@ -60,7 +60,7 @@ const pollEveryMs = 2000;
 const askedResumeAfterMs = 1000;
 
 /** The settings of a Raft member. */
-export interface ControlSettings extends Omit<RaftNodeSettings, 'requestTimeoutMs'> {
+export interface ControlSettings extends Omit<RaftNodeSettings, 'requestTimeoutMs' | 'snapshotBytes'> {
   /** When a member resumes unconfirmed (raft/core/recovery.ts). Without it, or with 0, an operator decides. */
   readonly resumeAfterMs?: number;
 }

@@ -29,6 +29,7 @@ import { ControlConnections } from './connections.pg.ts';
 import { StandIns } from './stand-ins.pg.ts';
 import { noTopology, type Topology, presentNodes, nodeNamed } from '../topology/topology.ts';
 import { type Command, type TopologyProposal, decide } from '../topology/decide.ts';
+import { decisionsIndex, readAllDecisions } from './transaction-tables.pg.ts';
 import { leaseCounts } from './lease-tables.pg.ts';
 import { reconcileConnection, reconcilePlacement } from './reconcile.pg.ts';
 import { cancelledJoinId } from '../topology/node-commands.ts';
@@ -219,6 +220,7 @@ export class TopologyStore implements AsyncDisposable {
         `a new Raft group needs ${missing.join(', ')} too${this.#whyNot()}`,
       );
     const leases = await settled(reached.map(({ client }) => leaseCounts(client)));
+    const decided = await settled(reached.map(({ client }) => decisionsIndex(client)));
     const proposal = {
       id: randomUUID(),
       by: `${by}, without a majority`,
@@ -232,6 +234,7 @@ export class TopologyStore implements AsyncDisposable {
         ...reached.map(({ applied }) => applied),
         this.#known.index,
         ...leases.map(({ index }) => index),
+        ...decided,
       ) + indexLeap,
     );
     throwIfRefused(topology, proposal);
@@ -241,6 +244,7 @@ export class TopologyStore implements AsyncDisposable {
       term: Math.max(...reached.map(({ term }) => term)) + termsPerGeneration,
       voters: wanted.length > 0 ? wanted : members,
       lines: Math.max(...leases.map(({ lines }) => lines)) + linesLeap,
+      decisions: await readAllDecisions(reached[decided.indexOf(Math.max(...decided))]!.client),
     };
     const first = withVoters(topology, group.voters);
     for (const { client, member } of reached) await beginLog(client, first, { ...group, member });

@@ -11,6 +11,8 @@ import { settled } from '../../postgres/settled.ts';
 import { msSql } from '../../postgres/time.ts';
 import { noLeases } from '../topology/lease-state.ts';
 import { storeLeases } from './lease-tables.pg.ts';
+import { storeDecisions } from './transaction-tables.pg.ts';
+import type { TransactionDecision } from '../topology/transaction-state.ts';
 import { PostgresRaftStorage } from '../../raft/storage.pg.ts';
 import { noMembers } from '../../raft/core/membership.ts';
 import { snapshotOf } from '../topology/snapshot.ts';
@@ -143,18 +145,29 @@ export async function beginLog(
     term,
     voters,
     lines = 0,
-  }: Pick<MemberStatus, 'member' | 'term' | 'voters'> & { readonly lines?: number },
+    decisions = [],
+  }: Pick<MemberStatus, 'member' | 'term' | 'voters'> & {
+    readonly lines?: number;
+    readonly decisions?: readonly TransactionDecision[];
+  },
 ): Promise<void> {
   const leases = { ...noLeases, index: topology.index, lines };
+  // The old log may have aborted any transaction that is still under way. So none of them commits.
+  const transactions = { index: topology.index, forgotten: topology.index, decisions };
   const position = { index: topology.index, term };
   const storage = new PostgresRaftStorage({ client }, member);
   await storage.open();
   await storage.write({
     hardState: { term, vote: undefined, commit: topology.index },
-    snapshot: { ...position, membership: { ...noMembers, voters }, data: snapshotOf(topology, leases) },
+    snapshot: {
+      ...position,
+      membership: { ...noMembers, voters },
+      data: snapshotOf(topology, leases, transactions),
+    },
     base: position,
     floor: position,
   });
+  await storeDecisions(client, transactions);
   await storeTopology(client, topology);
   await storeLeases(client, leases);
   await client.query(

@@ -4,7 +4,7 @@
  */
 import type pg from 'pg';
 import { runPrepared } from '../../postgres/driver/statements.pg.ts';
-import type { DecisionChanges, StoredDecisions } from '../topology/transaction-state.ts';
+import type { DecisionChanges, StoredDecisions, TransactionDecision } from '../topology/transaction-state.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -54,6 +54,17 @@ export async function decisionsIndex(client: Client): Promise<number> {
   );
   return rows[0]?.index ?? Infinity;
 }
+
+const readSql = `select d.id, d.index::float8 as index, d.is_committed as "isCommitted", d.reason,
+    case when d.request is not null then json_build_object('request', d.request, 'bodyHash', d.body_hash) end as key,
+    (select coalesce(json_agg(p), '[]') from (
+      select p.node, p.origin, p.collection, p.shards, p.states from pgquorum.transaction_part p
+      where p.id = d.id and d.is_committed) p) as parts,
+    d.is_finished as "isFinished"
+  from pgquorum.transaction_decision d order by d.index`;
+
+export const readAllDecisions = async (client: Client): Promise<TransactionDecision[]> =>
+  (await client.query<TransactionDecision>(readSql)).rows;
 
 /** The node must have all commands before this one. Does nothing if it has this one too. */
 export async function storeDecisionChanges(

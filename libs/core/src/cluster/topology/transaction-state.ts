@@ -90,12 +90,23 @@ export interface StoredDecisions {
 
 export const noDecisions: StoredDecisions = { index: 0, forgotten: 0, decisions: [] };
 
+/**
+ * Each member keeps the write sets in memory, and a snapshot has them all. Replicators forget them early long before
+ * this limit. So it is only reached if they cannot, or if the transactions are very large.
+ */
+export const writeSetBytesMax = 128 << 20;
+
+export const bytesOfParts = (parts: readonly TransactionPart[]): number =>
+  parts.flatMap(({ states }) => states).reduce((sum, { length }) => sum + length, 0);
+
 export class TransactionDecisions {
+  #bytes: number;
   #index: number;
   #forgotten: number;
   readonly #byId: Map<string, TransactionDecision>;
 
   constructor({ index, forgotten, decisions }: StoredDecisions = noDecisions) {
+    this.#bytes = bytesOfParts(decisions.flatMap(({ parts }) => parts));
     this.#index = index;
     this.#forgotten = forgotten;
     this.#byId = new Map(decisions.map((decision) => [decision.id, decision]));
@@ -113,7 +124,10 @@ export class TransactionDecisions {
     this.#index = index;
     if (command.kind === 'settle-transactions') return this.#settle(command);
     const added = this.#byId.has(command.id) ? [] : [this.#decisionOf(command, index, cluster)];
-    for (const decision of added) this.#byId.set(decision.id, decision);
+    for (const decision of added) {
+      this.#byId.set(decision.id, decision);
+      this.#bytes += bytesOfParts(decision.parts);
+    }
     return { added, finished: [], forgotten: [] };
   }
 
@@ -136,6 +150,8 @@ export class TransactionDecisions {
   ): string | null {
     // An abort of this transaction may be among the forgotten decisions.
     if (basedOn < this.#forgotten) return 'the request to commit reached the log too late';
+    if (this.#bytes + bytesOfParts(parts) > writeSetBytesMax)
+      return 'the log is full of the write sets of recent transactions';
     for (const { node: name, origin } of parts) {
       const node = nodeNamed(topology, name);
       if (node === undefined || node.change === 'lost') return `node ${name} was removed`;
@@ -158,6 +174,7 @@ export class TransactionDecisions {
     }
     for (const id of forgotten) {
       this.#forgotten = Math.max(this.#forgotten, this.#byId.get(id)?.index ?? 0);
+      this.#bytes -= bytesOfParts(this.#byId.get(id)?.parts ?? []);
       this.#byId.delete(id);
     }
     return { added: [], finished, forgotten };

@@ -22,7 +22,7 @@ import { decideTransaction } from './decide.pg.ts';
 import { emitTransactionEvents, type TransactionEvent } from './events.pg.ts';
 import { endPrepared } from './prepared.pg.ts';
 import { readWriteSet, Redoer } from './redo.pg.ts';
-import { sharesOf, standingOf, type DecidedPart, type Standing } from './standing.ts';
+import { endingOf, sharesOf, standingOf, type DecidedPart, type Standing } from './standing.ts';
 import {
   askMs,
   askUp,
@@ -122,10 +122,10 @@ export class Round {
     const answers = await askUp(this.overviews.keys(), (client) => readEvidence(client, ids));
     const undecided: string[] = [];
     for (const [id, all] of Map.groupBy([...answers.values()].flat(), (one) => one.id)) {
-      const ages = all.flatMap(({ decidedForMs }) => decidedForMs ?? []);
-      if (all.every(({ isCommitted }) => isCommitted === null)) undecided.push(id);
-      else if (ages.length === 0 || afterMs === 0 || Math.max(...ages) >= afterMs)
-        await this.#end(id, all.some(({ isCommitted }) => isCommitted) ? 'commit' : 'rollback');
+      const how = endingOf(all);
+      const ages = all.flatMap(({ decision }) => decision?.ageMs ?? []);
+      if (how === null) undecided.push(id);
+      else if (ages.length === 0 || Math.max(0, ...ages) >= afterMs) await this.#end(id, how);
     }
     await this.#emitEvents();
     return undecided;

@@ -1,11 +1,31 @@
 /**
- * Says where a part of a committed transaction stands, and where it must be redone. Pure.
+ * Says how a prepared part must end, and where a committed part must be redone. Pure.
  *
  * A part reaches the replicas of its shards in one of two ways. If its node has committed it, the change log brings it.
  * Otherwise each replica needs a redo of its own, because a node does not send on what it has applied.
  */
 import { holdersOf } from '../../model/shards/entry.ts';
 import { collectionNamed, livenessOf, nodeNamed, presentNodes, type Topology } from '../topology/topology.ts';
+
+/** The knowledge of one node about a transaction. */
+export interface Evidence {
+  readonly id: string;
+  /** It has committed or redone a part. */
+  readonly hasMarker: boolean;
+  readonly decision: { readonly isCommitted: boolean; readonly index: number; readonly ageMs: number } | null;
+}
+
+/**
+ * How the prepared parts of a transaction must end. Null if that is not decided.
+ *
+ * The log may have lost or forgotten a decision, and then decided again. A marker counts most, because that commit
+ * cannot be undone. Otherwise the newest decision counts: a node that was away may still have one that the log has lost.
+ */
+export function endingOf(all: readonly Evidence[]): 'commit' | 'rollback' | null {
+  if (all.some(({ hasMarker }) => hasMarker)) return 'commit';
+  const [newest] = all.flatMap(({ decision }) => decision ?? []).toSorted((a, b) => b.index - a.index);
+  return newest === undefined ? null : newest.isCommitted ? 'commit' : 'rollback';
+}
 
 /** All that one node has written in a transaction, without the rows. */
 export interface DecidedPart {

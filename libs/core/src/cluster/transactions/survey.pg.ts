@@ -14,7 +14,7 @@ import { reachedSql } from '../../replication/apply/reached.ts';
 import { askEach, type Node } from '../nodes/node.pg.ts';
 import { topologyOf, type Topology, type TopologyPart } from '../topology/topology.ts';
 import { preparedSql, type PreparedPart } from './prepared.pg.ts';
-import type { DecidedPart, Trace } from './standing.ts';
+import type { DecidedPart, Evidence, Trace } from './standing.ts';
 
 type Client = Pick<pg.ClientBase, 'query'>;
 
@@ -53,18 +53,11 @@ const nothing: Overview = { index: 0, hasDecisions: false, takesProposals: false
 export const readOverview = async (client: Client): Promise<Overview> =>
   (await client.query<Overview>({ name: 'transactions overview', text: overviewSql })).rows[0] ?? nothing;
 
-export interface Evidence {
-  readonly id: string;
-  /** Null if this node knows no decision, and has committed no part. */
-  readonly isCommitted: boolean | null;
-  readonly decidedForMs: number | null;
-}
-
-/** A marker counts more than an abort: the log may have lost or forgotten the commit, and then decided again. */
-const evidenceSql = `select u.id, ${ageSql('d.stored_at')} as "decidedForMs",
-    exists (select from pgquorum.transaction_marker m where m.id = u.id and m.is_committed)
-      or d.is_committed as "isCommitted"
-  from unnest($1::uuid[]) u(id) left join pgquorum.transaction_decision d on d.id = u.id`;
+const evidenceSql = `select u.id,
+    exists (select from pgquorum.transaction_marker m where m.id = u.id and m.is_committed) as "hasMarker",
+    (select json_build_object('isCommitted', d.is_committed, 'index', d.index, 'ageMs', ${ageSql('d.stored_at')})
+      from pgquorum.transaction_decision d where d.id = u.id) as decision
+  from unnest($1::uuid[]) u(id)`;
 
 export const readEvidence = async (client: Client, ids: readonly string[]): Promise<Evidence[]> =>
   (await client.query<Evidence>(evidenceSql, [ids])).rows;
@@ -111,10 +104,11 @@ const decisionsSql = `with present as materialized (
       from pgquorum.transaction_part p where p.id = d.id and d.is_committed group by p.node) p) as parts
   from (
     select * from pgquorum.transaction_decision d where d.index > $1 and (not d.is_finished
-      or d.id in (select p.id from pgquorum.transaction_part p
-        where not exists (select from present n where n.name = p.node and n.number <= p.origin))
-      or ${ageSql('d.finished_at')} >= $2 and d.id not in (
-        select p.id from pgquorum.transaction_part p join present n on n.name = p.node where n.name <> all ($3)))
+      or exists (select from pgquorum.transaction_part p
+        where p.id = d.id and not exists (select from present n where n.name = p.node and n.number <= p.origin))
+      or ${ageSql('d.finished_at')} >= $2 and not exists (
+        select from pgquorum.transaction_part p join present n on n.name = p.node
+        where p.id = d.id and n.name <> all ($3)))
     order by d.index limit ${decisionsPerPage}
   ) d order by d.index`;
 

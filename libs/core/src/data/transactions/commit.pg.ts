@@ -11,10 +11,12 @@ import { endPrepared, prepare } from '../../cluster/transactions/prepared.pg.ts'
 import { encodeState } from '../../cluster/transactions/write-set.ts';
 import { isNotHeldText, type Fence } from '../../cluster/topology/lease-names.ts';
 import { leaseVoters } from '../../cluster/topology/topology.ts';
-import type {
-  NeededLease,
-  TransactionKey,
-  TransactionPart,
+import {
+  bytesOfParts,
+  writeSetBytesMax,
+  type NeededLease,
+  type TransactionKey,
+  type TransactionPart,
 } from '../../cluster/topology/transaction-state.ts';
 import { statement } from '../../collections/write-statements.ts';
 import { lineOf, shardLease } from '../../collections/writers.ts';
@@ -198,8 +200,8 @@ class Commit {
   }
 
   #checkSize(parts: readonly TransactionPart[]): void {
-    const bytes = parts.flatMap(({ states }) => states).reduce((sum, { length }) => sum + length, 0);
-    const max = writeSetTimes * this.#parts.settings.wholeTransactionBytesMax;
+    const bytes = bytesOfParts(parts);
+    const max = Math.min(writeSetTimes * this.#parts.settings.wholeTransactionBytesMax, writeSetBytesMax / 2);
     if (bytes > max)
       throw new PgquorumError(
         'transaction_too_large',

@@ -1,0 +1,403 @@
+/**
+ * Gateways, replicators and servers are killed in the middle of transactions. Each shard of `parts` is on one of three
+ * nodes, and each shard of `pairs` is on n2 and n3. The tests build on each other.
+ */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { randomUUID } from 'node:crypto';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { TopologyStore } from '#core/cluster/control/store.pg.ts';
+import { pruneMarkers } from '#core/cluster/transactions/markers.pg.ts';
+import { settleTransactions } from '#core/cluster/transactions/settle.pg.ts';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { isPgquorumError } from '#core/platform/errors/error.ts';
+import type { Failpoint } from '#core/platform/faults/failpoint.ts';
+import { createLogger } from '#core/platform/observability/logger.ts';
+import type { ClusterNode } from '#core/postgres/cluster-node.ts';
+import { createCollection } from '#core/schema/create/change.pg.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { startServers, type Servers } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { openOperations, type Operations } from '../../apps/gateway/src/embedded.ts';
+import { AppProcess } from '../guarantees/convergence/processes.ts';
+import { withClient } from '../guarantees/convergence/states.ts';
+import { failpointsOf } from '../guarantees/failpoints/places.ts';
+import { baseBackup, copyFolder, identityOf, promote } from '../identity/scene.ts';
+import { settingsFor } from '../support/gateway-fixture.ts';
+
+const cluster = 'recovery';
+const places = [0, 1, 2];
+const reached = new Set<Failpoint>();
+const apps: AppProcess[] = [];
+let servers: Servers;
+let nodes: readonly ClusterNode[];
+/** It serves all nodes. */
+let replicator: App;
+/** It only repeats commits. */
+let other: Operations;
+
+interface App {
+  readonly process: AppProcess;
+  readonly logFile: string;
+}
+
+const addresses = () => servers.nodes.map(({ name, url, zone }) => ({ name, url, zone, weight: 1 }));
+const sql = <R extends object>(place: number, text: string, values: unknown[] = []) =>
+  query<R>(servers.nodes[place]!, text, values);
+const onAll = (text: string, values: unknown[] = []) =>
+  Promise.all(places.map((place) => sql(place, text, values)));
+
+function app(kind: 'gateway' | 'replicator', env: Record<string, string> = {}): App {
+  const logFile = join(servers.folder, `${kind}-${apps.length}.log`);
+  const settings = {
+    PGQUORUM_NODES: JSON.stringify(addresses()),
+    PGQUORUM_CLUSTER: cluster,
+    PGQUORUM_HTTP_PORT: '0',
+    PGQUORUM_GRPC_PORT: '0',
+    PGQUORUM_CONSISTENCY_LEVEL: 'one',
+    ...env,
+  };
+  apps.push(new AppProcess(kind, settings, logFile));
+  return { process: apps.at(-1)!, logFile };
+}
+
+const armed = (name: Failpoint) => ({ PGQUORUM_TEST_FAULTS: 'on', PGQUORUM_TEST_FAILPOINT: name });
+
+async function diesAt({ process, logFile }: App, name: Failpoint): Promise<void> {
+  expect(await process.endedBy()).toBe('SIGKILL');
+  await eventually(`${name} is logged`, () => readFileSync(logFile, 'utf8').includes(`failpoint ${name}`));
+  reached.add(name);
+}
+
+async function restartReplicator(name?: Failpoint): Promise<void> {
+  await replicator.process.kill('SIGKILL');
+  replicator.process.start(name && armed(name));
+}
+
+beforeAll(async () => {
+  servers = await startServers({ count: 3 });
+  nodes = await foundCluster({ nodes: addresses(), cluster, log: 'wal' });
+  const shards = Array.from({ length: testDefinition.shards }, (_, shard) => shard);
+  for (const [name, replicas] of [
+    ['parts', shards.map((shard) => [`n${(shard % 3) + 1}`])],
+    ['pairs', shards.map(() => ['n2', 'n3'])],
+  ] as [string, string[][]][]) {
+    const definition = { ...testDefinition, replicationFactor: replicas[0]!.length };
+    await createCollection({ nodes: addresses(), name, definition, replicas });
+  }
+  replicator = app('replicator');
+  replicator.process.start();
+  other = await openOperations(
+    settingsFor(servers.nodes, cluster),
+    createLogger({ app: 'test', level: 'error' }),
+  );
+});
+afterAll(async () => {
+  await Promise.all(apps.map((one) => one.kill('SIGKILL')));
+  await other?.close();
+  await servers?.[Symbol.asyncDispose]();
+});
+
+let keys = 0;
+type Row = readonly [collection: 'parts' | 'pairs', key: string];
+function rowOn(place: number): Row {
+  while (shardOf(`k${++keys}`, testDefinition) % 3 !== place);
+  return ['parts', `k${keys}`];
+}
+const pair = (): Row => ['pairs', `k${++keys}`];
+const has = async (place: number, [table, key]: Row): Promise<boolean> =>
+  (await sql(place, `select from ${table} where id = $1`, [key])).length === 1;
+const uuidOf = (id: string): string => id.split('.')[0]!;
+
+/** Commits the rows in a new gateway, which dies at the failpoint. Returns the id of the transaction. */
+async function dieCommitting(name: Failpoint, rows: readonly Row[]): Promise<string> {
+  const gateway = app('gateway');
+  gateway.process.start(armed(name));
+  const { http } = await gateway.process.listening();
+  const post = (path: string, body: object = {}) =>
+    fetch(`${http}/v1/transactions${path}`, {
+      method: 'POST',
+      headers: { 'content-type': 'application/json' },
+      body: JSON.stringify(body),
+    });
+  // A transaction is aborted while the cluster finds its leader, or confirms a node.
+  const id = await eventually(`the gateway reaches ${name}`, async () => {
+    const begun = (await (await post('')).json()) as { id: string };
+    for (const [collection, key] of rows) {
+      const vectors = [{ id: key, embedding: [1, 2, 3] }];
+      const answer = await post(`/${begun.id}/execute`, { op: 'upsert', collection, vectors });
+      if (!answer.ok) throw new Error(await answer.text());
+    }
+    const answer = await post(`/${begun.id}/commit`).catch(() => null); // the gateway has died
+    if (answer !== null) throw new Error(await answer.text());
+    return begun.id;
+  });
+  await diesAt(gateway, name);
+  return id;
+}
+
+/** Repeats the commit in another process, until that knows the outcome. */
+const outcomeOf = (id: string): Promise<string> =>
+  eventually('the outcome is known', () =>
+    other.transactions.commit(id, { principal: 'anonymous' }).then(
+      () => 'committed',
+      (cause: unknown) => {
+        if (isPgquorumError(cause) && cause.code === 'transaction_aborted') return 'aborted';
+        throw cause;
+      },
+    ),
+  );
+
+const nothingInDoubt = () =>
+  eventually('nothing is in doubt', async () => {
+    const left = await onAll(`select id::text from pgquorum.transaction_in_doubt
+      union all select gid from pg_prepared_xacts
+      union all select id::text from pgquorum.transaction_decision where not is_finished`);
+    return left.flat().length === 0;
+  });
+
+const proposeAbort = (id: string) =>
+  sql(0, `insert into pgquorum.proposal values (gen_random_uuid(), $1, now() + interval '2 s')`, [
+    { kind: 'abort-transaction', id, reason: 'a test' },
+  ]);
+
+/** Otherwise an election could delay a commit until a replicator aborts it. */
+async function hasLeader(): Promise<void> {
+  const id = randomUUID();
+  await eventually('all nodes have a new decision', async () => {
+    await proposeAbort(id);
+    return (await onAll('select from pgquorum.transaction_decision where id = $1', [id])).flat().length === 3;
+  });
+}
+
+const commitsAgain = () =>
+  eventually('a transaction on all nodes commits', async () => {
+    const rows = [rowOn(0), rowOn(1), rowOn(2)];
+    const vectors = rows.map(([, id]) => ({ id, embedding: [1, 2, 3] }));
+    const operation = { op: 'upsert', collection: 'parts', vectors };
+    return uuidOf((await other.transactions.run([operation], { principal: 'me' })).id);
+  });
+
+/** Moves the time at which the decisions were finished. */
+const finishedIn = (interval: string) =>
+  onAll('update pgquorum.transaction_decision set finished_at = now() + $1::interval where is_finished', [
+    interval,
+  ]);
+
+async function prepareByHand(place: number, id: string, [table, key]: Row): Promise<void> {
+  await withClient(servers.nodes[place]!, (client) =>
+    client.query(`begin; insert into ${table} (id, embedding) values ('${key}', '[1,2,3]');
+      prepare transaction 'pgquorum:${id}:n${place + 1}'`),
+  );
+}
+
+test('wherever the coordinator dies, all parts end alike, and a repeated commit says how', async () => {
+  await commitsAgain();
+  const expected = {
+    'transaction-marked': 'aborted',
+    'transaction-part-prepared': 'aborted',
+    'transaction-prepared': 'aborted',
+    'transaction-decided': 'committed',
+    'transaction-part-committed': 'committed',
+    'transaction-finished': 'committed',
+    'transaction-committed': 'committed',
+  } as const;
+  const begun = [];
+  for (const [name, outcome] of Object.entries(expected) as [Failpoint, string][]) {
+    const rows = name === 'transaction-committed' ? [rowOn(0)] : places.map(rowOn);
+    begun.push({ name, outcome, rows, id: await dieCommitting(name, rows) });
+  }
+  await nothingInDoubt();
+  for (const { name, outcome, rows, id } of begun)
+    expect([name, await outcomeOf(id), await Promise.all(rows.map((row, at) => has(at, row)))]).toEqual([
+      name,
+      outcome,
+      rows.map(() => outcome === 'committed'),
+    ]);
+});
+
+test('a replicator dies after it has had a transaction aborted, and any process can finish that', async () => {
+  await restartReplicator('recovery-decided');
+  const [id, row] = [randomUUID(), rowOn(1)];
+  await prepareByHand(1, id, row);
+  await diesAt(replicator, 'recovery-decided');
+  const undecided = randomUUID();
+  await prepareByHand(2, undecided, pair());
+  expect(await sql(2, 'select id, node, state, collections from pgquorum.transaction_in_doubt')).toEqual([
+    { id: undecided, node: 'n3', state: 'undecided', collections: ['pairs'] },
+  ]);
+  await settleTransactions(nodes.slice(0, 1), { collection: 'parts' });
+  expect(await sql(1, 'select from pg_prepared_xacts')).toEqual([]);
+  expect(await has(1, row)).toBe(false);
+  // No replicator runs, so nothing can be decided.
+  await expect(settleTransactions(nodes, { withinMs: 0 })).rejects.toMatchObject({
+    code: 'timeout',
+    detail: expect.stringContaining(`${undecided} is still prepared on node n3`),
+  });
+  await sql(2, `rollback prepared 'pgquorum:${undecided}:n3'`);
+});
+
+test('a committed marker on another node wins over an abort, and over the lack of a decision', async () => {
+  const [aborted] = (await onAll('select id from pgquorum.transaction_decision where not is_committed'))
+    .flat()
+    .map((one) => (one as { id: string }).id);
+  for (const id of [aborted!, randomUUID()]) {
+    const row = rowOn(2);
+    await prepareByHand(2, id, row);
+    await sql(0, `insert into pgquorum.transaction_marker values ($1, 'n0', true, null, null, '{}', now())`, [
+      id,
+    ]);
+    await settleTransactions(nodes, { withinMs: 30_000 });
+    expect(await has(2, row)).toBe(true);
+  }
+});
+
+test('a node that is down gets its part redone on the other replica, and commits it after its restart', async () => {
+  await restartReplicator('recovery-part-ended');
+  await hasLeader();
+  const [first, second] = [rowOn(0), pair()];
+  const id = await dieCommitting('transaction-decided', [first, second]);
+  await diesAt(replicator, 'recovery-part-ended');
+  expect([await has(0, first), await has(1, second), await has(2, second)]).toEqual([true, false, false]);
+  await servers.nodes[1]!.kill9();
+  try {
+    await restartReplicator();
+    await eventually('the part is redone', () => has(2, second));
+    expect(await outcomeOf(id)).toBe('committed');
+    const decision = 'select is_finished from pgquorum.transaction_decision where id = $1';
+    expect(await sql(0, decision, [uuidOf(id)])).toEqual([{ is_finished: false }]);
+  } finally {
+    await servers.nodes[1]!.start();
+  }
+  await nothingInDoubt();
+  expect(await has(1, second)).toBe(true);
+});
+
+test('a promoted standby gets the parts that it lacks, and its old prepared part is ended', async () => {
+  const third = servers.nodes[2]!;
+  const { spare } = await identityOf(third);
+  await replicator.process.kill('SIGKILL');
+  const orphan = rowOn(2);
+  await prepareByHand(2, randomUUID(), orphan);
+  await baseBackup(third, join(servers.folder, 'standby'), []);
+  await restartReplicator();
+  await commitsAgain();
+  await nothingInDoubt();
+  const [finished, decided] = [rowOn(2), rowOn(2)];
+  const operations = [rowOn(0), finished].map(([collection, id]) => ({
+    op: 'upsert',
+    collection,
+    vectors: [{ id, embedding: [1, 2, 3] }],
+  }));
+  const run = () => other.transactions.run(operations, { principal: 'anonymous' });
+  const ids = [(await eventually('the transaction commits', run)).id];
+  await nothingInDoubt();
+  await finishedIn('1 hour');
+
+  await restartReplicator('recovery-part-ended');
+  await hasLeader();
+  ids.push(await dieCommitting('transaction-decided', [rowOn(0), decided]));
+  await diesAt(replicator, 'recovery-part-ended');
+  await third.kill9();
+  await copyFolder(join(servers.folder, 'standby'), third.dataDir);
+  writeFileSync(join(third.dataDir, 'standby.signal'), '');
+  await third.start();
+  await promote(third);
+  expect([await has(2, finished), await has(2, decided)]).toEqual([false, false]);
+  expect(await sql(2, 'select from pg_prepared_xacts')).toHaveLength(1);
+
+  await restartReplicator('recovery-part-redone');
+  await diesAt(replicator, 'recovery-part-redone');
+  await restartReplicator();
+  await eventually('both parts are redone', async () => (await has(2, finished)) && has(2, decided));
+  await nothingInDoubt();
+  expect(await identityOf(third)).toMatchObject({ number: spare, confirmed: true });
+  expect(await has(2, orphan)).toBe(false);
+  for (const id of ids) expect(await outcomeOf(id)).toBe('committed');
+  await commitsAgain();
+});
+
+test('a new Raft group keeps the decisions', async () => {
+  await nothingInDoubt();
+  await finishedIn('1 hour');
+  await replicator.process.kill('SIGKILL');
+  const kept = `select d.id, d.is_committed, p.node, md5(p.states::text) from pgquorum.transaction_decision d
+    left join pgquorum.transaction_part p using (id) where d.finished_at > now() order by 1, 3, 4`;
+  const before = await onAll(kept);
+  expect(before[0]).not.toEqual([]);
+  await using store = new TopologyStore(addresses());
+  await store.decideWithoutMajority({ kind: 'set', name: 'anything', revision: 0, value: 1 });
+  const snapshots = await onAll(`select t.transaction_index = t.index as is_new from pgquorum.topology t`);
+  expect(snapshots.flat()).toEqual(Array(3).fill({ is_new: true }));
+  await restartReplicator();
+  await commitsAgain();
+  // The first decision stands only if the new group knows it.
+  const { id } = (before[0] as { id: string; is_committed: boolean }[]).find((one) => one.is_committed)!;
+  await proposeAbort(id);
+  await hasLeader();
+  expect(await onAll(kept)).toEqual(before);
+});
+
+test('when the leader is killed too, the other replicators settle all nodes', async () => {
+  await replicator.process.kill('SIGKILL');
+  const own = places.map((place) => app('replicator', { PGQUORUM_REPLICATOR_NODES: `n${place + 1}` }));
+  for (const { process } of own) process.start();
+  await commitsAgain();
+  const [undecided, decided] = [places.map(rowOn), places.map(rowOn)];
+  const ids = await Promise.all([
+    dieCommitting('transaction-prepared', undecided),
+    dieCommitting('transaction-decided', decided),
+  ]);
+  const { leader } = await eventually('a node knows the leader', async () =>
+    (await sql<{ leader: number }>(0, 'select leader from pgquorum.topology where leader is not null')).at(0),
+  );
+  const [node] = await sql<{ name: string }>(0, 'select name from pgquorum.topology_node where member = $1', [
+    leader,
+  ]);
+  const { process } = own[servers.nodes.findIndex(({ name }) => name === node!.name)]!;
+  await process.kill('SIGKILL');
+  const prepared = 'select from pg_prepared_xacts';
+  await eventually('nothing is prepared', async () => (await onAll(prepared)).flat().length === 0);
+  expect(await Promise.all(ids.map(outcomeOf))).toEqual(['aborted', 'committed']);
+  for (const place of places)
+    expect([await has(place, undecided[place]!), await has(place, decided[place]!)]).toEqual([false, true]);
+  process.start();
+});
+
+test('a decision is forgotten early while the write sets are large', async () => {
+  const id = await commitsAgain();
+  await nothingInDoubt();
+  await finishedIn('1 hour');
+  await onAll(`update pgquorum.transaction_part set states = array[repeat('x', 11 << 20)] where id = $1`, [
+    id,
+  ]);
+  const age = `update pgquorum.transaction_decision set finished_at = now() - interval '10 s' where id = $1 returning 1`;
+  await eventually('it is forgotten', async () => (await onAll(age, [id])).flat().length === 0);
+});
+
+test('nothing is left behind, and markers outlive their decisions', async () => {
+  await nothingInDoubt();
+  await finishedIn('1 hour');
+  const prune = () => Promise.all(servers.nodes.map((server) => withClient(server, pruneMarkers)));
+  const needed = `select m.id from pgquorum.transaction_marker m join pgquorum.transaction_decision d using (id)
+    where d.finished_at > now() order by 1`;
+  const before = await onAll(needed);
+  expect(before[0]).not.toEqual([]);
+  await onAll(`update pgquorum.transaction_marker set expires_at = now() - interval '1 s'`);
+  await prune();
+  expect(await onAll(needed)).toEqual(before);
+  await eventually('all is forgotten', async () => {
+    await finishedIn('-1 hour');
+    await prune();
+    const left = await onAll(`select id::text from pgquorum.transaction_decision
+      union all select id::text from pgquorum.transaction_part
+      union all select id::text from pgquorum.transaction_marker
+      union all select key from pgquorum.key_lock
+      union all select mode from pg_locks where pid is null
+      union all select query from pg_stat_activity where application_name in ('pgquorum redo', 'pgquorum recovery')`);
+    return left.flat().length === 0;
+  });
+  expect([...reached].toSorted()).toEqual(failpointsOf('transactions').toSorted());
+});

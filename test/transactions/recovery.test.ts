@@ -1,0 +1,107 @@
+/** When decisions are finished and forgotten, and what a redo meets. recovery.slow.test.ts kills processes. */
+import { afterAll, beforeAll, expect, test } from '@jest/globals';
+import { shardOf } from '#core/model/placement/partitioning.ts';
+import { testDefinition } from '#testing/cluster.pg.ts';
+import { query } from '#testing/query.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { shardedCluster, type ShardedCluster } from '../shards/cluster.ts';
+
+let cluster: ShardedCluster;
+
+beforeAll(async () => {
+  cluster = await shardedCluster({ count: 2, env: { PGQUORUM_HEARTBEAT_INTERVAL_MS: '200' } });
+  for (const name of ['parts', 'more', 'dropped']) await cluster.create(name, { replicationFactor: 1 });
+  await cluster.create('pairs');
+});
+afterAll(() => cluster?.[Symbol.asyncDispose]());
+
+const sql = (place: number, text: string, values: unknown[] = []) =>
+  query({ url: cluster.superUrls[place]! }, text, values);
+
+let keys = 0;
+function keyOn(place: number): string {
+  while (shardOf(`k${++keys}`, testDefinition) % 2 !== place);
+  return `k${keys}`;
+}
+
+/** Also writes a row on each node, so that there are two phases. Returns the uuid. */
+const commit = (rows: readonly (readonly [collection: string, id: string])[]): Promise<string> =>
+  eventually('the transaction commits', async () => {
+    const operations = [...rows, ['parts', keyOn(0)], ['parts', keyOn(1)]].map(([collection, id]) => ({
+      op: 'upsert',
+      collection,
+      vectors: [{ id, embedding: [1, 2, 3], metadata: { name: id } }],
+    }));
+    const { status, body } = await cluster.gateway.send('POST', '/v1/transactions/run', {
+      body: { operations },
+    });
+    return status === 200 && (body as { id: string }).id.split('.')[0]!;
+  });
+
+const decision = 'select from pgquorum.transaction_decision where id = $1';
+const isFinished = async (id: string) => (await sql(0, `${decision} and is_finished`, [id])).length === 1;
+
+/** Makes the decision old enough, and waits. */
+const untilForgotten = (id: string) =>
+  eventually('the decision is forgotten', async () => {
+    const age = `update pgquorum.transaction_decision set finished_at = case when is_finished
+      then now() - interval '1 hour' end where id = $1 returning 1`;
+    return [...(await sql(0, age, [id])), ...(await sql(1, age, [id]))].length === 0;
+  });
+
+/** Afterwards n2 looks as if it had never committed these rows. */
+const lose = (id: string, rows: readonly (readonly [string, string])[], then = '') =>
+  sql(
+    1,
+    `begin; set local session_replication_role = replica; set local pgquorum.apply = on;
+     ${rows.map(([table, key]) => `delete from ${table} where id = '${key}';`).join('')}
+     ${rows.map(([table, key]) => `delete from pgquorum.version_${table} where id = '${key}';`).join('')}
+     delete from pgquorum.transaction_marker where id = '${id}'; ${then}; commit`,
+  );
+
+const untilCommitted = (id: string) => eventually('the transaction is finished', () => isFinished(id));
+
+test('a transaction is finished only when the replicas have its rows', async () => {
+  const key = keyOn(0);
+  const user = cluster.clients[1]!;
+  await user.query(`begin; insert into pairs (id, embedding) values ('${key}', '[0,0,1]')`);
+  let id: string;
+  try {
+    id = await commit([['pairs', key]]);
+    // A later transaction shows that the replicator has looked at this one.
+    await untilCommitted(await commit([]));
+    const young = `${decision} and is_finished and finished_at < stored_at + interval '50 s'`;
+    expect(await sql(0, young, [id])).toEqual([]);
+  } finally {
+    await user.query('rollback');
+  }
+  await untilCommitted(id);
+});
+
+test('a lost part is redone in one transaction before it is forgotten, without a dropped collection', async () => {
+  const key = keyOn(1);
+  const rows = ['parts', 'more', 'dropped'].map((table) => [table, key] as const);
+  const id = await commit(rows);
+  await lose(id, rows);
+  expect((await cluster.gateway.send('DELETE', '/v1/collections/dropped')).status).toBeLessThan(300);
+  await untilForgotten(id);
+  const written = await sql(
+    1,
+    `select xmin::text from parts where id = $1 union all select xmin::text from more where id = $1
+     union all select xmin::text from pgquorum.transaction_marker where id = $2 and is_committed`,
+    [key, id],
+  );
+  expect(written).toHaveLength(3);
+  expect(new Set(written.map((row) => JSON.stringify(row))).size).toBe(1);
+});
+
+test('rows of a lost part that a constraint refuses are parked, and written when it allows them', async () => {
+  const [key, other] = [keyOn(1), keyOn(1)];
+  const id = await commit([['more', key]]);
+  await sql(1, `create unique index one_name on more ((metadata ->> 'name'))`);
+  await lose(id, [['more', key]], `insert into more values ('${other}', '[1,2,3]', '{"name": "${key}"}')`);
+  await untilForgotten(id);
+  await sql(1, 'drop index one_name');
+  const arrived = `select from more where id = $1 union all select from pgquorum.dead_letter where key = $1`;
+  await eventually('the row is written', async () => (await sql(1, arrived, [key])).length === 1);
+});
