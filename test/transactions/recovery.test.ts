@@ -59,7 +59,7 @@ const lose = (id: string, rows: readonly (readonly [string, string])[], then = '
      delete from pgquorum.transaction_marker where id = '${id}'; ${then}; commit`,
   );
 
-const untilCommitted = (id: string) => eventually('the transaction is finished', () => isFinished(id));
+const untilFinished = (id: string) => eventually('the transaction is finished', () => isFinished(id));
 
 test('a transaction is finished only when the replicas have its rows', async () => {
   const key = keyOn(0);
@@ -68,14 +68,18 @@ test('a transaction is finished only when the replicas have its rows', async () 
   let id: string;
   try {
     id = await commit([['pairs', key]]);
+    // Otherwise the replicator would give up on the replica after a minute.
+    const young = `update pgquorum.transaction_decision set stored_at = now() + interval '1 hour' where id = $1
+      returning 1`;
+    for (const place of [0, 1])
+      await eventually('the node has the decision', async () => (await sql(place, young, [id])).length === 1);
     // A later transaction shows that the replicator has looked at this one.
-    await untilCommitted(await commit([]));
-    const young = `${decision} and is_finished and finished_at < stored_at + interval '50 s'`;
-    expect(await sql(0, young, [id])).toEqual([]);
+    await untilFinished(await commit([]));
+    expect(await isFinished(id)).toBe(false);
   } finally {
     await user.query('rollback');
   }
-  await untilCommitted(id);
+  await untilFinished(id);
 });
 
 test('a lost part is redone in one transaction before it is forgotten, without a dropped collection', async () => {
