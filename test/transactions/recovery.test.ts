@@ -13,7 +13,9 @@ beforeAll(async () => {
   for (const name of ['parts', 'more', 'dropped']) await cluster.create(name, { replicationFactor: 1 });
   await cluster.create('pairs');
 });
-afterAll(() => cluster?.[Symbol.asyncDispose]());
+afterAll(async () => {
+  await cluster?.[Symbol.asyncDispose]();
+});
 
 const sql = (place: number, text: string, values: unknown[] = []) =>
   query({ url: cluster.superUrls[place]! }, text, values);

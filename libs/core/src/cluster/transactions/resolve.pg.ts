@@ -3,6 +3,7 @@ import { PgquorumError } from '../../platform/errors/error.ts';
 import { TopologyStore } from '../control/store.pg.ts';
 import type { Nodes } from '../nodes/nodes.pg.ts';
 import { settleTransactions } from './settle.pg.ts';
+import { endingOf } from './standing.ts';
 import { askUp, readEvidence, readOverview } from './survey.pg.ts';
 
 export interface Resolved {
@@ -42,8 +43,8 @@ export async function resolveTransaction(nodes: Nodes, given: string, by: string
 /** Whether it commits. Undefined if no node that answers knows. */
 async function outcomeOf(nodes: Nodes, id: string): Promise<boolean | undefined> {
   const answers = await askUp(nodes.all, (client) => readEvidence(client, [id]));
-  const known = [...answers.values()].flat().flatMap(({ isCommitted }) => isCommitted ?? []);
-  return known.length === 0 ? undefined : known.includes(true);
+  const ending = endingOf([...answers.values()].flat());
+  return ending === null ? undefined : ending === 'commit';
 }
 
 const notFound = (id: string, unreachable: readonly string[]): PgquorumError =>
