@@ -213,7 +213,7 @@ describe('requests that are passed on', () => {
     expect(await sql(0, 'select from parts where id = $1', [key])).toEqual([]);
   });
 
-  test('behind a pooler in transaction mode, a gateway begins transactions, but says why it cannot pass requests on', async () => {
+  test('behind a pooler, a gateway begins transactions, but says why it cannot pass requests on', async () => {
     await using behind = await openRelayed(servers.nodes, cluster);
     const poolers = await Promise.all(servers.nodes.map(({ url }) => PoolingProxy.start(url)));
     try {

@@ -42,11 +42,13 @@ const sendSql = `with stored as (
     returning receiver)
   select pg_notify(s.receiver, '') from stored s`;
 
-const takeSql = `with taken as (delete from pgquorum.gateway_message m where m.receiver = $1 returning m.body, m.expires_at)
+const takeSql = `with taken as (
+    delete from pgquorum.gateway_message m where m.receiver = $1 returning m.body, m.expires_at)
   select t.body from taken t where t.expires_at > clock_timestamp() order by t.expires_at`;
 
 const sweepSql = `delete from pgquorum.gateway_message m where (m.receiver, m.id) in (
-  select o.receiver, o.id from pgquorum.gateway_message o where o.expires_at < now() for update skip locked)`;
+  select o.receiver, o.id from pgquorum.gateway_message o
+  where o.expires_at < clock_timestamp() for update skip locked)`;
 
 /** The connection to one node. */
 interface Line {

@@ -187,7 +187,7 @@ export class Relay {
     else this.#mailbox.maintain();
   }
 
-  /** Returns null if the owner is gone or silent, or if the signal has aborted. The owner watches the request's time. */
+  /** Returns null if the owner is gone or silent, or if the signal aborts. The owner watches the request's time. */
   async #ask(work: Work, signal?: AbortSignal): Promise<Answer | null> {
     const id = randomUUID();
     const body = encode({ kind: 'request', id, from: this.#coordinator.owner, ...work });

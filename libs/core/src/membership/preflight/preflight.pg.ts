@@ -185,7 +185,7 @@ const collectionsSql = `
     ) m
   order by 1`;
 
-const inDoubtSql = `select d.id, d.node, d.state, date_part('epoch', now() - d.since) as seconds
+const inDoubtSql = `select d.id, d.node, d.state, date_part('epoch', clock_timestamp() - d.since) as seconds
   from pgquorum.transaction_in_doubt d order by d.since`;
 
 type Tried = Pick<
