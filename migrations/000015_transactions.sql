@@ -188,8 +188,12 @@ comment on function pgquorum.check_settled(text, integer[]) is
   ' earlier transaction is committed, but neither its rows nor its locks may be here.';
 revoke execute on function pgquorum.check_settled(text, integer[]) from public;
 
+create table pgquorum.commit_gate ();
+comment on table pgquorum.commit_gate is
+  'Always empty. A transaction shares its lock while it commits. A backup takes it alone while it takes its snapshots.';
+
 create function pgquorum.mark_transaction(
-  id uuid, request uuid, body_hash text, answer text, kept_ms float8, confirmed_as smallint
+  id uuid, request uuid, body_hash text, answer text, kept_ms float8, confirmed_as smallint, writers text[]
 ) returns bigint language plpgsql set search_path = pg_catalog, pg_temp set jit = off as $$
 declare
   own record;
@@ -200,6 +204,12 @@ begin
     raise exception 'the other nodes have not yet confirmed node % since its server started', own.name
       using errcode = 'PQ060';
   end if;
+  -- On one node only: with a lock on each, a transaction and a backup could wait for each other.
+  if own.name = writers[1] then
+    lock table pgquorum.commit_gate in row share mode;
+  end if;
+  -- Only the archive of a backup reads this message.
+  perform pg_logical_emit_message(true, 'pgquorum transaction', id || ' ' || array_to_string(writers, ' '));
   insert into pgquorum.transaction_marker (id, node, is_committed, request, body_hash, answer, expires_at)
     values (id, own.name, true, request, body_hash, answer, clock_timestamp() + kept_ms * interval '1 ms')
     on conflict do nothing;
@@ -209,9 +219,9 @@ begin
   return own.transaction_index;
 end
 $$;
-comment on function pgquorum.mark_transaction(uuid, uuid, text, text, float8, smallint) is
+comment on function pgquorum.mark_transaction(uuid, uuid, text, text, float8, smallint, text[]) is
   'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
-revoke execute on function pgquorum.mark_transaction(uuid, uuid, text, text, float8, smallint) from public;
+revoke execute on function pgquorum.mark_transaction(uuid, uuid, text, text, float8, smallint, text[]) from public;
 
 -- The gateway may be far from the node, so the node polls.
 create function pgquorum.await_decision(of_id uuid, within_ms float8) returns setof pgquorum.transaction_decision

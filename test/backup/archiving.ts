@@ -136,6 +136,7 @@ export class Archiving implements AsyncDisposable {
       nodes: [node],
       isOfAll: true,
       isScheduled: true,
+      splitTransactions: [],
       hasArchive: true,
       nodeNumbers: [],
       collections: [],

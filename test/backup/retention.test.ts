@@ -58,6 +58,7 @@ async function storeBackup(
     finishedAt: at,
     isOfAll: true,
     isScheduled: true,
+    splitTransactions: [],
     hasArchive: true,
     nodeNumbers: [1],
     collections: [],

@@ -1,4 +1,5 @@
 /** `pgquorum backup` and its subcommands. */
+import { idsText } from '#core/backup/format/ids-text.ts';
 import type { BackupView } from '#core/backup/format/manifest.ts';
 import type { BackupResult } from '#core/backup/take/backup-job.ts';
 import type { BackupVerified } from '#core/backup/verify/verify-job.ts';
@@ -9,6 +10,11 @@ import { choice, duration, flag, option, readDuration, repeated, text, unitsMs }
 import { bytesText, counted, countText, fieldsText } from '../text.ts';
 
 export const target = text('place', 'A folder, or s3://bucket/prefix (default: PGQUORUM_BACKUP_TARGET)');
+
+export const completedLines = ({
+  completedTransactions: ids,
+}: Pick<BackupVerified, 'completedTransactions'>) =>
+  ids.length === 0 ? [] : [`completed transactions: ${idsText(ids)}`];
 
 const rowsOf = (collections: BackupView['collections']): number =>
   collections.reduce((sum, { rows }) => sum + rows, 0);
@@ -60,7 +66,9 @@ const verify = command({
       ...(restored ?? []).map(
         ({ name, rows }) => `${name}: ${countText(rows)} rows were restored, and are equal`,
       ),
+      ...completedLines(found),
     ];
+    for (const warning of found.warnings) cli.warn(warning);
     cli.print(found, lines.join('\n'));
   },
 });

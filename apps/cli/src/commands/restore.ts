@@ -6,7 +6,7 @@ import { command } from '../command.ts';
 import { usageError } from '../exit.ts';
 import { failureOf } from '../failure.ts';
 import { flag, repeated, text } from '../options.ts';
-import { target } from './backup.ts';
+import { completedLines, target } from './backup.ts';
 
 export const restore = command({
   use: 'restore',
@@ -87,4 +87,5 @@ const resultText = (result: RestoreResult, { to }: RestoreRequest, cli: Cli): st
       UPDATED: (one) => one.updated,
       DELETED: (one) => one.deleted,
     }),
+    ...completedLines(result),
   ].join('\n');

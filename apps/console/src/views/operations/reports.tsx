@@ -1,6 +1,7 @@
 /** Jobs in words: what each is about, how far it is, and what it has found. */
 import type { ComponentChildren } from 'preact';
 import type { Backup, Job } from '#client/index.ts';
+import { idsText } from '#core/backup/format/ids-text.ts';
 import type { RestoreResult } from '#core/backup/restore/restore-job.ts';
 import type { BackupVerified } from '#core/backup/verify/verify-job.ts';
 import type { PreflightReport } from '#core/membership/preflight/preflight.ts';
@@ -212,7 +213,21 @@ const Differences = ({ listed }: { readonly listed: readonly Difference[] }) => 
   </Scroll>
 );
 
-const Restored = ({ of: { dryRun, reached, backup, collections, warnings } }: { of: RestoreResult }) => (
+const Completed = ({ ids }: { readonly ids: readonly string[] }) =>
+  ids.length === 0 ? null : (
+    <Notice
+      tone="accent"
+      title={`The restore completes ${plural(ids.length, 'transaction')} of that moment.`}
+    >
+      <code>{idsText(ids)}</code>
+    </Notice>
+  );
+
+const Restored = ({
+  of: { dryRun, reached, backup, collections, completedTransactions, warnings },
+}: {
+  of: RestoreResult;
+}) => (
   <>
     <Notice
       tone={dryRun ? 'accent' : 'good'}
@@ -239,6 +254,7 @@ const Restored = ({ of: { dryRun, reached, backup, collections, warnings } }: { 
         ]}
       />
     </div>
+    <Completed ids={completedTransactions} />
     <Warnings of={warnings} />
   </>
 );
@@ -261,7 +277,7 @@ const BackedUp = ({ of }: { readonly of: Backup }) => (
 );
 
 const BackupChecked = ({
-  of: { files, bytes, archivedUntil, restored },
+  of: { files, bytes, archivedUntil, restored, completedTransactions, warnings },
 }: {
   readonly of: BackupVerified;
 }) => (
@@ -274,6 +290,8 @@ const BackupChecked = ({
         'Restored on trial': restored === null ? undefined : rowsText(restored),
       }}
     />
+    <Completed ids={completedTransactions} />
+    <Warnings of={warnings} />
   </>
 );
 

@@ -9,7 +9,7 @@
  * The name of a file says where it begins and ends, so a listing shows every gap.
  */
 import { changeCodec, PROTOBUF } from '../../changelog/encoding/codec.ts';
-import type { Change, KeyTexts, Position, RowDelta } from '../../model/changes/change.ts';
+import type { Change, KeyTexts, Position, RowDelta, TableImage } from '../../model/changes/change.ts';
 import { isWholeRow } from '../../model/changes/delta.ts';
 import type { HlcValue, NodeNumber } from '../../model/clocks/dot.ts';
 import type { Epoch, ShardNumber, Version } from '../../model/versioning/version.ts';
@@ -102,12 +102,40 @@ export const versionsLabel = (collection: string): string => `pgquorum.version_$
 export type ArchiveEntry =
   | {
       readonly kind: 'row';
-      /** `row.table.collection` is the name of a collection, a `versionsLabel`, or `conflictsLabel`. */
+      /** `row.table.collection` is the name of a collection, a `versionsLabel`, or `conflictsLabel`; or see `partOf`. */
       readonly row: RowDelta;
       /** The key that the row had before this write. Values that are left out are those of the row with that key. */
       readonly formerKey: KeyTexts;
     }
   | { readonly kind: 'commit'; readonly mark: Mark };
+
+const partsTable: TableImage = {
+  collection: 'pgquorum.transaction',
+  columns: [
+    { name: 'id', type: 'text', isKey: true },
+    { name: 'nodes', type: 'text', isKey: false },
+  ],
+};
+
+/**
+ * The entry that makes a commit a part of a transaction, from the message of pgquorum.mark_transaction. Returns null
+ * for the messages of others.
+ */
+export function partEntry({ prefix, content }: { prefix: string; content: Buffer }): ArchiveEntry | null {
+  const found = prefix === 'pgquorum transaction' && /^([\da-f-]{36}) (.+)$/.exec(content.toString('utf8'));
+  if (!found) return null;
+  const values = found.slice(1).map((text) => Buffer.from(text, 'utf8'));
+  return { kind: 'row', row: { table: partsTable, values }, formerKey: [found[1]!] };
+}
+
+/** The id of the transaction, and all nodes on which it has written. Null for other rows. */
+export const partOf = ({
+  row,
+  formerKey,
+}: ArchiveEntry & { kind: 'row' }): { id: string; nodes: string[] } | null =>
+  row.table.collection === partsTable.collection
+    ? { id: formerKey[0]!, nodes: row.values[1]!.toString('utf8').split(' ') }
+    : null;
 
 /** The version of a row follows in a message of its own. */
 const noVersion: Version = {

@@ -137,6 +137,16 @@ export async function* readArchive(
   );
 }
 
+/** The transactions after the mark, as far as the archive reaches. Damage shows as in `readArchive`. */
+export async function* readAfter(source: ArchiveSource, mark: Mark): AsyncGenerator<readonly ArchiveEntry[]> {
+  let reached: Cursor = { position: mark.position, rows: 0 };
+  for (const file of (await readChain(source)).files) {
+    if (!isBefore(reached, file.to)) continue;
+    yield* readFile(source, file, reached);
+    reached = file.to;
+  }
+}
+
 /** Reads every file. Throws `backup_file_missing`, `backup_damaged` or `backup_key_missing`. */
 export async function checkArchive(source: ArchiveSource): Promise<{ files: number; last: Mark }> {
   const chain = await readChain(source);

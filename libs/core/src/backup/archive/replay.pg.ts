@@ -11,8 +11,8 @@ import { quoteName } from '../../postgres/identifier.ts';
 import { SendBuffer } from '../../postgres/send-buffer.ts';
 import { binaryRows } from '../../replication/apply/target/copy-format.ts';
 import { runCopy } from '../../replication/apply/target/copy-statement.pg.ts';
-import { conflictsLabel, versionsLabel, type Mark } from './files.ts';
-import { readArchive, type ArchiveSource } from './read.ts';
+import { conflictsLabel, versionsLabel, type ArchiveEntry, type Mark } from './files.ts';
+import { readAfter, readArchive, type ArchiveSource } from './read.ts';
 
 /**
  * The tables that hold the dump of one collection, as quoted names. Each has a unique index on its key (`id` for the
@@ -26,15 +26,44 @@ export interface ReplayTables {
   readonly conflicts: string;
 }
 
+export interface ReplayMark extends Mark {
+  /** Commits after the mark that are replayed too (restore/complete.ts). */
+  readonly later?: readonly string[] | undefined;
+}
+
 const heldBytesMax = 8 * 1024 * 1024;
 /** Approximate memory of a row, without its values. */
 const rowBytes = 600;
+
+/** The entries up to the mark, and those of the chosen commits after it. */
+async function* entriesOf(
+  source: ArchiveSource,
+  { later = [], ...mark }: ReplayMark,
+): AsyncGenerator<readonly ArchiveEntry[]> {
+  yield* readArchive(source, mark);
+  const left = new Set(later);
+  if (left.size === 0) return;
+  let after = String(mark.position);
+  for await (const entries of readAfter(source, mark)) {
+    yield entries.filter((entry) => {
+      if (entry.kind === 'row') return left.has(after);
+      left.delete(after);
+      after = String(entry.mark.position);
+      return false;
+    });
+    if (left.size === 0) return;
+  }
+  throw new PgquorumError(
+    'backup_file_missing',
+    `a file of the archive of node ${source.node.name} was lost during the restore. Put it back`,
+  );
+}
 
 /** Changes of other collections are skipped. After an error the tables are in no defined state. */
 export async function replayArchive(
   client: pg.Client,
   source: ArchiveSource,
-  mark: Mark,
+  mark: ReplayMark,
   collections: readonly ReplayTables[],
 ): Promise<void> {
   const byLabel = new Map<string, TableReplay>();
@@ -48,7 +77,7 @@ export async function replayArchive(
     for (const table of byLabel.values()) await table.flush();
     heldBytes = 0;
   };
-  for await (const entries of readArchive(source, mark))
+  for await (const entries of entriesOf(source, mark))
     for (const entry of entries) {
       if (entry.kind !== 'commit')
         heldBytes += byLabel.get(labelOf(entry.row))?.add(entry.row, entry.formerKey) ?? 0;

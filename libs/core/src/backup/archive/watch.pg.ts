@@ -31,6 +31,8 @@ interface Surveyed extends NodeArchives {
   readonly isJoining: boolean;
   /** It has no recent heartbeat, so its replicator is gone, or it cannot write. */
   readonly isSilent: boolean;
+  /** A collection is leased, and transactions have had two phases. A backup then dumps all nodes. */
+  readonly needsAll: boolean;
 }
 
 /** A node or a replicator that only restarts must not cause a backup. It may be away for so many intervals. */
@@ -40,6 +42,8 @@ const pauseMaxMs = 10 * 60_000;
 const surveySql = `select n.joining_since is not null as "isJoining",
   not exists (select from pgquorum.heartbeat h where h.number = n.number
     and h.at > clock_timestamp() - $1::float8 * interval '1 millisecond') as "isSilent",
+  exists (select from pgquorum.collection c, pgquorum.topology t
+    where c.definition ->> 'writes' = 'leased' and t.transaction_index > 0) as "needsAll",
   (select coalesce(json_agg(found), '[]') from (${archiveFactsSql}) found) as archives from pgquorum.node n`;
 
 export class ArchiveWatch {
@@ -98,7 +102,8 @@ export class ArchiveWatch {
 
   #lackingNode({ backup, parts, wholeMs }: BackupArchive, nodes: readonly Surveyed[]): string | undefined {
     if (wholeMs === null) return undefined;
-    const dumped = parts.find(({ inParts }) => inParts)?.nodes;
+    const needsAll = nodes.some((node) => node.needsAll);
+    const dumped = parts.find((part) => part.inParts || (needsAll && part.nodes !== null))?.nodes;
     const lacking = nodes.filter(
       ({ name, isSilent, isJoining }) => !isSilent && !isJoining && dumped?.includes(name) === false,
     );
@@ -136,7 +141,7 @@ export class ArchiveWatch {
     const found = await tryOnNode(this.#options.sessions, name, (client) =>
       client.query<Omit<Surveyed, 'name'>>(surveySql, [this.#options.settings.failureTimeoutMs]),
     );
-    return { name, isJoining: false, isSilent: true, archives: null, ...found?.rows[0] };
+    return { name, isJoining: false, isSilent: true, needsAll: false, archives: null, ...found?.rows[0] };
   }
 }
 

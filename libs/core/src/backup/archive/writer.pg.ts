@@ -24,6 +24,7 @@ import {
   chainOf,
   encodeEntry,
   fileName,
+  partEntry,
   reachedName,
   type Cursor,
   type Mark,
@@ -159,6 +160,7 @@ export class ArchiveWriter {
       sole: true,
       confirmed: node,
       withApplied: true,
+      withMessages: true,
       statusIntervalMs: 2000,
     });
   }
@@ -206,8 +208,13 @@ export class ArchiveWriter {
   #take(message: PgoutputMessage): Promise<void> | undefined {
     if (message.kind === 'relation') this.#decoder.describe(message.relation);
     if (message.kind === 'commit') return this.#commit(message.endLsn, message.commitTimeMs);
-    if (message.kind !== 'row' || this.#mark.position < this.#archived.position) return undefined;
-    const entry = this.#decoder.decode(message.relationId, message.tuple);
+    if (this.#mark.position < this.#archived.position) return undefined;
+    const entry =
+      message.kind === 'row'
+        ? this.#decoder.decode(message.relationId, message.tuple)
+        : message.kind === 'message'
+          ? partEntry(message)
+          : null;
     if (entry instanceof Promise) return entry.then((named) => this.#open.add(encodeEntry(named)));
     if (entry !== null) this.#open.add(encodeEntry(entry));
     return undefined;

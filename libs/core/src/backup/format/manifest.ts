@@ -87,7 +87,8 @@ const collectionSchema = z.object({
   additions: z.array(z.string()),
   /**
    * A collection held in parts has a dump of each dumped node. The others have one of the first node, or also one of
-   * each if there is an archive: a transaction over several collections is whole only on the node that wrote it.
+   * each if there is an archive or a transaction: one over several collections is whole only on the node that wrote
+   * it.
    */
   dumps: z.array(dumpSchema).min(1),
 });
@@ -104,6 +105,9 @@ const nodeSchema = z.object({
   at: z.iso.datetime(),
   postgres: z.string(),
 });
+
+/** A transaction that has committed between the snapshots, or was in doubt. `dumped` and `missing` are nodes. */
+const splitSchema = z.object({ id: z.string(), dumped: z.array(simpleName), missing: z.array(simpleName) });
 
 export const manifestSchema = z.object({
   format: z.literal(1),
@@ -122,6 +126,8 @@ export const manifestSchema = z.object({
   /** The dumped nodes. The first one has a dump of every collection. */
   nodes: z.array(nodeSchema).min(1),
   collections: z.array(collectionSchema),
+  /** The dumps may have a part of these transactions. The rest is in the archive. */
+  splitTransactions: z.array(splitSchema),
   /** All files but the manifest and the archive. */
   files: z.array(fileSchema),
   /** Reasons why the backup may lack writes that were made before it. */
@@ -133,7 +139,12 @@ export type BackupNode = z.infer<typeof nodeSchema>;
 export type BackupCollection = z.infer<typeof collectionSchema>;
 export type Dump = z.infer<typeof dumpSchema>;
 export type CopiedTable = z.infer<typeof copiedSchema>;
+export type SplitTransaction = z.infer<typeof splitSchema>;
 export type BackupFile = z.infer<typeof fileSchema>;
+
+/** Whether transactions write the collection on several nodes. One node then has no whole picture of them. */
+export const isSpread = ({ replicationFactor, writes }: CollectionDefinition): boolean =>
+  replicationFactor !== undefined || writes === 'leased';
 
 /** A backup as lists and the result of the job show it. */
 export interface BackupView {

@@ -7,10 +7,13 @@ import { jobWaits, type JobNode } from '../../jobs/job.ts';
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { invalid } from '../../platform/requests/fields.ts';
+import type { Mark } from '../archive/files.ts';
 import { archiveReach, markBefore, timeText } from '../archive/read.ts';
 import { listBackups, readManifest } from '../format/backups.ts';
-import type { BackupCollection, BackupNode, Manifest } from '../format/manifest.ts';
+import { idsText } from '../format/ids-text.ts';
+import { isSpread, type BackupCollection, type BackupNode, type Manifest } from '../format/manifest.ts';
 import type { BackupTarget } from '../targets/target.ts';
+import { completeCut, readAheadMs, type Completion } from './complete.ts';
 import type { PlannedCollection, RestorePlan, RestoreRequest } from './restore-job.ts';
 
 export interface Planning {
@@ -21,6 +24,7 @@ export interface Planning {
   readonly live: readonly JobNode[];
   readonly placement: PlacementSettings;
   readonly signal: AbortSignal;
+  readonly onCompletion?: ((completion: Completion) => void) | undefined;
 }
 
 interface Candidate {
@@ -35,6 +39,8 @@ interface Candidate {
 
 /** An archive that is being written is at most this far behind. */
 const archiveLagMs = 90_000;
+/** If the archives end in the middle of a transaction, the newest whole state is searched so much earlier. */
+const stepsBackMs = [1000, 15_000];
 
 export async function planRestore(request: RestoreRequest, planning: Planning): Promise<RestorePlan> {
   const { topology } = planning;
@@ -45,15 +51,25 @@ export async function planRestore(request: RestoreRequest, planning: Planning): 
     throw invalid('as: only one collection can get another name: name it in collections');
   const warnings = [...manifest.warnings];
   const collections = chosen.collections.map((one) => planCollection(one, request, planning, warnings));
-  const marks = await marksOf(chosen, request.to === 'snapshot' ? -Infinity : wantedMs, planning);
-  if (wantedMs !== Infinity && wantedMs > Math.ceil(chosen.lastMs)) {
-    const destroys = request.backup === undefined && collections.some(({ created }) => created === null);
+  const destroys = request.backup === undefined && collections.some(({ created }) => created === null);
+  const { marks, completion } = await wholeCut(
+    chosen,
+    request.to === 'snapshot' ? -Infinity : wantedMs,
+    planning,
+  );
+  if (wantedMs !== Infinity && wantedMs > Math.ceil(chosen.lastMs))
     warnings.push(fallsShort(chosen, wantedMs, destroys));
+  if (completion !== null) {
+    if (!isWhole(completion) && destroys && chosen.isOpen && Math.abs(chosen.lastMs - wantedMs) < readAheadMs)
+      throw jobWaits(`the archive does not have the end of all transactions of ${timeText(wantedMs)} yet`);
+    warnings.push(...splitWarnings(completion));
+    planning.onCompletion?.(completion);
   }
+  const completed = completion?.completed ?? null;
   const isEmpty = [...topology.collections.values()].every(({ live }) => live === null);
   // A cluster that has dropped these collections is most likely the one that made the backup.
   const isOther = manifest.collections.every(({ name }) => !topology.collections.has(name));
-  return { backup: manifest.id, marks, collections, takesNumbers: isEmpty && isOther, warnings };
+  return { backup: manifest.id, marks, completed, collections, takesNumbers: isEmpty && isOther, warnings };
 }
 
 /** The backup that comes closest to the moment. That may be an older one, if only that one has an archive. */
@@ -97,9 +113,9 @@ async function backupsWith(
   if (damaged[0] !== undefined && damaged[0] > (backups[0]?.id ?? '')) await readManifest(target, damaged[0]);
   // A new cluster may have backed up its emptiness into the same target.
   const filled = backups.filter((manifest) => backup !== undefined || manifest.collections.length > 0);
-  const isWhole = collections === undefined && filled.some(({ isOfAll }) => isOfAll);
+  const isOfEverything = collections === undefined && filled.some(({ isOfAll }) => isOfAll);
   const fitting = filled.filter((manifest) =>
-    isWhole
+    isOfEverything
       ? manifest.isOfAll
       : (collections ?? []).every((name) => manifest.collections.some((one) => one.name === name)),
   );
@@ -118,8 +134,8 @@ async function candidateOf(
 ): Promise<Candidate> {
   const { target, signal } = planning;
   const collections = manifest.collections.filter(({ name }) => request.collections?.includes(name) ?? true);
-  // One node has whole transactions of the collections that it holds in full. Parts need all nodes.
-  const hasParts = collections.some(({ definition }) => definition.replicationFactor !== undefined);
+  // One node has whole transactions of the collections that it holds in full. Parts and leases need all nodes.
+  const hasParts = collections.some(({ definition }) => isSpread(definition));
   const dumped = collections.flatMap(({ dumps }) => (hasParts ? dumps : dumps.slice(0, 1)));
   const used = manifest.nodes.filter(({ name }) => dumped.some(({ node }) => node === name));
   const nodes = used.length > 0 ? used : manifest.nodes.slice(0, 1);
@@ -131,19 +147,59 @@ async function candidateOf(
   return { manifest, collections, nodes, lastMs, isOpen: Date.now() - lastMs < archiveLagMs };
 }
 
+const isWhole = ({ incomplete, short }: Completion): boolean => incomplete.length + short.length === 0;
+
+/** The marks for a moment, and the later commits that complete its transactions. */
+async function wholeCut(chosen: Candidate, wantedMs: number, planning: Planning) {
+  const { manifest, collections, lastMs } = chosen;
+  const maySplit = manifest.hasArchive && collections.some(({ definition }) => isSpread(definition));
+  const cutAt = async (timeMs: number) => {
+    const found = await marksOf(chosen, timeMs, planning);
+    const completion = maySplit
+      ? await completeCut({ ...planning, manifest, collections, marks: found })
+      : null;
+    const marks: RestorePlan['marks'] = Object.fromEntries(
+      [...found].map(([{ name }, mark]) => [
+        name,
+        { ...mark, position: String(mark.position), later: completion?.later[name] },
+      ]),
+    );
+    return { marks, completion };
+  };
+  const cut = await cutAt(wantedMs);
+  if (cut.completion === null || isWhole(cut.completion) || wantedMs !== Infinity) return cut;
+  for (const backMs of stepsBackMs) {
+    const earlier = await cutAt(lastMs - backMs);
+    if (isWhole(earlier.completion!)) return earlier;
+  }
+  return cut;
+}
+
+const splitWarnings = ({ incomplete, short }: Completion): string[] => [
+  ...(incomplete.length === 0
+    ? []
+    : [
+        `the archive lacks a part of these transactions, so they may be restored in part: ${idsText(incomplete)}`,
+      ]),
+  ...short.map(
+    (node) =>
+      `other nodes have later writes of ${node} than its archive, so its last transactions may be restored in part`,
+  ),
+];
+
 /** All nodes stop at the same time. Otherwise one could have a part of a transaction that its origin does not have. */
 async function marksOf(
   { manifest, nodes, lastMs }: Candidate,
   wantedMs: number,
   { target, signal }: Planning,
-): Promise<RestorePlan['marks']> {
-  const marks: Record<string, { position: string; timeMs: number }> = {};
+): Promise<Map<BackupNode, Mark>> {
+  const marks = new Map<BackupNode, Mark>();
   for (const node of nodes) {
     const source = { target, backup: manifest.id, node, signal };
     let mark = { position: BigInt(node.position), timeMs: Date.parse(node.at) };
     if (wantedMs >= mark.timeMs) mark = await markBefore(source, wantedMs);
     if (nodes.length > 1 && mark.timeMs > lastMs) mark = await markBefore(source, lastMs);
-    marks[node.name] = { position: String(mark.position), timeMs: mark.timeMs };
+    marks.set(node, mark);
   }
   return marks;
 }

@@ -35,17 +35,29 @@ export interface RestoreResult {
   readonly reached: string;
   readonly dryRun: boolean;
   readonly collections: readonly RestoredCollection[];
+  /** The ids of transactions that were under way at that moment, and are restored whole. */
+  readonly completedTransactions: readonly string[];
   readonly warnings: readonly string[];
 }
 
 /** The choices of the first run. Later runs keep them, although the archive has grown and collections exist by then. */
 export interface RestorePlan {
   readonly backup: string;
-  /** By the name of each node whose dumps are used. The position is a decimal number. */
-  readonly marks: Readonly<Record<string, { readonly position: string; readonly timeMs: number }>>;
+  /** By the name of each node whose dumps are used. */
+  readonly marks: Readonly<Record<string, PlannedMark>>;
+  /** Null if the archives were not searched for split transactions. Otherwise they were read, and found whole. */
+  readonly completed: readonly string[] | null;
   readonly collections: readonly PlannedCollection[];
   readonly takesNumbers: boolean;
   readonly warnings: readonly string[];
+}
+
+export interface PlannedMark {
+  /** A decimal number. */
+  readonly position: string;
+  readonly timeMs: number;
+  /** The commits after the mark that complete transactions (complete.ts). */
+  readonly later?: readonly string[] | undefined;
 }
 
 export interface PlannedCollection {

@@ -39,7 +39,7 @@ import {
 } from './create.pg.ts';
 import { takeNumbersAbove } from './numbers.pg.ts';
 import { findDifference, refuseSideEffects, writeDifferences, type Difference } from './overwrite.pg.ts';
-import { planRestore } from './plan.ts';
+import { planRestore, type Planning } from './plan.ts';
 import type {
   PlannedCollection,
   RestoreCheckpoint,
@@ -65,6 +65,7 @@ export interface RestorePlace {
   readonly logger: Logger;
   readonly signal: AbortSignal;
   readonly placement?: PlacementSettings;
+  readonly onCompletion?: Planning['onCompletion'];
   /** Without a job, the nodes keep their numbers and need no replicator. That suits nodes that nobody will write. */
   readonly job?: Pick<JobHandle<RestoreJob>, 'id' | 'checkpoint' | 'report' | 'reportLast'>;
 }
@@ -95,6 +96,7 @@ export function restore(request: RestoreRequest, place: RestorePlace): Promise<R
       live: open.map(({ node }) => node),
       placement,
       signal,
+      onCompletion: place.onCompletion,
     };
     const at = job?.checkpoint ?? {
       plan: await planRestore(request, planning),
@@ -162,9 +164,22 @@ class Restore {
     if (!isDry) await this.#catchUp(existing, spreadWithinMs, 'the restored rows are still on their way');
     const reached = timeText(Math.max(...Object.values(plan.marks).map(({ timeMs }) => timeMs)));
     const collections = plan.collections.map(({ name }) => this.#at.done.find((one) => one.name === name)!);
-    if (!isDry) logger.warn({ backup: plan.backup, reached, collections }, 'a backup was restored');
+    const completedTransactions = plan.completed ?? [];
+    if (!isDry)
+      logger.warn(
+        { backup: plan.backup, reached, collections, completedTransactions },
+        'a backup was restored',
+      );
     const warnings = [...this.#warnings];
-    return { backup: plan.backup, target: target.place, reached, dryRun: isDry, collections, warnings };
+    return {
+      backup: plan.backup,
+      target: target.place,
+      reached,
+      dryRun: isDry,
+      collections,
+      completedTransactions,
+      warnings,
+    };
   }
 
   #isDone(name: string): boolean {
@@ -262,6 +277,7 @@ class Restore {
     }
     // The checksums are those of the encrypted bytes, so they do not show that the key is missing.
     for (const { toc } of dumps) await target.readWhole(toc, { signal });
+    if (this.#at.plan.completed !== null) return;
     for (const node of manifest.nodes.filter(({ name }) => Object.hasOwn(marks, name))) {
       const { position, timeMs } = marks[node.name]!;
       const source = { target, backup: manifest.id, node, signal };

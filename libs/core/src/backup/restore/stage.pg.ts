@@ -119,7 +119,10 @@ export async function loadStages(
 }
 
 export const hasReplay = ({ manifest, marks }: StageSource): boolean =>
-  manifest.nodes.some(({ name, position }) => (marks[name]?.position ?? position) !== position);
+  manifest.nodes.some(
+    ({ name, position }) =>
+      (marks[name]?.position ?? position) !== position || marks[name]?.later !== undefined,
+  );
 
 /** Somebody may have dropped a constraint after the snapshot. Returns the statements that add them again. */
 async function dropChecks(client: pg.Client, table: string): Promise<string[]> {
@@ -221,8 +224,7 @@ async function replayAll(client: pg.Client, source: StageSource, pieces: readonl
         keyColumns: table.key.map((column) => column.name),
       }));
     if (tables.length === 0) continue;
-    const { position, timeMs } = marks[node.name]!;
-    const mark = { position: BigInt(position), timeMs };
+    const mark = { ...marks[node.name]!, position: BigInt(marks[node.name]!.position) };
     await replayArchive(client, { target, backup: manifest.id, node, signal }, mark, tables);
   }
 }

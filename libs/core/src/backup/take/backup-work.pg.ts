@@ -9,12 +9,14 @@ import { pause } from '../../platform/loops.ts';
 import type { Logger } from '../../platform/observability/logger.ts';
 import { beginArchive } from '../archive/begin.pg.ts';
 import { backupFolders, findManifest, removeBackup } from '../format/backups.ts';
+import { idsText } from '../format/ids-text.ts';
 import {
   backupId,
   backupView,
   manifestName,
   type BackupCollection,
   type Manifest,
+  type SplitTransaction,
 } from '../format/manifest.ts';
 import { removeLeftovers } from '../retention/retention.ts';
 import { holdBackup } from '../targets/hold.ts';
@@ -24,6 +26,7 @@ import type { BackupJob } from './backup-job.ts';
 import { chooseNodes } from './choose-nodes.pg.ts';
 import { DumpWriter, planDumps, rowsToRead, warningsOf, type PlannedCollection } from './dump.pg.ts';
 import { openSnapshot, type NodeSnapshot } from './snapshot.pg.ts';
+import { exportAtOnce, findSplit, hasTransactions } from './transactions.pg.ts';
 
 export interface BackupNeeds {
   readonly settings: TargetSettings & {
@@ -32,7 +35,7 @@ export interface BackupNeeds {
     readonly failureTimeoutMs?: number;
   };
   readonly logger: Logger;
-  /** How long a backup waits for replication before it goes on with a warning. */
+  /** How long a backup waits for replication, and for a transaction in doubt, before it goes on with a warning. */
   readonly catchUpWithinMs?: number;
 }
 
@@ -103,21 +106,19 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
   try {
     const silentAfterMs = hasArchive ? settings.failureTimeoutMs : undefined;
     const choice = await chooseNodes({ ...attempt, collections, catchUpWithinMs, silentAfterMs, signal });
-    const { cluster, pgBin } = settings;
-    const onWaiting = (what: string) => attempt.logger.info({ backup: id }, `a backup waits: ${what}`);
-    const snapshots: NodeSnapshot[] = [];
-    for (const node of choice.nodes) {
-      const request = { cluster, node, backup: id, place: target.place, signal, onWaiting };
-      const exportSnapshot = hasArchive ? async () => held.use(await beginArchive(request)) : undefined;
-      snapshots.push(held.use(await openSnapshot({ node, collections, exportSnapshot, pgBin, signal })));
-    }
-    const planned = await planDumps(snapshots, { allEverywhere: hasArchive });
+    const { snapshots, split } = await openSnapshots({ ...attempt, catchUpWithinMs }, choice.nodes, {
+      hasArchive,
+      held,
+      signal,
+    });
+    const allEverywhere = hasArchive || (snapshots.length > 1 && (await hasTransactions(snapshots)));
+    const planned = await planDumps(snapshots, { allEverywhere });
     const writer = new DumpWriter(target, id, { failure, signal });
     const dumped = await writeDumps(planned, writer, job);
     const manifest: Manifest = {
       format: 1,
       id,
-      cluster,
+      cluster: settings.cluster,
       startedAt: attempt.startedAt.toISOString(),
       finishedAt: new Date().toISOString(),
       isOfAll: collections === undefined,
@@ -126,8 +127,13 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
       nodeNumbers: choice.nodeNumbers,
       nodes: snapshots.map(({ node }) => node),
       collections: dumped,
+      splitTransactions: split,
       files: writer.files.toSorted((a, b) => (a.name < b.name ? -1 : 1)),
-      warnings: [...choice.warnings, ...planned.flatMap((one, at) => warningsOf(one, dumped[at]!))],
+      warnings: [
+        ...choice.warnings,
+        ...planned.flatMap((one, at) => warningsOf(one, dumped[at]!)),
+        ...(hasArchive ? [] : splitWarnings(split)),
+      ],
     };
     await job.reportLast({ done: writer.rowsRead, total: writer.rowsRead, unit: 'rows' }, { manifest });
     failpoint('backup-files-written');
@@ -138,6 +144,40 @@ async function takeBackup(attempt: Attempt): Promise<Manifest> {
     signal.throwIfAborted();
     throw cause;
   }
+}
+
+/** `held` keeps the snapshots open. */
+async function openSnapshots(
+  { job, target, id, settings, logger, catchUpWithinMs: withinMs }: Required<Attempt>,
+  nodes: readonly JobNode[],
+  { hasArchive, held, signal }: { hasArchive: boolean; held: AsyncDisposableStack; signal: AbortSignal },
+): Promise<{ snapshots: NodeSnapshot[]; split: SplitTransaction[] }> {
+  const { cluster, pgBin } = settings;
+  const { collections } = job.arguments;
+  const onWaiting = (what: string) => logger.info({ backup: id }, `a backup waits: ${what}`);
+  await using atOnce =
+    hasArchive || nodes.length === 1 ? null : await exportAtOnce(nodes, { withinMs, signal });
+  const snapshots: NodeSnapshot[] = [];
+  for (const [at, node] of nodes.entries()) {
+    const request = { cluster, node, backup: id, place: target.place, signal, onWaiting };
+    const exportSnapshot = hasArchive
+      ? async () => held.use(await beginArchive(request))
+      : atOnce === null
+        ? undefined
+        : () => Promise.resolve(atOnce.exported[at]!);
+    snapshots.push(held.use(await openSnapshot({ node, collections, exportSnapshot, pgBin, signal })));
+  }
+  const split = atOnce?.split ?? (nodes.length > 1 ? await findSplit(nodes, snapshots, signal) : []);
+  return { snapshots, split };
+}
+
+/** Those of which a dump has a part come first. */
+function splitWarnings(split: readonly SplitTransaction[]): string[] {
+  if (split.length === 0) return [];
+  const ids = split.toSorted((a, b) => b.dumped.length - a.dumped.length).map(({ id }) => id);
+  return [
+    `a transaction was in doubt, so the backup may have only a part of these transactions: ${idsText(ids)}`,
+  ];
 }
 
 async function writeDumps(

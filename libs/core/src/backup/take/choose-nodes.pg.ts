@@ -12,6 +12,7 @@ import { settled } from '../../postgres/settled.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { msSql } from '../../postgres/time.ts';
 import { markNow, waitForCatchUp } from '../../replication/verify/catch-up.pg.ts';
+import { isSpread } from '../format/manifest.ts';
 
 export interface ChoiceOptions {
   readonly home: JobNode;
@@ -25,7 +26,10 @@ export interface ChoiceOptions {
 }
 
 export interface Choice {
-  /** The first node has all collections. Others follow only if a collection is held in parts. */
+  /**
+   * The first node has all collections. Others follow only if a collection is held in parts, or is leased in a cluster
+   * whose transactions have two phases.
+   */
   readonly nodes: readonly JobNode[];
   readonly nodeNumbers: number[];
   readonly warnings: string[];
@@ -36,6 +40,8 @@ interface Survey {
   /** Why the node cannot be dumped. */
   readonly refusals: PgquorumError[];
   readonly silentMs: number;
+  /** Whether a transaction has ever had two phases. */
+  readonly hasTwoPhases: boolean;
   /** The shards of which it is a replica, each with its collection. */
   readonly held: readonly string[];
   readonly warnings: string[];
@@ -62,7 +68,11 @@ export async function chooseNodes(options: ChoiceOptions): Promise<Choice> {
         Number(b.node.name === home.name) - Number(a.node.name === home.name),
     );
   if (fit.length === 0) throw surveys[0]!.refusals[0]!;
-  const isInParts = wanted.some(({ live }) => live!.definition.replicationFactor !== undefined);
+  const hasTwoPhases = surveys.some((one) => one.hasTwoPhases);
+  const isInParts = wanted.some(
+    ({ live }) =>
+      live!.definition.replicationFactor !== undefined || (hasTwoPhases && isSpread(live!.definition)),
+  );
   const served = fit.filter(({ silentMs }) => silentMs <= (options.silentAfterMs ?? Infinity));
   const shardsOf = (some: readonly Survey[]): number => new Set(some.flatMap(({ held }) => held)).size;
   const usable = served.length > 0 && shardsOf(served) === shardsOf(fit) ? served : fit;
@@ -96,6 +106,7 @@ interface NodeFacts {
   readonly changed: Record<string, string> | null;
   readonly waiting: string[];
   readonly silentMs: number;
+  readonly hasTwoPhases: boolean;
   readonly held: string[];
 }
 
@@ -103,6 +114,7 @@ const factsSql = `select n.joining_since is not null as "isJoining",
   exists (select from pgquorum.resync) as "isResyncing",
   coalesce((select ${msSql('clock_timestamp() - h.at')} from pgquorum.heartbeat h where h.number = n.number),
     'infinity') as "silentMs",
+  (select t.transaction_index > 0 from pgquorum.topology t) as "hasTwoPhases",
   array(select r.collection || ' ' || r.shard from pgquorum.shard_role r where r.role = 'replica') as held,
   (select jsonb_object_agg(c.name, coalesce(r.epoch, 0)) from pgquorum.collection c
    left join pgquorum.reconciled r on r.collection = c.name where not c.refill) as epochs,
@@ -117,7 +129,7 @@ async function survey(
   wanted: readonly DecidedCollection[],
   behind: readonly [string, string][],
 ): Promise<Survey> {
-  const { isJoining, isResyncing, epochs, changed, waiting, silentMs, held } = (
+  const { isJoining, isResyncing, epochs, changed, waiting, silentMs, hasTwoPhases, held } = (
     await client.query<NodeFacts>(factsSql)
   ).rows[0]!;
   const refusals = wanted.flatMap(({ name: collection, epoch }) => {
@@ -138,5 +150,5 @@ async function survey(
       .filter((one) => waiting.includes(one.name))
       .map((one) => `${name} had changes of ${one.name} that it could not apply`),
   ];
-  return { node, refusals, warnings, silentMs, held };
+  return { node, refusals, warnings, silentMs, hasTwoPhases, held };
 }

@@ -35,7 +35,7 @@ export interface SnapshotOptions {
   readonly node: JobNode;
   /** Undefined: all collections that the node has in the snapshot. */
   readonly collections: readonly string[] | undefined;
-  /** Exports the snapshot of an archive. Without it, an ordinary transaction exports one. */
+  /** Gives a snapshot that another session has exported. Without it, an ordinary transaction exports one. */
   readonly exportSnapshot?: (() => Promise<Exported>) | undefined;
   readonly pgBin: string | undefined;
   readonly signal: AbortSignal;
@@ -109,7 +109,7 @@ export async function openSnapshot(options: SnapshotOptions): Promise<NodeSnapsh
   }
 }
 
-async function exportFrom(client: pg.Client): Promise<Exported> {
+export async function exportFrom(client: pg.Client): Promise<Exported> {
   await begin(client, snapshotOptions);
   const { rows } = await client.query<{ snapshot: string; position: string; atMs: number }>(
     `select pg_export_snapshot() as snapshot, (pg_current_wal_insert_lsn() - '0/0')::text as position,

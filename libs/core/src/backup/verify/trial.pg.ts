@@ -16,9 +16,11 @@ import { quoteName, quoteTable } from '../../postgres/identifier.ts';
 import { sqlStateOf } from '../../postgres/sqlstate.ts';
 import { readCopied, readDumpToc } from '../format/backups.ts';
 import type { BackupCollection, CopiedTable, Manifest } from '../format/manifest.ts';
+import { keyOf } from '../restore/complete.ts';
 import { restore } from '../restore/restore.pg.ts';
 import { countOpenConflicts, prepareReading, readPart, Tally } from '../take/copy-table.pg.ts';
 import type { BackupTarget } from '../targets/target.ts';
+import type { BackupVerified } from './verify-job.ts';
 
 export interface ThrowAwayNode extends AsyncDisposable {
   readonly address: NodeAddress;
@@ -36,11 +38,11 @@ interface Trial {
 
 const application = 'pgquorum trial restore';
 
-/** Returns the restored collections. Throws `backup_damaged` if one differs. */
+/** Throws `backup_damaged` if a collection differs. */
 export async function restoreOnTrial(
   manifest: Manifest,
   trial: Trial,
-): Promise<{ name: string; rows: number }[]> {
+): Promise<Pick<BackupVerified, 'restored' | 'completedTransactions' | 'warnings'>> {
   const { target, logger, signal } = trial;
   // Without the private key, this fails before a server is started in vain.
   const [first] = manifest.collections;
@@ -48,9 +50,10 @@ export async function restoreOnTrial(
   await using node = await trial.startNode(signal);
   await createExtensions(node, manifest, trial);
   const nodes = await foundCluster({ nodes: [node.address], cluster: 'trial', log: 'wal' });
-  const { collections } = await restore(
+  let completedKeys: ReadonlySet<string> = new Set();
+  const { collections, completedTransactions, warnings } = await restore(
     { backup: manifest.id, to: 'snapshot' },
-    { target, nodes, logger, signal },
+    { target, nodes, logger, signal, onCompletion: ({ keys }) => (completedKeys = keys) },
   );
   await withConnection(node.address, { application, signal }, async (client) => {
     await prepareReading(client);
@@ -58,7 +61,7 @@ export async function restoreOnTrial(
       const differing =
         collection.dumps.length === 1
           ? await compareWithDump(client, collection)
-          : await compareWithParts(client, collection, (table) =>
+          : await compareWithParts(client, collection, completedKeys, (table) =>
               readCopied(target, manifest, table, { signal }),
             );
       if (differing.length > 0)
@@ -69,7 +72,7 @@ export async function restoreOnTrial(
         );
     }
   });
-  return collections.map(({ name, rows }) => ({ name, rows }));
+  return { restored: collections.map(({ name, rows }) => ({ name, rows })), completedTransactions, warnings };
 }
 
 /** Only a superuser may create most extensions. */
@@ -117,11 +120,13 @@ async function compareWithDump(
 
 /**
  * The dumps of several nodes are from different moments, so the restored state equals none of them. Each restored key
- * must have seen its version in every dump, and must have the version and the row of one dump.
+ * must have seen its version in every dump, and must have the version and the row of one dump, unless the
+ * restore has taken it from the archive to complete a transaction.
  */
 async function compareWithParts(
   client: pg.Client,
   { table, dumps }: BackupCollection,
+  completedKeys: ReadonlySet<string>,
   read: (copied: CopiedTable) => AsyncIterable<Buffer>,
 ): Promise<string[]> {
   const [rows, versions] = [quoteTable(tableNameOf(table)), versionTable(table)];
@@ -157,8 +162,11 @@ async function compareWithParts(
        drop table pg_temp.dumped_rows, pg_temp.dumped_versions`,
     );
   }
-  if (await exists(`select ${key} from ${versions} except select ${key} from pg_temp.found`))
-    differing.add('rows');
+  const others = await client.query<{ key: string[] }>(
+    `select array[${keyNames.map((name) => `${quoteName(name)}::text`).join(', ')}] as key
+     from (select ${key} from ${versions} except select ${key} from pg_temp.found) k limit ${completedKeys.size + 1}`,
+  );
+  if (others.rows.some((one) => !completedKeys.has(keyOf(table.collection, one.key)))) differing.add('rows');
   await client.query('drop table pg_temp.found');
   return [...differing];
 }

@@ -11,6 +11,9 @@ export interface BackupVerified {
   readonly archivedUntil: string | null;
   /** The collections that were restored and compared. Null if that was not asked for. */
   readonly restored: readonly { readonly name: string; readonly rows: number }[] | null;
+  /** As in the result of a restore. Empty without one. */
+  readonly completedTransactions: readonly string[];
+  readonly warnings: readonly string[];
 }
 
 export interface VerifyBackupJob {

@@ -43,7 +43,9 @@ export const verifyBackupWork =
         files: archives.reduce((sum, { files }) => sum + files, manifest.files.length),
         bytes,
         archivedUntil: manifest.hasArchive ? new Date(untilMs).toISOString() : null,
-        restored: restore ? await restoreOnTrial(manifest, { target, startNode, logger, signal }) : null,
+        ...(restore
+          ? await restoreOnTrial(manifest, { target, startNode, logger, signal })
+          : { restored: null, completedTransactions: [], warnings: [] }),
       };
     } finally {
       await hold.release();

@@ -256,6 +256,7 @@ class Reading {
       case 'type':
         this.types.set(message.oid, message.name);
         return null;
+      case 'message':
       case 'ignored':
         return null;
     }

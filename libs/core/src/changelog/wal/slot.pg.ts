@@ -54,6 +54,8 @@ export interface SlotOptions {
   readonly keepsBefore?: boolean | undefined;
   /** If set, the stream also has the writes that replication applied. */
   readonly withApplied?: boolean | undefined;
+  /** If set, it also has the messages of `pg_logical_emit_message`. */
+  readonly withMessages?: boolean | undefined;
   readonly aheadBytesMax?: number;
   readonly statusIntervalMs?: number;
   readonly beginsWithinMs?: number;
@@ -180,6 +182,7 @@ export class SlotStream {
     // If appliers may mark their writes, the server need not decode what replication applied. This only saves work: the
     // versions of such writes have `applied` set anyway.
     if (this.skipsMarked) options.push(`origin 'none'`);
+    if (this.options.withMessages === true) options.push(`messages 'true'`);
     const command = `START_REPLICATION SLOT ${quoteName(slot)} LOGICAL ${lsnText(from)} (${options.join(', ')})`;
     await startReplication(
       client,

@@ -49,7 +49,9 @@ export interface CommitPlan {
   readonly results?: readonly OperationResult[];
 }
 
-const markStatement = statement('select pgquorum.mark_transaction($1, $2, $3, $4, $5, $6)::float8 as index');
+const markStatement = statement(
+  'select pgquorum.mark_transaction($1, $2, $3, $4, $5, $6, $7)::float8 as index',
+);
 const pingStatement = statement('select');
 
 /** A patch sends little, but its state has the whole row. Base64 adds a third. */
@@ -137,6 +139,7 @@ class Commit {
         JSON.stringify(answer),
         Math.max(markersKeptMs, key === null ? 0 : settings.requestRetentionMs),
         isShown ? first!.dot.origin : null,
+        this.#writers.map(({ node }) => node.name),
       ]),
     ]);
     return rows[0]!.index;

@@ -1,0 +1,249 @@
+/**
+ * Completes the transactions that the marks of a restore have split. Each node stops at its own mark, so the restore
+ * may have one part of a transaction and not the other, or only the rows that a replica had received. The rest is in
+ * the archives, shortly after the marks. This chooses those commits, and stage.pg.ts replays them.
+ *
+ * Invariant: with a commit, the restore has all earlier commits of that node that wrote one of its keys, and all other
+ * parts of its transaction. So a completed transaction never lacks one that it has overwritten, and no write replaces a
+ * later one. Clocks only decide how far the archives are read.
+ */
+import { keyText, type KeyTexts } from '../../model/changes/change.ts';
+import { join, type Clock } from '../../model/clocks/clock.ts';
+import { isPgquorumError } from '../../platform/errors/error.ts';
+import { conflictsLabel, partOf, versionsLabel, type ArchiveEntry, type Mark } from '../archive/files.ts';
+import { readAfter, readArchive, type ArchiveSource } from '../archive/read.ts';
+import type { BackupCollection, BackupNode, Manifest } from '../format/manifest.ts';
+import type { BackupTarget } from '../targets/target.ts';
+
+export interface Cut {
+  readonly target: BackupTarget;
+  readonly manifest: Manifest;
+  readonly collections: readonly BackupCollection[];
+  readonly marks: ReadonlyMap<BackupNode, Mark>;
+  readonly signal: AbortSignal;
+}
+
+export interface Completion {
+  /** By node: the commits after its mark that are restored too, each as the position at which the one before ends. */
+  readonly later: Readonly<Record<string, string[]>>;
+  /** The keys that these commits write, as `keyOf` names them. */
+  readonly keys: ReadonlySet<string>;
+  readonly completed: string[];
+  /** Transactions of which a part is in no archive. */
+  readonly incomplete: string[];
+  /** Nodes whose archive ends before writes that their peers have. */
+  readonly short: string[];
+}
+
+/** The clocks of the nodes may be so far apart. */
+export const readAheadMs = 60_000;
+/** Limits the memory for the commits after the mark of one node. */
+const keysAheadMax = 300_000;
+
+export const keyOf = (collection: string, key: KeyTexts): string =>
+  `${versionsLabel(collection)} ${keyText(key)}`;
+
+type Row = ArchiveEntry & { readonly kind: 'row' };
+
+/** One commit after the mark of a node. */
+interface Commit {
+  readonly node: BackupNode;
+  readonly after: bigint;
+  /** Set if it is a part of a transaction. */
+  part: { readonly id: string; readonly nodes: readonly string[] } | null;
+  /** The keys that it wrote, each with all that its version has seen. */
+  readonly keys: Map<string, Clock>;
+  /** The last earlier commit for each of these keys. */
+  readonly needs: Commit[];
+}
+
+const valueOf = ({ row }: Row, column: string): Buffer | null | undefined =>
+  row.values[row.table.columns.findIndex(({ name }) => name === column)];
+
+/** A jsonb value begins with the version of its format. */
+const seenBy = (version: Row): Clock =>
+  JSON.parse((valueOf(version, 'seen') ?? valueOf(version, 'clock'))?.toString('utf8', 1) ?? '{}') as Clock;
+
+function append(lists: Map<string, Commit[]>, key: string, commit: Commit): void {
+  if (!lists.has(key)) lists.set(key, []);
+  lists.get(key)!.push(commit);
+}
+
+/** Reads the archives up to the marks, and throws if they are damaged. */
+export const completeCut = (cut: Cut): Promise<Completion> => new Completer(cut).run();
+
+class Completer {
+  readonly #cut: Cut;
+  readonly #versionLabels: ReadonlySet<string>;
+  /** The transactions that the restore has begun, each with the nodes of the parts that it lacks. */
+  readonly #lacking = new Map<string, Set<string>>();
+  /** For the transactions of the manifest: the nodes whose parts are in the dumps. */
+  readonly #dumped = new Map<string, readonly string[]>();
+  /** By the number of a node: the time of its latest write that the restore has through a peer. */
+  readonly #receivedMs = new Map<number, number>();
+  /** The parts after the marks, by their transaction and by the keys that they wrote. */
+  readonly #byId = new Map<string, Commit[]>();
+  readonly #byKey = new Map<string, Commit[]>();
+  readonly #chosen = new Set<Commit>();
+  #hasTransactions = false;
+
+  constructor(cut: Cut) {
+    this.#cut = cut;
+    this.#versionLabels = new Set(cut.collections.map(({ name }) => versionsLabel(name)));
+  }
+
+  async run(): Promise<Completion> {
+    await this.#findLacking();
+    const short: string[] = [];
+    for (const [node, mark] of this.#cut.marks)
+      if ((await this.#readAhead(node, mark)) < (this.#receivedMs.get(node.number) ?? 0))
+        short.push(node.name);
+    for (const id of this.#lacking.keys())
+      for (const part of this.#byId.get(id) ?? []) this.#chosen.add(part);
+    if (this.#byKey.size > 0) await this.#chooseSeen();
+    // The iteration of a set also visits what is added meanwhile.
+    for (const { part, keys, needs } of this.#chosen) {
+      for (const other of [...needs, ...(this.#byId.get(part?.id ?? '') ?? [])]) this.#chosen.add(other);
+      for (const [key, seen] of keys) this.#see(key, seen);
+    }
+    const chosen = [...this.#chosen];
+    for (const { node, part } of chosen) if (part !== null) this.#count(part, node);
+    const restored = chosen.filter(({ keys }) => keys.size > 0);
+    const ids = new Set(restored.flatMap(({ part }) => part?.id ?? []));
+    const byNode = Map.groupBy(restored, ({ node }) => node.name);
+    return {
+      later: Object.fromEntries(
+        [...byNode].map(([name, its]) => [name, its.map(({ after }) => String(after))]),
+      ),
+      keys: new Set(restored.flatMap(({ keys }) => [...keys.keys()])),
+      completed: [...ids].filter((id) => !this.#lacking.has(id)).toSorted(),
+      incomplete: [...this.#lacking.keys()].toSorted(),
+      short: this.#hasTransactions || this.#byId.size > 0 ? short : [],
+    };
+  }
+
+  #sourceOf(node: BackupNode): ArchiveSource {
+    const { target, manifest, signal } = this.#cut;
+    return { target, backup: manifest.id, node, signal };
+  }
+
+  /** Notes that the restore has this part. */
+  #count({ id, nodes }: NonNullable<Commit['part']>, { name }: BackupNode): void {
+    const dumped = this.#dumped.get(id);
+    // The manifest may know only some of the nodes. The first part in an archive names all.
+    const before = this.#dumped.delete(id) ? undefined : this.#lacking.get(id);
+    const lacking = before ?? new Set(nodes.filter((node) => dumped?.includes(node) !== true));
+    lacking.delete(name);
+    if (lacking.size === 0) this.#lacking.delete(id);
+    else this.#lacking.set(id, lacking);
+  }
+
+  /** Reads the archives side by side, so that only the transactions of one moment are in memory. */
+  async #findLacking(): Promise<void> {
+    for (const { id, dumped, missing } of this.#cut.manifest.splitTransactions) {
+      this.#dumped.set(id, dumped);
+      this.#lacking.set(id, new Set(missing));
+    }
+    const readers = [...this.#cut.marks].map(([node, mark]) => ({
+      node,
+      pieces: readArchive(this.#sourceOf(node), mark),
+      timeMs: 0,
+    }));
+    try {
+      while (readers.length > 0) {
+        const reader = readers.reduce((a, b) => (b.timeMs < a.timeMs ? b : a));
+        const { done, value: entries } = await reader.pieces.next();
+        if (done === true) readers.splice(readers.indexOf(reader), 1);
+        else
+          for (const entry of entries)
+            if (entry.kind === 'commit') reader.timeMs = entry.mark.timeMs;
+            else this.#note(entry, reader.node);
+      }
+    } finally {
+      for (const { pieces } of readers) await pieces.return(undefined);
+    }
+  }
+
+  #note(row: Row, node: BackupNode): void {
+    const part = partOf(row);
+    if (part !== null) {
+      this.#hasTransactions = true;
+      this.#count(part, node);
+    } else if (this.#versionLabels.has(row.row.table.collection)) {
+      const origin = valueOf(row, 'origin')!.readInt16BE();
+      const timeMs = valueOf(row, 'hlc')!.readIntBE(0, 6);
+      if (origin !== node.number)
+        this.#receivedMs.set(origin, Math.max(timeMs, this.#receivedMs.get(origin) ?? 0));
+    }
+  }
+
+  /** Reads on while a part of this node is still missing. Returns the time of the last commit that it has read. */
+  async #readAhead(node: BackupNode, mark: Mark): Promise<number> {
+    const awaited = new Set([...this.#lacking].flatMap(([id, nodes]) => (nodes.has(node.name) ? id : [])));
+    const lastOf = new Map<string, Commit>();
+    let [reached, keys] = [mark, 0];
+    const next = (): Commit => ({ node, after: reached.position, part: null, keys: new Map(), needs: [] });
+    let commit = next();
+    try {
+      for await (const entries of readAfter(this.#sourceOf(node), mark))
+        for (const entry of entries) {
+          if (entry.kind === 'row') {
+            if ((keys += this.#take(commit, entry)) > keysAheadMax) return reached.timeMs;
+            continue;
+          }
+          this.#enter(commit, lastOf);
+          awaited.delete(commit.part?.id ?? '');
+          reached = entry.mark;
+          if (awaited.size === 0 && reached.timeMs > mark.timeMs + readAheadMs) return reached.timeMs;
+          commit = next();
+        }
+    } catch (cause) {
+      // A damaged file must not prevent a restore to a moment before it. The result names what is missing.
+      if (!isPgquorumError(cause) || cause.code !== 'backup_damaged') throw cause;
+    }
+    return reached.timeMs;
+  }
+
+  /** Each write of a row also writes its version. Returns the number of keys that the row adds. */
+  #take(commit: Commit, row: Row): number {
+    const label = row.row.table.collection;
+    commit.part ??= partOf(row);
+    if (label !== conflictsLabel && !this.#versionLabels.has(label)) return 0;
+    commit.keys.set(`${label} ${keyText(row.formerKey)}`, label === conflictsLabel ? {} : seenBy(row));
+    return 1;
+  }
+
+  #enter(commit: Commit, lastOf: Map<string, Commit>): void {
+    for (const key of commit.keys.keys()) {
+      if (lastOf.has(key)) commit.needs.push(lastOf.get(key)!);
+      lastOf.set(key, commit);
+      if (commit.part !== null) append(this.#byKey, key, commit);
+    }
+    if (commit.part !== null) append(this.#byId, commit.part.id, commit);
+  }
+
+  /** The restore has a version of the key that has seen this. So it needs the transactions that made those writes. */
+  #see(key: string, seen: Clock): void {
+    for (const commit of this.#byKey.get(key) ?? []) {
+      const { number } = commit.node;
+      if ((seen[number] ?? 0) >= (commit.keys.get(key)![number] ?? Infinity)) this.#chosen.add(commit);
+    }
+  }
+
+  /**
+   * A replica may have received rows of a commit that lies after the mark of its origin. The dumps need no such search:
+   * the manifest names all transactions that committed between the snapshots.
+   */
+  async #chooseSeen(): Promise<void> {
+    const seen = new Map<string, Clock>();
+    for (const [node, mark] of this.#cut.marks)
+      for await (const entries of readArchive(this.#sourceOf(node), mark))
+        for (const entry of entries) {
+          if (entry.kind !== 'row') continue;
+          const key = `${entry.row.table.collection} ${keyText(entry.formerKey)}`;
+          if (this.#byKey.has(key) && entry.row.table.collection !== conflictsLabel)
+            seen.set(key, join(seen.get(key) ?? {}, seenBy(entry)));
+        }
+    for (const [key, clock] of seen) this.#see(key, clock);
+  }
+}

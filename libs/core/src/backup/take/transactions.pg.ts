@@ -1,0 +1,148 @@
+/**
+ * Keeps transactions whole in a backup that dumps several nodes.
+ *
+ * A backup without an archive holds back the commits of transactions for a moment, and takes all snapshots then. One
+ * with an archive cannot do that, because its slots wait for open transactions. It notes the transactions that its
+ * snapshots may have split, and a restore takes the rest of them from the archive (restore/complete.ts).
+ */
+import type pg from 'pg';
+import { preparedSql } from '../../cluster/transactions/prepared.pg.ts';
+import type { JobNode } from '../../jobs/job.ts';
+import { until } from '../../platform/loops.ts';
+import { closeClient, connect } from '../../postgres/connect.pg.ts';
+import { settled } from '../../postgres/settled.ts';
+import { hasCondition } from '../../postgres/sqlstate.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
+import { begin } from '../../postgres/transaction.pg.ts';
+import type { SplitTransaction } from '../format/manifest.ts';
+import { prepareReading } from './copy-table.pg.ts';
+import { exportFrom, type Exported, type NodeSnapshot } from './snapshot.pg.ts';
+
+type Part = { readonly id: string; readonly node: string };
+
+/** The snapshots stay valid until this is disposed of. */
+export interface SnapshotsAtOnce extends AsyncDisposable {
+  /** In the order of the nodes. */
+  readonly exported: readonly Exported[];
+  /** Empty, unless a transaction has stayed in doubt. */
+  readonly split: SplitTransaction[];
+}
+
+/** Transactions wait at the gate for the same time, so it is short. */
+const closedWithinMs = 500;
+const gateTries = 5;
+
+async function openAll(held: AsyncDisposableStack, nodes: readonly JobNode[], signal: AbortSignal) {
+  return settled(
+    nodes.map(async ({ address }) => {
+      const client = await connect(address, { application: 'pgquorum backup', answerWithinMs: 60_000 });
+      held.adopt(client, closeClient);
+      signal.throwIfAborted();
+      await prepareReading(client);
+      return client;
+    }),
+  );
+}
+
+async function onAll<T extends object>(clients: readonly pg.Client[], text: string, values: unknown[] = []) {
+  return (await settled(clients.map((client) => client.query<T>(text, values)))).flatMap(({ rows }) => rows);
+}
+
+/** Waits until the transactions that are prepared now have ended. Later ones do not prolong this. */
+async function awaitPrepared(clients: readonly pg.Client[], withinMs: number, signal: AbortSignal) {
+  const sql = `select p.id from ${preparedSql} p`;
+  const ids = (await onAll<Part>(clients, sql)).map(({ id }) => id);
+  const areEnded = async () => (await onAll(clients, `${sql} where p.id = any($1)`, [ids])).length === 0;
+  return ids.length === 0 || until(areEnded, { everyMs: 10, withinMs, signal });
+}
+
+/** `withinMs` limits the wait for transactions in doubt. Nobody else waits meanwhile. */
+export async function exportAtOnce(
+  nodes: readonly JobNode[],
+  { withinMs, signal }: { readonly withinMs: number; readonly signal: AbortSignal },
+): Promise<SnapshotsAtOnce> {
+  await using held = new AsyncDisposableStack();
+  await using gatesHeld = new AsyncDisposableStack();
+  const exporters = await openAll(held, nodes, signal);
+  const gates = await openAll(gatesHeld, nodes, signal);
+  const briefMs = Math.max(...nodes.map(({ address }) => answerTimeoutMs(address, closedWithinMs)));
+  for (let tries = 0; tries < gateTries && (await awaitPrepared(gates, withinMs, signal)); tries += 1) {
+    // A transaction leaves the gate when its first part commits. Its other parts are prepared by then.
+    if ((await closeGates(gates, briefMs)) && (await awaitPrepared(gates, briefMs, signal))) break;
+    await onAll(gates, 'rollback');
+  }
+  const exported = await settled(exporters.map(exportFrom));
+  const split = await splitBy(exporters, gates);
+  const kept = held.move();
+  return { exported, split, [Symbol.asyncDispose]: () => kept.disposeAsync() };
+}
+
+/** Waits for the transactions that are committing, and makes others wait. A frozen process loses its locks. */
+async function closeGates(clients: readonly pg.Client[], withinMs: number): Promise<boolean> {
+  const settings = { lock_timeout: withinMs, idle_in_transaction_session_timeout: 20 * withinMs };
+  try {
+    await settled(
+      clients.map(async (client) => {
+        await begin(client, { settings });
+        await client.query('lock table pgquorum.commit_gate in exclusive mode');
+      }),
+    );
+    return true;
+  } catch (cause) {
+    if (hasCondition(cause, 'lock_not_available')) return false;
+    throw cause;
+  }
+}
+
+/** For snapshots that were taken one after the other. Call it directly after the last one. */
+export async function findSplit(
+  nodes: readonly JobNode[],
+  snapshots: readonly NodeSnapshot[],
+  signal: AbortSignal,
+): Promise<SplitTransaction[]> {
+  await using held = new AsyncDisposableStack();
+  const inSnapshots = snapshots.map(({ sessions }) => sessions[0]);
+  return await splitBy(inSnapshots, await openAll(held, nodes, signal));
+}
+
+/** The committed transactions that have a part which is in no snapshot. Both lists have a session on each node. */
+async function splitBy(
+  inSnapshots: readonly pg.Client[],
+  present: readonly pg.Client[],
+): Promise<SplitTransaction[]> {
+  // A part is prepared first and has a visible marker afterwards, so this order misses none.
+  const open = await onAll<Part>(
+    present,
+    `select p.id, p.node from ${preparedSql} p
+     union select p.id, p.node from pgquorum.transaction_part p where not p.is_finished`,
+  );
+  const oldest = await onAll<{ xid: string }>(
+    inSnapshots,
+    'select pg_snapshot_xmin(pg_current_snapshot())::xid::text as xid',
+  );
+  const markersSql = 'select m.id, m.node from pgquorum.transaction_marker m where m.is_committed';
+  const recent = await settled(
+    present.map((client, at) =>
+      onAll<Part>([client], `${markersSql} and age(m.xmin) <= age($1::xid)`, [oldest[at]!.xid]),
+    ),
+  );
+  const parts = Map.groupBy([...open, ...recent.flat()], ({ id }) => id);
+  const markersOn = async (clients: readonly pg.Client[]) =>
+    Map.groupBy(
+      await onAll<Part>(clients, `${markersSql} and m.id = any($1)`, [[...parts.keys()]]),
+      ({ id }) => id,
+    );
+  const [inDumps, committed] = [await markersOn(inSnapshots), await markersOn(present)];
+  const nodesOf = (some: readonly Part[] = []): string[] => [...new Set(some.map(({ node }) => node))];
+  return [...parts].flatMap(([id, its]) => {
+    const dumped = nodesOf(inDumps.get(id));
+    const missing = nodesOf(its).filter((node) => !dumped.includes(node));
+    return committed.has(id) && missing.length > 0 ? { id, dumped, missing } : [];
+  });
+}
+
+/** Whether transactions have run lately. */
+export async function hasTransactions(snapshots: readonly NodeSnapshot[]): Promise<boolean> {
+  const clients = snapshots.map(({ sessions }) => sessions[0]);
+  return (await onAll(clients, 'select from pgquorum.transaction_marker limit 1')).length > 0;
+}
