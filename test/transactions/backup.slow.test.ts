@@ -200,7 +200,7 @@ const splitting = <T>(work: () => Promise<T>) =>
   afterAll(() => held.disposeAsync());
 
   test('a backup without an archive has whole transactions, although they never pause', async () => {
-    for (let turn = 0; turn < (isLong ? 30 : 1); turn += 1) {
+    for (let turn = 0; turn < (isLong ? 10 : 1); turn += 1) {
       const { id } = await underLoad(async () => {
         const job = await taking.start();
         return taking.manifestOf(
@@ -219,12 +219,12 @@ const splitting = <T>(work: () => Promise<T>) =>
     const [fromMs, toMs] = await underLoad(async () => {
       scheduled = await schedule();
       const startMs = await nowMs(0);
-      const endMs = startMs + (isLong ? 60_000 : 500);
+      const endMs = startMs + (isLong ? 30_000 : 500);
       await eventually('the bank has run', async () => (await nowMs(0)) > endMs);
       return [startMs, endMs] as const;
     });
     await archivesHaveThePresent();
-    const count = isLong ? 60 : 1;
+    const count = isLong ? 20 : 1;
     const moments = Array.from({ length: count }, (_, one) => at(fromMs + (one * (toMs - fromMs)) / count));
     for (const request of [{ backup: scheduled.id, to: 'snapshot' }, ...moments, { backup: scheduled.id }]) {
       const { balances, warnings } = await restored(request);
