@@ -1740,10 +1740,10 @@ END;
 COMMENT ON FUNCTION pgquorum.lock_sessions(lock_key bigint) IS 'The other sessions that hold this advisory lock or wait for it. `ours`: sessions of pgquorum''s own role.';
 
 --
--- Name: mark_transaction(uuid, uuid, text, text, double precision, smallint); Type: FUNCTION; Schema: pgquorum; Owner: -
+-- Name: mark_transaction(uuid, uuid, text, text, double precision, smallint, text[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
-CREATE FUNCTION pgquorum.mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint) RETURNS bigint
+CREATE FUNCTION pgquorum.mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint, writers text[]) RETURNS bigint
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET jit TO 'off'
@@ -1757,6 +1757,12 @@ begin
     raise exception 'the other nodes have not yet confirmed node % since its server started', own.name
       using errcode = 'PQ060';
   end if;
+  -- On one node only: with a lock on each, a transaction and a backup could wait for each other.
+  if own.name = writers[1] then
+    lock table pgquorum.commit_gate in row share mode;
+  end if;
+  -- Only the archive of a backup reads this message.
+  perform pg_logical_emit_message(true, 'pgquorum transaction', id || ' ' || array_to_string(writers, ' '));
   insert into pgquorum.transaction_marker (id, node, is_committed, request, body_hash, answer, expires_at)
     values (id, own.name, true, request, body_hash, answer, clock_timestamp() + kept_ms * interval '1 ms')
     on conflict do nothing;
@@ -1768,10 +1774,10 @@ end
 $$;
 
 --
--- Name: FUNCTION mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint); Type: COMMENT; Schema: pgquorum; Owner: -
+-- Name: FUNCTION mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint, writers text[]); Type: COMMENT; Schema: pgquorum; Owner: -
 --
 
-COMMENT ON FUNCTION pgquorum.mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint) IS 'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
+COMMENT ON FUNCTION pgquorum.mark_transaction(id uuid, request uuid, body_hash text, answer text, kept_ms double precision, confirmed_as smallint, writers text[]) IS 'Writes the marker of a transaction. Returns the index of the decisions that this node has.';
 
 --
 -- Name: merge_patch(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
@@ -3120,6 +3126,19 @@ COMMENT ON TABLE pgquorum.clock_view IS 'How far the clocks of the nodes are apa
 --
 
 COMMENT ON COLUMN pgquorum.clock_view.found IS 'Node number to [offset, round trip] in milliseconds. Only the differences between two offsets mean anything.';
+
+--
+-- Name: commit_gate; Type: TABLE; Schema: pgquorum; Owner: -
+--
+
+CREATE TABLE pgquorum.commit_gate (
+);
+
+--
+-- Name: TABLE commit_gate; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON TABLE pgquorum.commit_gate IS 'Always empty. A transaction shares its lock while it commits. A backup takes it alone while it takes its snapshots.';
 
 --
 -- Name: conflict; Type: TABLE; Schema: pgquorum; Owner: -
