@@ -2,6 +2,8 @@
 import { afterAll, beforeAll, expect, test } from '@jest/globals';
 import { query } from '#testing/query.pg.ts';
 import { eventually } from '#testing/wait.ts';
+import { PgquorumClient } from '../../libs/client/index.ts';
+import { convergedServers } from '../guarantees/convergence/compare.ts';
 import { FaultyCluster, stopLog } from '../leases/holders/cluster.ts';
 import { Writers } from '../leases/holders/writers.ts';
 
@@ -12,6 +14,47 @@ beforeAll(async () => {
 afterAll(() => cluster?.[Symbol.asyncDispose]());
 
 const put = (collection: string) => ({ op: 'upsert', collection, vectors: [{ id: 'a', embedding: [1, 2] }] });
+
+test('a transfer that only the failed writer has committed is not torn by the next writer', async () => {
+  const name = 'money';
+  const [old, ...others] = cluster.nodes;
+  const client = new PgquorumClient({
+    url: `http://127.0.0.1:${cluster.gateway.gateway.httpPort}`,
+    deadlineMs: 120_000,
+  });
+  await using writers = new Writers(cluster);
+  await cluster.create(name, { shards: 1, writes: 'leased', conflicts: { strategy: 'lww' } });
+  await writers.handTo(name, 'n1');
+  const vectors = ['a', 'b', 'c'].map((id) => ({ id, embedding: [1, 2], metadata: { balance: 100 } }));
+  const patient = { consistency: 'quorum', timeoutMs: 60_000, retryForMs: 120_000 } as const;
+  await client.transactions.run([{ op: 'upsert', collection: name, vectors }], {
+    ...patient,
+    consistency: 'all',
+  });
+  const transfer = (from: string, to: string, amount: number) =>
+    client.transaction(async (transaction) => {
+      for (const { id, metadata } of await transaction.getForUpdate(name, [from, to])) {
+        const balance = (metadata as { balance: number }).balance + (id === to ? amount : -amount);
+        await transaction.patch(name, id, { metadata: { balance } });
+      }
+    }, patient);
+  const balances = async () =>
+    (await query<{ one: number }>(old!, `select metadata -> 'balance' as one from ${name} order by id`)).map(
+      ({ one }) => one,
+    );
+  for (const node of others) await stopLog(cluster, old!, node);
+  const first = transfer('a', 'b', 10).catch((cause: unknown) => cause);
+  await eventually('the writer has committed', async () => (await balances())[0] === 90);
+  await old!.kill9();
+  try {
+    await transfer('a', 'c', 5);
+  } finally {
+    await old!.start();
+  }
+  await cluster.isWhole();
+  await convergedServers(cluster.nodes, name);
+  expect([await balances(), await first]).toEqual([[85, 110, 105], undefined]);
+});
 
 test('the next writer has the part before it opens the shard, and the node can then be declared lost', async () => {
   const { gateway } = cluster;
@@ -33,12 +76,16 @@ test('the next writer has the part before it opens the shard, and the node can t
     );
     await stopLog(cluster, old!, node);
   }
-  const body = { operations: [{ op: 'get', collection: 'led', ids: ['a'], forUpdate: true }, put('led'), put('other')] };
+  const body = {
+    operations: [{ op: 'get', collection: 'led', ids: ['a'], forUpdate: true }, put('led'), put('other')],
+  };
   const answer = await gateway.send('POST', '/v1/transactions/run?consistency=one&timeoutMs=60000', { body });
   expect(answer).toMatchObject({ status: 200, body: { nodes: ['n1', 'n2'] } });
   await old!.kill9();
   const opened = await eventually('another node opens the shard', async () => {
-    const found = others.map(({ superUrl }) => query({ url: superUrl }, 'select rows::integer from public.opened'));
+    const found = others.map(({ superUrl }) =>
+      query({ url: superUrl }, 'select rows::integer from public.opened'),
+    );
     return (await Promise.all(found)).flat()[0];
   });
   expect(opened).toEqual({ rows: 1 });

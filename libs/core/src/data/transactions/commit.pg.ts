@@ -1,6 +1,6 @@
 /**
- * Commits a transaction. If one node has written, it commits by itself. Otherwise each of them prepares its part, the
- * Raft log decides, and then they commit (docs/internals/transactions.md).
+ * Commits a transaction. If one node has written, it usually commits by itself. Otherwise each of them prepares its
+ * part, the Raft log decides, and then they commit (docs/internals/transactions.md).
  *
  * Invariant: a prepared part is rolled back only if the log has aborted the transaction, or if no commit was proposed.
  * Only this code proposes commits. The replicators finish whatever it leaves undone (cluster/transactions).
@@ -33,7 +33,7 @@ import { run } from '../writes/transaction.pg.ts';
 import { aborted, outcomeUnknown } from './errors.ts';
 import type { OperationResult } from './operations.ts';
 import { findCommitted, type Committed, type CommittedRows } from './outcome.pg.ts';
-import type { Participant } from './participant.pg.ts';
+import type { Participant, Use } from './participant.pg.ts';
 import { levelOf, type Transaction, type TransactionParts } from './transaction.pg.ts';
 
 export interface CommitPlan {
@@ -81,7 +81,7 @@ class Commit {
   readonly #plan: CommitPlan;
   readonly #writers: readonly Participant[];
   readonly #readers: readonly Participant[];
-  readonly #committed: Committed;
+  #committed: Committed;
 
   constructor(parts: TransactionParts, { participants }: Transaction, plan: CommitPlan) {
     this.#parts = parts;
@@ -98,9 +98,23 @@ class Commit {
     // A node that has lost its connection has also lost its locks.
     await settled(this.#readers.map(({ client }) => run(client, pingStatement, [])));
     if (this.#writers.length === 0) return this.#committed;
-    if (this.#writers.length > 1) return this.#inTwoPhases();
+    if (this.#writers.length > 1 || (await this.#mustSurvive(this.#writers[0]!))) return this.#inTwoPhases();
     await this.#inOnePhase(this.#writers[0]!);
     return { ...this.#committed, visibleOn: [this.#writers[0]!.node.name] };
+  }
+
+  /**
+   * If the writer of a leased shard fails, the next one lacks its last commits, and replaces some of their rows. That
+   * would leave a half of the transaction. After two phases the next writer gets the rows from the log.
+   */
+  async #mustSurvive(writer: Participant): Promise<boolean> {
+    const { settings, router } = this.#parts;
+    const isAtRisk = ({ collection, written }: Use): boolean =>
+      written.size > 0 &&
+      collection.writers !== undefined &&
+      (collection.definition.replicationFactor ?? router.nodes.all.length) > 1 &&
+      levelOf(collection, this.#plan.level, settings) !== 'one';
+    return [...writer.uses.values()].some(isAtRisk) && (await writer.allowsPrepared());
   }
 
   async #inOnePhase(writer: Participant): Promise<void> {
@@ -149,6 +163,7 @@ class Commit {
     const { uuid: id, key, deadline } = this.#plan;
     const { nodes } = this.#parts.router;
     this.#requireMajority();
+    this.#committed = { ...this.#committed, hasTwoPhases: true };
     const read = await settled(
       this.#writers.map((writer) => settled([this.#mark(writer), this.#partsOf(writer)])),
     );

@@ -46,6 +46,7 @@ export interface Committed {
   readonly level: Consistency | null;
   readonly rows: readonly CommittedRows[];
   readonly results?: readonly OperationResult[];
+  readonly hasTwoPhases?: true;
   /** The nodes on which this very request has committed a part. */
   readonly visibleOn?: readonly string[];
 }
@@ -231,7 +232,7 @@ export async function acknowledge(
       return acknowledgeIn(parts, name, ofCollection, {
         ...options,
         level,
-        checksLeases: nodes.length === 1,
+        checksLeases: committed.hasTwoPhases !== true,
       }).catch((cause: unknown) => {
         if (!isPgquorumError(cause) || !cause.entry.retry || 'transaction' in cause.extra) throw cause;
         throw cause.code === 'write_outcome_unknown'

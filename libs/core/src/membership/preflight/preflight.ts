@@ -310,7 +310,8 @@ const waitsFor: Readonly<Record<DoubtFact['state'], string>> = {
   undecided:
     'the cluster has not decided it. Start the replicator of this node, and bring back a majority of the voters: it ' +
     'is then committed or rolled back everywhere',
-  committing: 'the cluster has committed it. Start the node of this part and its replicator, which commits the part',
+  committing:
+    'the cluster has committed it. Start the node of this part and its replicator, which commits the part',
   aborting: 'the cluster has aborted it. Start the replicator of this node, which rolls this part back',
   redoing:
     'the cluster has committed it, but a node has lost its part. Start the replicator of this node, which writes the ' +
