@@ -57,6 +57,8 @@ const rest = `(?!test/(${endurance.join('|')})\\.slow)${slow}`;
 const delayed = 'test/(capture/reread.slow|apply/batches.slow|apply/commit|changelog/feed)\\.test\\.ts$';
 const delayedLong = 'test/(?!simulation|fuzz|containers|guarantees|tidy)';
 
+const adyaSource = 'cargo install adya --version 0.1.0 --locked --no-default-features';
+
 /** The daily run names what is above these limits. Move such tests into slow files. */
 const dailySecondsMax = 600;
 const dailyShareMax = 0.05;
@@ -123,6 +125,7 @@ function missingTools() {
     ['kafka', kafkaProblem()],
     ['s3', isDaily ? undefined : programProblem(['weed', 'version'], 'SeaweedFS', 'conda-forge: seaweedfs')],
     ['age', programProblem(['age', '--version'], 'age', 'Debian: apt-get install age')],
+    ['adya', isDaily ? undefined : programProblem(['adya', '--version'], 'adya', adyaSource)],
     ['chromium', isDaily ? undefined : chromiumProblem()],
     ...named.map((name) => [name, 'PGQUORUM_TEST_SKIP names it']),
   ]);

@@ -50,18 +50,26 @@ test('another gateway runs operations and commits, and keeps bytes and long numb
 test('over HTTP, each request of a transaction may reach another gateway', async () => {
   await using first = await startGateway(fresh);
   await using second = await startGateway(fresh);
-  const path = async () => `/v1/transactions/${((await first.send('POST', '/v1/transactions', { body: {} })).body as { id: string }).id}`;
+  const path = async () =>
+    `/v1/transactions/${((await first.send('POST', '/v1/transactions', { body: {} })).body as { id: string }).id}`;
   const [done, refused] = [await path(), await path()];
-  expect(await second.send('POST', `${done}/execute`, { body: upsert('docs', ['i']) })).toMatchObject({ status: 200 });
+  expect(await second.send('POST', `${done}/execute`, { body: upsert('docs', ['i']) })).toMatchObject({
+    status: 200,
+  });
   await second.send('POST', `${refused}/execute`, { body: upsert('docs', ['j']) });
   expect((await second.send('POST', `${refused}/execute`, { body: { op: 'wrong' } })).status).toBe(400);
-  expect((await first.send('POST', `${refused}/commit`, { body: {} })).body).toMatchObject({ code: 'transaction_aborted' });
+  expect((await first.send('POST', `${refused}/commit`, { body: {} })).body).toMatchObject({
+    code: 'transaction_aborted',
+  });
   const closed = first.gateway.close({ graceMs: 120_000 });
   first.gateway.close = () => closed;
   expect((await first.send('POST', `${done}/execute`, { body: upsert('docs', ['k']) })).status).toBe(200);
   expect((await second.send('POST', `${done}/commit`, { body: {} })).status).toBe(200);
   await closed;
-  expect(await sql(`select id from docs where id in ('i', 'j', 'k') order by 1`)).toEqual([{ id: 'i' }, { id: 'k' }]);
+  expect(await sql(`select id from docs where id in ('i', 'j', 'k') order by 1`)).toEqual([
+    { id: 'i' },
+    { id: 'k' },
+  ]);
 });
 
 test('the principal and the errors are kept', async () => {
