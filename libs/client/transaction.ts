@@ -92,7 +92,8 @@ export class Sequence {
         this.#unfinished--;
       }
     });
-    this.#last = done.catch(() => undefined); // `close` throws it
+    // The caller gets the rejection, and `close` throws it again.
+    this.#last = done.catch(() => undefined);
     return done;
   }
 

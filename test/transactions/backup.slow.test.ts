@@ -159,7 +159,8 @@ const splitting = <T>(work: () => Promise<T>) =>
     return (await nowMs(1)) < timeMs && { before, timeMs, done };
   });
 
-('missing' in found ? describe.skip : describe)('backups of a bank', () => {
+const available = !('missing' in found);
+(available ? describe : describe.skip)('backups of a bank', () => {
   beforeAll(async () => {
     if ('missing' in found) throw new Error(found.missing);
     const clock = held.use(new FakeClock(found.library));
@@ -305,10 +306,12 @@ const splitting = <T>(work: () => Promise<T>) =>
     await withClient(cluster.nodes[1]!.address.url, async (client) => {
       await client.query(`begin; ${mark}`);
       await prepare(client, { id, node: 'n2' });
-      const { warnings } = await taking
-        .backUp()
-        .finally(() => endPrepared(client, { id, node: 'n2' }, 'commit'));
-      expect(warnings).toContainEqual(expect.stringMatching(`only a part of these transactions: ${id}`));
+      try {
+        const { warnings } = await taking.backUp();
+        expect(warnings).toContainEqual(expect.stringMatching(`only a part of these transactions: ${id}`));
+      } finally {
+        await endPrepared(client, { id, node: 'n2' }, 'commit');
+      }
     });
   });
 });

@@ -3,12 +3,12 @@
  * also plant anomalies that it must find.
  */
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
-import { check, hasAdya, type HistoryEvent, type Model, type Step } from './proof/adya.ts';
+import { available, check, type HistoryEvent, type Model, type Step } from './proof/adya.ts';
 import { failOver, moveShards, restartParticipant } from './proof/faults.ts';
 import { Lists } from './proof/lists.ts';
 import { coordinatorPoints, isLong, rounds, Scene, type Layout } from './proof/scene.ts';
 
-const withAdya = hasAdya ? describe : describe.skip;
+const withAdya = available ? describe : describe.skip;
 
 /** Steps are written as `x+1` for an append, and `x=12` for a read. All transactions run at the same time. */
 function historyOf(transactions: readonly string[]): HistoryEvent[] {

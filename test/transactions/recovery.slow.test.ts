@@ -373,7 +373,8 @@ test('a decision is forgotten early while the write sets are large', async () =>
   await onAll(`update pgquorum.transaction_part set states = array[repeat('x', 11 << 20)] where id = $1`, [
     id,
   ]);
-  const age = `update pgquorum.transaction_decision set finished_at = now() - interval '10 s' where id = $1 returning 1`;
+  const age = `update pgquorum.transaction_decision set finished_at = now() - interval '10 s'
+    where id = $1 returning 1`;
   await eventually('it is forgotten', async () => (await onAll(age, [id])).flat().length === 0);
 });
 

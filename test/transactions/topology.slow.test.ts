@@ -31,11 +31,14 @@ async function moveOf(shard: number) {
   return { options, from: placeOf(from), to: placeOf(to) };
 }
 
+const nullIf = (isExpected: (cause: unknown) => boolean) => (cause: unknown) => {
+  if (!isExpected(cause)) throw cause;
+  return null;
+};
+
 /** Repeats a move as its job would. */
 const finish = (options: MoveOptions) =>
-  eventually('the shard is switched', () =>
-    switchShard(options).catch((cause: unknown) => (isTemporary(cause) ? null : Promise.reject(cause))),
-  );
+  eventually('the shard is switched', () => switchShard(options).catch(nullIf(isTemporary)));
 
 const beforeSwitch = (options: MoveOptions, work: () => Promise<unknown>): MoveOptions => ({
   ...options,
@@ -99,7 +102,7 @@ describe('a move', () => {
       beforeSwitch(options, async () =>
         begun.resolve(await scene.open(put('bank', a, 1), put('bank', b, -1))),
       ),
-    ).catch((cause: unknown) => (isTemporary(cause) ? null : Promise.reject(cause)));
+    ).catch(nullIf(isTemporary));
     const id = await begun.promise;
     await scene.isAwaited(from);
     const committing = isCommitted(id);
@@ -145,10 +148,10 @@ const isAborted = (cause: unknown): boolean => isPgquorumError(cause) && cause.c
 
 /** On a busy machine, a replicator may abort a transaction that a test keeps prepared. */
 const isCommitted = (id: string): Promise<boolean> =>
-  scene.coordinator.commit(id, me).then(
-    () => true,
-    (cause: unknown) => (isAborted(cause) ? false : Promise.reject(cause)),
-  );
+  scene.coordinator
+    .commit(id, me)
+    .then(() => true, nullIf(isAborted))
+    .then(Boolean);
 
 /** Returns whether it has committed. */
 async function addCent(collection: string, key: string): Promise<boolean> {

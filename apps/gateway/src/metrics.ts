@@ -83,7 +83,7 @@ export class GatewayMetrics {
   countTransaction(end: TransactionEnd): void {
     this.#transactions.inc({ outcome: end.kind, reason: end.kind === 'aborted' ? end.reason : '' });
     if (end.kind !== 'committed') return;
-    this.#commits.observe({ phases: Math.min(2, end.nodes) }, end.tookMs / 1000);
+    this.#commits.observe({ phases: end.phases }, end.tookMs / 1000);
     for (const { collection, keys } of end.rows) this.countWrite(collection, 'ok', keys.length);
   }
 
@@ -180,10 +180,12 @@ export class GatewayMetrics {
   }
 }
 
+type EdgeGauge = readonly [Gauge<'from' | 'to'>, (edge: Edge) => number | null];
+
 /** Metrics about the state of the cluster, as the databases report it. */
 class StatusMetrics {
   readonly #registry: Registry;
-  readonly #edges: readonly (readonly [Gauge<'from' | 'to'>, (edge: Edge) => number | null])[];
+  readonly #edges: readonly EdgeGauge[];
   readonly #nodes: readonly (readonly [
     Gauge<'node'>,
     (report: NodeReport & { readonly facts: NodeFacts }) => number | null,
@@ -193,34 +195,7 @@ class StatusMetrics {
 
   constructor(registry: Registry) {
     this.#registry = registry;
-    const ofEdge = (name: string, help: string) => this.#gauge(name, help, ['from', 'to']);
-    this.#edges = [
-      [
-        ofEdge(
-          'pgquorum_replication_lag_seconds',
-          'How long the oldest change has waited, by edge. 0 if none waits.',
-        ),
-        ({ ms }) => (ms === null ? null : ms / 1000),
-      ],
-      [
-        ofEdge('pgquorum_replication_lag_bytes', 'WAL of the origin that the edge has not confirmed.'),
-        ({ bytes }) => bytes,
-      ],
-      [
-        ofEdge(
-          'pgquorum_replication_lag_changes',
-          'Changes of the origin that may be missing, by edge, including parked changes.',
-        ),
-        ({ changes }) => changes,
-      ],
-      [
-        ofEdge(
-          'pgquorum_parked_changes',
-          'Changes that are parked for a paused collection, a locked row or another row, by edge.',
-        ),
-        ({ parked }) => parked,
-      ],
-    ];
+    this.#edges = this.#edgeGauges();
     const ofNode = (name: string, help: string) => this.#gauge(name, help, ['node']);
     this.#nodes = [
       [
@@ -255,6 +230,37 @@ class StatusMetrics {
       'status',
     ]);
     this.#up = this.#gauge('pgquorum_node_up', '1 when the node can be reached.', ['node', 'zone']);
+  }
+
+  #edgeGauges(): readonly EdgeGauge[] {
+    const ofEdge = (name: string, help: string) => this.#gauge(name, help, ['from', 'to']);
+    return [
+      [
+        ofEdge(
+          'pgquorum_replication_lag_seconds',
+          'How long the oldest change has waited, by edge. 0 if none waits.',
+        ),
+        ({ ms }) => (ms === null ? null : ms / 1000),
+      ],
+      [
+        ofEdge('pgquorum_replication_lag_bytes', 'WAL of the origin that the edge has not confirmed.'),
+        ({ bytes }) => bytes,
+      ],
+      [
+        ofEdge(
+          'pgquorum_replication_lag_changes',
+          'Changes of the origin that may be missing, by edge, including parked changes.',
+        ),
+        ({ changes }) => changes,
+      ],
+      [
+        ofEdge(
+          'pgquorum_parked_changes',
+          'Changes that are parked for a paused collection, a locked row or another row, by edge.',
+        ),
+        ({ parked }) => parked,
+      ],
+    ];
   }
 
   show({ reports, edges, readAtMs }: ClusterStatus): void {

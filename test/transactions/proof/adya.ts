@@ -22,7 +22,7 @@ export interface Verdict {
 
 export type Model = 'strict-serializable' | 'serializable' | 'read-committed';
 
-export const hasAdya = !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('adya');
+export const available = !(process.env['PGQUORUM_TEST_SKIP'] ?? '').split(',').includes('adya');
 
 export async function check(history: readonly HistoryEvent[], model: Model): Promise<Verdict> {
   const folder = mkdtempSync(join(tmpdir(), 'pgquorum-adya-'));

@@ -65,7 +65,7 @@ export function installAccess(
     if (!mayBeOpen || identity === undefined || operation?.inTransaction !== 'continues')
       return done(null, payload);
     const { transaction } = params as { readonly transaction: string };
-    void abandon(transaction, identity.principal).then(() => done(null, payload));
+    void abandon(transaction, identity.principal).finally(() => done(null, payload));
   });
   instance.addHook('preSerialization', (request, _reply, payload, done) =>
     done(null, request.identity === undefined ? payload : gate.show(payload, request.identity)),

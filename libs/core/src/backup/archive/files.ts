@@ -102,7 +102,7 @@ export const versionsLabel = (collection: string): string => `pgquorum.version_$
 export type ArchiveEntry =
   | {
       readonly kind: 'row';
-      /** `row.table.collection` is the name of a collection, a `versionsLabel`, or `conflictsLabel`; or see `partOf`. */
+      /** `row.table.collection` names a collection, a `versionsLabel`, or `conflictsLabel`; or see `partOf`. */
       readonly row: RowDelta;
       /** The key that the row had before this write. Values that are left out are those of the row with that key. */
       readonly formerKey: KeyTexts;

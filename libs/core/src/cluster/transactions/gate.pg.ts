@@ -35,8 +35,8 @@ export interface ClosedGates {
 }
 
 /**
- * How long the gates are closed in each attempt, at most. A longer attempt is made only if the transactions that were in
- * the way have ended, and others have taken their place. So one long transaction delays the others only once.
+ * How long the gates are closed in each attempt, at most. A longer attempt is made only if the transactions that were
+ * in the way have ended, and others have taken their place. So one long transaction delays the others only once.
  */
 const attemptsMs = [1000, 2000, 4000, 8000, 16_000, 32_000];
 const openWaitMs = 30_000;
@@ -47,7 +47,8 @@ const everyMs = 20;
 
 const ofGates = 'g.collection = any ($1) and g.shard = coalesce($2, g.shard)';
 
-const closeSql = `update pgquorum.transaction_gate g set closed_until = now() + $3 * interval '1 ms' where ${ofGates}
+const closeSql = `update pgquorum.transaction_gate g
+  set closed_until = statement_timestamp() + $3 * interval '1 ms' where ${ofGates}
   returning g.closed_until::text as until`;
 
 /** Another process that has closed the gate since then has written another time. */
@@ -55,7 +56,7 @@ const openSql = `update pgquorum.transaction_gate g set closed_until = clock_tim
   where ${ofGates} and g.closed_until = $3`;
 
 const sealSql = `update pgquorum.transaction_gate g
-  set closed_until = now() + interval '${workMs} ms', sealed_epoch = greatest(g.sealed_epoch, $4)
+  set closed_until = statement_timestamp() + interval '${workMs} ms', sealed_epoch = greatest(g.sealed_epoch, $4)
   where ${ofGates} and g.closed_until = $3 and g.closed_until > clock_timestamp()
   returning g.closed_until::text as until`;
 
@@ -206,7 +207,7 @@ class NodeGates {
 export async function sealedShards(client: pg.ClientBase): Promise<{ collection: string; shard: number }[]> {
   const { rows } = await client.query<{ collection: string; shard: number }>(
     `select g.collection, g.shard from pgquorum.transaction_gate g
-     where g.sealed_epoch is not null and g.closed_until < now()`,
+     where g.sealed_epoch is not null and g.closed_until < statement_timestamp()`,
   );
   return rows;
 }

@@ -19,7 +19,7 @@ export interface Evidence {
  * How the prepared parts of a transaction must end. Null if that is not decided.
  *
  * The log may have lost or forgotten a decision, and then decided again. A marker counts most, because that commit
- * cannot be undone. Otherwise the newest decision counts: a node that was away may still have one that the log has lost.
+ * cannot be undone. Otherwise the newest decision counts: a node that was away may have one that the log has lost.
  */
 export function endingOf(all: readonly Evidence[]): 'commit' | 'rollback' | null {
   if (all.some(({ hasMarker }) => hasMarker)) return 'commit';

@@ -94,7 +94,8 @@ export interface WantedDecisions {
 export const decisionsPerPage = 500;
 
 const decisionsSql = `with present as materialized (
-    select n.name, n.number from pgquorum.topology_node n where n.state not in ('removed', 'lost') and n.name <> all ($4)
+    select n.name, n.number from pgquorum.topology_node n
+    where n.state not in ('removed', 'lost') and n.name <> all ($4)
   )
   select d.id, d.index::float8 as index, ${ageSql('d.stored_at')} as "ageMs",
     ${ageSql('d.finished_at')} as "finishedForMs",
@@ -146,7 +147,8 @@ const holdingsSql = `select n.number, ${confirmedSql} as "isConfirmed",
       where s.log <> 'capture' and s.state = 'ready' group by g.origin) p) as applied,
     array(select c.name from pgquorum.collection c,
       lateral (select from pgquorum.parked p where p.collection = c.name order by p.origin limit 1) p) as parked,
-    (select coalesce(json_object_agg(m.id || m.node, case when m.answer is null then 'redone' else 'committed' end), '{}')
+    (select coalesce(
+        json_object_agg(m.id || m.node, case when m.answer is null then 'redone' else 'committed' end), '{}')
       from pgquorum.transaction_marker m where m.id = any ($1::uuid[]) and m.is_committed) as markers
   from pgquorum.node n`;
 

@@ -77,7 +77,7 @@ export interface RunAnswer extends CommitAnswer {
 export type TransactionEnd =
   | {
       readonly kind: 'committed';
-      readonly nodes: number;
+      readonly phases: 1 | 2;
       readonly tookMs: number;
       readonly rows: Committed['rows'];
     }
@@ -428,8 +428,8 @@ export class Coordinator {
     const beganMs = performance.now();
     try {
       const committed = await work();
-      const nodes = new Set(committed.rows.map(({ node }) => node)).size;
-      this.#onEnd({ kind: 'committed', nodes, rows: committed.rows, tookMs: performance.now() - beganMs });
+      const phases = committed.hasTwoPhases === true ? 2 : 1;
+      this.#onEnd({ kind: 'committed', phases, rows: committed.rows, tookMs: performance.now() - beganMs });
       return committed;
     } catch (cause) {
       this.#onEnd(endOf(cause));
