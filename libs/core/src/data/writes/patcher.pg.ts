@@ -27,11 +27,13 @@ import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type Acknowledgement } from './acknowledgement.ts';
 import { askAboutRequest } from './idempotency.pg.ts';
 import { earlierOutcomes } from './lost-writes.pg.ts';
+import { baseReplicas, seenByOthers } from './patch-base.pg.ts';
 import type { Unchanged } from './patch-delta.ts';
 import { patchesRow, type PatchItem } from './patch-item.ts';
 import {
   patchOn,
   patchRecords,
+  type BasedPatch,
   type DotColumns,
   type PatchOutcome,
   type PatchRecord,
@@ -51,7 +53,7 @@ import {
 } from './writer.pg.ts';
 
 /** Each patch is a request of its own. */
-const patching: WriteKind<PatchItem, ReadonlyMap<string, PatchOutcome>> = {
+const patching: WriteKind<BasedPatch, ReadonlyMap<string, PatchOutcome>> = {
   writeOn: (_node, { table, definition }, { parts, ...options }) =>
     patchOn({
       ...options,
@@ -63,9 +65,12 @@ const patching: WriteKind<PatchItem, ReadonlyMap<string, PatchOutcome>> = {
   bytesOf: ({ embedding, metadata }) => (embedding?.length ?? 0) + (metadata?.length ?? 0),
 };
 
-type DonePatch = Exclude<PatchOutcome, { kind: 'refused' }>;
+type DonePatch = Exclude<PatchOutcome, { kind: 'refused' | 'behind' }>;
 type Patched = Exclude<ItemResult, { error: unknown }>;
 export type PatchResult = Patched & { readonly token: string };
+
+/** How often a patch is tried on a node that lacks a write of its key, before the gateway brings that write there. */
+const triesBeforeCatchUp = 2;
 
 export class Patcher {
   readonly #router: ReplicaRouter;
@@ -266,22 +271,32 @@ export class Patcher {
       readonly progress: CommitProgress;
     },
   ): Promise<DonePatch> {
-    const { collection, deadline } = context;
+    const { collection, deadline, level } = context;
     const { item, request, progress } = attempt;
-    const isFirst = this.#router.placement.replicasOf(collection, item.shard)[0] === node.name;
     const { expected } = this.#replicator.committingOn(node, context, [item]);
-    await this.#replicator.catchUp(context, node, { id: item.id, shard: item.shard, isFirst });
-    const outcomes = await this.#shared.write(node, {
-      verb: patching,
-      collection,
-      part: { request, items: [item] },
-      expected,
-      deadline,
-      progress,
-    });
-    const outcome = outcomes.get(item.id)!;
-    if (outcome.kind === 'refused') throw outcome.error;
-    return outcome;
+    const send = async (based: BasedPatch): Promise<DonePatch | null> => {
+      const part = { request, items: [based] };
+      const write = { verb: patching, collection, part, expected, deadline, progress };
+      const outcome = (await this.#shared.write(node, write)).get(item.id)!;
+      if (outcome.kind !== 'refused' && outcome.kind !== 'behind') return outcome;
+      // The transaction has ended, and has written nothing of this patch.
+      progress.commitSent = false;
+      if (outcome.kind === 'refused') throw outcome.error;
+      return null;
+    };
+    const sets = baseReplicas(this.#router, context, { node, item });
+    if (sets !== null && (level !== 'one' || request.mayBeCommitted !== true)) {
+      const needs = await seenByOthers(this.#router.nodes, context, { node, item, sets });
+      // The change log is usually a moment behind the first try.
+      for (let tries = 0; needs !== null && tries < triesBeforeCatchUp; tries++) {
+        const outcome = await send({ ...item, needs });
+        if (outcome !== null) return outcome;
+      }
+      const catchUp = () => this.#replicator.catchUp(context, node, [item], sets);
+      if (level !== 'one') await catchUp();
+      else if (needs !== null) await catchUp().catch(() => undefined); // ONE needs no other node
+    }
+    return (await send(item))!;
   }
 
   /**

@@ -156,41 +156,27 @@ export class QuorumReplicator {
   }
 
   /**
-   * Called beyond ONE before a row is changed on a node. Brings the node what a majority of the replicas has of the
-   * row. Otherwise the change could merge into an old row, and undo writes that were acknowledged since.
-   *
-   * The first replica of a shard has all of its writes, unless another node has stood in for it, because it was down or
-   * its table was locked. So has the writer of a leased collection. Any other node may lack the last ones.
+   * Called before rows are changed on a node. Beyond ONE, brings the node what a majority of the replicas has of them.
+   * Otherwise a change could merge into an old row, and undo writes that were acknowledged since. Any replica may lack
+   * the last writes, except the writer of a leased collection.
    */
-  async catchUp(
-    context: LevelContext,
-    node: Node,
-    item: KeyItem & { readonly isFirst: boolean },
-  ): Promise<void> {
-    const isCurrent =
-      item.isFirst && this.#router.nodes.isSteady(node) && !node.holdsBack(context.collection.name);
-    if (!isCurrent) await this.catchUpAll(context, node, [item]);
-  }
-
-  /** As `catchUp`, for many rows, and also on the first replica. */
   async catchUpAll(context: LevelContext, node: Node, items: readonly KeyItem[]): Promise<void> {
-    const { collection, level, deadline } = context;
+    const { collection, level } = context;
     if (level === 'one' || collection.writers !== undefined) return;
-    await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
-    const groups = Map.groupBy(items, ({ shard }) =>
-      JSON.stringify(replicaSets(collection, shard, this.#router.nodes)),
-    );
-    for (const group of groups.values()) await this.#bringMajority(context, node, group);
+    const setsOf = ({ shard }: KeyItem): ReplicaSets => replicaSets(collection, shard, this.#router.nodes);
+    for (const group of Map.groupBy(items, (item) => JSON.stringify(setsOf(item))).values())
+      await this.catchUp(context, node, group, setsOf(group[0]!));
   }
 
-  /** The shards of the items must have the same replicas. */
-  async #bringMajority(
+  /** Brings the node what a majority of these replicas has of the rows. */
+  async catchUp(
     { collection, deadline }: LevelContext,
     node: Node,
     items: readonly KeyItem[],
+    sets: ReplicaSets,
   ): Promise<void> {
     const { nodes } = this.#router;
-    const sets = replicaSets(collection, items[0]!.shard, nodes);
+    await node.locks.checkKnown({ collection: collection.name, access: 'write' }, deadline);
     const answered = new Set([node.name]);
     let refusal: unknown;
     const isEnough = (): boolean => isMet('quorum', sets, answered);

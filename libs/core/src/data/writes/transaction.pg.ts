@@ -210,7 +210,7 @@ const keyedParts = <T extends KeyItem>(parts: readonly WritePart<T>[]): WritePar
   parts.filter(({ request }) => request.bodyHash !== null);
 
 /** Fails if a request with an idempotency key has written a key before. */
-function proveNew<T extends KeyItem>({
+export function proveNew<T extends KeyItem>({
   client,
   table,
   parts,
