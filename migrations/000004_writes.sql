@@ -211,6 +211,28 @@ comment on table pgquorum.gateway_request is
 comment on column pgquorum.gateway_request.plan is
   'For a delete or patch by filter: the keys that it has found, or its job. A repeat uses the same.';
 
+create function pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) returns void
+  language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  fresh bigint;
+begin
+  perform pg_advisory_xact_lock(l.one) from unnest(locks) l(one);
+  insert into pgquorum.gateway_request (request, body_hash)
+    select u.request, u.body_hash from unnest(requests, body_hashes) u(request, body_hash) order by 1
+    on conflict do nothing;
+  get diagnostics fresh = row_count;
+  if fresh = cardinality(requests) then return; end if;
+  if exists (select from unnest(requests, body_hashes) u(request, body_hash), lateral (
+      select r.body_hash from pgquorum.gateway_request r where r.request = u.request limit 1) r
+      where r.body_hash <> u.body_hash collate "C") then
+    raise exception 'an idempotency key was used with another body' using errcode = 'PQ008';
+  end if;
+end
+$$;
+comment on function pgquorum.claim_requests(uuid[], text[], bigint[]) is
+  'Locks and records idempotency keys. Raises an error if this node knows one of them with another body.';
+revoke execute on function pgquorum.claim_requests(uuid[], text[], bigint[]) from public;
+
 -- In SQL, so that the row is locked while the patch is merged: of two patches at once neither is lost.
 create function pgquorum.merge_patch(target jsonb, patch jsonb) returns jsonb
   language plpgsql immutable parallel safe set search_path = pg_catalog, pg_temp as $$

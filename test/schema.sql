@@ -372,6 +372,37 @@ $$;
 COMMENT ON FUNCTION pgquorum.check_writer(of_collection text, wanted integer[], lines bigint[]) IS 'For the gateway, before it reads or writes a row of a leased collection.';
 
 --
+-- Name: claim_requests(uuid[], text[], bigint[]); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  fresh bigint;
+begin
+  perform pg_advisory_xact_lock(l.one) from unnest(locks) l(one);
+  insert into pgquorum.gateway_request (request, body_hash)
+    select u.request, u.body_hash from unnest(requests, body_hashes) u(request, body_hash) order by 1
+    on conflict do nothing;
+  get diagnostics fresh = row_count;
+  if fresh = cardinality(requests) then return; end if;
+  if exists (select from unnest(requests, body_hashes) u(request, body_hash), lateral (
+      select r.body_hash from pgquorum.gateway_request r where r.request = u.request limit 1) r
+      where r.body_hash <> u.body_hash collate "C") then
+    raise exception 'an idempotency key was used with another body' using errcode = 'PQ008';
+  end if;
+end
+$$;
+
+--
+-- Name: FUNCTION claim_requests(requests uuid[], body_hashes text[], locks bigint[]); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.claim_requests(requests uuid[], body_hashes text[], locks bigint[]) IS 'Locks and records idempotency keys. Raises an error if this node knows one of them with another body.';
+
+--
 -- Name: clock_includes(jsonb, jsonb); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 

@@ -97,7 +97,7 @@ describe('a gateway, while a table is locked', () => {
   /** A new collection, with the row `own` whose primary is n1, and the row `other` whose primary is not. */
   async function create(name: string, more: object = {}) {
     const path = `/v1/collections/${name}`;
-    const body = { dimension: 2, shards: 16, index: { type: 'none' }, ...more };
+    const body = { dimension: 2, shards: 16, index: { type: 'none' }, coordinator: 'primary', ...more };
     expect(await gateway.send('PUT', path, { body })).toMatchObject({ status: 201 });
     const upsert = (ids: readonly string[], how: string, metadata = {}, headers = {}) =>
       gateway.send('POST', `${path}/vectors?${how}`, {

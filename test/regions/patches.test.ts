@@ -29,9 +29,13 @@ afterAll(async () => {
 
 /** Returns the places of the node that writes the key, and of the other node. */
 async function put(id: string, seed: number, level = 'all'): Promise<[home: number, other: number]> {
-  const { status, body } = await gateway.send('POST', `/v1/collections/docs/vectors?consistency=${level}`, {
-    body: { vectors: [{ id, embedding: vector(seed) }] },
-  });
+  const { status, body } = await gateway.send(
+    'POST',
+    `/v1/collections/docs/vectors?consistency=${level}&coordinator=primary`,
+    {
+      body: { vectors: [{ id, embedding: vector(seed) }] },
+    },
+  );
   expect(status).toBe(200);
   return (body as { results: { coordinator: string }[] }).results[0]!.coordinator === 'n1' ? [0, 1] : [1, 0];
 }

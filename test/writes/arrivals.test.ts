@@ -139,7 +139,7 @@ test('the first replica of a shard soon has the commits of others, also without 
   // Enough for some of them to be brought by the log in time, also on a busy machine.
   const ids: string[] = [];
   for (let at = 0; ids.length < 60; at += 1)
-    if ((await write(`k${at}`, '?consistency=one')) === 'n1') ids.push(`k${at}`);
+    if ((await write(`k${at}`, '?consistency=one&coordinator=primary')) === 'n1') ids.push(`k${at}`);
   own.edge(1, 2);
   await own.caughtUp();
   for (const id of ids) expect(await write(id, '?coordinator=nearest')).toBe('n2');

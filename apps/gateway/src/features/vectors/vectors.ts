@@ -117,8 +117,7 @@ export class VectorOperations {
     request: ChangeRequest,
     call: Omit<WriteCall, 'body'>,
   ): Promise<ChangeAnswer> {
-    const verb = request.metadata === undefined ? 'delete' : 'patch';
-    const context = await writeContextOf(this.#where, name, verb, { ...call, body: '' });
+    const context = await writeContextOf(this.#where, name, 'by filter', { ...call, body: '' });
     const change = parseChange(context.collection, request);
     // Only a change that was checked is turned into text. Very deep nesting would overflow the stack.
     const keyed = context.keyed && { ...context.keyed, body: JSON.stringify(change) };

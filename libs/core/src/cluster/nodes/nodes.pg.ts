@@ -260,10 +260,30 @@ export class Nodes {
         node,
         (node.takesWrites ? 0 : node.isUp ? 4 : 8) +
           (this.isBehind(node) ? 2 : 0) +
-          (choice === 'nearest' && node.zone !== this.#options.zone ? 1 : 0),
+          (choice === 'nearest' && !this.isNear(node) ? 1 : 0),
       ]),
     );
     return nodes.toSorted((a, b) => ranks.get(a)! - ranks.get(b)!);
+  }
+
+  get hasZone(): boolean {
+    return this.#options.zone !== undefined;
+  }
+
+  /** Whether the node is in the zone of this process. */
+  isNear(node: Node): boolean {
+    return node.zone === this.#options.zone;
+  }
+
+  /**
+   * A node of this zone that was passed over only because it was late a moment ago. If a read is late on a node of
+   * another zone, this one must be the second: all other zones may be cut off.
+   */
+  lateNear(first: Node, collection: string): Node | undefined {
+    if (this.isNear(first)) return undefined;
+    return this.live.find(
+      (node) => this.isNear(node) && node.isLate && !this.isBehind(node) && !this.lacks(node, collection),
+    );
   }
 
   /** Returns the first of these nodes that can write, even if it is behind. So all processes choose the same node. */

@@ -3,6 +3,7 @@
  * closed after an idle time.
  */
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
+import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { ApplySession } from '../../replication/apply/target/session.pg.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -21,6 +22,7 @@ export interface ApplySessionsOptions {
   readonly whenLost: (cut: () => void) => () => void;
 }
 
+const silentMs = 5000;
 const idleMs = 30_000;
 const waiting = { waitingMax: 1000, waitMs: 5000 };
 
@@ -98,7 +100,9 @@ export class ApplySessions {
 
   async #open(): Promise<ApplySession> {
     const { target, application } = this.#options;
-    const session = await ApplySession.open({ node: target, application, originName: null });
+    // If the gateway is cut off during a delivery, its row locks stop the users of the node until then.
+    const idleMsMax = answerTimeoutMs(target, silentMs);
+    const session = await ApplySession.open({ node: target, application, originName: null, idleMsMax });
     this.#all.add(session);
     return session;
   }

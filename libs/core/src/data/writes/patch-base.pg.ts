@@ -1,6 +1,6 @@
 /**
  * Finds out which writes of a key a patch must build on. Upserts and deletes may be committed on any replica, so the
- * node that takes the patch may lack the last ones. A patch of the old row could undo them, or bring back a deleted row.
+ * node that takes the patch may lack the last ones. A patch of the old row could undo them, or revive a deleted row.
  *
  * The gateway asks other replicas what they have seen of the key, and the patch is done only if its node has seen that
  * too (patch-transaction.pg.ts). If the gateway's own replica and that node are a majority, this costs no round trip

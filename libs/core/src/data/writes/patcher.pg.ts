@@ -42,8 +42,9 @@ import type { QuorumReplicator } from './quorum-replicator.pg.ts';
 import { encodeToken } from './token.ts';
 import type { SharedWrites, WriteKind } from './shared-writes.pg.ts';
 import { writeName, type RequestIdentity } from './transaction.pg.ts';
-import { homesOf, writeOrder } from './write-order.pg.ts';
+import { writeOrder } from './write-order.pg.ts';
 import {
+  countsAsRetry,
   identify,
   outcomeUnknown,
   writeError,
@@ -89,7 +90,10 @@ export class Patcher {
     const unreachable = await this.#replicator.unreachable(context, item.shard);
     if (unreachable !== null) throw unreachable;
     const lost = new Set<string>();
-    let records = request.bodyHash === null ? [] : await this.#recall(context, item, request);
+    // A restored node may not know a folded increment yet, and a repeat with If-Match could get 412 for its own write.
+    const isDelicate = item.operations !== null || item.ifMatch !== null;
+    const isRetry = countsAsRetry(context, this.#router.nodes, isDelicate);
+    let records = isRetry ? await this.#recall(context, item, request) : [];
     for (let current = context; ;) {
       const repeated = records.length === 0 ? null : await this.#repeat(current, item, records);
       if (repeated !== null) return repeated;
@@ -108,7 +112,7 @@ export class Patcher {
   #recall(context: WriteContext, item: PatchItem, request: RequestIdentity): Promise<PatchRecord[]> {
     const { collection, deadline } = context;
     return askAboutRequest({
-      nodes: homesOf(this.#router, collection, request),
+      nodes: this.#router.nodes.serving,
       table: collection.table,
       request,
       deadline,
@@ -236,11 +240,13 @@ export class Patcher {
         current = { ...context, collection: routing.collection };
         const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
         try {
-          const outcome = await this.#patchOn(node, current, {
-            item,
-            request: { ...request, mayBeCommitted: mayBeCommitted || request.lost !== undefined },
-            progress,
-          });
+          const asksAll = mayBeCommitted && request.bodyHash !== null && request.lost === undefined;
+          const records = asksAll ? await this.#recall(current, item, request) : [];
+          const again = { ...request, mayBeCommitted: mayBeCommitted || request.lost !== undefined };
+          const outcome: DonePatch =
+            records.length > 0
+              ? { kind: 'recorded', records }
+              : await this.#patchOn(node, current, { item, request: again, progress });
           done = { outcome, node, collection: routing.collection };
           return [];
         } catch (cause) {

@@ -43,8 +43,10 @@ import {
 } from '../../collections/write-statements.ts';
 
 export interface RequestIdentity {
-  /** A uuid. */
+  /** A uuid. Writes of a key under the same id merge as one, so requests with different bodies never share it. */
   readonly id: string;
+  /** A uuid that stands for the idempotency key, whatever the body is. Default: `id`. */
+  readonly keyId?: string;
   /** Set if the user gave an idempotency key. The write is then done once, however often the request is repeated. */
   readonly bodyHash: string | null;
   /** An earlier try of this request may have been committed. */
@@ -293,38 +295,26 @@ async function recall<T extends KeyItem>({
   return new Map(counting.map((row) => [row.id, row]));
 }
 
-/** The key of a request's advisory lock. */
-const lockOf = ({ id }: RequestIdentity): bigint =>
-  BigInt.asIntN(64, BigInt(`0x${id.replaceAll('-', '').slice(0, 16)}`));
+export const keyIdOf = ({ id, keyId = id }: RequestIdentity): string => keyId;
 
-/** Takes advisory locks, so that a concurrent repeat waits for the first request to end. */
+/** The key of a request's advisory lock. */
+const lockOf = (request: RequestIdentity): bigint =>
+  BigInt.asIntN(64, BigInt(`0x${keyIdOf(request).replaceAll('-', '').slice(0, 16)}`));
+
+/**
+ * Takes advisory locks, so that a concurrent repeat waits for the first request to end. Records the idempotency keys,
+ * and fails if this node knows one of them with another body.
+ */
 export async function lockRequests(
   client: pg.PoolClient,
   requests: readonly RequestIdentity[],
 ): Promise<void> {
-  const locks = requests.map(lockOf).toSorted((a, b) => (a < b ? -1 : a > b ? 1 : 0));
-  await settled([
-    run(client, statement('select pg_advisory_xact_lock(l.one) from unnest($1::bigint[]) l(one)'), [
-      int8Array(locks),
-    ]),
-    recordRequests(client, requests),
+  await run(client, statement('select pgquorum.claim_requests($1, $2, $3)'), [
+    uuidArray(requests.map(keyIdOf)),
+    textArray(requests.map(({ bodyHash }) => bodyHash)),
+    int8Array(requests.map(lockOf).toSorted((a, b) => (a < b ? -1 : a > b ? 1 : 0))),
   ]);
 }
-
-/** Inserts one row for each request that is not yet recorded on this node, and returns those. */
-export const recordRequests = (
-  client: pg.PoolClient,
-  requests: readonly RequestIdentity[],
-): Promise<pg.QueryResult<{ request: string }>> =>
-  run(
-    client,
-    statement(
-      `insert into pgquorum.gateway_request (request, body_hash)
-        select u.request, u.body_hash from unnest($1::uuid[], $2::text[]) u(request, body_hash) order by 1
-        on conflict do nothing returning request::text as request`,
-    ),
-    [uuidArray(requests.map(({ id }) => id)), textArray(requests.map(({ bodyHash }) => bodyHash))],
-  );
 
 export interface UpsertOptions extends WriteOptions<WriteItem> {
   readonly vectorType: VectorType;

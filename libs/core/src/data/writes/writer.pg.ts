@@ -7,13 +7,14 @@
  * 3. The caller is told which nodes have each key, and gets a token that names the writes.
  *
  * If a node fails, its keys go to the next node. That is safe even if the failed node has committed them: both writes
- * have the same request id and merge as one.
+ * have the same request id and merge as one. With an idempotency key, the nodes are first asked whether they have it.
  *
  * A repeated request is answered with what its earlier try wrote. In a leased collection that write may have lost
  * against the next writer (lost-writes.pg.ts). Then it was never done, and is done now.
  */
 import { createHash, randomUUID } from 'node:crypto';
 import type { Node } from '../../cluster/nodes/node.pg.ts';
+import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import { lineOf } from '../../collections/writers.ts';
 import type { Dot } from '../../model/clocks/dot.ts';
@@ -46,7 +47,7 @@ import {
   type RequestIdentity,
   type WrittenKey,
 } from './transaction.pg.ts';
-import { homesOf, writeOrder, type WriteOrderOptions } from './write-order.pg.ts';
+import { writeOrder, type WriteOrderOptions } from './write-order.pg.ts';
 import { tokenOfWrites } from './write-token.pg.ts';
 
 export interface WriteContext extends LevelContext, WriteOrderOptions {
@@ -56,6 +57,8 @@ export interface WriteContext extends LevelContext, WriteOrderOptions {
     readonly idempotencyKey: string;
     readonly verb: string;
     readonly body: string | Uint8Array;
+    /** Whether the request may have been sent before. Undefined if the caller has not said so. */
+    readonly isRetry?: boolean | undefined;
   } | null;
   /** Set for a write without an idempotency key that is tried more than once. All tries then count as one write. */
   readonly requestId?: string;
@@ -130,7 +133,7 @@ export class Writer {
       const error = await this.#replicator.unreachable(context, shard);
       if (error !== null) outcomes.results.set(id, { id, error });
     }
-    if (request.bodyHash !== null) await this.#recall(context, request, { items, outcomes });
+    if (countsAsRetry(context, this.#router.nodes)) await this.#recall(context, request, { items, outcomes });
     for (let current = context, open = items; ;) {
       current = {
         ...current,
@@ -166,8 +169,9 @@ export class Writer {
     { items, outcomes }: { readonly items: readonly KeyItem[]; readonly outcomes: Outcomes },
   ): Promise<void> {
     const open = items.filter(({ id }) => !outcomes.results.has(id));
-    if (open.length === 0) return;
-    const nodes = homesOf(this.#router, collection, request);
+    // If an earlier write has lost, the nodes would only report that one again.
+    if (open.length === 0 || request.bodyHash === null || (request.lost?.size ?? 0) > 0) return;
+    const nodes = this.#router.nodes.serving;
     const keys = open.map(({ id }) => id);
     const recorded = await recallRequest({ nodes, table: collection.table, request, keys, deadline });
     for (const item of open)
@@ -181,7 +185,6 @@ export class Writer {
     parts: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: WriteKind<T> },
   ): Promise<WriteContext['collection']> {
     const { outcomes } = parts;
-    const { readBack: states } = outcomes;
     const { deadline } = context;
     let { collection } = context;
     /** Items whose commit was sent to a node that did not answer. */
@@ -193,11 +196,20 @@ export class Writer {
         deadline,
         writes: true,
         order: (item, routing) => writeOrder(this.#router, routing.collection, item, context),
-        work: async (node, items, routing) => {
+        work: async (node, routed, routing) => {
           collection = routing.collection;
           const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
           const current = { ...context, collection };
-          const { expected, readBack } = this.#replicator.committingOn(node, current, items, states);
+          const doubtful = routed.filter((item) => mayBeCommitted.has(item));
+          if (doubtful.length > 0) await this.#recall(current, request, { items: doubtful, outcomes });
+          const items = routed.filter(({ id }) => !outcomes.results.has(id));
+          if (items.length === 0) return [];
+          const { expected, readBack } = this.#replicator.committingOn(
+            node,
+            current,
+            items,
+            outcomes.readBack,
+          );
           if (parts.verb.readsRows) await this.#replicator.catchUpAll(current, node, items);
           try {
             const outcome = await this.#shared.write(node, {
@@ -223,11 +235,8 @@ export class Writer {
         },
         failed: async (items, cause, node) => {
           const error = await writeError(cause, node, context);
-          for (const item of items)
-            outcomes.results.set(item.id, {
-              id: item.id,
-              error: mayBeCommitted.has(item) ? outcomeUnknown() : error,
-            });
+          const errorOf = (item: KeyItem) => (mayBeCommitted.has(item) ? outcomeUnknown() : error);
+          for (const item of items) outcomes.results.set(item.id, { id: item.id, error: errorOf(item) });
         },
       },
     );
@@ -334,18 +343,37 @@ export async function writeError(
     : new PgquorumError('internal', `the write failed on node ${node.name}`, { cause });
 }
 
-export function identify(context: WriteContext): RequestIdentity {
-  const { keyed, collection, requestId } = context;
+/**
+ * Whether all nodes are asked about the idempotency key before anything is written. A request that is not marked either
+ * way counts as a retry in a process without a zone, and where a second write would break a promise: in a
+ * leased collection, and if it `isDelicate`.
+ */
+export const countsAsRetry = (
+  { keyed, collection }: WriteContext,
+  nodes: Nodes,
+  isDelicate = false,
+): boolean =>
+  keyed !== null && (keyed.isRetry ?? (!nodes.hasZone || collection.writers !== undefined || isDelicate));
+
+/** The context for another try of the same request. */
+export const asRetry = (context: WriteContext): WriteContext => ({
+  ...context,
+  keyed: context.keyed && { ...context.keyed, isRetry: true },
+});
+
+/** Each repeat has the same id, whichever node takes it. The same key from two callers means two requests. */
+export function identify({ keyed, collection, requestId }: WriteContext): RequestIdentity {
   if (keyed === null) return { id: requestId ?? randomUUID(), bodyHash: null };
-  return {
-    id: requestIdOf({
-      principal: keyed.principal,
-      collection: collection.name,
-      idempotencyKey: keyed.idempotencyKey,
-    }),
-    bodyHash: bodyHash(keyed.verb, keyed.body),
-  };
+  const keyId = keyedRequestId(hashOf([keyed.principal, collection.name].join('\0'), keyed.idempotencyKey));
+  const bodyHash = hashOf(keyed.verb, keyed.body).toString('hex');
+  return { id: idWithBody(keyId, bodyHash), keyId, bodyHash };
 }
+
+export const idWithBody = (keyId: string, bodyHash: string): string =>
+  keyedRequestId(hashOf(keyId, bodyHash));
+
+const hashOf = (first: string, second: string | Uint8Array): Buffer =>
+  createHash('sha256').update(first).update('\0').update(second).digest();
 
 /*
  * Explains why a statement found no table or column that the collection should have: checks whether the table was
@@ -364,21 +392,3 @@ async function explainStale(
   // If this fails, the caller still reports the statement's own error.
   return node.run(deadline, (client) => findChange(client, name)).catch(() => null);
 }
-
-/* Makes the id of a request. Each repeat has the same id, whichever node takes it. */
-
-export interface KeyedRequest {
-  /** The caller. The same key from two callers means two requests. */
-  readonly principal: string;
-  readonly collection: string;
-  readonly idempotencyKey: string;
-}
-
-/** From sha256(principal, collection, key). */
-const requestIdOf = ({ principal, collection, idempotencyKey }: KeyedRequest): string =>
-  keyedRequestId(
-    createHash('sha256').update([principal, collection, idempotencyKey].join('\0'), 'utf8').digest(),
-  );
-
-const bodyHash = (verb: string, body: string | Uint8Array): string =>
-  createHash('sha256').update(verb).update('\0').update(body).digest('hex');

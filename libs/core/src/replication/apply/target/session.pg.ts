@@ -36,6 +36,8 @@ export interface SessionOptions {
   readonly started?: string;
   /** The server cancels a statement that takes longer. It must do that before this side gives the connection up. */
   readonly statementMsMax?: number | undefined;
+  /** The server ends a transaction that has waited this long for its next statement. */
+  readonly idleMsMax?: number;
 }
 
 /**
@@ -106,13 +108,14 @@ export class ApplySession {
       await openCounted(options.node, client);
       groupStatements(client);
       await options.join?.(client);
-      const { statementMsMax = statementMsDefault } = options;
+      const { statementMsMax = statementMsDefault, idleMsMax } = options;
       // All statements here look up rows by key. Keep the planner from choosing other plans while a table is still
       // empty: a cached plan must stay good when the table grows.
       await client.query(
         `set lock_timeout = ${catalogLockMs}; set plan_cache_mode = force_generic_plan; set enable_seqscan = off; ` +
           'set enable_hashjoin = off; set enable_mergejoin = off; set enable_bitmapscan = off; set jit = off; ' +
-          `set statement_timeout = ${statementMsMax}`,
+          `set statement_timeout = ${statementMsMax}` +
+          (idleMsMax === undefined ? '' : `; set idle_in_transaction_session_timeout = ${idleMsMax}`),
       );
       const facts = await client.query<{ number: number; pid: number; started: string }>(
         'select n.number, pg_backend_pid() as pid, pg_postmaster_start_time()::text as started from pgquorum.node n',
