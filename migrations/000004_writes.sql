@@ -133,6 +133,7 @@ create table pgquorum.request (
   counter bigint not null,
   hlc bigint not null,
   clock jsonb,
+  came_beaten boolean not null default false,
   at timestamptz not null default clock_timestamp(),
   constraint request_pkey primary key (collection, key, request, origin, counter)
 );
@@ -147,6 +148,8 @@ comment on table pgquorum.request is
 comment on column pgquorum.request.hlc is 'The time of the write; 0 for operations on CRDT fields.';
 comment on column pgquorum.request.clock is
   'What the write had seen, in collections with CRDT fields. Null for operations on such fields.';
+comment on column pgquorum.request.came_beaten is
+  'When the write came to this node, a write that had not seen it was the winner here. Not replicated.';
 
 create sequence pgquorum.request_horizon as bigint minvalue 0 start 0 cache 1;
 comment on sequence pgquorum.request_horizon is
@@ -232,6 +235,37 @@ $$;
 comment on function pgquorum.claim_requests(uuid[], text[], bigint[]) is
   'Locks and records idempotency keys. Raises an error if this node knows one of them with another body.';
 revoke execute on function pgquorum.claim_requests(uuid[], text[], bigint[]) from public;
+
+-- Waiting for writes of other nodes
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- The function is volatile, so each of its statements sees the commits before it. It runs the test only after a commit.
+create function pgquorum.wait_for_writes(
+  lacks text, ids text[], origins smallint[], counters bigint[], tested pg_snapshot, until timestamptz
+) returns void language plpgsql volatile set search_path = pg_catalog, pg_temp as $$
+declare
+  began timestamptz := clock_timestamp();
+  before text := tested;
+  present text;
+  is_lacking boolean := true;
+begin
+  -- The first condition ends the wait if the clock is set back.
+  while clock_timestamp() >= began and clock_timestamp() < until and is_lacking loop
+    perform pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 16, 0.01));
+    present := pg_current_snapshot();
+    continue when present = before;
+    before := present;
+    execute lacks into is_lacking using ids, origins, counters;
+  end loop;
+end
+$$;
+comment on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], pg_snapshot, timestamptz) is
+  'Waits while the query says that this node lacks one of these writes, as it did in the given snapshot.';
+revoke execute on function pgquorum.wait_for_writes(text, text[], smallint[], bigint[], pg_snapshot, timestamptz)
+  from public;
+
+-- Patches
+-- ---------------------------------------------------------------------------------------------------------------------
 
 -- In SQL, so that the row is locked while the patch is merged: of two patches at once neither is lost.
 create function pgquorum.merge_patch(target jsonb, patch jsonb) returns jsonb

@@ -10,7 +10,6 @@ import { createLogger } from '#core/platform/observability/logger.ts';
 import { deadlineIn } from '#core/postgres/session.pg.ts';
 import { foundTestCluster, type TestCluster } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
-import { startGateway } from '../support/gateway-fixture.ts';
 
 const collections = ['docs', 'other'];
 
@@ -51,12 +50,11 @@ async function arrives(id: string, collection = 'docs'): Promise<boolean> {
     [id],
   );
   const [source, target] = pair();
-  return states.arrived(target, source, {
+  const arrived = await states.arrived(target, source, {
     collection: await directory.get(collection, deadlineIn(5000)),
-    key: [id],
-    shard: version!.shard,
-    dots: [dotOf(version!)],
+    keys: [{ id, shard: version!.shard, dots: [dotOf(version!)] }],
   });
+  return arrived.size > 0;
 }
 
 const isThere = async (id: string): Promise<boolean> =>
@@ -123,34 +121,3 @@ test('a collection that a node lacks does not hold up the writes of others', () 
       await edge.stop();
     }
   }));
-
-test('the first replica of a shard soon has the commits of others, also without the log', async () => {
-  await using own = await foundTestCluster({ count: 3, collections: ['docs'] });
-  await using gateway = await startGateway({
-    cluster: own.cluster,
-    nodes: own.servers.map(({ name, url }) => ({ name, url, zone: name })),
-    env: { PGQUORUM_ZONE: 'n2', PGQUORUM_CONSISTENCY_LEVEL: 'quorum' },
-  });
-  const write = async (id: string, query: string) => {
-    const body = { vectors: [{ id, embedding: [1, 2, 3] }] };
-    const answer = await gateway.send('POST', `/v1/collections/docs/vectors${query}`, { body });
-    return (answer.body as { results: { coordinator: string }[] }).results[0]!.coordinator;
-  };
-  // Enough for some of them to be brought by the log in time, also on a busy machine.
-  const ids: string[] = [];
-  for (let at = 0; ids.length < 60; at += 1)
-    if ((await write(`k${at}`, '?consistency=one&coordinator=primary')) === 'n1') ids.push(`k${at}`);
-  own.edge(1, 2);
-  await own.caughtUp();
-  for (const id of ids) expect(await write(id, '?coordinator=nearest')).toBe('n2');
-  const arrived = async () => {
-    const rows = await own.query(
-      0,
-      'select from pgquorum.version_docs v join pgquorum.member m on m.number = v.origin ' +
-        `where v.id = any($1) and m.name = 'n2'`,
-      [ids],
-    );
-    return rows.length === ids.length;
-  };
-  await eventually('the first replica has all of them', arrived, { withinMs: 30_000 });
-});

@@ -1,6 +1,5 @@
 /**
- * The sessions of a gateway that apply changes to one node, or poll it for changes. They are opened on demand, and
- * closed after an idle time.
+ * The sessions of a gateway that apply changes to one node. They are opened on demand, and closed after an idle time.
  */
 import { destroySocket } from '../../postgres/driver/fields.pg.ts';
 import { answerTimeoutMs } from '../../postgres/timeouts.ts';
@@ -42,11 +41,6 @@ export class ApplySessions {
 
   get closed(): boolean {
     return this.#closed;
-  }
-
-  /** Whether there is a session, so that `use` need not open one first. */
-  get isOpen(): boolean {
-    return this.#all.size > 0;
   }
 
   /** Runs `work` on a session. `work` must be safe to repeat: a session that was idle may have been lost long ago. */

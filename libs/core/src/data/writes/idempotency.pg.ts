@@ -177,8 +177,12 @@ async function answer(
   );
 }
 
-/** A record whose write is still the current version of the key (with an hlc) is better than one without. */
+/**
+ * A record whose write is still the current version of the key (with an hlc) is better than one without. The second
+ * write of a request is better than the first one (beaten-writes.pg.ts).
+ */
 const isBetter = (one: RecordedKey, than: RecordedKey | undefined): boolean =>
   than === undefined ||
-  (one.hlc !== null && than.hlc === null) ||
-  (one.hlc !== null && than.hlc !== null && BigInt(one.hlc) > BigInt(than.hlc));
+  (one.origin === than.origin && one.counter !== than.counter
+    ? BigInt(one.counter) > BigInt(than.counter)
+    : one.hlc !== null && (than.hlc === null || BigInt(one.hlc) > BigInt(than.hlc)));

@@ -6,6 +6,7 @@
  * steps. If the connection is lost, `progress.commitSent` tells the caller whether the writes may have been committed.
  */
 import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { findChange } from '../../collections/changed-table.pg.ts';
 import type { CollectionTable, VectorType } from '../../collections/definition.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -67,6 +68,8 @@ export interface WrittenKey extends VersionColumns, AlongWithRow {
   /** Whether this transaction wrote the version. */
   readonly own: boolean;
   readonly deleted: boolean;
+  /** True if the transaction has checked that the identity of the node is confirmed. */
+  readonly confirmed?: boolean | null;
 }
 
 /**
@@ -340,7 +343,7 @@ export async function upsertOn(options: UpsertOptions): Promise<NodeOutcome> {
   const until = atOnceUntil(options);
   if (until !== null && parts.every(({ items }) => items.every(({ model }) => model === null))) {
     const done = await writeAtOnce(options, (items) =>
-      sendUpsert(options, items, writtenVersionsStatement(table), [until, items.length]),
+      sendUpsert(options, items, writtenVersionsStatement(table, confirmedSql), [until, items.length]),
     );
     if (done !== null) return done;
   }
@@ -516,7 +519,8 @@ export async function deleteOn(options: WriteOptions<KeyItem>): Promise<NodeOutc
       : await writeAtOnce(
           options,
           async (items) =>
-            (await sendDelete(options, items, deletedVersionsStatement(options.table), [until])).written,
+            (await sendDelete(options, items, deletedVersionsStatement(options.table, confirmedSql), [until]))
+              .written,
         );
   return done ?? writeInSteps(options, (items) => deleteItems(options, items));
 }

@@ -4,7 +4,8 @@
  * 1. Each key goes to a node that holds its shard (routing/replica-router.pg.ts). Each node gets one transaction
  *    (transaction.pg.ts).
  * 2. Beyond ONE, the change log brings the writes to the other replicas (quorum-replicator.pg.ts).
- * 3. The caller is told which nodes have each key, and gets a token that names the writes.
+ * 3. If a write that the coordinator had not seen wins there, the key is written again (beaten-writes.pg.ts).
+ * 4. The caller is told which nodes have each key, and gets a token that names the writes.
  *
  * If a node fails, its keys go to the next node. That is safe even if the failed node has committed them: both writes
  * have the same request id and merge as one. With an idempotency key, the nodes are first asked whether they have it.
@@ -34,6 +35,13 @@ import { isStaleDefinition, requestError } from '../../postgres/request-error.ts
 import type { CommitProgress } from '../../postgres/transaction.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import { withAcks, type CommittedWrite, type LevelContext } from './acknowledgement.ts';
+import {
+  judge,
+  notWrittenAgain,
+  writingAgain,
+  type Contested,
+  type SecondWrite,
+} from './beaten-writes.pg.ts';
 import { recallRequest } from './idempotency.pg.ts';
 import type { KeyItem, ParsedItem, WriteItem } from './item.ts';
 import { earlierOutcomes, type EarlierWrite } from './lost-writes.pg.ts';
@@ -98,7 +106,16 @@ interface Outcomes {
   readonly results: Map<string, ItemResult>;
   readonly committed: Map<string, CommittedWrite>;
   readonly readBack: ReadBack;
+  /** The acknowledged writes that have to be checked, by id. */
+  readonly contested: Map<string, Contested>;
 }
+
+const noOutcomes = (): Outcomes => ({
+  results: new Map(),
+  committed: new Map(),
+  readBack: new Map(),
+  contested: new Map(),
+});
 
 export class Writer {
   readonly #router: ReplicaRouter;
@@ -127,7 +144,7 @@ export class Writer {
     const lost = new Set<string>();
     const request = { ...identify(context), lost };
     await this.#replicator.checkFence(context);
-    const outcomes: Outcomes = { results: new Map(), committed: new Map(), readBack: new Map() };
+    const outcomes = noOutcomes();
     const items = parsed.flatMap((one) => (one.ok ? [one.item] : []));
     for (const { id, shard } of items) {
       const error = await this.#replicator.unreachable(context, shard);
@@ -145,12 +162,16 @@ export class Writer {
         tokenOfWrites(current, [...outcomes.committed.values()], this.#router.nodes),
       ]);
       if (beaten.length === 0) {
-        const { results } = outcomes;
+        const { results, committed, contested } = outcomes;
+        const isChanged =
+          contested.size > 0 && (await this.#settle(current, request, { items, outcomes, verb }));
         return {
           results: parsed.map((one) =>
             one.ok ? results.get(one.item.id)! : { id: one.id, error: one.error },
           ),
-          token,
+          token: isChanged
+            ? await tokenOfWrites(current, [...committed.values()], this.#router.nodes)
+            : token,
         };
       }
       for (const { id, dot } of beaten) {
@@ -160,6 +181,58 @@ export class Writer {
       }
       open = open.filter(({ id }) => !outcomes.results.has(id));
     }
+  }
+
+  /** Makes sure that no contested write loses to an earlier one. Returns whether a key was written again. */
+  async #settle<T extends KeyItem>(
+    context: WriteContext,
+    request: RequestIdentity,
+    {
+      items,
+      outcomes,
+      verb,
+    }: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: WriteKind<T> },
+  ): Promise<boolean> {
+    const { results, committed } = outcomes;
+    const blind = { id: request.id, deletes: verb === deleting };
+    const contested = items.flatMap((item) =>
+      verb.readsRows?.(item) === true ? [] : (outcomes.contested.get(item.id) ?? []),
+    );
+    const fail = (id: string, error: PgquorumError): void => {
+      const degrades = context.onTimeout === 'degrade' && error.entry.retry;
+      results.set(id, degrades ? { ...(results.get(id) as Written), reached: 'one' } : { id, error });
+    };
+    const { again, unknown } = await judge({ ...context, nodes: this.#router.nodes }, contested, blind);
+    for (const [id, error] of unknown) fail(id, error);
+    if (again.length === 0) return false;
+    const first = new Map(again.map((write) => [write.id, write]));
+    const found: SecondWrite['found'] = new Map();
+    const second = noOutcomes();
+    const lost = new Set(again.map(({ id, dots }) => writeName(id, dots[0]!)));
+    const collection = await this.#commit(
+      context,
+      { ...request, lost },
+      {
+        items: items.filter(({ id }) => first.has(id)),
+        outcomes: second,
+        verb: writingAgain(verb, { request: blind, first, found }),
+      },
+    );
+    // If a key needs no second write, enough replicas must get its winner instead.
+    const kept = again.flatMap(({ id, shard }): CommittedWrite[] => {
+      const [result, winner] = [second.results.get(id)!, found.get(id)];
+      if (!('error' in result) || result.error.code !== 'vector_not_found' || winner === undefined) return [];
+      second.results.set(id, results.get(id)!);
+      return [{ id, shard, dots: [winner.dot], coordinator: winner.node.name, fresh: false }];
+    });
+    const writes = [...second.committed.values(), ...kept];
+    await this.#replicate({ ...context, collection }, second, writes);
+    const replicated = new Set(writes.map(({ id }) => id));
+    for (const [id, result] of second.results)
+      if ('error' in result && !replicated.has(id)) fail(id, notWrittenAgain(result.error));
+      else results.set(id, result);
+    for (const [id, write] of second.committed) committed.set(id, write);
+    return second.committed.size > 0;
   }
 
   /** Finds what an earlier request with the same idempotency key wrote. */
@@ -210,7 +283,8 @@ export class Writer {
             items,
             outcomes.readBack,
           );
-          if (parts.verb.readsRows) await this.#replicator.catchUpAll(current, node, items);
+          const reading = items.filter((item) => parts.verb.readsRows?.(item));
+          if (reading.length > 0) await this.#replicator.catchUpAll(current, node, reading);
           try {
             const outcome = await this.#shared.write(node, {
               verb: parts.verb,
@@ -246,11 +320,18 @@ export class Writer {
   /** Puts the acknowledgements into the results. Returns the writes of earlier tries that have to be done again. */
   async #replicate(
     context: WriteContext,
-    { results, readBack }: Outcomes,
+    { results, readBack, contested }: Outcomes,
     writes: readonly CommittedWrite[],
   ): Promise<EarlierWrite[]> {
-    const acknowledged = await this.#replicator.replicate(context, writes, { readBack });
+    // In a leased collection one node writes a shard, and it has all earlier writes.
+    const wantsWinners = context.level !== 'one' && context.collection.writers === undefined;
+    const acknowledged = await this.#replicator.replicate(context, writes, { readBack, wantsWinners });
     for (const [id, one] of acknowledged) results.set(id, withAcks(context, results.get(id) as Written, one));
+    for (const write of wantsWinners ? writes : []) {
+      const { winners, reached } = acknowledged.get(write.id)!;
+      if (winners!.size > 0 && reached !== 'one' && !('error' in results.get(write.id)!))
+        contested.set(write.id, { write, winners: winners! });
+    }
     if (context.collection.writers === undefined) return [];
     const earlier = writes.flatMap(({ id, shard, dots, fresh }) =>
       fresh ? [] : { id, shard, dot: dots[0]! },
@@ -297,7 +378,8 @@ export class Writer {
   ): void {
     const version = versionView(row, (number) => this.#router.nodes.nameOf(number));
     results.set(id, { id, shard, version, coordinator: node.name, acks: [node.name] });
-    committed.set(id, { id, shard, dots: dotsOf(row), coordinator: node.name, fresh: true, line });
+    const proven = { clock: row.clock, isConfirmed: row.confirmed === true };
+    committed.set(id, { id, shard, dots: dotsOf(row), coordinator: node.name, fresh: true, line, ...proven });
   }
 
   #recordEarlier({ results, committed }: Outcomes, { id, shard }: KeyItem, row: RecordedKey): void {
