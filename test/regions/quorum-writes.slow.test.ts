@@ -20,7 +20,7 @@ describe('the cost, from the gateway beside the coordinator', () => {
   beforeAll(async () => {
     scene = await startScene({ collections: { docs: { dimension } } });
   });
-  afterAll(() => scene?.[Symbol.asyncDispose]());
+  afterAll(async () => scene?.[Symbol.asyncDispose]());
 
   async function expectTrips(atMost: number, call: (turn: number) => Promise<unknown>): Promise<void> {
     expect(await scene.roundTrips(call, { atMost })).toBeLessThanOrEqual(atMost);
@@ -205,7 +205,8 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     for (const [gateway, n] of [[early, 5], [late, 7]] as const) {
       const line = { id: 'assigned', embedding: [1, 2, 3], crdt: { n } };
       const url = `http://127.0.0.1:${gateway.gateway.httpPort}`;
-      await new PgquorumClient({ url }).vectors.import('fields', [line], { consistency: 'quorum' });
+      const options = { consistency: 'quorum', coordinator: 'nearest' } as const;
+      await Array.fromAsync(new PgquorumClient({ url }).vectors.import('fields', [line], options));
     }
     await outcome('assigned', 'fields');
     expect(await cluster.query(0, `select pgquorum.crdt_get('fields', 'assigned') as fields`)).toEqual([
