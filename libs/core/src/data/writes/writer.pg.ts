@@ -208,10 +208,10 @@ export class Writer {
     const first = new Map(again.map((write) => [write.id, write]));
     const found: SecondWrite['found'] = new Map();
     const second = noOutcomes();
-    const lost = new Set(again.map(({ id, dots }) => writeName(id, dots[0]!)));
+    // Without the hash of its body, the request is not answered with the writes of its earlier tries.
     const collection = await this.#commit(
       context,
-      { ...request, lost },
+      { id: request.id, bodyHash: null },
       {
         items: items.filter(({ id }) => first.has(id)),
         outcomes: second,
