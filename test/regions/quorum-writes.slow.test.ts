@@ -42,9 +42,7 @@ describe('the cost, from the gateway beside the coordinator', () => {
 
   test('a transaction takes one round trip to compare versions, and one for its commit', () =>
     expectTrips(2.5, (turn) =>
-      client().transactions.run([{ op: 'upsert', collection: 'docs', vectors: rows(`whole ${turn}`) }], {
-        consistency: 'quorum',
-      }),
+      client().transaction((tx) => tx.upsert('docs', rows(`whole ${turn}`)), { consistency: 'quorum' }),
     ));
 
   test('requests do not wait for the round trips of others, and share one connection', async () => {
@@ -91,7 +89,9 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     const nodes = cluster.servers.map(({ name, url }) => ({ name, url, zone: name }));
     const held = stack.use(await FaultProxy.beforeUrl(nodes[0]!.url));
     const start = async (zone: string, addresses: typeof nodes) =>
-      stack.use(await startGateway({ cluster: cluster.cluster, nodes: addresses, env: { PGQUORUM_ZONE: zone } }));
+      stack.use(
+        await startGateway({ cluster: cluster.cluster, nodes: addresses, env: { PGQUORUM_ZONE: zone } }),
+      );
     late = await start('n1', nodes);
     early = await start('n2', nodes.with(0, { ...nodes[0]!, url: held.through(nodes[0]!.url) }));
     held.refuse = true;
@@ -129,7 +129,10 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
   async function ahead<T>(place: number, work: () => Promise<T>): Promise<T> {
     const hlc = BigInt(Date.now() + 3_600_000) << 16n;
     const set = (floors: string, floor: bigint) =>
-      cluster.query(place, `update pgquorum.node set floors = '${floors}'; select setval('pgquorum.floor', ${floor})`);
+      cluster.query(
+        place,
+        `update pgquorum.node set floors = '${floors}'; select setval('pgquorum.floor', ${floor})`,
+      );
     await set(`{"docs": ${hlc}, "siblings": ${hlc}, "fields": ${hlc}}`, hlc);
     return work().finally(() => set('{}', 1n));
   }
@@ -156,15 +159,18 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     expect(await outcome('by-log')).toEqual({ by: 'second', version, open: 0 });
   });
 
-  test.each(['docs', 'siblings', 'fields'])('an upsert of %s wins if the gateway sends it', async (collection) => {
-    const call = { collection, key: 'sent' };
-    await ahead(1, () => put(early, 'sent', 'first', { collection }));
-    const version = await put(late, 'sent', 'second', call);
-    expect(await outcome('sent', collection)).toEqual({ by: 'second', version, open: 0 });
-    await put(early, 'sent', 'third', { collection });
-    expect(await put(late, 'sent', 'second', call)).toBe(version);
-    expect(await outcome('sent', collection)).toMatchObject({ by: 'third' });
-  });
+  test.each(['docs', 'siblings', 'fields'])(
+    'an upsert of %s wins if the gateway sends it',
+    async (collection) => {
+      const call = { collection, key: 'sent' };
+      await ahead(1, () => put(early, 'sent', 'first', { collection }));
+      const version = await put(late, 'sent', 'second', call);
+      expect(await outcome('sent', collection)).toEqual({ by: 'second', version, open: 0 });
+      await put(early, 'sent', 'third', { collection });
+      expect(await put(late, 'sent', 'second', call)).toBe(version);
+      expect(await outcome('sent', collection)).toMatchObject({ by: 'third' });
+    },
+  );
 
   test('a delete wins, also if its coordinator has never had the row', async () => {
     await put(late, 'known', 'old', { level: 'all' });
@@ -202,7 +208,10 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
   });
 
   test('imported values of CRDT fields replace those that were acknowledged before', async () => {
-    for (const [gateway, n] of [[early, 5], [late, 7]] as const) {
+    for (const [gateway, n] of [
+      [early, 5],
+      [late, 7],
+    ] as const) {
       const line = { id: 'assigned', embedding: [1, 2, 3], crdt: { n } };
       const url = `http://127.0.0.1:${gateway.gateway.httpPort}`;
       const options = { consistency: 'quorum', coordinator: 'nearest' } as const;

@@ -6,11 +6,10 @@ import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { everyReplica, isMet } from '../../model/consistency.ts';
 import { pause } from '../../platform/loops.ts';
 import { isOver, remainingMs } from '../../postgres/session.pg.ts';
-import { answerTimeoutMs } from '../../postgres/timeouts.ts';
 import { replicaSets } from '../routing/expected-topology.pg.ts';
 import type { ReplicaRouter } from '../routing/replica-router.pg.ts';
 import type { CommittedWrite, LevelContext, PendingKey } from './acknowledgement.ts';
-import type { Patient } from './arrivals.pg.ts';
+import { roundTripTo, type Patient } from './arrivals.pg.ts';
 import type { ReplicaStates } from './replica-states.pg.ts';
 
 interface Parts {
@@ -20,8 +19,9 @@ interface Parts {
 
 type Awaited = PendingKey & Pick<CommittedWrite, 'coordinator'>;
 
-/** After this time the replicas are chosen again. */
+/** After this time and these round trips, the replicas are chosen again. */
 const roundMs = 500;
+const roundTrips = 4;
 const refusedPauseMs = 50;
 
 /** Returns the keys with their holders, by id. */
@@ -76,7 +76,7 @@ async function round(
     return [...byOrigin.values()].map((some) => wait(node, some));
   });
   void Promise.all(waits).then(over.resolve);
-  const withinMs = Math.max(...nodes.all.map(({ address }) => 2 * answerTimeoutMs(address, roundMs / 2)));
+  const withinMs = roundMs + roundTrips * Math.max(...nodes.all.map(roundTripTo));
   const timer = setTimeout(over.resolve, Math.min(withinMs, remainingMs(deadline)));
   await over.promise;
   clearTimeout(timer);
