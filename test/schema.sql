@@ -2824,6 +2824,37 @@ $$;
 COMMENT ON FUNCTION pgquorum.unwritable() IS 'Why this node cannot write: read_only, disk_full or commits_hang. Null if it can. Call it as the role of pgquorum.';
 
 --
+-- Name: wait_for_writes(text, text[], smallint[], bigint[], pg_snapshot, timestamp with time zone); Type: FUNCTION; Schema: pgquorum; Owner: -
+--
+
+CREATE FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], tested pg_snapshot, until timestamp with time zone) RETURNS void
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  began timestamptz := clock_timestamp();
+  before text := tested;
+  present text;
+  is_lacking boolean := true;
+begin
+  -- The first condition ends the wait if the clock is set back.
+  while clock_timestamp() >= began and clock_timestamp() < until and is_lacking loop
+    perform pg_sleep(least(0.001 + date_part('epoch', clock_timestamp() - began) / 16, 0.01));
+    present := pg_current_snapshot();
+    continue when present = before;
+    before := present;
+    execute lacks into is_lacking using ids, origins, counters;
+  end loop;
+end
+$$;
+
+--
+-- Name: FUNCTION wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], tested pg_snapshot, until timestamp with time zone); Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON FUNCTION pgquorum.wait_for_writes(lacks text, ids text[], origins smallint[], counters bigint[], tested pg_snapshot, until timestamp with time zone) IS 'Waits while the query says that this node lacks one of these writes, as it did in the given snapshot.';
+
+--
 -- Name: write_shards(text, integer[]); Type: FUNCTION; Schema: pgquorum; Owner: -
 --
 
@@ -4398,6 +4429,7 @@ CREATE TABLE pgquorum.request (
     counter bigint NOT NULL,
     hlc bigint NOT NULL,
     clock jsonb,
+    came_beaten boolean DEFAULT false NOT NULL,
     at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
 );
 
@@ -4418,6 +4450,12 @@ COMMENT ON COLUMN pgquorum.request.hlc IS 'The time of the write; 0 for operatio
 --
 
 COMMENT ON COLUMN pgquorum.request.clock IS 'What the write had seen, in collections with CRDT fields. Null for operations on such fields.';
+
+--
+-- Name: COLUMN request.came_beaten; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.request.came_beaten IS 'When the write came to this node, a write that had not seen it was the winner here. Not replicated.';
 
 --
 -- Name: request_horizon; Type: SEQUENCE; Schema: pgquorum; Owner: -
