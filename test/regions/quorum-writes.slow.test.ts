@@ -143,7 +143,8 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
     for (const from of [0, 1, 2]) for (const to of [0, 1, 2]) if (from !== to) cluster.edge(from, to);
     await cluster.caughtUp();
     const sql = `select t.metadata ->> 'by' as by, v.origin || '.' || v.counter as version,
-        (select count(*)::int from pgquorum.conflict c where c.collection = $2 and c.key = $1 and c.state = 'open') as open
+        (select count(*)::int from pgquorum.conflict c
+          where c.collection = $2 and c.key = $1 and c.state = 'open') as open
       from pgquorum.version_${collection} v left join ${collection} t using (id) where v.id = $1`;
     const found = await Promise.all([0, 1, 2].map((place) => cluster.query(place, sql, [id, collection])));
     expect(found).toEqual([found[0], found[0], found[0]]);

@@ -281,7 +281,8 @@ const settingsStatement = statement(
 /** $1 ids, $2 origins, $3 counters. `offset 0` keeps the lookups separate. */
 const writesSql = (table: CollectionTable): string =>
   `unnest($1::text[], $2::smallint[], $3::bigint[]) with ordinality u(id, origin, counter, place)
-    left join lateral (select * from ${versionTable(table)} v where ${hasIdSql(table, 'v', 'u.id')} offset 0) v on true`;
+    left join lateral (select * from ${versionTable(table)} v where ${hasIdSql(table, 'v', 'u.id')} offset 0) v
+    on true`;
 
 const hasSeenSql = `coalesce((coalesce(v.seen, v.clock) ->> u.origin::text)::bigint >= u.counter, false)`;
 

@@ -186,7 +186,8 @@ export const writingAgain = <T extends KeyItem>(
 
 const closeStatement = statement(
   `update pgquorum.conflict c set state = 'superseded', state_hlc = u.hlc, state_origin = u.node, applied = false
-    from unnest($2::text[], $3::smallint[], $4::bigint[], $5::bigint[], $6::smallint[]) u(id, origin, counter, hlc, node)
+    from unnest($2::text[], $3::smallint[], $4::bigint[], $5::bigint[], $6::smallint[])
+    u(id, origin, counter, hlc, node)
     where c.collection = $1 and c.key = u.id collate "C" and c.state = 'open'
     and c.loser_origin = u.origin and c.loser_counter = u.counter`,
 );

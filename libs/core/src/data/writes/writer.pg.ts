@@ -258,7 +258,7 @@ export class Writer {
     parts: { readonly items: readonly T[]; readonly outcomes: Outcomes; readonly verb: WriteKind<T> },
   ): Promise<WriteContext['collection']> {
     const { outcomes } = parts;
-    const { deadline } = context;
+    const [{ deadline }, states] = [context, outcomes.readBack];
     let { collection } = context;
     /** Items whose commit was sent to a node that did not answer. */
     const mayBeCommitted = new Set<KeyItem>();
@@ -277,12 +277,7 @@ export class Writer {
           if (doubtful.length > 0) await this.#recall(current, request, { items: doubtful, outcomes });
           const items = routed.filter(({ id }) => !outcomes.results.has(id));
           if (items.length === 0) return [];
-          const { expected, readBack } = this.#replicator.committingOn(
-            node,
-            current,
-            items,
-            outcomes.readBack,
-          );
+          const { expected, readBack } = this.#replicator.committingOn(node, current, items, states);
           const reading = items.filter((item) => parts.verb.readsRows?.(item));
           if (reading.length > 0) await this.#replicator.catchUpAll(current, node, reading);
           try {
