@@ -216,7 +216,8 @@ describe('the order, if the coordinator has a slow clock and lacks the earlier w
       const line = { id: 'assigned', embedding: [1, 2, 3], crdt: { n } };
       const url = `http://127.0.0.1:${gateway.gateway.httpPort}`;
       const options = { consistency: 'quorum', coordinator: 'nearest' } as const;
-      await Array.fromAsync(new PgquorumClient({ url }).vectors.import('fields', [line], options));
+      for await (const report of new PgquorumClient({ url }).vectors.import('fields', [line], options))
+        expect(report).toMatchObject({ failed: 0 });
     }
     await outcome('assigned', 'fields');
     expect(await cluster.query(0, `select pgquorum.crdt_get('fields', 'assigned') as fields`)).toEqual([
