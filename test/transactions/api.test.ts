@@ -445,3 +445,28 @@ test('the library keeps an operation on its shard, and commits nothing after a r
     { count: others.length },
   ]);
 });
+
+test('a write outside of a transaction uses none of the tables of transactions', async () => {
+  await client.collections.put('watched', { dimension: 2 });
+  // A deferred trigger runs at the commit, when the write has the lock of each table that it has used.
+  await gateway.sql(
+    0,
+    `create table used (name text);
+     create function note_used() returns trigger language plpgsql as $$ begin
+       insert into public.used select c.relname from pg_locks l join pg_class c on c.oid = l.relation
+         where l.pid = pg_backend_pid() and c.relname ~ '^(transaction_|key_lock|commit_gate)';
+       return null;
+     end $$;
+     create constraint trigger note_used after insert or update or delete on watched initially deferred
+       for each row execute function note_used()`,
+  );
+  const used = async () => (await gateway.sql(0, 'select name from used')).map((row) => row['name']);
+  for (const consistency of ['one', 'quorum'] as const) {
+    await client.vectors.upsert('watched', [item('a')], { consistency });
+    await client.vectors.patch('watched', 'a', { metadata: { n: 1 } }, { consistency });
+    await client.vectors.delete('watched', 'a', { consistency });
+  }
+  expect(await used()).toEqual([]);
+  await client.transactions.run([upsert('a', {}, 'watched')]);
+  expect(await used()).toContain('transaction_marker');
+});
