@@ -30,8 +30,8 @@ const daily = '.*(?<!\\.slow)\\.test\\.ts$';
 /** The laws of the model run again, with five times as many histories. */
 const slow = '.*\\.(slow|property)\\.test\\.ts$';
 /**
- * These slow files run for minutes: under load, with random faults, or because they build images and install other
- * applications. Only `test:all` and `test:long` include them.
+ * These slow files run for minutes: under load, with random faults, or because they build images, install other
+ * applications or type whole tutorials. Only `test:all` and `test:long` include them.
  */
 const endurance = [
   'api/fuzzer',
@@ -39,8 +39,11 @@ const endurance = [
   'backup/moments',
   'cluster/unwritable-node',
   'containers/cluster',
+  'documents/ten-minutes',
+  'fuzz/fuzz',
   'gateway/starvation',
   'guarantees/bank',
+  'guarantees/failpoints-membership',
   'guarantees/history',
   'guarantees/mixed',
   'guarantees/network-faults',
@@ -51,6 +54,8 @@ const endurance = [
   'shards/rebalance-automatic',
   'shards/rebalance-kills',
   'simulation/leases',
+  'transactions/backup',
+  'transactions/bank',
 ];
 const rest = `(?!test/(${endurance.join('|')})\\.slow)${slow}`;
 /** `test:delayed` runs these files again with random pauses before each statement. The long form does so with more. */

@@ -5,6 +5,7 @@
  */
 const longest = `
   containers/cluster guarantees/mixed leases/takeovers shards/membership simulation/leases guarantees/convergence
+  transactions/backup transactions/bank transactions/recovery transactions/histories
   console/operations documents/ten-minutes deployment/package console/frame cli/commands console/collections
   cluster/unwritable-node gateway/starvation shards/rebalance-kills guarantees/failpoints-membership cluster/liveness
   cluster/control-plane health/control attach/foreign-clients shards/filling shards/cleaning cluster/witness
