@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
+import { errorCodes } from '#core/platform/errors/codes.ts';
 import { createLogger } from '#core/platform/observability/logger.ts';
 import { testDefinition } from '#testing/cluster.pg.ts';
 import { eventually } from '#testing/wait.ts';
@@ -106,6 +107,34 @@ describe('on one node', () => {
     await expect(coordinator.execute(id, wrong, me)).rejects.toMatchObject({ code: 'dimension_mismatch' });
     await expect(coordinator.commit(id, me)).rejects.toMatchObject(abortedFor('ended'));
     expect(await stored('docs', a)).toEqual([[], [], []]);
+  });
+
+  test('a commit on a connection that was lost before it is aborted, and not in doubt', async () => {
+    const a = newKey();
+    const { id } = coordinator.begin(me);
+    await coordinator.execute(id, upsert('docs', [a]), me);
+    await sql(
+      0,
+      `select pg_terminate_backend(pid) from pg_stat_activity where datname = current_database()
+        and application_name like 'pgquorum transaction%' and state = 'idle in transaction'`,
+    );
+    await eventually('the coordinator has noticed the loss', async () =>
+      coordinator.listOpen().some((one) => id.startsWith(one.id) && one.nodes.length === 0),
+    );
+    await expect(coordinator.commit(id, me)).rejects.toMatchObject(abortedFor('node'));
+    await expect(coordinator.commit(id, me)).rejects.toMatchObject(abortedFor('node'));
+    expect(await stored('docs', a)).toEqual([[], [], []]);
+    await coordinator.run([lock('docs', a)], me);
+  });
+
+  test('the id in the list of open transactions is refused with the reason', async () => {
+    const { id } = coordinator.begin(me);
+    const refusal = await coordinator.rollback(id.split('.')[0]!, me).catch((error: unknown) => error);
+    await coordinator.rollback(id, me);
+    expect(refusal).toMatchObject({
+      code: 'transaction_not_found',
+      detail: expect.stringContaining('the whole id'),
+    });
   });
 
   test('conditions refuse the whole transaction', async () => {
@@ -295,6 +324,11 @@ describe('limits', () => {
     await expect(limited.execute(id, many, me)).rejects.toMatchObject({ code: 'transaction_too_large' });
     limited.begin(me);
   });
+});
+
+test('the hints of errors that leave a commit open say to repeat only the commit', () => {
+  for (const code of ['write_outcome_unknown', 'consistency_not_met'] as const)
+    expect(errorCodes[code].hint).toContain('repeat only its commit');
 });
 
 test('no prepared transaction, open transaction or lock is left', async () => {

@@ -119,6 +119,9 @@ class Commit {
 
   async #inOnePhase(writer: Participant): Promise<void> {
     const { node, client } = writer;
+    // An attempt would count as sent, and leave the outcome unknown for as long as the node is down.
+    if (writer.isLost)
+      throw aborted('node', `the connection to node ${node.name} was lost before the commit`);
     const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
     writer.closed();
     try {

@@ -118,7 +118,10 @@ const idPattern = /^([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{1
 export function parseTransactionId(id: string): { uuid: string; owner: string; beganMs: number } {
   const [, uuid, owner] = idPattern.exec(id) ?? [];
   if (uuid === undefined || owner === undefined)
-    throw new PgquorumError('transaction_not_found', 'this is not the id of a transaction');
+    throw new PgquorumError(
+      'transaction_not_found',
+      'this is not the whole id of a transaction, as begin has returned it',
+    );
   return { uuid, owner, beganMs: Number.parseInt(uuid.replace('-', '').slice(0, 12), 16) };
 }
 
@@ -172,7 +175,7 @@ export class Coordinator {
         since: new Date(beganMs).toISOString(),
         ageMs: Date.now() - beganMs,
         expiresAt: new Date(beganMs + deadline.timeoutMs).toISOString(),
-        nodes: transaction?.participants.map(({ node }) => node.name) ?? [],
+        nodes: transaction?.participants.flatMap(({ node, isLost }) => (isLost ? [] : [node.name])) ?? [],
       };
     });
   }

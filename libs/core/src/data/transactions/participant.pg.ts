@@ -14,6 +14,7 @@ import { dotOf, type VersionColumns } from '../../model/versioning/version-view.
 import type { ShardNumber } from '../../model/versioning/version.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
 import { textArray } from '../../postgres/binary-array.ts';
+import { socketOf } from '../../postgres/driver/fields.pg.ts';
 import { quoteTable } from '../../postgres/identifier.ts';
 import { settled } from '../../postgres/settled.ts';
 import { rollBack } from '../../postgres/transaction.pg.ts';
@@ -94,6 +95,11 @@ export class Participant {
 
   get hasWritten(): boolean {
     return [...this.uses.values()].some(({ written }) => written.size > 0);
+  }
+
+  /** The connection is known to be closed: nothing more can be sent on it, so the server rolls back. */
+  get isLost(): boolean {
+    return !socketOf(this.client).writable;
   }
 
   /** Whether the transaction holds the key here. Nobody else can change it then. */

@@ -401,7 +401,8 @@ export const errorCodes = {
     true,
     'Too few replicas confirmed the write in time',
     'The write is stored on the nodes that the receipt names, and will reach the other nodes. To wait for ' +
-      'the missing confirmations, send the write again with the same Idempotency-Key, to any gateway.',
+      'the missing confirmations, send the write again with the same Idempotency-Key, to any gateway. If the error ' +
+      'names a transaction, repeat only its commit.',
   ),
   invalid_token: entry(
     400,
@@ -700,7 +701,8 @@ export const errorCodes = {
     'NOT_FOUND',
     false,
     'There is no such transaction',
-    'Use the id and the key with which the transaction was begun. Its outcome is known for ten minutes after that.',
+    'Use the id and the API key with which the transaction was begun. ' +
+      'Its outcome is known for ten minutes after that.',
   ),
   transaction_committed: entry(
     409,
@@ -745,7 +747,8 @@ export const errorCodes = {
     'DEADLINE_EXCEEDED',
     true,
     'The outcome of the write is not known',
-    'The write may or may not have been committed. Repeat it with the same Idempotency-Key: that is safe.',
+    'The write may or may not have been committed. Repeat it with the same Idempotency-Key: that is safe. ' +
+      'If the error names a transaction, repeat only its commit.',
   ),
   overloaded: entry(
     503,
