@@ -1,4 +1,6 @@
 /** Transactions in one process, on three nodes: `docs` is on all of them, and each shard of `parts` is on one. */
+import { setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
 import { afterAll, beforeAll, describe, expect, test } from '@jest/globals';
 import { shardOf } from '#core/model/placement/partitioning.ts';
 import type { Coordinator } from '#core/data/transactions/coordinator.pg.ts';
@@ -217,7 +219,17 @@ describe('on one node', () => {
       await coordinator.execute(id, upsert('docs', [a], { n }), me);
       expect(await coordinator.commit(id, { ...me, idempotencyKey: a })).toMatchObject({ id: ids[0] });
     }
+    expect(await coordinator.commit(ids[1]!, me)).toMatchObject({ id: ids[0], nodes: ['n1'] });
     expect((await stored('docs', a))[0]).toEqual([{ n: 0 }]);
+  });
+
+  test('a whole transaction that only reads stores nothing for its idempotency key', async () => {
+    const a = newKey();
+    await coordinator.run([upsert('docs', [a])], me);
+    const operations = [{ op: 'get', collection: 'docs', ids: [a] }];
+    const { id } = await coordinator.run(operations, { ...me, idempotencyKey: a });
+    const marker = 'select from pgquorum.transaction_marker where id = $1';
+    expect(await sql(0, marker, [id.split('.')[0]])).toEqual([]);
   });
 });
 
@@ -323,6 +335,51 @@ describe('limits', () => {
     const many = upsert('docs', Array.from({ length: 400 }, newKey));
     await expect(limited.execute(id, many, me)).rejects.toMatchObject({ code: 'transaction_too_large' });
     limited.begin(me);
+  });
+
+  test('another caller who knows the uuid can neither end a transaction nor read its outcome', async () => {
+    const { id } = coordinator.begin(me);
+    await coordinator.execute(id, upsert('docs', [newKey()]), me);
+    const ask = (known: string) =>
+      coordinator.commit(known, { principal: 'you' }).catch((cause: unknown) => cause);
+    const before = await ask(`${id.split('.')[0]}.${'0'.repeat(16)}`);
+    const own = await coordinator.commit(id, me).catch((cause: unknown) => cause);
+    const refused = { code: 'transaction_not_found' };
+    expect([before, own, await ask(id)]).toMatchObject([refused, { nodes: ['n1'] }, refused]);
+  });
+
+  /** By how many megabytes the heap grows if `work` runs 20 times. */
+  async function keptMb(work: () => Promise<unknown>): Promise<number> {
+    setFlagsFromString('--expose-gc');
+    const used = (): number => {
+      (runInNewContext('gc') as () => void)();
+      return process.memoryUsage().heapUsed / 2 ** 20;
+    };
+    await work();
+    const before = used();
+    for (let count = 0; count < 20; count++) await work();
+    return used() - before;
+  }
+
+  test('an aborted transaction does not keep its request in memory', async () => {
+    const fail = async () => {
+      const operation = { op: 'wrong', numbers: Array.from({ length: 500_000 }, Math.random) };
+      const failed = coordinator.execute(coordinator.begin(me).id, operation, me);
+      await expect(failed).rejects.toMatchObject({ code: 'invalid_request' });
+    };
+    expect(await keptMb(fail)).toBeLessThan(20);
+  });
+
+  test('a transaction that repeats an idempotency key does not keep the first answer in memory', async () => {
+    const keyed = { ...me, idempotencyKey: newKey() };
+    const { id } = coordinator.begin(me);
+    await coordinator.execute(id, upsert('docs', [newKey()]), me);
+    await coordinator.commit(id, keyed);
+    // This stands for the keys of a large transaction.
+    const grow = `update pgquorum.transaction_marker
+      set answer = (answer::jsonb || jsonb_build_object('more', repeat('x', 4000000)))::text where id = $1`;
+    await sql(0, grow, [id.split('.')[0]]);
+    expect(await keptMb(() => coordinator.commit(coordinator.begin(me).id, keyed))).toBeLessThan(20);
   });
 });
 

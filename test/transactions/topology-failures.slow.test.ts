@@ -64,6 +64,20 @@ test('the next writer has the part before it opens the shard, and the node can t
     await cluster.create(name, { shards: 1, writes: 'leased' });
     await writers.handTo(name, writer);
   }
+  const post = (path: string, options: object = {}) =>
+    gateway.send('POST', `/v1/transactions${path}`, { body: {}, ...options });
+  let key = 0;
+  const commitOnce = async () => {
+    const { id } = (await post('?consistency=quorum')).body as { id: string };
+    await post(`/${id}/execute`, { body: put('everywhere') });
+    return post(`/${id}/commit?timeoutMs=60000`, { headers: { 'idempotency-key': `key-${key}` } });
+  };
+  await cluster.create('everywhere', { shards: 1 });
+  const once = await eventually('n1 commits', async () => {
+    key += 1;
+    const answer = (await commitOnce()).body as { id: string; nodes?: string[] };
+    return answer.nodes?.[0] === 'n1' && answer;
+  });
   for (const node of others) {
     // Records what the node has at the moment when it opens the shard.
     await query(
@@ -90,6 +104,13 @@ test('the next writer has the part before it opens the shard, and the node can t
   });
   expect(opened).toEqual({ rows: 1 });
 
+  // Only n1 knows that the key has committed.
+  const again = await eventually('another node runs the transaction', async () => {
+    const { status, body } = await commitOnce();
+    return (status === 200 || JSON.stringify(body).includes('idempotency key')) && body;
+  });
+  expect(again).toMatchObject({ code: 'transaction_aborted', reason: 'node' });
+
   const remove = () => gateway.send('DELETE', '/v1/replication/replicas/n1?lost=true');
   await eventually('the removal begins', async () => (await remove()).status === 202);
   for (const node of others) {
@@ -98,4 +119,10 @@ test('the next writer has the part before it opens the shard, and the node can t
     const retired = await eventually('n1 is retired', async () => (await query(node, retiredSql))[0]);
     expect(retired).toEqual({ rows: 1 });
   }
+  // The marker has gone with n1, but the rows have not. So the answer must not be that nothing was written.
+  const repeated = await eventually('the gateway does not wait for n1 any more', async () => {
+    const { status, body } = await post(`/${once.id}/commit?timeoutMs=500`);
+    return status < 500 && body;
+  });
+  expect(repeated).toMatchObject({ code: 'transaction_not_found' });
 });

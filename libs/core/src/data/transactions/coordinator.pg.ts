@@ -6,6 +6,7 @@
  * the nodes, so any process can answer a repeated commit (outcome.pg.ts).
  */
 import { createHash, randomBytes } from 'node:crypto';
+import type { Node } from '../../cluster/nodes/node.pg.ts';
 import { markersKeptMs } from '../../cluster/transactions/markers.pg.ts';
 import { parseFence } from '../../cluster/topology/lease-names.ts';
 import type { TransactionKey } from '../../cluster/topology/transaction-state.ts';
@@ -23,9 +24,16 @@ import { checkIdempotencyKey, defaultTimeoutMs } from '../writes/options.ts';
 import { CatchUp } from './catch-up.pg.ts';
 import { NodeChooser } from './choose-nodes.ts';
 import { commit, type CommitPlan } from './commit.pg.ts';
-import { aborted, abortReasonOf, type AbortReason } from './errors.ts';
-import { headOf, parseOperation, type Operation, type OperationResult } from './operations.ts';
-import { acknowledge, findByKey, settleOutcome, type CommitAnswer, type Committed } from './outcome.pg.ts';
+import { aborted, abortReasonOf, outcomeUnknown, type AbortReason } from './errors.ts';
+import { headOf, isRead, parseOperation, type Operation, type OperationResult } from './operations.ts';
+import {
+  acknowledge,
+  findByKey,
+  findCommitted,
+  settleOutcome,
+  type CommitAnswer,
+  type Committed,
+} from './outcome.pg.ts';
 import { TransactionSessions } from './session.pg.ts';
 import { Transaction, type TransactionParts } from './transaction.pg.ts';
 
@@ -105,12 +113,22 @@ interface Open {
   readonly ending: AbortController;
 }
 
+/**
+ * The outcome of a transaction that has left no marker under its own id. It must be small. An error is not: its stack
+ * keeps the variables of the request.
+ */
+type Ended =
+  | { readonly kind: 'aborted'; readonly detail: string; readonly reason: AbortReason }
+  | { readonly kind: 'empty'; readonly committed: Committed }
+  /** An earlier transaction had the same idempotency key. */
+  | { readonly kind: 'repeat'; readonly key: TransactionKey };
+
 export const operationsMax = 1000;
 export const transactionMsMax = 300_000;
 const runsWaiting = { waitingMax: 1024, waitMs: defaultTimeoutMs };
 const retryBackoff = { firstMs: 10, maxMs: 250 };
-/** This many errors of aborted transactions are kept for their later requests. */
-const abortedKeptMax = 10_000;
+/** This many outcomes are kept for later requests. */
+const endedKeptMax = 10_000;
 
 const idPattern = /^([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12})\.([0-9a-f]{16})$/;
 
@@ -130,9 +148,15 @@ export function checkOperations(operations: unknown): void {
     throw invalid(`operations: must be a list of 1 to ${operationsMax} items`);
 }
 
-function newUuid(): string {
+/** The last digits of a uuid depend on the caller. So every process can tell whose transaction it is. */
+function ownedBy(principal: string, uuid: string): string {
+  const head = uuid.slice(0, -8);
+  return head + createHash('sha256').update(`${head} ${principal}`).digest('hex').slice(0, 8);
+}
+
+function newUuid(principal: string): string {
   const hex = `${Date.now().toString(16).padStart(12, '0')}7${randomBytes(10).toString('hex').slice(1)}`;
-  return hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
+  return ownedBy(principal, hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-'));
 }
 
 export class Coordinator {
@@ -141,7 +165,7 @@ export class Coordinator {
   readonly #parts: TransactionParts;
   readonly #onEnd: (end: TransactionEnd) => void;
   readonly #open = new Map<string, Open>();
-  readonly #aborted = new Map<string, PgquorumError>();
+  readonly #ended = new Map<string, Ended>();
   readonly #runs = new WaitingRoom({ runningMax: runsAtOnce, ...runsWaiting });
   #isDraining = false;
   #isClosed = false;
@@ -165,7 +189,7 @@ export class Coordinator {
     return this.#open.has(id);
   }
 
-  /** For operators, the oldest first. The ids are not whole, so that nobody can use them in requests. */
+  /** For operators, the oldest first. */
   listOpen() {
     return [...this.#open.values()].map(({ id, principal, deadline, transaction }) => {
       const { uuid, beganMs } = parseTransactionId(id);
@@ -184,7 +208,7 @@ export class Coordinator {
   begin({ principal, consistency, timeoutMs = this.#parts.settings.transactionTimeoutMs }: BeginCall): Begun {
     this.#admit(principal);
     if (timeoutMs > transactionMsMax) throw invalid(`timeoutMs: must be at most ${transactionMsMax}`);
-    const id = this.#newId();
+    const id = this.#newId(principal);
     const expire = () =>
       void this.#abort(open, aborted('timeout', `the transaction was open for ${timeoutMs} ms`));
     const open: Open = {
@@ -254,12 +278,13 @@ export class Coordinator {
     checkOperations(operations);
     const options = commitOptions(call);
     const deadline = { ...options.deadline, ...(call.signal && { signal: call.signal }) };
-    const key = keyOf(call, () => call.body ?? JSON.stringify(operations));
+    // Reads may simply run again. Otherwise a caller who cannot write could fill the nodes with stored answers.
+    const key = operations.every(isRead) ? null : keyOf(call, () => call.body ?? JSON.stringify(operations));
     await this.#checkFence(options);
     const leave = await this.#runs.enter(call.signal);
     const committed = await retrying(deadline, () => {
       if (this.#isClosed) throw shuttingDown();
-      const id = this.#newId();
+      const id = this.#newId(call.principal);
       const plan = { ...options, id, uuid: parseTransactionId(id).uuid, key };
       const attempt = async (): Promise<Committed> => {
         const whole = { request: key?.request ?? null };
@@ -291,8 +316,8 @@ export class Coordinator {
     await this.#parts.sessions.close();
   }
 
-  #newId(): string {
-    return `${newUuid()}.${this.owner}`;
+  #newId(principal: string): string {
+    return `${newUuid(principal)}.${this.owner}`;
   }
 
   #admit(principal: string): void {
@@ -309,10 +334,10 @@ export class Coordinator {
   }
 
   #find(id: string, { principal }: TransactionCall): Open | undefined {
-    const open = this.#open.get(id);
-    if (open !== undefined && open.principal !== principal)
+    const { uuid } = parseTransactionId(id);
+    if (uuid !== ownedBy(principal, uuid))
       throw new PgquorumError('transaction_not_found', 'another caller has begun this transaction');
-    return open;
+    return this.#open.get(id);
   }
 
   /** `work` gets undefined if the transaction is not open when its turn has come. */
@@ -351,11 +376,16 @@ export class Coordinator {
   }
 
   #keepAborted(id: string, failure: unknown): void {
-    const isAbort = abortReasonOf(failure) !== undefined;
+    const reason = abortReasonOf(failure);
     const code = isPgquorumError(failure) ? failure.code : 'internal';
     const why = `the transaction was rolled back when an earlier request failed with ${code}`;
-    this.#aborted.set(id, isAbort ? (failure as PgquorumError) : aborted('ended', why));
-    if (this.#aborted.size > abortedKeptMax) this.#aborted.delete(this.#aborted.keys().next().value!);
+    const { detail } = reason === undefined ? aborted('ended', why) : (failure as PgquorumError);
+    this.#keep(id, { kind: 'aborted', detail, reason: reason ?? 'ended' });
+  }
+
+  #keep(id: string, ended: Ended): void {
+    this.#ended.set(id, ended);
+    if (this.#ended.size > endedKeptMax) this.#ended.delete(this.#ended.keys().next().value!);
   }
 
   async #commitOpen(open: Open, call: CommitCall, options: CommitOptions): Promise<Committed> {
@@ -377,11 +407,12 @@ export class Coordinator {
         await this.#checkFence(plan);
         return this.#onceByKey(
           plan,
-          () => Promise.resolve([]),
+          (silent) => this.#refuseUnsure(transaction, silent),
           () => commit(this.#parts, transaction, plan),
         );
       });
-      if (committed.rows.length === 0 || committed.id !== id) this.#keepEmpty(id, committed);
+      if (key !== null && committed.id !== id) this.#keep(id, { kind: 'repeat', key });
+      else if (committed.rows.length === 0) this.#keep(id, { kind: 'empty', committed });
       return committed;
     } catch (cause) {
       if (endOf(cause).kind !== 'unknown') this.#keepAborted(id, cause);
@@ -392,18 +423,22 @@ export class Coordinator {
     }
   }
 
-  /** The outcomes of committed transactions that have left no marker under their own id. */
-  readonly #unmarked = new Map<string, Committed>();
-
-  #keepEmpty(id: string, committed: Committed): void {
-    this.#unmarked.set(id, { ...committed, visibleOn: [] });
-    if (this.#unmarked.size > abortedKeptMax) this.#unmarked.delete(this.#unmarked.keys().next().value!);
+  /** The key arrives only with the commit, so the replicas do not know it. Only the node that has committed does. */
+  #refuseUnsure({ participants }: Transaction, silent: readonly Node[]): [] {
+    const others = participants.flatMap(({ node, uses }) =>
+      [...uses.values()].flatMap(({ collection, shards }) =>
+        [...shards].flatMap((shard) => this.#parts.chooser.replacedBy(node, { collection, shard })),
+      ),
+    );
+    const unsure = silent.find((node) => others.includes(node));
+    if (unsure === undefined) return [];
+    throw aborted('node', `node ${unsure.name} does not answer, and may have committed this idempotency key`);
   }
 
   /** An earlier transaction with the same key may commit while this one runs. Then this one fails on its marker. */
   async #onceByKey(
     { key, id, deadline }: CommitPlan,
-    operations: () => Promise<readonly Operation[]>,
+    operations: Parameters<typeof findByKey>[2],
     work: () => Promise<Committed>,
   ): Promise<Committed> {
     if (key === null) return work();
@@ -411,7 +446,10 @@ export class Coordinator {
     return (
       (await earlier()) ??
       work().catch(async (cause: unknown) => {
-        const found = await earlier();
+        const found = await earlier().catch((failure: unknown) => {
+          // No other error may hide that this transaction may have committed.
+          throw endOf(cause).kind === 'unknown' ? cause : failure;
+        });
         if (found === null) throw cause;
         return found;
       })
@@ -447,16 +485,22 @@ export class Coordinator {
   /** Throws `transaction_aborted` if the transaction has not committed. It then never will. */
   async #committedBefore(id: string, deadline: Deadline): Promise<Committed> {
     const { uuid, beganMs } = parseTransactionId(id);
-    const known = this.#aborted.get(id) ?? this.#unmarked.get(id);
-    if (isPgquorumError(known)) throw known;
-    if (known !== undefined) return known;
+    const known = this.#ended.get(id);
+    if (known?.kind === 'aborted')
+      throw new PgquorumError('transaction_aborted', known.detail, { extra: { reason: known.reason } });
+    if (known?.kind === 'empty') return known.committed;
+    if (known?.kind === 'repeat') {
+      const first = await findCommitted(this.#parts.router.nodes, known.key, deadline);
+      if (first === null) throw outcomeUnknown(id, 'no node that answers has its idempotency key');
+      return first;
+    }
     // Allows for clocks that differ by some minutes.
     if (Math.abs(Date.now() - beganMs) > markersKeptMs - transactionMsMax)
       throw new PgquorumError(
         'transaction_not_found',
         'the transaction is so old that its outcome is forgotten',
       );
-    const committed = await settleOutcome(this.#parts.router.nodes, { id, uuid, deadline });
+    const committed = await settleOutcome(this.#parts.router.nodes, { id, uuid, beganMs, deadline });
     if (committed === null)
       throw aborted('ended', 'the transaction is not open any more, and has not committed');
     return committed;

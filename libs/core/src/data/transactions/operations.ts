@@ -72,6 +72,10 @@ export interface OperationResult {
 
 export const isWrite = ({ kind }: Operation): boolean => kind !== 'get' && kind !== 'check';
 
+/** For an operation that has not been checked yet. */
+export const isRead = (given: unknown): boolean =>
+  isObject(given) && (given['op'] === 'get' || given['op'] === 'check');
+
 /** Whether the operation relies on meeting all other transactions that use its keys. */
 export const needsLock = (operation: Operation): boolean =>
   operation.kind === 'check' ||

@@ -90,10 +90,12 @@ const markersSql = (column: string): string => `select m.id, m.body_hash as "bod
 
 async function findMarkers(nodes: Nodes, by: { uuid: string } | TransactionKey, deadline: Deadline) {
   const [column, value] = 'uuid' in by ? ['id', by.uuid] : ['request', by.request];
+  const asked = nodes.all;
   const answers = await askAll(nodes, deadline, (client) =>
     run<Marker>(client, statement(markersSql(column)), [value]),
   );
-  return { markers: answers.flatMap((answer) => answer?.rows ?? []), isComplete: !answers.includes(null) };
+  const silent = asked.filter((_, at) => answers[at] === null);
+  return { markers: answers.flatMap((answer) => answer?.rows ?? []), silent };
 }
 
 /** Markers of a redo have no answer. */
@@ -108,28 +110,28 @@ function committedOf(markers: readonly Marker[]): Committed | null {
 /** Returns null if no node that answers has a part of the transaction. */
 export const findCommitted = async (
   nodes: Nodes,
-  by: { uuid: string },
+  by: { uuid: string } | TransactionKey,
   deadline: Deadline,
 ): Promise<Committed | null> => committedOf((await findMarkers(nodes, by, deadline)).markers);
 
 /**
  * Finds an earlier transaction with the same idempotency key. If its node does not answer, the replicas may still know
- * its writes. `operations` is only called then.
+ * its writes. `operations` is only called then, with the nodes that have not answered.
  */
 export async function findByKey(
   nodes: Nodes,
   { key, deadline, id }: { readonly key: TransactionKey; readonly deadline: Deadline; readonly id: string },
-  operations: () => Promise<readonly Operation[]>,
+  operations: (silent: readonly Node[]) => readonly Operation[] | Promise<readonly Operation[]>,
 ): Promise<Committed | null> {
-  const { markers, isComplete } = await findMarkers(nodes, key, deadline);
+  const { markers, silent } = await findMarkers(nodes, key, deadline);
   if (markers.some(({ bodyHash }) => bodyHash !== key.bodyHash))
     throw new PgquorumError(
       'idempotency_key_reused',
       'the first request with this Idempotency-Key had another body',
     );
-  if (markers.length > 0 || isComplete) return committedOf(markers);
+  if (markers.length > 0 || silent.length === 0) return committedOf(markers);
   const rows: CommittedRows[] = [];
-  for (const [name, some] of Map.groupBy(await operations(), ({ collection }) => collection.name)) {
+  for (const [name, some] of Map.groupBy(await operations(silent), ({ collection }) => collection.name)) {
     const ids = some.flatMap(({ items }) => items.map((item) => item.id));
     const asked = requestStatement(some[0]!.collection.table, key.request, ids);
     const answers = await askAll(nodes, deadline, (client) => runPrepared<RecordedKey>(client, asked));
@@ -142,7 +144,8 @@ export async function findByKey(
   return rows.length === 0 ? null : { id, level: null, rows };
 }
 
-type Finding = 'committed' | 'aborted' | 'open' | 'never';
+/** `unsure`: not here, but a node has been removed since. Its markers are gone, while its rows are on the replicas. */
+type Finding = 'committed' | 'aborted' | 'open' | 'never' | 'unsure';
 
 const findingSql = `select case
     when exists (select from pgquorum.transaction_marker m where m.id = $1 and m.is_committed) then 'committed'
@@ -153,8 +156,17 @@ const findingSql = `select case
 const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committed, expires_at)
   values ($1, $2, false, clock_timestamp() + interval '${markersKeptMs} ms') on conflict do nothing`;
 
+/** The clocks of the processes may be so far apart. */
+const skewMs = 60_000;
+
+/** The history is limited, but a later line of it also shows that a removal is old. */
+const removedSinceSql = `select from pgquorum.topology_part n
+  where n.kind = 'nodes' and (n.value ->> 'removed')::boolean and n.value ->> 'role' <> 'witness' and not exists (
+    select from pgquorum.topology_part h where h.kind = 'history'
+      and (h.value ->> 'index')::bigint >= (n.value ->> 'index')::bigint and (h.value ->> 'at')::timestamptz < $1)`;
+
 /** Afterwards the transaction cannot begin to commit on this node any more. */
-async function blockOn(client: pg.PoolClient, node: Node, uuid: string): Promise<Finding> {
+async function blockOn(client: pg.PoolClient, node: Node, uuid: string, beganMs: number): Promise<Finding> {
   const find = async () =>
     (await client.query<{ finding: Finding | null; isPrepared: boolean }>(findingSql, [uuid])).rows[0]!;
   const before = await find();
@@ -167,7 +179,11 @@ async function blockOn(client: pg.PoolClient, node: Node, uuid: string): Promise
     if (hasCondition(cause, 'lock_not_available')) return 'open';
     throw cause;
   }
-  return (await find()).finding ?? 'never';
+  const { finding } = await find();
+  if (finding !== null) return finding;
+  return (await client.query(removedSinceSql, [new Date(beganMs - skewMs)])).rowCount === 0
+    ? 'never'
+    : 'unsure';
 }
 
 /**
@@ -176,15 +192,25 @@ async function blockOn(client: pg.PoolClient, node: Node, uuid: string): Promise
  */
 export async function settleOutcome(
   nodes: Nodes,
-  { id, uuid, deadline }: { readonly id: string; readonly uuid: string; readonly deadline: Deadline },
+  {
+    id,
+    uuid,
+    beganMs,
+    deadline,
+  }: { readonly id: string; readonly uuid: string; readonly beganMs: number; readonly deadline: Deadline },
 ): Promise<Committed | null> {
   for (;;) {
-    const findings = await askAll(nodes, deadline, (client, node) => blockOn(client, node, uuid));
+    const findings = await askAll(nodes, deadline, (client, node) => blockOn(client, node, uuid, beganMs));
     const isCommitted = findings.includes('committed');
     const found = isCommitted ? await findCommitted(nodes, { uuid }, deadline) : null;
     if (found !== null) return { ...found, id };
     if (!isCommitted && (findings.includes('aborted') || findings.every((one) => one === 'never')))
       return null;
+    if (findings.every((one) => one === 'never' || one === 'unsure'))
+      throw new PgquorumError(
+        'transaction_not_found',
+        'the outcome of the transaction is not known, because a node that may have committed it was removed',
+      );
     if (remainingMs(deadline) > 2 * pollMs && deadline.signal?.aborted !== true) {
       await pause(pollMs, deadline.signal);
       continue;
