@@ -68,7 +68,9 @@ function operationsIn(content: string): TransactionOperation[] {
     ? lines.flatMap((line, at) => (line === '' ? [] : [parsed(line, `line ${at + 1}`)]))
     : [parsed(content, 'the input')].flat();
   if (values.some((value) => typeof value !== 'object' || value === null || !('op' in value)))
-    throw usageError('each operation must be an object with the field op');
+    throw usageError(
+      'each operation must be an object with the field op, in a plain list or one on each line',
+    );
   return values as TransactionOperation[];
 }
 

@@ -103,7 +103,7 @@ function checkPart({ name, type: widest, narrowType: type = widest }: KeyColumn,
   if (!fits || text.includes('\0'))
     throw new PgquorumError(
       'invalid_key',
-      `id: ${quoteName(name)} must be a ${type} in the text form that Postgres writes`,
+      `id: ${quoteName(name)} must be of the type ${type}, in the text form that Postgres writes`,
     );
 }
 
