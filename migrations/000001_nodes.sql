@@ -97,6 +97,7 @@ create table pgquorum.member (
   spare boolean not null default false,
   retired boolean not null default false,
   change text collate "C",
+  lost_at timestamptz,
   constraint member_pkey primary key (number),
   constraint member_change check (change in ('leaving', 'lost'))
 );
@@ -104,6 +105,9 @@ comment on table pgquorum.member is
   'The numbers of the nodes in the topology, for statements that join or lock them. A number is never used twice.';
 comment on column pgquorum.member.spare is 'The node does not use this number yet.';
 comment on column pgquorum.member.retired is 'The node does not use this number any more.';
+comment on column pgquorum.member.lost_at is
+  'Since when no database can tell which transactions were committed under this number: the node was removed, or it has'
+  ' lost commits that other nodes have.';
 comment on column pgquorum.member.change is
   'leaving: the node is being removed. lost: an operator has declared that it will not come back.';
 

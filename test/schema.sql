@@ -3913,6 +3913,7 @@ CREATE TABLE pgquorum.member (
     spare boolean DEFAULT false NOT NULL,
     retired boolean DEFAULT false NOT NULL,
     change text COLLATE pg_catalog."C",
+    lost_at timestamp with time zone,
     CONSTRAINT member_change CHECK ((change = ANY (ARRAY['leaving'::text, 'lost'::text])))
 );
 
@@ -3939,6 +3940,12 @@ COMMENT ON COLUMN pgquorum.member.retired IS 'The node does not use this number 
 --
 
 COMMENT ON COLUMN pgquorum.member.change IS 'leaving: the node is being removed. lost: an operator has declared that it will not come back.';
+
+--
+-- Name: COLUMN member.lost_at; Type: COMMENT; Schema: pgquorum; Owner: -
+--
+
+COMMENT ON COLUMN pgquorum.member.lost_at IS 'Since when no database can tell which transactions were committed under this number: the node was removed, or it has lost commits that other nodes have.';
 
 --
 -- Name: member_lock; Type: TABLE; Schema: pgquorum; Owner: -

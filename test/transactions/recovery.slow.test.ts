@@ -293,6 +293,11 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
   }));
   const run = () => other.transactions.run(operations, { principal: 'anonymous' });
   const ids = [(await eventually('the transaction commits', run)).id];
+  const [collection, key] = rowOn(2);
+  const alone = [{ op: 'upsert', collection, vectors: [{ id: key, embedding: [1, 2, 3] }] }];
+  const onePhase = await eventually('it commits', () =>
+    other.transactions.run(alone, { principal: 'anonymous' }),
+  );
   await nothingInDoubt();
   await finishedIn('1 hour');
 
@@ -316,6 +321,8 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
   expect(await identityOf(third)).toMatchObject({ number: spare, confirmed: true });
   expect(await has(2, orphan)).toBe(false);
   for (const id of ids) expect(await outcomeOf(id)).toBe('committed');
+  // The standby lacks this commit and its marker. Other nodes could have the rows, so it must not count as aborted.
+  await expect(outcomeOf(onePhase.id)).rejects.toMatchObject({ code: 'transaction_not_found' });
   await commitsAgain();
 });
 

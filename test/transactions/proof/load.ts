@@ -82,7 +82,13 @@ export abstract class Load {
     return eventually(`the outcome of ${id} is known`, () =>
       commit().then(
         () => 'committed',
-        (cause: unknown) => (isAbort(cause) ? 'refused' : Promise.reject(cause as Error)),
+        (cause: unknown) => {
+          // A standby that was promoted may have lacked the last commits of its node.
+          if (cause instanceof PgquorumError && cause.detail.includes('removed or replaced'))
+            return 'unknown';
+          if (!isAbort(cause)) throw cause;
+          return 'refused';
+        },
       ),
     );
   }
@@ -93,6 +99,7 @@ const isAbort = (cause: unknown): boolean =>
 
 const expectedCodes: readonly string[] = [
   'transaction_aborted',
+  'transaction_not_found',
   'write_outcome_unknown',
   'consistency_not_met',
   'replicas_unavailable',

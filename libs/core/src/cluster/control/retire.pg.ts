@@ -37,8 +37,8 @@ export async function retireNumbers(
     change,
   ]);
   const retired = await client.query<{ number: number; spare: boolean }>(
-    `update pgquorum.member set retired = true where name = $1 and number <= $2 and not retired
-     returning number, spare`,
+    `update pgquorum.member set retired = true, lost_at = clock_timestamp()
+     where name = $1 and number <= $2 and not retired returning number, spare`,
     numbers,
   );
   if (retired.rows.length === 0) return;

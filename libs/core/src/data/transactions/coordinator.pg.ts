@@ -500,7 +500,7 @@ export class Coordinator {
         'transaction_not_found',
         'the transaction is so old that its outcome is forgotten',
       );
-    const committed = await settleOutcome(this.#parts.router.nodes, { id, uuid, beganMs, deadline });
+    const committed = await settleOutcome(this.#parts.router.nodes, { id, uuid, beganMs }, deadline);
     if (committed === null)
       throw aborted('ended', 'the transaction is not open any more, and has not committed');
     return committed;

@@ -3,6 +3,7 @@
  * consistency level. Each node that has written has a marker with all that a repeated commit needs.
  */
 import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { Fence } from '../../cluster/topology/lease-names.ts';
@@ -144,8 +145,8 @@ export async function findByKey(
   return rows.length === 0 ? null : { id, level: null, rows };
 }
 
-/** `unsure`: not here, but a node has been removed since. Its markers are gone, while its rows are on the replicas. */
-type Finding = 'committed' | 'aborted' | 'open' | 'never' | 'unsure';
+/** `lost`: no node has it, but a database that could have committed it is gone. */
+type Finding = 'committed' | 'aborted' | 'open' | 'lost' | 'never';
 
 const findingSql = `select case
     when exists (select from pgquorum.transaction_marker m where m.id = $1 and m.is_committed) then 'committed'
@@ -156,17 +157,31 @@ const findingSql = `select case
 const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committed, expires_at)
   values ($1, $2, false, clock_timestamp() + interval '${markersKeptMs} ms') on conflict do nothing`;
 
-/** The clocks of the processes may be so far apart. */
-const skewMs = 60_000;
+/**
+ * Says what the lack of a marker means. A commit with one phase has its only marker on its node, but its rows may be on
+ * the other replicas. So all members must have been asked, and none may have lost commits since the transaction began.
+ */
+const absenceSql = `select case
+    when not ${confirmedSql} or exists (select from pgquorum.member m where not m.retired and m.name <> all ($1))
+      then 'open'
+    when exists (select from pgquorum.member m where m.lost_at > clock_timestamp() - $2::float8 * interval '1 ms')
+      then 'lost'
+    else 'never' end as finding
+  from pgquorum.node n`;
 
-/** The history is limited, but a later line of it also shows that a removal is old. */
-const removedSinceSql = `select from pgquorum.topology_part n
-  where n.kind = 'nodes' and (n.value ->> 'removed')::boolean and n.value ->> 'role' <> 'witness' and not exists (
-    select from pgquorum.topology_part h where h.kind = 'history'
-      and (h.value ->> 'index')::bigint >= (n.value ->> 'index')::bigint and (h.value ->> 'at')::timestamptz < $1)`;
+/** The clock of the gateway that began a transaction may be ahead by this much. */
+const aheadMs = 5000;
 
 /** Afterwards the transaction cannot begin to commit on this node any more. */
-async function blockOn(client: pg.PoolClient, node: Node, uuid: string, beganMs: number): Promise<Finding> {
+async function blockOn(
+  client: pg.PoolClient,
+  node: Node,
+  {
+    uuid,
+    ageMs,
+    asked,
+  }: { readonly uuid: string; readonly ageMs: number; readonly asked: readonly string[] },
+): Promise<Finding> {
   const find = async () =>
     (await client.query<{ finding: Finding | null; isPrepared: boolean }>(findingSql, [uuid])).rows[0]!;
   const before = await find();
@@ -179,11 +194,8 @@ async function blockOn(client: pg.PoolClient, node: Node, uuid: string, beganMs:
     if (hasCondition(cause, 'lock_not_available')) return 'open';
     throw cause;
   }
-  const { finding } = await find();
-  if (finding !== null) return finding;
-  return (await client.query(removedSinceSql, [new Date(beganMs - skewMs)])).rowCount === 0
-    ? 'never'
-    : 'unsure';
+  const { rows } = await client.query<{ finding: Finding }>(absenceSql, [asked, ageMs]);
+  return (await find()).finding ?? rows[0]!.finding;
 }
 
 /**
@@ -192,31 +204,31 @@ async function blockOn(client: pg.PoolClient, node: Node, uuid: string, beganMs:
  */
 export async function settleOutcome(
   nodes: Nodes,
-  {
-    id,
-    uuid,
-    beganMs,
-    deadline,
-  }: { readonly id: string; readonly uuid: string; readonly beganMs: number; readonly deadline: Deadline },
+  { id, uuid, beganMs }: { readonly id: string; readonly uuid: string; readonly beganMs: number },
+  deadline: Deadline,
 ): Promise<Committed | null> {
   for (;;) {
-    const findings = await askAll(nodes, deadline, (client, node) => blockOn(client, node, uuid, beganMs));
+    const asked = nodes.all.map(({ name }) => name);
+    const findings = await askAll(nodes, deadline, (client, node) =>
+      blockOn(client, node, { uuid, asked, ageMs: Date.now() - beganMs + aheadMs }),
+    );
     const isCommitted = findings.includes('committed');
     const found = isCommitted ? await findCommitted(nodes, { uuid }, deadline) : null;
     if (found !== null) return { ...found, id };
     if (!isCommitted && (findings.includes('aborted') || findings.every((one) => one === 'never')))
       return null;
-    if (findings.every((one) => one === 'never' || one === 'unsure'))
+    if (findings.every((one) => one === 'never' || one === 'lost'))
       throw new PgquorumError(
         'transaction_not_found',
-        'the outcome of the transaction is not known, because a node that may have committed it was removed',
+        `transaction ${id} may have committed on a database that has since been removed or replaced; read its rows ` +
+          'to learn its outcome',
       );
     if (remainingMs(deadline) > 2 * pollMs && deadline.signal?.aborted !== true) {
       await pause(pollMs, deadline.signal);
       continue;
     }
     if (isCommitted) throw notYetReached(id, 'none of its nodes has made it visible yet');
-    const silent = nodes.all.filter((_, at) => findings[at] === null).map(({ name }) => name);
+    const silent = asked.filter((_, at) => findings[at] === null);
     throw outcomeUnknown(
       id,
       findings.includes('open') ? 'it is not decided yet' : `${silent.join(', ')} cannot be asked`,

@@ -190,9 +190,7 @@ class IdentityWatch {
         const isUsed = own.spare === null || peerFacts.some((peer) => peer.spare_used);
         const number = isUsed ? await this.#drawNumber() : own.spare!;
         const former = peerFacts.flatMap(({ numbers }) => numbers);
-        await this.#patiently((patient) =>
-          startRenumbering(patient, own, { number, former, reason: verdict.reason }),
-        );
+        await this.#patiently((patient) => startRenumbering(patient, own, { ...verdict, number, former }));
         const now = (await client.query<OwnFacts>(ownSql)).rows[0]!;
         return this.#finish(client, now, signal);
       }

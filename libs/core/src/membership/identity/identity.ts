@@ -54,7 +54,8 @@ export type Verdict =
   | { readonly kind: 'unknown' }
   /** Another database has recently told the peers that it is this node. */
   | { readonly kind: 'other-alive'; readonly reason: string }
-  | { readonly kind: 'changed'; readonly reason: string };
+  /** `isComplete`: the database has all that its peers know of it. */
+  | { readonly kind: 'changed'; readonly reason: string; readonly isComplete?: true };
 
 export function judge(
   local: LocalIdentity,
@@ -79,6 +80,7 @@ export function judge(
   return !local.confirmed && local.timeline !== local.timelineNow
     ? {
         kind: 'changed',
+        isComplete: true,
         reason:
           `its timeline changed from ${local.timeline} to ${local.timelineNow}: it was promoted, or recovered ` +
           'to a point in time',

@@ -33,13 +33,15 @@ export interface RenumberingOptions {
   /** All numbers of this node that its peers know. */
   readonly former: readonly number[];
   readonly reason: string;
+  /** The database has lost no commit that another node has. */
+  readonly isComplete?: boolean;
 }
 
 /** Switches to the new number. All later writes use it. */
 export async function startRenumbering(
   client: pg.Client,
   own: PeerIdentity,
-  { number, former, reason }: RenumberingOptions,
+  { number, former, reason, isComplete = false }: RenumberingOptions,
 ): Promise<void> {
   await transaction(client, async () => {
     const { rows } = await client.query<{ confirmed: boolean }>(
@@ -74,6 +76,10 @@ export async function startRenumbering(
       [former, own.name, own.zone],
     );
     await recordNumbers(client, { ...own, number, spare: null });
+    if (!isComplete)
+      await client.query('update pgquorum.member set lost_at = clock_timestamp() where number = $1', [
+        own.number,
+      ]);
     await emitEvent(client, 'resync', {
       replica: number,
       former: own.number,
