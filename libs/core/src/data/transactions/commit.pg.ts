@@ -122,10 +122,12 @@ class Commit {
     // An attempt would count as sent, and leave the outcome unknown for as long as the node is down.
     if (writer.isLost)
       throw aborted('node', `the connection to node ${node.name} was lost before the commit`);
+    // The commit leaves with the marker, so nothing may fail between the two.
+    const answer = this.#answer();
     const progress: CommitProgress = { commitSent: false, onCommit: () => node.commits.sent() };
     writer.closed();
     try {
-      await committingAtOnce(client, progress, () => this.#mark(writer));
+      await committingAtOnce(client, progress, () => this.#mark(writer, answer));
     } catch (cause) {
       if (progress.commitSent)
         this.inDoubt = `the connection to node ${node.name} was lost during the commit`;
@@ -134,9 +136,16 @@ class Commit {
     failpoint('transaction-committed');
   }
 
+  /** The text for the markers. The caller of a whole transaction can repeat it only with a key. */
+  #answer(): string {
+    return JSON.stringify(
+      this.#plan.key === null ? { ...this.#committed, results: undefined } : this.#committed,
+    );
+  }
+
   /** Checks the caller's lease, and writes the marker. Returns the index of the decisions that the node has. */
-  async #mark({ client, uses }: Participant): Promise<number> {
-    const { uuid, key, fence, level, results } = this.#plan;
+  async #mark({ client, uses }: Participant, answer: string): Promise<number> {
+    const { uuid, key, fence, level } = this.#plan;
     const { settings } = this.#parts;
     const written = [...uses.values()].filter((use) => use.written.size > 0);
     // Versions of a node that is not confirmed may still get other dots. Others must not wait for those, or store them.
@@ -144,16 +153,13 @@ class Commit {
       this.#writers.length > 1 ||
       written.some(({ collection }) => levelOf(collection, level, settings) !== 'one');
     const [first] = written[0]?.written.values() ?? [];
-    // The caller of a whole transaction can repeat it only with a key.
-    const answer =
-      results !== undefined && key === null ? { ...this.#committed, results: undefined } : this.#committed;
     const [, { rows }] = await settled([
       fence && assertTopology(client, { kind: 'lease', ...fence }),
       run<{ index: number }>(client, markStatement, [
         uuid,
         key?.request ?? null,
         key?.bodyHash ?? null,
-        JSON.stringify(answer),
+        answer,
         Math.max(markersKeptMs, key === null ? 0 : settings.requestRetentionMs),
         isShown ? first!.dot.origin : null,
         this.#writers.map(({ node }) => node.name),
@@ -167,8 +173,9 @@ class Commit {
     const { nodes } = this.#parts.router;
     this.#requireMajority();
     this.#committed = { ...this.#committed, hasTwoPhases: true };
+    const answer = this.#answer();
     const read = await settled(
-      this.#writers.map((writer) => settled([this.#mark(writer), this.#partsOf(writer)])),
+      this.#writers.map((writer) => settled([this.#mark(writer, answer), this.#partsOf(writer)])),
     );
     const parts = read.flatMap(([, some]) => some);
     this.#checkSize(parts);
