@@ -145,6 +145,7 @@ const outcomeOf = (id: string): Promise<string> =>
       () => 'committed',
       (cause: unknown) => {
         if (isPgquorumError(cause) && cause.code === 'transaction_aborted') return 'aborted';
+        if (isPgquorumError(cause) && cause.code === 'transaction_not_found') return 'not known';
         throw cause;
       },
     ),
@@ -322,7 +323,7 @@ test('a promoted standby gets the parts that it lacks, and its old prepared part
   expect(await has(2, orphan)).toBe(false);
   for (const id of ids) expect(await outcomeOf(id)).toBe('committed');
   // The standby lacks this commit and its marker. Other nodes could have the rows, so it must not count as aborted.
-  await expect(outcomeOf(onePhase.id)).rejects.toMatchObject({ code: 'transaction_not_found' });
+  expect(await outcomeOf(onePhase.id)).toBe('not known');
   await commitsAgain();
 });
 
