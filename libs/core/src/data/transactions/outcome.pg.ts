@@ -3,6 +3,7 @@
  * consistency level. Each node that has written has a marker with all that a repeated commit needs.
  */
 import type pg from 'pg';
+import { confirmedSql } from '../../changelog/wal/confirmed.pg.ts';
 import { isNodeFailure, type Node } from '../../cluster/nodes/node.pg.ts';
 import type { Nodes } from '../../cluster/nodes/nodes.pg.ts';
 import type { Fence } from '../../cluster/topology/lease-names.ts';
@@ -92,10 +93,12 @@ const markersSql = (column: string): string => `select m.id, m.body_hash as "bod
 
 async function findMarkers(nodes: Nodes, by: { uuid: string } | TransactionKey, deadline: Deadline) {
   const [column, value] = 'uuid' in by ? ['id', by.uuid] : ['request', by.request];
+  const asked = nodes.all;
   const answers = await askAll(nodes, deadline, (client) =>
     run<Marker>(client, statement(markersSql(column)), [value]),
   );
-  return { markers: answers.flatMap((answer) => answer?.rows ?? []), isComplete: !answers.includes(null) };
+  const silent = asked.filter((_, at) => answers[at] === null);
+  return { markers: answers.flatMap((answer) => answer?.rows ?? []), silent };
 }
 
 /** Markers of a redo have no answer. */
@@ -110,24 +113,24 @@ function committedOf(markers: readonly Marker[]): Committed | null {
 /** Returns null if no node that answers has a part of the transaction. */
 export const findCommitted = async (
   nodes: Nodes,
-  by: { uuid: string },
+  by: { uuid: string } | TransactionKey,
   deadline: Deadline,
 ): Promise<Committed | null> => committedOf((await findMarkers(nodes, by, deadline)).markers);
 
 /**
  * Finds an earlier transaction with the same idempotency key. If its node does not answer, the replicas may still know
- * its writes. `operations` is only called then.
+ * its writes. `operations` is only called then, with the nodes that have not answered.
  */
 export async function findByKey(
   nodes: Nodes,
   { key, deadline, id }: { readonly key: TransactionKey; readonly deadline: Deadline; readonly id: string },
-  operations: () => Promise<readonly Operation[]>,
+  operations: (silent: readonly Node[]) => readonly Operation[] | Promise<readonly Operation[]>,
 ): Promise<Committed | null> {
-  const { markers, isComplete } = await findMarkers(nodes, key, deadline);
+  const { markers, silent } = await findMarkers(nodes, key, deadline);
   if (markers.some(({ bodyHash }) => bodyHash !== key.bodyHash)) throw new PgquorumError(...keyReused);
-  if (markers.length > 0 || isComplete) return committedOf(markers);
+  if (markers.length > 0 || silent.length === 0) return committedOf(markers);
   const rows: CommittedRows[] = [];
-  for (const [name, some] of Map.groupBy(await operations(), ({ collection }) => collection.name)) {
+  for (const [name, some] of Map.groupBy(await operations(silent), ({ collection }) => collection.name)) {
     const ids = some.flatMap(({ items }) => items.map((item) => item.id));
     const asked = requestStatement(some[0]!.collection.table, idWithBody(key.request, key.bodyHash), ids);
     const answers = await askAll(nodes, deadline, (client) => runPrepared<RecordedKey>(client, asked));
@@ -140,7 +143,8 @@ export async function findByKey(
   return rows.length === 0 ? null : { id, level: null, rows };
 }
 
-type Finding = 'committed' | 'aborted' | 'open' | 'never';
+/** `lost`: no node has it, but a database that could have committed it is gone. */
+type Finding = 'committed' | 'aborted' | 'open' | 'lost' | 'never';
 
 const findingSql = `select case
     when exists (select from pgquorum.transaction_marker m where m.id = $1 and m.is_committed) then 'committed'
@@ -151,8 +155,31 @@ const findingSql = `select case
 const blockSql = `insert into pgquorum.transaction_marker (id, node, is_committed, expires_at)
   values ($1, $2, false, clock_timestamp() + interval '${markersKeptMs} ms') on conflict do nothing`;
 
+/**
+ * Says what the lack of a marker means. A commit with one phase has its only marker on its node, but its rows may be on
+ * the other replicas. So all members must have been asked, and none may have lost commits since the transaction began.
+ */
+const absenceSql = `select case
+    when not ${confirmedSql} or exists (select from pgquorum.member m where not m.retired and m.name <> all ($1))
+      then 'open'
+    when exists (select from pgquorum.member m where m.lost_at > clock_timestamp() - $2::float8 * interval '1 ms')
+      then 'lost'
+    else 'never' end as finding
+  from pgquorum.node n`;
+
+/** The clock of the gateway that began a transaction may be ahead by this much. */
+const aheadMs = 5000;
+
 /** Afterwards the transaction cannot begin to commit on this node any more. */
-async function blockOn(client: pg.PoolClient, node: Node, uuid: string): Promise<Finding> {
+async function blockOn(
+  client: pg.PoolClient,
+  node: Node,
+  {
+    uuid,
+    ageMs,
+    asked,
+  }: { readonly uuid: string; readonly ageMs: number; readonly asked: readonly string[] },
+): Promise<Finding> {
   const find = async () =>
     (await client.query<{ finding: Finding | null; isPrepared: boolean }>(findingSql, [uuid])).rows[0]!;
   const before = await find();
@@ -165,7 +192,8 @@ async function blockOn(client: pg.PoolClient, node: Node, uuid: string): Promise
     if (hasCondition(cause, 'lock_not_available')) return 'open';
     throw cause;
   }
-  return (await find()).finding ?? 'never';
+  const { rows } = await client.query<{ finding: Finding }>(absenceSql, [asked, ageMs]);
+  return (await find()).finding ?? rows[0]!.finding;
 }
 
 /**
@@ -174,21 +202,31 @@ async function blockOn(client: pg.PoolClient, node: Node, uuid: string): Promise
  */
 export async function settleOutcome(
   nodes: Nodes,
-  { id, uuid, deadline }: { readonly id: string; readonly uuid: string; readonly deadline: Deadline },
+  { id, uuid, beganMs }: { readonly id: string; readonly uuid: string; readonly beganMs: number },
+  deadline: Deadline,
 ): Promise<Committed | null> {
   for (;;) {
-    const findings = await askAll(nodes, deadline, (client, node) => blockOn(client, node, uuid));
+    const asked = nodes.all.map(({ name }) => name);
+    const findings = await askAll(nodes, deadline, (client, node) =>
+      blockOn(client, node, { uuid, asked, ageMs: Date.now() - beganMs + aheadMs }),
+    );
     const isCommitted = findings.includes('committed');
     const found = isCommitted ? await findCommitted(nodes, { uuid }, deadline) : null;
     if (found !== null) return { ...found, id };
     if (!isCommitted && (findings.includes('aborted') || findings.every((one) => one === 'never')))
       return null;
+    if (findings.every((one) => one === 'never' || one === 'lost'))
+      throw new PgquorumError(
+        'transaction_not_found',
+        `transaction ${id} may have committed on a database that has since been removed or replaced; read its rows ` +
+          'to learn its outcome',
+      );
     if (remainingMs(deadline) > 2 * pollMs && deadline.signal?.aborted !== true) {
       await pause(pollMs, deadline.signal);
       continue;
     }
     if (isCommitted) throw notYetReached(id, 'none of its nodes has made it visible yet');
-    const silent = nodes.all.filter((_, at) => findings[at] === null).map(({ name }) => name);
+    const silent = asked.filter((_, at) => findings[at] === null);
     throw outcomeUnknown(
       id,
       findings.includes('open') ? 'it is not decided yet' : `${silent.join(', ')} cannot be asked`,

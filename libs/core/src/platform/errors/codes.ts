@@ -402,7 +402,7 @@ export const errorCodes = {
     'Too few replicas confirmed the write in time',
     'The write is stored on the nodes that the receipt names, and will reach the other nodes. To wait for ' +
       'the missing confirmations, send the write to any gateway again, with the same Idempotency-Key and with ' +
-      'Idempotency-Retry: true.',
+      'Idempotency-Retry: true. If the error names a transaction, repeat only its commit.',
   ),
   invalid_token: entry(
     400,
@@ -701,7 +701,8 @@ export const errorCodes = {
     'NOT_FOUND',
     false,
     'There is no such transaction',
-    'Use the id and the key with which the transaction was begun. Its outcome is known for ten minutes after that.',
+    'Use the id and the API key with which the transaction was begun. ' +
+      'Its outcome is known for ten minutes after that.',
   ),
   transaction_committed: entry(
     409,
@@ -747,7 +748,7 @@ export const errorCodes = {
     true,
     'The outcome of the write is not known',
     'The write may or may not have been committed. Repeat it with the same Idempotency-Key, and with ' +
-      'Idempotency-Retry: true. That is safe.',
+      'Idempotency-Retry: true. That is safe. If the error names a transaction, repeat only its commit.',
   ),
   overloaded: entry(
     503,
