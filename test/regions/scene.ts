@@ -36,6 +36,8 @@ export interface SceneOptions extends Omit<FreshNodesOptions, 'count'> {
   readonly nodes?: readonly TestNode[];
   /** Default: true. Without replicators, only gateways bring writes to other nodes. */
   readonly replicators?: boolean;
+  /** The scale from the start. Default: 0. Processes never take a node for far that has once been near. */
+  readonly scale?: number;
 }
 
 /** What runs in one region. The region has the name of its node. */
@@ -58,7 +60,7 @@ export interface Scene extends AsyncDisposable {
   readonly cluster: TestCluster;
   readonly regions: Regions<TestNode>;
   readonly places: readonly [Place, Place, Place];
-  /** Multiplies `distances`. The scene begins at 0. */
+  /** Multiplies `distances`. */
   scale(factor: number): void;
   /**
    * Returns the least time that `call` took, in units of `nearestMs` at the scale of that sample. A busy machine and
@@ -79,15 +81,16 @@ export async function startScene(options: SceneOptions = {}): Promise<Scene> {
   for (const [collection, definition] of Object.entries(options.collections ?? {}))
     await cluster.create(collection, definition);
   const regions = stack.use(await Regions.of(nodes));
-  const places: Place[] = [];
-  for (const node of nodes) places.push(await startPlace(node, { ...options, name, regions, stack }));
-  if (options.replicators !== false) await untilHealthy(places[0]!.gateway);
-
   let present = 0;
   const scale = (factor: number): void => {
     present = factor;
     for (const { between, ms } of distances) regions.shape({ roundTripMs: ms * factor }, between);
   };
+  scale(options.scale ?? 0);
+  const places: Place[] = [];
+  for (const node of nodes) places.push(await startPlace(node, { ...options, name, regions, stack }));
+  if (options.replicators !== false) await untilHealthy(places[0]!.gateway);
+
   const owned = stack.move();
   return {
     cluster,

@@ -38,6 +38,8 @@ export interface NodesOptions {
   readonly application?: string;
   /** How often a node that is up is probed. The default finds a dead node within a second. */
   readonly probeEveryMs?: number;
+  /** The process serves requests, so it keeps a connection to each far node ready for them. */
+  readonly staysReady?: boolean;
   /** Listed nodes that could not join yet. */
   readonly waiting?: readonly WaitingNode[];
   /** The topology from which the caller has the nodes. */
@@ -45,6 +47,8 @@ export interface NodesOptions {
 }
 
 const firstProbeMs = 500;
+/** Far nodes rest after this time without a request, a failed probe, or a change that a probe shows (node.pg.ts). */
+const quietAfterMs = 5000;
 
 export class Nodes {
   #all: readonly Node[];
@@ -64,6 +68,7 @@ export class Nodes {
   /** Listed nodes that could not join yet, and why. They are used as soon as the topology has them. */
   waiting: readonly WaitingNode[];
   #rotation = 0;
+  #activeAtMs = performance.now();
 
   constructor(nodes: readonly ClusterNode[], options: NodesOptions) {
     this.#options = options;
@@ -80,6 +85,9 @@ export class Nodes {
       othersMax,
       application,
       probeEveryMs,
+      staysReady: this.#options.staysReady,
+      isQuiet: () => this.#isQuiet,
+      onActivity: () => this.#noteActivity(),
       onAnswer: (from, answer, { wasAway, askedAtMs }) => {
         if (!this.#all.includes(from)) return;
         if (answer.isClosed || isRemovedNumber(this.#topology, answer.number))
@@ -97,6 +105,16 @@ export class Nodes {
         this.#reconcile();
       },
     });
+  }
+
+  get #isQuiet(): boolean {
+    return performance.now() - this.#activeAtMs > quietAfterMs;
+  }
+
+  #noteActivity(): void {
+    const wasQuiet = this.#isQuiet;
+    this.#activeAtMs = performance.now();
+    if (wasQuiet) for (const node of this.#all) node.wake();
   }
 
   /** The current nodes. The array is replaced when nodes are added or removed. */

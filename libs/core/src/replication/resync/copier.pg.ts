@@ -40,6 +40,7 @@ import { closeClient, connect } from '../../postgres/connect.pg.ts';
 import { quoteName } from '../../postgres/identifier.ts';
 import { NodeLock } from '../../postgres/node-lock.pg.ts';
 import { isUnreachable } from '../../postgres/sqlstate.ts';
+import { Sessions } from '../../postgres/sessions.pg.ts';
 import { WorkChecks } from '../../postgres/work-checks.pg.ts';
 import { recordMissed } from '../apply/parking/parking.pg.ts';
 import { NodeCopy, type CopyStep } from '../copy/copy.pg.ts';
@@ -75,7 +76,7 @@ const missesSql = ({ origin, log }: SourceId): string =>
 export async function runCopier(options: CopierOptions, signal: AbortSignal): Promise<void> {
   const { origin, target, log } = options;
   const id = { origin: origin.number as number, log };
-  const control = await connect(target.address, {
+  await using sessions = new Sessions([target], {
     application: `pgquorum resync ${origin.name} ${target.name}`,
     answerWithinMs,
   });
@@ -85,22 +86,26 @@ export async function runCopier(options: CopierOptions, signal: AbortSignal): Pr
   try {
     options.onHealthy?.();
     while (!signal.aborted) {
-      if (log === 'kafka') await fed.poll(control, await readSourceState(control, id));
-      const isAny = log === 'kafka' || (await checks.isAny(missesSql(id)));
-      const state = isAny ? await readSourceState(control, id) : null;
-      options.onResync?.(state?.state === 'resync');
-      if (
-        state?.resync?.phase === 'copying' ||
-        (state?.missed === true && (await missed.due(control)).length > 0)
-      )
-        await copyUnderLock({ ...options, missed }, id, control, signal);
+      if (log === 'kafka' || (await checks.isAny(missesSql(id)))) {
+        const control = await sessions.on(target.name);
+        if (log === 'kafka') await fed.poll(control, await readSourceState(control, id));
+        const state = await readSourceState(control, id);
+        options.onResync?.(state?.state === 'resync');
+        if (
+          state?.resync?.phase === 'copying' ||
+          (state?.missed === true && (await missed.due(control)).length > 0)
+        )
+          await copyUnderLock({ ...options, missed }, id, control, signal);
+      } else {
+        options.onResync?.(false);
+        await sessions.close();
+      }
       await pauseTogether(pollEveryMs, signal);
     }
   } catch (cause) {
     if (!signal.aborted) throw cause;
   } finally {
     await fed.close();
-    await closeClient(control);
   }
 }
 

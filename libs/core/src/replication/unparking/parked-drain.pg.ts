@@ -71,8 +71,8 @@ const behindSql = `select from pgquorum.progress p where p.origin = $1 and p.log
 
 /** Runs until the signal aborts or something breaks. The caller starts it again. */
 export async function drainParked(options: ParkedDrainOptions, signal: AbortSignal): Promise<void> {
-  const standby = options.onHealthy === undefined ? {} : { onStandby: options.onHealthy };
-  const lock = await NodeLock.take(options.target.address, 'parked', signal, standby);
+  const taking = { beside: true, onStandby: options.onHealthy };
+  const lock = await NodeLock.take(options.target.address, 'parked', signal, taking);
   if (lock === null) return;
   try {
     await new ParkedDrain(options, (client) => lock.join(client)).run(signal);

@@ -67,6 +67,7 @@ export async function expediteProgress(
 export async function runEdge(options: EdgeOptions, signal: AbortSignal): Promise<void> {
   const { origin, target, log, logger } = options;
   const lock = await NodeLock.take(target.address, `edge ${log} ${origin.number}`, signal, {
+    beside: true,
     onStandby: () => {
       logger.info('on standby: another process runs this edge');
       options.onHealthy?.();
@@ -97,7 +98,7 @@ async function runUnderLock(options: EdgeOptions, lock: NodeLock, signal: AbortS
     reader = await options.openReader(start, control);
     const confirmed = reader;
     const flushed = new FlushedPositions(control, (stream, position) => confirmed.confirm(stream, position));
-    const running = new RunningEdge({ ...options, join, flushed }, start, reader, hard.signal);
+    const running = new RunningEdge({ ...options, join, flushed, control }, start, reader, hard.signal);
     const work = Promise.all([running.run(signal, control), flushed.run(running.stopped)]);
     work.catch(() => undefined); // a lost lock ends the edge first; ignore this error then
     await Promise.race([work, lock.whenLost()]);
@@ -118,6 +119,7 @@ type RunningOptions = EdgeOptions & {
   /** Adds a session to those that share the edge's lock. */
   readonly join: (client: pg.Client) => Promise<void>;
   readonly flushed: FlushedPositions;
+  readonly control: pg.Client;
 };
 
 class RunningEdge {
