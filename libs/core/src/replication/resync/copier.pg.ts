@@ -13,8 +13,10 @@
  *   copies from an origin only after that origin has applied everything in the topic.
  * - Collections are copied in the order of their names. One that is created meanwhile needs no copy: all its writes
  *   come after the position.
- * - Load is bounded: one batch is held at a time (replication/copy), and keys per second and the edge's bandwidth are
- *   limited.
+ * - A joining node goes through the keys of every peer, so it does not depend on what one of them has. But the peers
+ *   take turns, and each sends only the states that the node lacks. So a row is sent once.
+ * - Load is bounded: few batches are held at a time (replication/copy), and keys per second and the edge's bandwidth
+ *   are limited.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
@@ -132,6 +134,13 @@ interface SourceCollection {
   readonly shards: number;
 }
 
+/** One pass through the collections of the origin. */
+interface Pass {
+  readonly resync: Resync;
+  readonly copy: NodeCopy;
+  readonly isJoining: boolean;
+}
+
 type CopierParts = CopierOptions & { readonly missed: MissedCollections };
 
 /** Saves the progress of a collection. Returns false if this copy is no longer needed. */
@@ -180,21 +189,17 @@ class Copier {
 
   /** Returns false if this resync was ended or restarted by somebody else. */
   async #copyAll(resync: Resync, copy: NodeCopy, signal: AbortSignal): Promise<boolean> {
-    const { cursor, startedAt } = resync;
-    for (const { name, shards } of await this.#collections(copy.client)) {
-      if (cursor !== null && name < cursor.collection) continue;
-      const from = cursor?.collection === name ? cursor : { shard: 0, after: null };
-      const reached: SaveProgress = ({ next, read, written, refused }) => {
-        const at = { collection: name, ...(next ?? { shard: shards, after: null }) };
-        const copied = { read, written, refused: refused.length };
-        return saveCursor(this.#control, this.#id, { startedAt, cursor: at, copied });
-      };
-      try {
-        if (!(await this.#copyCollection(copy.from(name, from), reached))) return false;
-      } catch (cause) {
-        const { reason } = ofCollection(cause, signal);
-        await recordMissed(this.#control, { collection: name, origin: this.#id.origin, reason });
-      }
+    const { startedAt } = resync;
+    const joining = await this.#control.query('select from pgquorum.node where joining_since is not null');
+    const isJoining = joining.rows.length > 0;
+    const collections = await this.#collections(copy.client);
+    // The lock only saves bytes: copies that overlap are correct too.
+    const turn = isJoining ? await NodeLock.take(this.#options.target.address, 'fill', signal) : null;
+    try {
+      signal.throwIfAborted();
+      if (!(await this.#copyEach(collections, { resync, copy, isJoining }, signal))) return false;
+    } finally {
+      await turn?.release();
     }
     for (;;) {
       await this.#copyMissed(copy, signal);
@@ -203,6 +208,30 @@ class Copier {
       if (!state.missed) return true;
       await sleep(pollEveryMs, undefined, { signal });
     }
+  }
+
+  async #copyEach(
+    collections: readonly SourceCollection[],
+    { resync: { cursor, startedAt }, copy, isJoining }: Pass,
+    signal: AbortSignal,
+  ): Promise<boolean> {
+    for (const { name, shards } of collections) {
+      if (cursor !== null && name < cursor.collection) continue;
+      const from = cursor?.collection === name ? cursor : { shard: 0, after: null };
+      const reached: SaveProgress = ({ next, read, skipped, written, refused }) => {
+        const at = { collection: name, ...(next ?? { shard: shards, after: null }) };
+        const copied = { read: read + skipped, written, refused: refused.length };
+        return saveCursor(this.#control, this.#id, { startedAt, cursor: at, copied });
+      };
+      try {
+        const steps = isJoining ? copy.lacking(name, from, this.#control) : copy.from(name, from);
+        if (!(await this.#copyCollection(steps, reached))) return false;
+      } catch (cause) {
+        const { reason } = ofCollection(cause, signal);
+        await recordMissed(this.#control, { collection: name, origin: this.#id.origin, reason });
+      }
+    }
+    return true;
   }
 
   #copyMissed(copy: NodeCopy, signal: AbortSignal): Promise<void> {

@@ -1,0 +1,91 @@
+/**
+ * Measures how well large amounts of rows use a link of 150 ms and 100 Mbit/s. The rows have 768 dimensions.
+ *
+ * - Joining: a new node copies the rows of its peer.
+ * - Catching up: its replicator was stopped while as many rows were written, and now reads them from the change log.
+ *
+ * The time runs from the first row on the far node to the last. So it leaves out the start of the replicator.
+ *
+ * Sizes: BENCH_ROWS (20,000), BENCH_ROUND_TRIP_MS (150), BENCH_MBIT (100).
+ *
+ *     npx node dist/bench/far-copies.bench.js
+ */
+import { setTimeout as delay } from 'node:timers/promises';
+import { foundCluster } from '#core/membership/founding/found.pg.ts';
+import { withClient } from '#embedded/database.pg.ts';
+import { Regions } from '#embedded/regions.ts';
+import type { Servers, TestServer } from '#testing/servers.pg.ts';
+import { eventually } from '#testing/wait.ts';
+import { processCpuMs } from './setup/cpu.ts';
+import { finish, full, rate, show, size, title, whole } from './setup/figures.ts';
+import { ReplicatorProcess } from './setup/replicator.ts';
+import { RowSource, upsertMany } from './setup/rows.ts';
+import { addresses, clusterName, makeCollection, noIndex, startBenchServers } from './setup/servers.ts';
+
+const rows = size('ROWS', full ? 200_000 : 20_000);
+const roundTripMs = size('ROUND_TRIP_MS', 150);
+const bytesPerSecond = (size('MBIT', 100) * 1e6) / 8;
+const bytesMax = 3700;
+
+const write = (node: TestServer, prefix: string): Promise<void> =>
+  withClient(node.url, async (client) => {
+    const source = await RowSource.of(client);
+    for (const batch of source.batches(prefix, rows, 100)) await upsertMany(client, 'docs', batch);
+  });
+
+/** Runs the replicator of the far node until that node has `total` rows. */
+async function measure(name: string, servers: Servers, regions: Regions, total: number): Promise<void> {
+  const far = servers.nodes[1]!;
+  const settings = { PGQUORUM_NODES: JSON.stringify(regions.seenFrom(far.name)) };
+  regions.clearTraffic();
+  await using replicator = await ReplicatorProcess.start({ pair: { servers }, serves: [far.name], settings });
+  await withClient(far.url, async (client) => {
+    const sample = async () => ({
+      rows: (await client.query<{ n: number }>('select count(*)::int as n from docs')).rows[0]!.n,
+      ms: performance.now(),
+      cpuMs: processCpuMs(replicator.pid),
+    });
+    const first = await eventually('the first rows have arrived', async () => {
+      const found = await sample();
+      return found.rows > total - rows && found;
+    });
+    let last = first;
+    while (last.rows < total) last = await delay(100).then(sample);
+    const bytes = regions.traffic({ from: far.name }).bytesToClient / rows;
+    const perSecond = rate(last.rows - first.rows, last.ms - first.ms);
+    const [ofLink, ofCore] = [
+      (perSecond * bytes) / bytesPerSecond,
+      (last.cpuMs - first.cpuMs) / (last.ms - first.ms),
+    ];
+    show({
+      name,
+      value: `${whole(perSecond)} rows/s, ${ofCore.toFixed(2)} core`,
+      ratio: ofLink,
+      against: 'the link',
+      goal: { text: 'half of the link, or a core', met: ofLink >= 0.5 || ofCore >= 0.9 },
+    });
+    show({
+      name: `${name}: received for a row`,
+      value: `${whole(bytes)} bytes`,
+      goal: { text: `at most ${whole(bytesMax)}`, met: bytes <= bytesMax },
+    });
+    const isReady = `select from pgquorum.source where state = 'ready'`;
+    await eventually('the copy has ended', async () => (await client.query(isReady)).rows.length > 0);
+  });
+}
+
+title(`${whole(rows)} rows over ${roundTripMs} ms and ${whole(bytesPerSecond / 125_000)} Mbit/s`);
+{
+  await using servers = await startBenchServers(2);
+  const near = servers.nodes[0]!;
+  await foundCluster({ nodes: addresses([near]), cluster: clusterName, log: 'wal' });
+  await makeCollection([near], 'docs', noIndex);
+  await write(near, 'before');
+  await foundCluster({ nodes: addresses(servers.nodes), cluster: clusterName, log: 'wal' });
+  await using regions = await Regions.of(addresses(servers.nodes));
+  regions.shape({ roundTripMs, bytesPerSecond });
+  await measure('joining', servers, regions, rows);
+  await write(near, 'later');
+  await measure('catching up', servers, regions, 2 * rows);
+}
+finish();
