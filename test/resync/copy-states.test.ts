@@ -294,19 +294,20 @@ test('a copy of what the target lacks leaves out equal states and shards that it
   await copyAll(between(cluster, 1, 0));
   const target = await cluster.client(2);
   const copied = async (): Promise<number[]> => {
-    const steps = await Array.fromAsync(
-      copying(between(cluster, 0, 2), (copy) => copy.lacking('docs', { shard: 0, after: null }, target)),
-    );
+    const steps: CopyStep[] = [];
+    const from = { shard: 0, after: null };
+    for await (const step of copying(between(cluster, 0, 2), (copy) => copy.lacking('docs', from, target)))
+      steps.push(step);
     return [sum(steps, 'read'), sum(steps, 'skipped')];
   };
   expect([await copied(), await copied()]).toEqual([
     [41, 0],
     [0, 41],
   ]);
+  expect(await cluster.state(2, 'docs')).toEqual(await cluster.state(0, 'docs'));
   // The version of this key is equal, but its state is not.
   await cluster.query(2, 'delete from pgquorum.conflict');
   expect(await copied()).toEqual([1, 40]);
-  expect(await cluster.state(2, 'docs')).toEqual(await cluster.state(0, 'docs'));
   await cluster.query(0, `update docs set metadata = '{"new": true}'`);
   await cluster.query(2, `update pgquorum.shard_role set role = 'none'`);
   expect(await copied()).toEqual([0, 41]);

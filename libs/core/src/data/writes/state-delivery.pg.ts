@@ -13,7 +13,7 @@ import { applyInParts, halves } from '../../replication/apply/parking/apply-in-p
 import { classifyFailure, type Failure } from '../../replication/apply/parking/failure.ts';
 import type { ApplyCounts } from '../../replication/apply/target/outcomes.ts';
 import type { ApplySession } from '../../replication/apply/target/session.pg.ts';
-import { applyTransaction } from '../../replication/apply/transaction/transaction.pg.ts';
+import { applyTransaction, type ApplyRequest } from '../../replication/apply/transaction/transaction.pg.ts';
 import { changeBytes, type DataChange } from '../../model/changes/change.ts';
 import type { NodeAddress } from '../../platform/config/settings.ts';
 import { PgquorumError } from '../../platform/errors/error.ts';
@@ -186,7 +186,7 @@ export class StateDelivery {
 
 function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyCounts> {
   const topologies = new Map(batch.map(({ expected }) => [JSON.stringify(expected), expected]));
-  return applyTransaction(session, {
+  const request: ApplyRequest = {
     changes: batch.flatMap(({ changes }) => changes),
     progress: null,
     whole: true,
@@ -197,7 +197,8 @@ function apply(session: ApplySession, batch: readonly Waiting[]): Promise<ApplyC
         ...[...topologies.values()].map((one) => assertTopology(client, one)),
         ...batch.map(({ read }) => read?.(client)),
       ]),
-  });
+  };
+  return session.whileMarked(() => applyTransaction(session, request));
 }
 
 const givesUp = ({ onLock, failed }: Waiting): Promise<boolean> =>

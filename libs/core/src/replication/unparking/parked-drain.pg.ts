@@ -30,6 +30,7 @@ import {
   type ParkedChange,
 } from '../apply/parking/parking.pg.ts';
 import { reachedSql } from '../apply/reached.ts';
+import { originPrefix } from '../../model/names.ts';
 import { ApplySession } from '../apply/target/session.pg.ts';
 import { findNamed, matchColumns, valuesFor } from '../apply/target/target.pg.ts';
 import type { ApplyRequest } from '../apply/transaction/transaction.pg.ts';
@@ -135,7 +136,7 @@ class ParkedDrain {
       this.session ??= await ApplySession.open({
         node: target.address,
         application: `pgquorum parked ${target.name}`,
-        originName: `pgquorum_${cluster}_parked_${target.number}`,
+        originName: originPrefix(cluster, target.name),
         join: this.join,
       });
       const flows = await readFlows(this.session);

@@ -11,6 +11,7 @@ import type pg from 'pg';
 import type { ChangeLogReader } from '../../../changelog/port.ts';
 import { readStart, setProblem, type EdgeStart } from '../../../changelog/progress.pg.ts';
 import type { LogBatch } from '../../../model/changes/change.ts';
+import { originPrefix } from '../../../model/names.ts';
 import type { Logger } from '../../../platform/observability/logger.ts';
 import { countRowByRow } from '../../../platform/observability/row-by-row.ts';
 import type { ClusterNode } from '../../../postgres/cluster-node.ts';
@@ -155,7 +156,7 @@ class RunningEdge {
   }
 
   private makeLane(lane: number, edge: EdgeState): Lane {
-    const { cluster, origin, target, log } = this.options;
+    const { cluster, origin, target } = this.options;
     return new Lane({
       ...this.options,
       origin: origin.number,
@@ -163,7 +164,7 @@ class RunningEdge {
       session: {
         node: target.address,
         application: `pgquorum apply ${origin.name} ${target.name} ${lane}`,
-        originName: `pgquorum_${cluster}_${log}_${origin.number}_${target.number}_${lane}`,
+        originName: originPrefix(cluster, target.name),
         join: this.options.join,
         started: this.start.serverStarted,
         statementMsMax: this.options.statementMsMax,

@@ -170,7 +170,7 @@ async function applyOnce(
   });
   try {
     // All statements are sent at once. The server runs them in order, so the locks are taken before the reads.
-    await all([started, ...works.map((work) => work.read())]);
+    await all([started, session.setCommitTime(), ...works.map((work) => work.read())]);
     const dropped = works.find((work) => work.hasDropped);
     if (request.refusesDropped === true && dropped !== undefined)
       throw new PgquorumError(
