@@ -172,6 +172,15 @@ describe('while nothing is replicated', () => {
     expect(await write({ coordinator: 'primary' })).toEqual(['n1', 'n2', 'n3']);
   });
 
+  test.each(['quorum', 'all'] as const)('upserts and deletes at %s begin nearby too', async (consistency) => {
+    const ids = idsOf(consistency, 12);
+    const options = { consistency, retries: 10 };
+    expect(coordinatorsOf(await upsert(second, ids, options))).toEqual(['n2']);
+    const { results } = await third.client.vectors.deleteAll('docs', ids, options);
+    if (consistency === 'all') expect(coordinatorsOf(results as WrittenItem[])).toEqual(['n3']);
+    expect(results.filter((one) => 'error' in one)).toEqual([]);
+  });
+
   test('a read at ONE asks other regions only for the write of its token', async () => {
     const { token } = await first.client.vectors.upsert('docs', [{ id: 'far', embedding }]);
     await expect(second.client.vectors.get('docs', 'far')).rejects.toMatchObject(missing);
@@ -232,7 +241,8 @@ describe('while nothing is replicated', () => {
   test('an increment counts once, whatever its mark says', async () => {
     await upsert(first, ['a'], { collection: 'counted', consistency: 'all', retries: 10 });
     const add = async ({ client }: Place, isRetry?: boolean) =>
-      (await client.vectors.patch('counted', 'a', increment, { ...here, idempotencyKey: 'add', isRetry })).coordinator;
+      (await client.vectors.patch('counted', 'a', increment, { ...here, idempotencyKey: 'add', isRetry }))
+        .coordinator;
     expect([await add(first), await add(second), await add(third, false)]).toEqual(['n1', 'n1', 'n3']);
     scene.cluster.replicate();
     await scene.cluster.caughtUp();

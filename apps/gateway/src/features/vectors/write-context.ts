@@ -28,7 +28,7 @@ export async function writeContextOf(
   const level = asked ?? collection.definition.consistency ?? settings.consistencyLevel;
   // Patches meet on the primary, so that they build on each other. At ONE, rows that a filter has found are changed
   // where they were found.
-  const isForPrimary = verb === 'patch' || level !== 'one';
+  const isForPrimary = verb === 'patch' || (verb === 'by filter' && level !== 'one');
   return {
     collection,
     deadline,
