@@ -40,6 +40,10 @@ const channel = 'pgquorum_raft';
 /** A node that does not answer is left alone for this time. Its messages are dropped. */
 const restMs = 1_000;
 const waitingMax = 10_000;
+/** So many batches may be on their way to a far node. Further messages wait, and then go in one batch. */
+const flightsMax = 8;
+/** A node that answers sooner gets one batch at a time. Larger batches save more there than the wait costs. */
+const nearMs = 10;
 const readMax = 1_000;
 const deleteEveryMs = 10_000;
 
@@ -68,7 +72,7 @@ const mayLinger = (envelope: Envelope): boolean =>
   envelope.kind === 'message' && envelope.message.kind === 'append' && envelope.message.entries.length === 0;
 const lingerMs = 5;
 
-/** Sends to one node, one batch after the other. */
+/** Sends to one node. A batch does not wait for the answer to the one before it, which would cost a round trip. */
 class Outbox {
   readonly #sender: NodeId;
   readonly #receiver: NodeId;
@@ -77,8 +81,12 @@ class Outbox {
   #client: pg.Client | undefined;
   #last = 0;
   #restsUntil = 0;
+  /** The time that the last batch took. */
+  #tookMs = 0;
   #sending: Promise<void> | undefined;
   #isSending = false;
+  /** The batches that have no answer yet. They never reject. */
+  readonly #flights = new Set<Promise<void>>();
   #lingering: NodeJS.Timeout | undefined;
 
   constructor(sender: NodeId, receiver: NodeId, connections: MemberConnections) {
@@ -107,33 +115,48 @@ class Outbox {
     this.#restsUntil = Infinity;
     this.#flush();
     await this.#sending;
+    await Promise.all(this.#flights);
   }
 
   async #sendAll(): Promise<void> {
     while (this.#waiting.length > 0) {
-      const batch = this.#waiting;
-      this.#waiting = [];
-      try {
-        await this.#write(batch);
-      } catch {
-        // Messages may get lost. Raft resends those that matter.
-        this.#restsUntil = Math.max(this.#restsUntil, performance.now() + restMs);
-        this.#waiting = [];
-        this.#client = undefined;
-        await this.#connections.drop(this.#receiver);
+      if (this.#flights.size >= (this.#tookMs < nearMs ? 1 : flightsMax)) {
+        await Promise.race(this.#flights);
+        continue;
       }
+      const client = await this.#connect().catch(() => this.#rest());
+      const batch = this.#waiting.splice(0);
+      if (client === undefined || batch.length === 0) continue;
+      const flight: Promise<void> = this.#write(client, batch)
+        .catch(() => (this.#client === client ? this.#rest() : undefined))
+        .finally(() => this.#flights.delete(flight));
+      this.#flights.add(flight);
     }
     this.#isSending = false;
   }
 
-  async #write(batch: readonly Envelope[]): Promise<void> {
+  /** Messages may get lost. Raft resends those that matter. */
+  async #rest(): Promise<undefined> {
+    this.#restsUntil = Math.max(this.#restsUntil, performance.now() + restMs);
+    this.#waiting = [];
+    this.#client = undefined;
+    await this.#connections.drop(this.#receiver);
+  }
+
+  async #connect(): Promise<pg.Client | undefined> {
     const client = await this.#connections.on(this.#receiver);
-    if (client === undefined) return;
-    if (client !== this.#client) {
+    if (client !== undefined && client !== this.#client) {
       const { rows } = await client.query<{ last: string }>(lastSql, [this.#sender]);
       [this.#client, this.#last] = [client, Number(rows[0]!.last)];
     }
+    return client;
+  }
+
+  /** The server runs the batches of a connection in their order, so the receiver sees the numbers in order. */
+  async #write(client: pg.Client, batch: readonly Envelope[]): Promise<void> {
     const values = [this.#sender, this.#last, batch.map(encode)];
+    this.#last += batch.length;
+    const beganMs = performance.now();
     // Two transactions, but one round trip.
     await settled([
       runPrepared(client, { name: 'raft send', text: insertSql, values }),
@@ -141,7 +164,7 @@ class Outbox {
         ? runPrepared(client, { name: 'raft hint', text: hintSql, values: [] })
         : undefined,
     ]);
-    this.#last += batch.length;
+    this.#tookMs = performance.now() - beganMs;
   }
 }
 
